@@ -69,6 +69,7 @@ fn assign(body: &TaskBody) -> Frame {
     };
     Frame::from(Assign {
         scarce: Vec::new(),
+        usage_elsewhere: Vec::new(),
         master: MasterId(u64::MAX),
         epoch: ROUND.epoch,
         templates: Vec::new(),

@@ -136,7 +136,7 @@ impl Foreman {
             Frame::Started(started) => placement::mark_started(now, leases, links, link, &started),
             Frame::Backlog(backlog) => {
                 if let Some(child) = links.children.child_at(link) {
-                    leases.sched.set_backlog(now, child, &backlog);
+                    leases.set_backlog(child, &backlog);
                 }
             }
             Frame::JobEnded(ended) => {

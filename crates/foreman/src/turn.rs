@@ -45,7 +45,7 @@ impl Foreman {
             activity.report_if_due(now, &self.leases, &self.links, out);
         }
         self.backlog
-            .report_if_due(now, &self.leases, &self.links.parents, out);
+            .report_if_due(now, &mut self.leases, &self.links.parents, out);
         // After the reports, so that an inventory that follows them need not list their attempts.
         self.finish_restart(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.links.children) {

@@ -174,7 +174,7 @@ fn scheduler_with_task(class: &ClassSpec) -> Scheduler {
 /// whether one has, and the number of jobs whose workers stayed idle.
 fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32) {
     let (mut pool, mut now) = (Pool::default(), 1_700_000_000_000);
-    let waiting = scheduler_with_task(class).waiting_tasks();
+    let waiting = scheduler_with_task(class).waiting_tasks(None);
     for idle_jobs in 0..10 {
         let plan = pool.plan(now, definition, &waiting);
         let Some(&number) = plan.submit.first() else {

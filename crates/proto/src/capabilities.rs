@@ -54,6 +54,7 @@ capabilities! {
     DESTINATIONS = 21, "--output-to";
     WHOLE_DIRECTORY = 22, "--output . or --exclude-input";
     OVERLAYS = 23, "the outputs of earlier steps in an input directory";
+    FETCH_REPORTS = 24, "reports of finished downloads";
 }
 
 impl Capabilities {

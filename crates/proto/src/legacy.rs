@@ -68,12 +68,15 @@ pub fn capabilities_of(version: u16) -> Capabilities {
                 | Capabilities::LARGE_TASKS
                 | Capabilities::DESTINATIONS
                 | Capabilities::WHOLE_DIRECTORY
-                | Capabilities::OVERLAYS,
+                | Capabilities::OVERLAYS
+                | Capabilities::FETCH_REPORTS,
         ),
-        crate::wire::TENTH_VERSION => {
-            Capabilities::ALL.without(Capabilities::WHOLE_DIRECTORY | Capabilities::OVERLAYS)
+        crate::wire::TENTH_VERSION => Capabilities::ALL.without(
+            Capabilities::WHOLE_DIRECTORY | Capabilities::OVERLAYS | Capabilities::FETCH_REPORTS,
+        ),
+        ELEVENTH_VERSION => {
+            Capabilities::ALL.without(Capabilities::OVERLAYS | Capabilities::FETCH_REPORTS)
         }
-        ELEVENTH_VERSION => Capabilities::ALL.without(Capabilities::OVERLAYS),
         _ => Capabilities::ALL,
     }
 }

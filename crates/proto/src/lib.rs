@@ -70,6 +70,7 @@ pub mod record;
 mod resources;
 pub mod rng;
 pub mod served_people;
+pub mod sizes;
 pub mod sort;
 pub mod space;
 pub mod submit;

@@ -163,7 +163,7 @@ pub const LEASES_AHEAD_PER_SLOT_MAX: usize = 4 * DEPTH_AHEAD_MAX;
 /// Bytes of the descriptions of a site's leases ahead: a quarter of what may wait on its link.
 pub const LEASES_AHEAD_BYTES_MAX: usize = LINK_QUEUE_BYTES_MAX / 4;
 /// Placements of one call of the scheduler.
-pub const PLACEMENTS_PER_CALL_MAX: usize = 4_096;
+pub const PLACEMENTS_PER_CALL_MAX: usize = 1_024;
 /// The time that a report waits for others while the sender has more work: at thousands of tasks a second this saves most
 /// frames, packets and commits, and a parent whose children have prefetched work does not need the report sooner.
 pub const LINGER: Span = Span::millis(5);
@@ -367,7 +367,10 @@ pub const MOVES_MAX: u8 = 2;
 pub const AT_ONCE_MAX: Span = Span::secs(10);
 /// Tasks that a site reports as waiting, and that a parent recalls at once.
 pub const RECALLED_MAX: usize = 1_000;
+/// The free shapes in one report of a foreman. It reports the largest shapes.
+pub const FREE_SHAPES_MAX: usize = 64;
+/// The people whose usage at other sites is sent to a foreman.
+pub const SHARING_PEOPLE_MAX: usize = 256;
 /// The time for which a task waits beside a free slot that fits, at most, for each level of
-/// foremen (S1). Most move within two seconds; a site that has just returned a task counts as busy
-/// for half of this time.
+/// foremen (S1). Most move within two seconds.
 pub const IDLE_FIT_MAX: Span = Span::secs(60);

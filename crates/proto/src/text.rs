@@ -9,6 +9,7 @@ pub mod escape;
 pub mod explanation_text;
 pub mod failure_text;
 pub mod glob;
+pub mod missing_part;
 mod note_text;
 pub mod quantity;
 pub mod shell;

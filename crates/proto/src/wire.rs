@@ -41,7 +41,7 @@ mod workers;
 
 pub use activity::{ActiveTask, Activity, ActivitySummary, Load, SiteActivity, WorkerActivity};
 pub use addresses::Addresses;
-pub use backlog::Backlog;
+pub use backlog::{Backlog, FreeShape, Startable};
 pub use catalog::{
     CatalogCancel, CatalogOperation, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };

@@ -371,7 +371,7 @@ def test_another_version_of_python_is_refused_before_anything_is_sent(home: Path
     other = tmp_path / "python0"
     seen = tmp_path / "seen"
     # It says what it is given, and is of a version of its own.
-    run = "def run(words: list[str], known: Server) -> bytes:"
+    run = "def run(words: list[str], known: Server) -> tuple[int, bytes]:"
     spy = f"{run}\n    open({str(seen)!r}, 'a').write(repr(words))"
     script = (
         "import sys\n"

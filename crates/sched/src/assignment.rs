@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use muster_proto::batch::cut;
+use muster_proto::batch::{cut, cut_small};
 use muster_proto::machine::Output;
 use muster_proto::task::Template;
 use muster_proto::wire::{Assign, Assigned, Frame};
-use muster_proto::{Epoch, Lsn, MasterId, Peer, TaskId, TaskKey};
+use muster_proto::{Epoch, Lsn, MasterId, Peer, Resources, TaskId, TaskKey};
 
 use crate::{ChildId, ChildRegistry, send_after};
 
@@ -23,6 +23,8 @@ pub struct Assignment {
     pub tasks: Vec<Assigned>,
     /// The tasks among them that need scarce workers, if the child is a foreman.
     pub scarce: BTreeSet<TaskId>,
+    /// What people use at other sites, if the child is a foreman.
+    pub usage_elsewhere: Vec<(String, Resources)>,
 }
 
 impl ChildRegistry {
@@ -59,6 +61,7 @@ impl ChildRegistry {
             epoch,
             tasks,
             scarce,
+            usage_elsewhere,
         } = assignment;
         let mut templates = Vec::new();
         for task in &tasks {
@@ -74,6 +77,7 @@ impl ChildRegistry {
         let mut send = |templates, tasks: Vec<Assigned>| {
             let numbers = tasks.iter().map(|task| task.task);
             let frame = Frame::from(Assign {
+                usage_elsewhere: usage_elsewhere.clone(),
                 scarce: numbers.filter(|task| scarce.contains(task)).collect(),
                 master,
                 epoch,
@@ -85,7 +89,7 @@ impl ChildRegistry {
         for templates in cut(templates, |(_, template)| template.weight()) {
             send(templates, Vec::new());
         }
-        for tasks in cut(tasks, |task| task.body.weight() + ASSIGNED_BYTES) {
+        for tasks in cut_small(tasks, |task| task.body.weight() + ASSIGNED_BYTES) {
             send(Vec::new(), tasks);
         }
     }

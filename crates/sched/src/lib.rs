@@ -30,7 +30,8 @@
 //! - Which task goes next: `scheduler/service_order.rs` and `scheduler/shares.rs`. For tasks that
 //!   need several slots, see `scheduler/reservation.rs`.
 //! - Where a task may run: `scheduler/eligibility.rs`.
-//! - Which eligible child gets the task: `scheduler/placement.rs` and `scheduler/transfers.rs`.
+//! - Which eligible child gets the task: `scheduler/placement.rs`.
+//! - Slow sites: `scheduler/estimates.rs`, `scheduler/slow_sites.rs` and `scheduler/overdue.rs`.
 //! - `-j` and `--delay`: `scheduler/limits.rs`.
 //! - A project's counted resources: `scheduler/project_resources.rs`.
 //! - Recalling tasks from a busy child: `scheduler/recall.rs` and `recall_timer.rs`.
@@ -89,9 +90,9 @@ pub use pool_tracker::PoolTracker;
 pub use recall_timer::RecallTimer;
 pub use run_clock::RunClock;
 pub use scheduler::{
-    Candidate, ChildId, ChildKind, ClassId, ClassSpec, Counts, HostRun, HostVerdict, LimitGroup,
-    MoveScope, Placement, PlacementPolicy, PlacementProgress, Quarantine, QueuedTasks, Scheduler,
-    Stragglers, TaskInputs, WaitReason,
+    Candidate, ChildId, ChildKind, ClassId, ClassSpec, Counts, FreeShapes, HostRun, HostVerdict,
+    LimitGroup, MoveScope, Placement, PlacementPolicy, PlacementProgress, Quarantine, QueuedTasks,
+    Scheduler, Stragglers, TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::batch::cut;
+use muster_proto::batch::{cut, cut_small};
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::AttemptReport;
 use muster_proto::wire::{
@@ -175,7 +175,7 @@ impl Outbox {
         let Gates { recorded, assigned } = gates;
         let mut send = |link, frame, lsn| out.push(send_after(lsn, link, frame));
         for ((link, master), reports) in std::mem::take(&mut self.reports) {
-            for reports in cut(reports, AttemptReport::weight) {
+            for reports in cut_small(reports, AttemptReport::weight) {
                 send(link, Frame::from(Reports { master, reports }), recorded);
             }
         }

@@ -18,8 +18,6 @@ pub struct RecallTimer {
     next_search: Time,
     /// The time of the next search, if tasks may wait at children.
     due: Option<Time>,
-    /// The time of the next search for leases behind slow links.
-    slow_links: Option<Deadline>,
     /// The time at which the same tasks are asked for again, and the wait before it.
     next_repeat: Time,
     wait: Span,
@@ -35,19 +33,17 @@ pub struct RecallTimer {
 impl RecallTimer {
     /// When children are asked again.
     pub fn deadline(&self) -> Option<Deadline> {
-        let search = self.due.map(|at| Deadline {
+        self.due.map(|at| Deadline {
             at,
             why: "children may return what they have not begun",
-        });
-        search.into_iter().chain(self.slow_links).min()
+        })
     }
 
     /// Returns the tasks to ask for now, each with the child that holds it. Called in each turn.
     pub fn take_due(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
         let mut held = sched.held_at_reserved();
-        held.extend(sched.held_behind_slow_links(now, RECALLED_MAX));
+        held.extend(sched.take_overdue(RECALLED_MAX));
         self.note_wanted(&held);
-        self.slow_links = sched.slow_link_deadline();
         self.due = None;
         if !sched.may_have_unstarted() {
             self.wait = Span::ZERO;
@@ -99,7 +95,11 @@ impl RecallTimer {
         let is_asked = [&mut self.asked, &mut self.asked_before, &mut self.wanted]
             .map(|asked| asked.remove(&returned))
             .contains(&true);
-        is_asked && matches!(loss, Loss::Evicted | Loss::Returned) && sched.is_open(child)
+        // A task with a speculative copy continues as that copy, instead of returning to its queue.
+        is_asked
+            && sched.second_child_of(key).is_none()
+            && matches!(loss, Loss::Evicted | Loss::Returned)
+            && sched.is_open(child)
     }
 }
 

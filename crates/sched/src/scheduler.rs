@@ -24,7 +24,8 @@
 //! A child on which every task fails gets work at growing intervals; see `quarantine`. A child on
 //! which one class of tasks fails gets no more tasks of that class; see `host_faults`. A task is
 //! recalled if it waits at one child while another has a free slot (see `recall`), or if its inputs
-//! are held up by a slow link (see `transfers`).
+//! are held up by a slow link (see `overdue`). A slow site gets no task that the other sites would
+//! finish sooner (see `slow_sites`).
 //!
 //! The scheduler is deterministic: it uses integers, ordered sets and one seeded generator, and
 //! breaks ties by the order in which children joined. Callers pass in the time, and handle
@@ -39,14 +40,20 @@ mod class;
 mod demand;
 mod drains;
 mod eligibility;
+mod estimates;
 mod explain;
 mod file_groups;
+mod free_shapes;
 mod host_faults;
 mod interruptions;
+mod ladder;
 mod leases_ahead;
 mod limits;
+mod membership;
+mod overdue;
 mod own_policy;
 mod parking;
+mod pass;
 mod placement;
 mod project_resources;
 mod quarantine;
@@ -57,18 +64,18 @@ mod run_times;
 mod scarcity;
 mod service_order;
 mod shares;
+mod slow_sites;
 mod speculation;
 mod stragglers;
 mod suitability;
 mod task_queue;
 mod task_table;
 mod too_large;
-mod transfers;
-mod uploads;
 
 pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
 pub use explain::{QueuedTasks, WaitReason};
+pub use free_shapes::FreeShapes;
 pub use host_faults::{HostRun, HostVerdict, MoveScope};
 pub use own_policy::{Candidate, PlacementPolicy};
 pub use placement::{Placement, PlacementProgress, TaskInputs};
@@ -78,28 +85,30 @@ pub use stragglers::Stragglers;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use muster_proto::counted::CountedWorker;
 use muster_proto::rng::Rng;
-use muster_proto::task::{Algorithm, FileRef};
+use muster_proto::task::Algorithm;
 use muster_proto::{MasterId, Resources, Span, TaskKey, TemplateId, Time};
 
 use self::child_table::{ChildRef, ChildTable};
 use self::class::{Class, ClassTable};
 use self::drains::Drains;
+use self::estimates::Estimates;
 use self::file_groups::FileGroups;
 use self::host_faults::HostFaults;
 use self::interruptions::Affinity;
 use self::limits::Limits;
-use self::placement::Pass;
+use self::overdue::SearchTimer;
+use self::pass::Pass;
 use self::project_resources::ProjectResources;
+use self::recall::Recalled;
 use self::reservation::Reservations;
 use self::resource_sum::ResourceSum;
 use self::run_times::{Categories, RunTimes};
 use self::scarcity::WorkerCensus;
 use self::service_order::{Rank, ServiceOrder};
+use self::slow_sites::SlowSites;
 use self::stragglers::Aborts;
 use self::task_table::{NO_TASK, SchedulingState, TaskTable, usual_position};
-use self::transfers::Transfers;
 
 /// Classes, children, and the tasks that wait or are leased.
 #[derive(Debug)]
@@ -113,8 +122,11 @@ pub struct Scheduler {
     pass: Pass,
     reservations: Reservations,
     census: WorkerCensus,
-    transfers: Transfers,
-    uploads: uploads::Uploads,
+    estimates: Estimates,
+    slow_sites: SlowSites,
+    download_search: SearchTimer,
+    result_search: SearchTimer,
+    recalled: BTreeMap<TaskKey, Recalled>,
     drains: Drains,
     /// The classes with names of `--exclude`.
     excluding: BTreeSet<u32>,
@@ -173,8 +185,11 @@ impl Scheduler {
             pass: Pass::default(),
             reservations: Reservations::default(),
             census: WorkerCensus::default(),
-            transfers: Transfers::default(),
-            uploads: uploads::Uploads::default(),
+            estimates: Estimates::default(),
+            slow_sites: SlowSites::default(),
+            download_search: SearchTimer::default(),
+            result_search: SearchTimer::default(),
+            recalled: BTreeMap::new(),
             drains: Drains::default(),
             excluding: BTreeSet::new(),
             host_faults: HostFaults::default(),
@@ -222,164 +237,6 @@ impl Scheduler {
     pub fn release_class(&mut self, class: ClassId) {
         self.classes.release(class.0);
         self.remove_unused_class(class.0);
-    }
-
-    /// Sets the name of a child's process, by which users may drain it.
-    pub fn set_name(&mut self, child: ChildId, name: &str) {
-        if let Some(number) = self.children.find(child) {
-            self.children.get_mut(number).name = name.to_owned();
-        }
-    }
-
-    /// Sets the sites below a foreman. Tasks that prefer one of them prefer the foreman.
-    pub fn set_sites_below(&mut self, child: ChildId, sites: &[String]) {
-        if let Some(number) = self.children.find(child) {
-            self.children
-                .change(number, |child| child.sites_below = sites.to_vec());
-        }
-    }
-
-    /// Adds a child, which gets tasks once it has offered shapes. For a known child, updates kind,
-    /// site and host.
-    pub fn add_child(&mut self, child: ChildId, kind: ChildKind, site: &str, host: &str) {
-        let Some(number) = self.children.find(child) else {
-            self.children.insert(child, kind, site, host);
-            self.foremen += u32::from(kind == ChildKind::Foreman);
-            self.backlogged
-                .extend((kind == ChildKind::Foreman).then_some(child));
-            return;
-        };
-        let known = self.children.get_mut(number);
-        self.foremen -= u32::from(known.kind == ChildKind::Foreman);
-        self.foremen += u32::from(kind == ChildKind::Foreman);
-        known.kind = kind;
-        if known.site != site || known.host != host {
-            known.site = site.to_owned();
-            known.host = host.to_owned();
-        }
-    }
-
-    /// Sets a worker's search paths, by which the workers of one host are recognised. Until then,
-    /// each worker is treated as a separate host.
-    pub fn set_search_paths(&mut self, child: ChildId, search_paths: u64) {
-        if let Some(number) = self.children.find(child) {
-            self.children.get_mut(number).identify_host(search_paths);
-        }
-    }
-
-    /// Sets the workers of a child that have counted resources. They take effect with its next
-    /// offer.
-    pub fn set_counted_workers(&mut self, child: ChildId, workers: &[(CountedWorker, u32)]) {
-        if let Some(number) = self.children.find(child) {
-            self.children.get_mut(number).counted_workers = workers.to_vec();
-        }
-    }
-
-    /// Replaces the shapes that a child offers, each with its number of workers. Its leases stay.
-    pub fn set_offer(&mut self, child: ChildId, shapes: &[(Resources, u32)]) {
-        if let Some(number) = self.children.find(child) {
-            // A task avoids a child by its `offering_since`. A site that has lost all its workers
-            // and got new ones gets a new number, so that the old losses no longer count against
-            // it.
-            let has_offered_nothing = self.children.get(number).shapes.is_empty();
-            if has_offered_nothing && !shapes.is_empty() {
-                let since = self.children.next_joined();
-                self.children.get_mut(number).offering_since = since;
-            }
-            let classes = &mut self.classes;
-            // Other shapes change which leases can run and which wait, so the child leaves the
-            // sums and enters them again.
-            self.total.subtract_sum(self.children.get(number).total());
-            self.census.subtract(&self.children.get(number).shapes);
-            self.prefetched -= self.children.get(number).prefetched_leases();
-            self.children
-                .change(number, |child| child.set_offer(shapes, classes));
-            self.total.add_sum(self.children.get(number).total());
-            self.census.add(&self.children.get(number).shapes);
-            self.prefetched += self.children.get(number).prefetched_leases();
-            self.exclude_unsupported(number);
-            self.exclude_by_name(number);
-        }
-    }
-
-    /// Notes that a child has a file which tasks may need.
-    pub fn add_file(&mut self, child: ChildId, file: FileRef) {
-        if let Some(number) = self.children.find(child) {
-            let holder = self.children.get_mut(number);
-            holder.files.insert(file, holder.kind.files_max());
-            self.transfers.add_file(number, file);
-        }
-    }
-
-    /// Notes that a child does not have a file that it was assumed to have.
-    pub fn remove_file(&mut self, child: ChildId, file: FileRef) {
-        if let Some(number) = self.children.find(child) {
-            self.children.get_mut(number).files.remove(file);
-            self.transfers.remove_file(number, file);
-        }
-    }
-
-    /// Notes that a child cannot run the tasks of the class of `key`, until it makes another offer. Returns whether another
-    /// child could.
-    pub fn exclude(&mut self, child: ChildId, key: TaskKey) -> bool {
-        let (Some(number), Some(task)) = (self.children.find(child), self.tasks.find(key)) else {
-            return true;
-        };
-        let class = self.tasks.get(task).class;
-        if self.children.get_mut(number).excluded.insert(class) {
-            self.count_refusal(class, number);
-        }
-        let avoid = self.children.get(number).offering_since;
-        self.can_avoid(class, avoid)
-    }
-
-    /// Places nothing at a child until [`Scheduler::resume`]. Its leases stay.
-    pub fn pause(&mut self, child: ChildId) {
-        if let Some(number) = self.children.find(child) {
-            self.children.change(number, |child| child.is_paused = true);
-            self.limits.forget_starts_at(self.now, number);
-            self.forget_backlog(number);
-        }
-    }
-
-    /// Whether a child can be given work.
-    pub fn is_open(&self, child: ChildId) -> bool {
-        let number = self.children.find(child);
-        number.is_some_and(|number| self.children.get(number).is_placeable())
-    }
-
-    /// Returns the number of children that can be given work.
-    pub fn open_children(&self) -> u64 {
-        self.children.placeable()
-    }
-
-    /// Resumes placing tasks on a paused child.
-    pub fn resume(&mut self, child: ChildId) {
-        if let Some(number) = self.children.find(child) {
-            self.children
-                .change(number, |child| child.is_paused = false);
-        }
-    }
-
-    /// Removes a child and the tasks that it held; returns these, in order.
-    pub fn remove_child(&mut self, child: ChildId) -> Vec<TaskKey> {
-        let Some(number) = self.children.find(child) else {
-            return Vec::new();
-        };
-        self.end_speculative_runs_at(child);
-        let held: Vec<TaskKey> = self.leases_of(child).collect();
-        for key in &held {
-            self.remove(*key);
-        }
-        self.forget_quarantine(number);
-        self.reservations.forget_child(number);
-        self.transfers.forget_child(number);
-        self.backlogged.remove(&child);
-        self.total.subtract_sum(self.children.get(number).total());
-        self.census.subtract(&self.children.get(number).shapes);
-        self.foremen -= u32::from(self.children.get(number).kind == ChildKind::Foreman);
-        self.children.remove(number);
-        held
     }
 
     /// Puts a task into the queue of its class, at the place that its number gives it.
@@ -487,6 +344,7 @@ impl Scheduler {
     pub fn forget(&mut self, key: TaskKey) -> Option<ChildId> {
         self.aborts.remove(&key);
         self.affinities.remove(&key);
+        self.recalled.remove(&key);
         let child = self.child_of(key);
         self.remove(key);
         child
@@ -498,6 +356,7 @@ impl Scheduler {
             return;
         };
         self.count_start(now, task);
+        self.estimates.finish_fetch(now, task);
         let SchedulingState::Leased { child, .. } = self.tasks.get(task).state else {
             return;
         };
@@ -511,7 +370,8 @@ impl Scheduler {
         };
         let number = self.tasks.get(task).class;
         let category = self.classes.get(number).category;
-        self.transfers.complete(self.now, task, wall);
+        self.estimates.finish_fetch(self.now, task);
+        self.recalled.remove(&key);
         // There is a fresh run time to judge by, so the class may be prefetched again.
         self.classes.get_mut(number).was_recalled = false;
         self.classes
@@ -520,6 +380,11 @@ impl Scheduler {
         if let Some(child) = self.tasks.get(task).state.child() {
             // Each child has its own run times too, which `Algorithm::FastestTime` compares.
             let holder = self.children.get_mut(child);
+            if self.estimates.site_count > 1 || self.foremen > 1 {
+                let estimate = &mut self.categories.get_mut(category).estimate;
+                self.estimates
+                    .add_run(self.now, holder.site_number, estimate, wall);
+            }
             holder.end_probe(number, task, self.now, Some(wall));
             holder
                 .run_times
@@ -618,6 +483,7 @@ impl Scheduler {
         self.count_run(task, child);
         let number = self.tasks.get(task).class;
         self.reservations.note_lease(number, child);
+        self.touch_work(number, child).leased += 1;
         let class = self.classes.get_mut(number);
         class.leased += 1;
         self.project.occupy(&class.spec.of_project);
@@ -626,14 +492,14 @@ impl Scheduler {
         let holder = self.children.get_mut(child);
         self.tasks.push_back(&mut holder.leases, task);
         self.file_groups.begin_lease(task);
+        if let Some(site) = &mut holder.report {
+            site.begin_lease(number, &class.spec.request);
+        }
         if holder.add_lease(number, &class.spec.request, mean) {
             self.classes.change_running(number, 1, 0);
         } else {
             self.classes.change_waiting(number, 1, 0);
             self.prefetched += 1;
-            if let Some(site) = &mut holder.backlog {
-                site.claim(&self.classes.get(number).spec.request);
-            }
         }
     }
 
@@ -645,7 +511,8 @@ impl Scheduler {
         self.unwatch(task);
         self.count_end(task);
         let number = self.tasks.get(task).class;
-        self.transfers.end_lease(self.now, task);
+        self.estimates.abandon_fetch(self.now, task);
+        self.touch_work(number, child).leased -= 1;
         // Its master may answer the result with a new task; see `replying_master`.
         self.classes
             .change_shares(number, |share, _| share.ended = self.now);
@@ -660,8 +527,8 @@ impl Scheduler {
         let request = self.classes.get(number).spec.request.clone();
         self.project
             .release(&self.classes.get(number).spec.of_project);
-        if let Some(site) = &mut holder.backlog {
-            site.release(&request);
+        if let Some(site) = &mut holder.report {
+            site.end_lease(number, &request);
         }
         // The freed slot may let a prefetched lease run, so the child's are counted anew.
         self.prefetched -= holder.prefetched_leases();
@@ -696,6 +563,7 @@ impl Scheduler {
             self.file_groups.note_new(task);
         }
         self.counts.ready += 1;
+        self.categories.get_mut(class.category).estimate.queued += 1;
         self.update_rank(number, old);
     }
 
@@ -716,6 +584,8 @@ impl Scheduler {
             .remove(&mut self.tasks, task);
         self.file_groups.leave_queue(task);
         self.counts.ready -= 1;
+        let category = self.classes.get(class).category;
+        self.categories.get_mut(category).estimate.queued -= 1;
     }
 
     /// Removes a task, whether it waits or is leased.
@@ -735,7 +605,7 @@ impl Scheduler {
         let Some(Class { category, spec, .. }) = self.classes.remove_unused(number) else {
             return;
         };
-        self.order.unpark(number, None);
+        self.order.unpark(number, None, spec.size());
         self.pass.blocked.retain(|blocked| *blocked != number);
         self.reservations
             .trim(|class| if class == number { 0 } else { u32::MAX });
@@ -759,6 +629,7 @@ impl Scheduler {
             person: class.person,
             position: self.tasks.position(first),
             class: number,
+            step: class.step,
         })
     }
 
@@ -768,9 +639,11 @@ impl Scheduler {
         if new == old {
             return;
         }
-        self.order.replace(old, new);
-        self.classes.change_shares(number, |share, _| {
-            share.queues = share.queues + u32::from(new.is_some()) - u32::from(old.is_some());
-        });
+        self.order
+            .replace(old, new, self.classes.get(number).spec.size());
+        if new.is_some() != old.is_some() {
+            self.classes
+                .change_queued(number, new.is_some().into(), old.is_some().into());
+        }
     }
 }

@@ -517,9 +517,15 @@ impl ActiveAttempt {
         }
     }
 
-    /// Whether its parent is told when it starts: to find stragglers, or to space starts.
+    /// Whether its parent is told when it starts: to find stragglers, space starts or measure a link.
     fn is_start_reported(&self) -> bool {
-        self.template.policy.fast_abort_percent.is_some() || self.template.start_interval.is_some()
+        self.template.policy.fast_abort_percent.is_some()
+            || self.template.start_interval.is_some()
+            || self
+                .body
+                .progress
+                .as_ref()
+                .is_some_and(|progress| progress.reports_start)
     }
 
     pub(crate) fn id(&self, key: TaskKey) -> AttemptId {

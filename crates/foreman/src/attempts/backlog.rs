@@ -1,13 +1,13 @@
-//! Tells parents which of their tasks wait for a slot here or below, so that they can recall them
-//! (S1).
+//! Tells parents which of their tasks wait for a slot here or below, and what this site could start,
+//! so that they can move tasks between sites (S1).
 
 use std::collections::BTreeMap;
 
 use muster_proto::limits::RECALLED_MAX;
 use muster_proto::machine::Deadline;
-use muster_proto::wire::Backlog;
-use muster_proto::{LinkId, MasterId, Span, TaskKey, Time};
-use muster_sched::send_now;
+use muster_proto::wire::{Backlog, Startable};
+use muster_proto::{LinkId, MasterId, Span, TaskKey, TemplateId, Time};
+use muster_sched::{ChildId, FreeShapes, send_now};
 
 use crate::Effect;
 use crate::attempts::leases::{LeaseStage, SiteLeases};
@@ -33,7 +33,7 @@ impl BacklogReports {
     pub fn report_if_due(
         &mut self,
         now: Time,
-        leases: &SiteLeases,
+        leases: &mut SiteLeases,
         parents: &ParentLinks,
         out: &mut Vec<Effect>,
     ) {
@@ -44,16 +44,36 @@ impl BacklogReports {
         }
     }
 
-    fn may_have_changed(&self, leases: &SiteLeases, parents: &ParentLinks) -> bool {
-        let free_cores = free_cores(leases);
-        let is_current = |sent: &Backlog| sent.tasks.is_empty() && sent.free_cores == free_cores;
-        leases.sched.counts().ready > 0
-            || leases.sched.may_have_unstarted()
-            || leases.admission.first().is_some()
-            || !(parents.routes()).all(|route| self.sent.get(&route).is_some_and(is_current))
+    /// Makes sure that a parent gets another report. It has subtracted its new leases from the
+    /// reported shapes, so it needs them again even if they are the same.
+    pub fn note_assignment(&mut self, master: MasterId, link: LinkId) {
+        if self
+            .sent
+            .get(&(master, link))
+            .is_some_and(|sent| sent.free_cores > 0)
+        {
+            self.sent.remove(&(master, link));
+        }
     }
 
-    fn report(&mut self, leases: &SiteLeases, parents: &ParentLinks, out: &mut Vec<Effect>) {
+    fn may_have_changed(&self, leases: &SiteLeases, parents: &ParentLinks) -> bool {
+        let is_empty = |sent: &Backlog| sent.tasks.is_empty() && sent.free_cores == 0;
+        leases.sched.counts().ready > 0
+            || leases.sched.may_have_unstarted()
+            || leases.sched.may_have_free_cores()
+            || leases.admission.first().is_some()
+            || !(parents.routes()).all(|route| self.sent.get(&route).is_some_and(is_empty))
+    }
+
+    fn report(&mut self, leases: &mut SiteLeases, parents: &ParentLinks, out: &mut Vec<Effect>) {
+        let (mut free, unfit) = leases.sched.free_shapes(leases.classes.values().copied());
+        subtract_staging(leases, &mut free);
+        let shapes = free.largest();
+        let cores = shapes
+            .iter()
+            .map(|shape| shape.cores_milli.saturating_mul(shape.workers.into()));
+        let free_cores =
+            u32::try_from(cores.fold(0, u64::saturating_add).div_ceil(1_000)).unwrap_or(u32::MAX);
         let mut waiting = leases.sched.backlog(RECALLED_MAX);
         for key in parked(leases) {
             waiting.entry(key.master).or_default().push(key);
@@ -61,9 +81,20 @@ impl BacklogReports {
         let mut before = std::mem::take(&mut self.sent);
         for (master, link) in parents.routes() {
             let keys = waiting.remove(&master).unwrap_or_default();
+            let templates = leases
+                .classes
+                .range((master, TemplateId(0))..)
+                .take_while(|((owner, _), _)| *owner == master);
+            let templates = templates
+                .filter(|(_, class)| unfit.contains(class))
+                .map(|((_, template), _)| *template);
             let frame = Backlog {
                 master,
-                free_cores: free_cores(leases),
+                free_cores,
+                startable: Some(Startable {
+                    shapes: shapes.clone(),
+                    unfit: templates.take(RECALLED_MAX).collect(),
+                }),
                 tasks: keys.iter().take(RECALLED_MAX).map(|key| key.task).collect(),
             };
             if before.remove(&(master, link)).as_ref() != Some(&frame) {
@@ -71,6 +102,17 @@ impl BacklogReports {
             }
             self.sent.insert((master, link), frame);
         }
+    }
+}
+
+impl SiteLeases {
+    /// Passes the report of a foreman below this site on to the scheduler.
+    pub fn set_backlog(&mut self, child: ChildId, frame: &Backlog) {
+        let unfit = frame
+            .unfit_templates()
+            .filter_map(|template| self.classes.get(&(frame.master, template)));
+        self.sched
+            .set_backlog(child, frame, &Vec::from_iter(unfit.copied()));
     }
 }
 
@@ -85,11 +127,20 @@ fn parked(leases: &SiteLeases) -> Vec<TaskKey> {
     keys
 }
 
-/// Returns the free cores, rounded up to a power of two so that the number seldom changes.
-fn free_cores(leases: &SiteLeases) -> u32 {
-    match leases.sched.free_cores_below_milli().div_ceil(1_000) {
-        0 => 0,
-        cores => u32::try_from(cores.next_power_of_two()).unwrap_or(u32::MAX),
+/// Subtracts the tasks that will take a slot as soon as their inputs begin to arrive.
+fn subtract_staging(leases: &SiteLeases, free: &mut FreeShapes) {
+    let counts = leases.sched.counts();
+    if free.is_empty() || leases.by_task.len() as u64 == counts.ready + counts.leased {
+        return;
+    }
+    let staging = leases.by_task.values().filter(|lease| {
+        matches!(lease.stage, LeaseStage::Staging { .. }) && lease.dependencies().is_empty()
+    });
+    let mut requests =
+        Vec::from_iter(staging.filter_map(|lease| Some(lease.assigned()?.template.request())));
+    requests.sort_unstable();
+    for request in requests.iter().rev() {
+        free.take(request);
     }
 }
 

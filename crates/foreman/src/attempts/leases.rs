@@ -36,7 +36,7 @@ pub(crate) struct SiteLeases {
     pub sched: Scheduler,
     pub arrivals: SiteArrivals,
     /// The scheduler's class of each template that a lease has used.
-    classes: BTreeMap<(MasterId, TemplateId), ClassId>,
+    pub(super) classes: BTreeMap<(MasterId, TemplateId), ClassId>,
     /// Leases that were too large for a child, with the bytes that they need at least.
     pub too_large: BTreeMap<TaskKey, u64>,
     pub counts: AttemptCounts,

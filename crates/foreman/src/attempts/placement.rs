@@ -77,6 +77,9 @@ pub(crate) fn assign(
         if let moves @ 1.. = leases.sched.moves_of(*key) {
             body.progress.get_or_insert_default().moves = moves;
         }
+        if leases.sched.awaits_inputs(*key) {
+            body.progress.get_or_insert_default().reports_start = true;
+        }
         Some(Assigned {
             task: key.task,
             attempt_no: lease.attempt_no,
@@ -94,6 +97,7 @@ pub(crate) fn assign(
                     .is_some_and(|task| task.is_scarce))
     };
     let assignment = Assignment {
+        usage_elsewhere: leases.sched.usage_elsewhere(master, child),
         scarce: keys.iter().filter(is_scarce).map(|key| key.task).collect(),
         master,
         epoch: known.map(|known| known.epoch).unwrap_or_default(),
@@ -171,8 +175,11 @@ pub(crate) fn note_start(
 ) {
     leases.sched.mark_started(now, attempt.key);
     let task = leases.by_task.get(&attempt.key).and_then(Lease::assigned);
-    if task.is_some_and(|it| it.template.policy.fast_abort_percent.is_some()) {
-        // The parent runs a straggler at another site, if this one has no free slot.
+    let progress = task.and_then(|task| task.body.progress.as_deref());
+    if progress.is_some_and(|progress| progress.reports_start)
+        || task.is_some_and(|task| task.template.policy.fast_abort_percent.is_some())
+    {
+        // The parent measures its link, or runs a straggler at another site if this site is full.
         links.report_started(attempt);
     } else {
         report_paced_start(&leases.by_task, links, attempt.key);

@@ -131,8 +131,8 @@ impl PendingRecalls {
         let is_returned = may_place && self.timer.is_returned(child, key, loss, &leases.sched);
         if is_returned {
             leases.counts.undo_lease();
-            leases.sched.remove(key);
-            leases.enqueue(cache, key, leases.sched.busy_site(child));
+            let avoid = leases.sched.take_back(key, child);
+            leases.enqueue(cache, key, avoid);
         }
         is_returned
     }

@@ -104,6 +104,7 @@ impl Foreman {
             templates,
             tasks,
             scarce,
+            usage_elsewhere,
         } = assign;
         let new_bringer = match self.links.parents.peer_at(link) {
             _ if self.links.parents.brings(link, master) => None,
@@ -146,6 +147,10 @@ impl Foreman {
             // Another parent may have brought attempts at these tasks earlier: their results go to this one now.
             send_results(&self.journal, link, &peer, out);
         }
+        self.leases
+            .sched
+            .set_usage_elsewhere(master, usage_elsewhere);
+        self.backlog.note_assignment(master, link);
         for task in tasks {
             let is_scarce = scarce.contains(&task.task);
             self.take_lease(now, master, task, is_scarce, out);

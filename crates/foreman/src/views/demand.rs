@@ -47,7 +47,7 @@ pub(crate) fn current_demand(
     if !policy.is_open() {
         return Demand::default();
     }
-    let mut waiting = sched.waiting_tasks();
+    let mut waiting = sched.waiting_tasks(links.children.child_at(link));
     waiting.extend(links.parents.demand().cloned());
     let cores_left = policy.cores_milli_left(offers);
     waiting.retain(|tasks| {

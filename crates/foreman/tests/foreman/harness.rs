@@ -259,6 +259,7 @@ impl Harness {
             link,
             Assign {
                 scarce: Vec::new(),
+                usage_elsewhere: Vec::new(),
                 master,
                 epoch: Epoch(epoch),
                 templates: vec![(number, template)],

@@ -34,6 +34,7 @@ fn workers_get_a_template_again_whose_number_an_older_master_has_reused() {
             parent,
             Assign {
                 scarce: Vec::new(),
+                usage_elsewhere: Vec::new(),
                 master: MASTER,
                 epoch: Epoch(epoch),
                 templates,

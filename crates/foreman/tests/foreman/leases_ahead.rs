@@ -41,6 +41,7 @@ fn successor(task: u64) -> Assigned {
 fn lease_ahead(harness: &mut Harness, master: LinkId, tasks: &[u64]) {
     let assign = Assign {
         scarce: Vec::new(),
+        usage_elsewhere: Vec::new(),
         master: MASTER,
         epoch: Epoch(1),
         templates: vec![(TemplateId(1), Arc::new(harness.template.clone()))],

@@ -153,6 +153,7 @@ fn a_child_foreman_cannot_assign_tasks() {
         below,
         Assign {
             scarce: Vec::new(),
+            usage_elsewhere: Vec::new(),
             master: MASTER,
             epoch: Epoch(1),
             templates: Vec::new(),

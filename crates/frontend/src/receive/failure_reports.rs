@@ -11,6 +11,7 @@ use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::error_excerpt::ErrorExcerpt;
 use muster_proto::text::escape::escape_control;
 use muster_proto::text::failure_text::describe_outcome;
+use muster_proto::text::missing_part::MissingPart;
 use muster_proto::text::quantity::counted;
 use muster_proto::text::shell::quote_line;
 
@@ -131,7 +132,8 @@ impl FailureReports {
     }
 
     fn headline(&self, outcome: &Outcome, words: &[String]) -> String {
-        let site = if self.names_sites && !outcome.site.is_empty() {
+        let lacks_software = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if MissingPart::is_software(&ran.stderr.tail));
+        let site = if (self.names_sites || lacks_software) && !outcome.site.is_empty() {
             format!(" at {}", escape_control(&outcome.site))
         } else {
             String::new()

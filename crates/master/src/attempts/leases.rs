@@ -157,6 +157,9 @@ impl Leases {
         if let moves @ 1.. = self.sched.moves_of(attempt.key) {
             body.progress.get_or_insert_default().moves = moves;
         }
+        if self.sched.awaits_inputs(attempt.key) {
+            body.progress.get_or_insert_default().reports_start = true;
+        }
         Assigned {
             task: attempt.key.task,
             attempt_no: attempt.attempt_no,
@@ -182,6 +185,7 @@ impl Leases {
         let is_foreman = self.sched.is_foreman(child);
         let numbers = tasks.iter().map(|task| task.task);
         let assignment = Assignment {
+            usage_elsewhere: self.sched.usage_elsewhere(state.master, child),
             scarce: numbers
                 .filter(|task| is_foreman && self.sched.is_scarce(state.key(*task)))
                 .collect(),
@@ -285,16 +289,24 @@ impl Leases {
                     live.returned += u32::from(attempt_no.epoch == state.epoch);
                 }
             }
-            TaskStage::Arriving { result, .. } => self.end_arrival(state.key(task), result),
+            TaskStage::Arriving { attempt_no, result } => {
+                self.end_arrival(state.attempt(task, *attempt_no), result)
+            }
         }
         stage.attempt()
     }
 
     /// Notes that a result is not arriving any more: it is here, or not wanted.
-    pub(super) fn end_arrival(&mut self, key: TaskKey, result: &ArrivingResult) {
+    pub(super) fn end_arrival(&mut self, attempt: AttemptId, result: &ArrivingResult) {
+        let key = attempt.key;
+        if let Some(copy) = self.sched.end_speculative_run(key)
+            && let Some(link) = self.children.link_of(copy)
+        {
+            self.outbox.cancel(link, attempt);
+        }
         self.children.release_without_slot(result.child, key);
         self.arrivals.end(key.task, result);
-        self.sched.end_upload(key);
+        self.sched.abandon_upload(key);
         self.writes.remove(key.task);
     }
 

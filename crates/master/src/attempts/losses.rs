@@ -194,8 +194,7 @@ impl Attempts {
                 .history
                 .add(now, task, TaskEvent::Returned(attempt_no));
         }
-        leases.sched.remove(key);
-        let avoid = leases.sched.busy_site(child);
+        let avoid = leases.sched.take_back(key, child);
         self.queues.requeue(state, leases, task, avoid);
         true
     }

@@ -243,7 +243,7 @@ impl Queues {
 
     /// Lets the next suspect run when the last one has its outcome.
     pub fn release_suspect(&mut self, state: &DurableState, leases: &mut Leases) {
-        if !self.suspects.remove_ended(state) {
+        if !self.suspects.take_turn(state) {
             return;
         }
         // `requeue` makes a task the current suspect, unless it is none any more.

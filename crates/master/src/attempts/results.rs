@@ -65,7 +65,7 @@ impl Leases {
     pub fn judge_run(&mut self, now: Time, state: &DurableState, run: &ReportedRun) -> Verdict {
         let (attempt, task) = (run.attempt, run.task());
         // First, so that a speculative run which wins is judged as the current lease.
-        self.end_other_run(attempt, run.child);
+        self.end_other_run(state, run);
         let is_late = !self.tasks.is_leased(attempt, run.child);
         judge(RunFacts {
             end: end_of_run(state, attempt, &run.ran),
@@ -185,7 +185,7 @@ impl Leases {
             ..
         }) = self.tasks.remove(task)
         {
-            self.end_arrival(attempt.key, &result);
+            self.end_arrival(attempt, &result);
         }
         self.tasks.insert(task, counters);
     }
@@ -267,7 +267,7 @@ impl Attempts {
             return None;
         };
         if result.missing.is_empty() {
-            leases.sched.end_upload(state.key(task));
+            leases.sched.finish_upload(state.key(task));
         }
         let is_linked = leases.children.link_of(result.child) == Some(result.link);
         if !result.missing.is_empty() || state.is_dependent(task) || !is_linked {
@@ -287,7 +287,7 @@ impl Attempts {
         let TaskStage::Arriving { result, .. } = stage else {
             return None;
         };
-        leases.end_arrival(attempt.key, &result);
+        leases.end_arrival(attempt, &result);
         Some(ReportedRun {
             link: result.link,
             child: result.child,
@@ -385,6 +385,9 @@ impl Attempts {
         // The task's own site outputs may have ended its wait for an input, and queued it again.
         self.leases.sched.remove(state.key(outcome.task));
         self.leases.sched.forget_moves(state.key(outcome.task));
+        if outcome.is_done() {
+            self.queues.suspects.note_survivor();
+        }
         self.queues.cut_tasks.remove(outcome.task);
         self.leases.tasks.remove(outcome.task);
         self.leases.refused.remove(outcome.task);

@@ -2,6 +2,9 @@
 //!
 //! Both copies have the same attempt number, and the first result is accepted. If a task asks for
 //! fast abort instead, `losses` aborts the slow attempt.
+//!
+//! An attempt whose result is being uploaded slowly gets a copy too. The upload continues until the
+//! copy has succeeded.
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Speculate;
@@ -10,6 +13,7 @@ use muster_sched::{ChildId, Placement, RunClock};
 
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
+use crate::attempts::results::ReportedRun;
 use crate::attempts::variants::Variants;
 use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
@@ -47,13 +51,14 @@ impl Leases {
         let is_ahead = open.is_some_and(|it| it.body.lease_ahead().is_some());
         // Only the site of the predecessors has the inputs, and an earlier release drops the basis.
         if state.is_dependent(task)
+            || self.is_result_in_use(state, second.key)
             || is_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
         {
             self.sched.end_speculative_run(second.key);
             return;
         }
         if let (Some(live), Some(open)) = (self.tasks.get_mut(task), open)
-            && let TaskStage::Leased { attempt_no, .. } = live.stage
+            && let Some((attempt_no, _)) = live.stage.attempt()
         {
             live.speculative_clock = RunClock::start(now, open.body.saved_time());
             let assigned = self.assigned(variants, state.attempt(task, attempt_no), open);
@@ -64,19 +69,29 @@ impl Leases {
         }
     }
 
-    /// Ends the other run of an attempt whose result `child` has. The lease is that of `child`
-    /// afterwards.
-    pub(super) fn end_other_run(&mut self, attempt: AttemptId, child: ChildId) {
-        let key = attempt.key;
+    /// Whether a task has an arriving result that a copy must not replace, because it is a failure or
+    /// its site may have started successors with it.
+    fn is_result_in_use(&self, state: &DurableState, key: TaskKey) -> bool {
+        matches!(self.tasks.stage_of(key.task), Some(TaskStage::Arriving { result, .. })
+            if result.ran.result.is_err() || state.successors_of(key.task).next().is_some())
+    }
+
+    /// Ends the other run of a reported attempt. The reporting child has the lease afterwards.
+    pub(super) fn end_other_run(&mut self, state: &DurableState, run: &ReportedRun) {
+        let (attempt, key) = (run.attempt, run.attempt.key);
         let Some(second) = self.sched.second_child_of(key) else {
             return;
         };
-        if self.tasks.is_leased(attempt, child) {
+        if self.tasks.is_leased(attempt, run.child) {
             self.end_speculative_run(key);
-        } else if let Some(first) = self.sched.child_of(key)
-            && second == child
-            && self.tasks.is_leased(attempt, first)
+        } else if let Some((attempt_no, first)) =
+            self.tasks.stage_of(key.task).and_then(TaskStage::attempt)
+            && (attempt_no, second) == (attempt.attempt_no, run.child)
         {
+            let has_succeeded = self.sched.child_of(key).is_none();
+            if has_succeeded && (run.ran.result.is_err() || self.is_result_in_use(state, key)) {
+                return self.end_speculative_run(key);
+            }
             self.cancel_at(first, key);
             self.lease_to_second(key);
         }
@@ -112,7 +127,8 @@ impl Leases {
     /// Cancels the run of a task's leased attempt at one child.
     pub(super) fn cancel_at(&mut self, child: ChildId, key: TaskKey) {
         if let Some(link) = self.children.link_of(child)
-            && let Some((attempt_no, _)) = self.tasks.lease_of(key.task)
+            && let Some((attempt_no, _)) =
+                self.tasks.stage_of(key.task).and_then(TaskStage::attempt)
         {
             self.outbox.cancel(link, AttemptId { key, attempt_no });
         }
@@ -121,10 +137,14 @@ impl Leases {
     fn lease_to_second(&mut self, key: TaskKey) {
         let second = self.sched.end_first_run(key);
         if let Some(live) = self.tasks.get_mut(key.task)
-            && let (Some(second), TaskStage::Leased { child, .. }) = (second, &mut live.stage)
+            && let (Some(child), Some((attempt_no, _))) = (second, live.stage.attempt())
         {
-            *child = second;
             live.clock = live.speculative_clock;
+            let before =
+                std::mem::replace(&mut live.stage, TaskStage::Leased { attempt_no, child });
+            if let TaskStage::Arriving { result, .. } = before {
+                self.end_arrival(AttemptId { key, attempt_no }, &result);
+            }
         }
     }
 }

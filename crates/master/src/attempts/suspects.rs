@@ -7,6 +7,10 @@
 //! Workers may also die for unrelated reasons, so a task is a suspect only if it was present at
 //! most of the recent deaths. A worker has not died if it reconnects with the task, or if it was
 //! told to exit and returned its tasks.
+//!
+//! The last task of a run is present at every death, so a suspect fails only if another task has
+//! succeeded since it became a suspect. The more workers have died without the suspect, the more
+//! deaths are needed.
 
 use std::collections::VecDeque;
 
@@ -25,6 +29,10 @@ pub(crate) struct Suspects {
     waiting: VecDeque<(TaskId, Option<ChildId>)>,
     /// Workers that have ended with tasks.
     ended: u32,
+    /// The value of `ended` when a task has last succeeded.
+    survived_at: u32,
+    /// Whether the next suspect may run.
+    is_vacant: bool,
 }
 
 /// The workers that have ended while they had a task.
@@ -33,14 +41,16 @@ pub(crate) struct WorkerEnds {
     count: u8,
     /// The number of workers that had ended before the first of these.
     before: u32,
-    /// How many of the workers died while no other suspect could run.
+    /// The number of workers that had ended when the task became a suspect.
+    suspected_at: u32,
+    /// How many of the workers died while no other suspect could run, and other tasks survived.
     alone: u8,
 }
 
 impl WorkerEnds {
     /// Whether the task is to blame.
     pub fn prove_guilt(self) -> bool {
-        self.alone >= ALONE_MAX
+        u32::from(self.alone) >= ALONE_MAX + self.before.saturating_add(1).ilog2()
     }
 
     /// Notes that a worker that was taken for ended is back with the task.
@@ -75,8 +85,21 @@ impl Suspects {
                 ends.before = before;
             }
             ends.count = ends.count.saturating_add(1);
-            ends.alone = ends.alone.saturating_add(u8::from(is_alone));
+            if ends.count == SUSPICIOUS_MIN {
+                ends.suspected_at = self.ended;
+            }
+            if is_alone && self.survived_at >= ends.suspected_at {
+                ends.alone = ends.alone.saturating_add(1);
+            } else if is_alone && !self.waiting.is_empty() {
+                // Another suspect runs first, to show whether any task survives.
+                (self.current, self.is_vacant) = (None, true);
+            }
         }
+    }
+
+    /// Notes that a task has succeeded.
+    pub(super) fn note_survivor(&mut self) {
+        self.survived_at = self.ended;
     }
 
     /// Whether a task has to wait because another suspect may run. It is remembered then.
@@ -94,23 +117,17 @@ impl Suspects {
         if self.waiting.len() >= SUSPECTS_MAX {
             return false;
         }
-        match self.current {
-            Some(current) if current != task => {
-                self.waiting.push_back((task, avoid));
-                true
-            }
-            Some(_) | None => {
-                self.current = Some(task);
-                false
-            }
+        let must_wait = self.is_vacant || *self.current.get_or_insert(task) != task;
+        if must_wait {
+            self.waiting.push_back((task, avoid));
         }
+        must_wait
     }
 
-    /// Removes the suspect that may run, if it has its outcome. Returns whether it has.
-    pub(super) fn remove_ended(&mut self, state: &DurableState) -> bool {
-        self.current
-            .take_if(|task| !state.open.contains_key(task))
-            .is_some()
+    /// Returns whether it is the next suspect's turn, usually because the last has its outcome.
+    pub(super) fn take_turn(&mut self, state: &DurableState) -> bool {
+        let ended = self.current.take_if(|task| !state.open.contains_key(task));
+        std::mem::take(&mut self.is_vacant) || ended.is_some()
     }
 
     /// Takes the next suspect, unless one may run already.
@@ -131,6 +148,6 @@ impl Suspects {
 /// Workers that end with a task before it is a suspect.
 const SUSPICIOUS_MIN: u8 = 3;
 /// Workers that end with a suspect before it is given up. A second one makes an accident unlikely.
-const ALONE_MAX: u8 = 2;
+const ALONE_MAX: u32 = 2;
 /// Suspects at once: more than run on one worker.
 const SUSPECTS_MAX: usize = 256;

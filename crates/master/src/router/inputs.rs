@@ -132,7 +132,12 @@ impl Master {
             Frame::Speculate(frame) => leases.permit_speculation(state, link, &frame),
             Frame::Backlog(frame) => {
                 if let Some(child) = leases.children.child_at(link) {
-                    leases.sched.set_backlog(now, child, &frame);
+                    let unfit = frame
+                        .unfit_templates()
+                        .filter_map(|template| self.attempts.queues.classes.get(template));
+                    leases
+                        .sched
+                        .set_backlog(child, &frame, &Vec::from_iter(unfit));
                 }
             }
             Frame::JobEnded(frame) => {

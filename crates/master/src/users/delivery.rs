@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use muster_proto::batch::cut;
+use muster_proto::batch::cut_small;
 use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::machine::Output;
 use muster_proto::outcome::Outcome;
@@ -220,7 +220,7 @@ impl Watchers {
             }
             let mut unsent = watcher.unsent_count(&state.undelivered)
                 + (next.len() + watcher.queue.len()) as u64;
-            let mut batches = cut(next, Outcome::weight);
+            let mut batches = cut_small(next, Outcome::weight);
             if batches.is_empty() && watcher.open == 0 && watcher.in_flight.is_empty() {
                 // An empty frame tells the user that there is nothing left to wait for.
                 batches.push(Vec::new());

@@ -25,7 +25,7 @@ pub(crate) fn answer_demand(
     if let Some(child) = child {
         sched.set_has_pool(child, pools.is_ready(link));
     }
-    let waiting = sched.waiting_tasks();
+    let waiting = sched.waiting_tasks(child);
     let demand = pools.demand(link, &waiting, children, sched);
     out.push(send_now(link, demand));
 }

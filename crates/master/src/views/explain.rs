@@ -245,6 +245,7 @@ impl Explainer<'_> {
                 wait: until.since(now),
             },
             WaitReason::Drained => WaitCause::Drained,
+            WaitReason::FasterSite => WaitCause::FasterSite,
             WaitReason::NoTime => WaitCause::NoTime,
             WaitReason::AtLimit { most } => WaitCause::AtLimit { most },
             WaitReason::NoRoom => match self.queues.too_large().needed_bytes(task) {

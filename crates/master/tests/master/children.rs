@@ -182,6 +182,7 @@ fn links_of_a_wrong_role_are_closed() {
     let worker = harness.add_worker("w1", 1);
     let assign = Assign {
         scarce: Vec::new(),
+        usage_elsewhere: Vec::new(),
         master: MASTER,
         epoch: Epoch(1),
         templates: Vec::new(),

@@ -13,6 +13,7 @@ mod copies;
 mod dependents;
 mod drains;
 mod earlier_releases;
+mod free_shapes;
 mod golden;
 mod harness;
 mod host_faults;

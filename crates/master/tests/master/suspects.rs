@@ -69,3 +69,22 @@ fn a_worker_that_comes_back_with_its_tasks_had_not_ended() {
     let other = harness.add_worker("w2", 2);
     assert_eq!(harness.take_assigned(other).len(), 2, "no suspect");
 }
+
+#[test]
+fn the_last_task_of_a_run_survives_unrelated_evictions() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 2);
+    for evictions in 0..12 {
+        let worker = harness.add_worker(&format!("w{evictions}"), 2);
+        let assigned = harness.take_assigned(worker);
+        if [0, 11].contains(&evictions) {
+            harness.succeed(worker, assigned[0]);
+        }
+        kill(&mut harness, worker);
+    }
+    let outcomes = harness.outcomes();
+    assert_eq!(
+        outcomes.iter().filter(|outcome| outcome.is_done()).count(),
+        2
+    );
+}

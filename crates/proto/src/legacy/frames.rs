@@ -373,6 +373,7 @@ fn decode_assign(payload: &[u8]) -> Result<Frame, DecodeError> {
         });
     Ok(Assign {
         scarce: Vec::new(),
+        usage_elsewhere: Vec::new(),
         master,
         epoch,
         templates,

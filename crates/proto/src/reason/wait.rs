@@ -90,6 +90,8 @@ pub enum WaitCause {
     NoLargerJob { job: crate::wire::JobEnd },
     /// Like `Behind`, if some of the tasks `ahead` have a higher priority or another submitter.
     BehindOthers { ahead: TasksAhead },
+    /// Only a slow site has a free slot, and the other sites are expected to finish the task sooner.
+    FasterSite,
 }
 
 /// The queued tasks of a project that are served before a task, by the reason.
@@ -129,7 +131,10 @@ impl WaitCause {
     pub fn is_turn(&self) -> bool {
         matches!(
             self,
-            WaitCause::Behind { .. } | WaitCause::BehindOthers { .. } | WaitCause::Next
+            WaitCause::Behind { .. }
+                | WaitCause::BehindOthers { .. }
+                | WaitCause::Next
+                | WaitCause::FasterSite
         )
     }
 }

@@ -25,6 +25,8 @@ pub struct TaskProgress {
     pub is_awaited: bool,
     /// The number of times that it was moved from a host that could not run it. Not recorded.
     pub moves: u8,
+    /// Whether the parent wants to know when the task starts, to measure the link. Not recorded.
+    pub reports_start: bool,
 }
 
 tagged_fields!(TaskProgress {
@@ -37,7 +39,8 @@ tagged_fields!(TaskProgress {
         recomputes,
         lease_ahead,
         is_awaited,
-        moves
+        moves,
+        reports_start
     ],
 });
 
@@ -108,7 +111,7 @@ impl TaskProgress {
             .chain(self.checkpoint.as_ref().map(Checkpoint::weight))
             .sum::<usize>()
             + self.lease_ahead.as_ref().map_or(0, |_| LeaseAhead::WEIGHT)
-            + 128
+            + 160
     }
 }
 

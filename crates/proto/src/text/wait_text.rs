@@ -122,6 +122,7 @@ impl Display for WaitCause {
                 write!(f, "it is queued behind {}", counted(tasks, "other task"))
             }
             WaitCause::BehindOthers { ahead } => write!(f, "{ahead}"),
+            WaitCause::FasterSite => f.write_str("only a slow site has a free slot, and the other sites are expected to finish the task sooner"),
             WaitCause::Next => f.write_str("all suitable workers are busy"),
             WaitCause::NoDiskSpace { bytes } => write!(
                 f,

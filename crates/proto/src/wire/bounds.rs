@@ -7,8 +7,8 @@ use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, EXCLUDED_BYTES_MAX, EXCLUDED_MAX,
     FILE_BYTES_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, KILLED_PROCESSES_MAX, NAME_BYTES_MAX,
     OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX, PREDECESSORS_AHEAD_MAX, PREDECESSORS_MAX,
-    PREFERRED_MAX, PROCESS_LIMITS_MAX, RANGES_MAX, RECALLED_MAX, SHAPES_MAX, SUBMIT_NOTE_BYTES_MAX,
-    TAIL_BYTES_MAX, TASK_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
+    PREFERRED_MAX, PROCESS_LIMITS_MAX, RANGES_MAX, SHAPES_MAX, SHARING_PEOPLE_MAX,
+    SUBMIT_NOTE_BYTES_MAX, TAIL_BYTES_MAX, TASK_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
 };
 use crate::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Outcome, OutcomeKind, RunResult,
@@ -43,7 +43,7 @@ impl Bounded for Frame {
             Frame::Stop(frame) => all(&frame.attempts),
             Frame::Vacate(frame) => all(&frame.attempts),
             Frame::Speculate(frame) => all(&frame.attempts),
-            Frame::Backlog(frame) => frame.tasks.len() <= RECALLED_MAX,
+            Frame::Backlog(frame) => frame.is_within(),
             Frame::Addresses(frame) => frame.within(),
             Frame::JobEnded(frame) => all(&frame.attempts),
             Frame::Recall(frame) => all(&frame.attempts),
@@ -203,6 +203,11 @@ impl Bounded for Assign {
         all(&self.tasks)
             && all(&self.templates)
             && all(&self.scarce)
+            && self.usage_elsewhere.len() <= SHARING_PEOPLE_MAX
+            && self
+                .usage_elsewhere
+                .iter()
+                .all(|(name, _)| name.len() <= NAME_BYTES_MAX)
             && self.tasks.iter().all(|task| task.body.within())
             && self.templates.iter().all(|(_, template)| template.within())
     }

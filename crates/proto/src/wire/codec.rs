@@ -7,7 +7,7 @@ use crate::tagged::{self, DecodeError};
 use crate::tagged_fields;
 use crate::wire::bounds::Bounded;
 use crate::wire::frames::{Frame, FrameKind};
-use crate::wire::{Answer, VERSIONS};
+use crate::wire::{Answer, Startable, VERSIONS};
 
 /// Bytes before each payload: its length, its kind, its schema.
 pub const HEADER_BYTES: usize = 8;
@@ -208,18 +208,20 @@ fn decode_tagged(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> 
 }
 
 /// The tagged fields behind a payload that was released without any.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Trailer {
     /// The types of the lines of an explanation, or of the notes of a page of workers.
     kinds: Kinds,
     /// The person who asks for a site's data.
     person: Option<String>,
+    /// What a site with a backlog can start.
+    startable: Option<Startable>,
 }
 
 tagged_fields!(Trailer {
     fixed: [],
     required: [],
-    ignorable: [kinds, person],
+    ignorable: [kinds, person, startable],
 });
 
 impl Trailer {
@@ -235,15 +237,22 @@ impl Trailer {
             && find.person.is_some()
         {
             return Some(Trailer {
-                kinds: Kinds::default(),
                 person: find.person.clone(),
+                ..Trailer::default()
+            });
+        } else if let Frame::Backlog(backlog) = frame
+            && backlog.startable.is_some()
+        {
+            return Some(Trailer {
+                startable: backlog.startable.clone(),
+                ..Trailer::default()
             });
         } else {
             return None;
         };
         (kinds != Kinds::default()).then_some(Trailer {
             kinds,
-            person: None,
+            ..Trailer::default()
         })
     }
 
@@ -256,6 +265,8 @@ impl Trailer {
             self.kinds.apply_to(&mut page.notes);
         } else if let Frame::FindData(find) = frame {
             find.person = self.person;
+        } else if let Frame::Backlog(backlog) = frame {
+            backlog.startable = self.startable;
         }
     }
 }

@@ -311,12 +311,15 @@ pub struct Assign {
     /// The tasks among them that need workers which are scarce in the federation. A site with only
     /// such workers cannot know that.
     pub scarce: Vec<TaskId>,
+    /// What each person's tasks occupy at other sites, so that a foreman shares its site by the usage
+    /// of the whole project. The owner's name is empty. Replaces the previous list.
+    pub usage_elsewhere: Vec<(String, Resources)>,
 }
 
 tagged_fields!(Assign {
     fixed: [master, epoch, templates, tasks],
     required: [],
-    ignorable: [scarce],
+    ignorable: [scarce, usage_elsewhere],
 });
 
 /// An assigned task.

@@ -253,6 +253,29 @@ fn any_frame_may_end_with_fields_of_a_later_release() {
 }
 
 #[test]
+fn free_shapes_follow_the_released_payload_of_a_backlog() {
+    use muster_proto::wire::{FreeShape, Startable};
+
+    let Frame::Backlog(mut backlog) = crate::waste_samples::backlog() else {
+        panic!("the sample is a backlog");
+    };
+    let released = encoded(&backlog.clone().into());
+    backlog.startable = Some(Startable {
+        shapes: vec![FreeShape {
+            cores_milli: 2_000,
+            memory_bytes: 1 << 33,
+            workers: 3,
+            ..FreeShape::default()
+        }],
+        unfit: vec![muster_proto::TemplateId(7)],
+    });
+    let bytes = encoded(&backlog.clone().into());
+    // The first four bytes are the length.
+    assert!(bytes[4..].starts_with(&released[4..]));
+    assert_eq!(decoded(&bytes), Some(backlog.into()));
+}
+
+#[test]
 fn no_golden_file_is_without_its_kind() {
     let kinds = FrameKind::ALL.iter();
     let tagged = kinds.clone().filter(|kind| kind.has_tagged_fields());

@@ -123,6 +123,7 @@ fn assignment() -> Assign {
         pack: body().inputs.first().cloned(),
     };
     let progress = TaskProgress {
+        reports_start: false,
         is_awaited: true,
         moves: 0,
         lease_ahead: Some(muster_proto::task::LeaseAhead {
@@ -151,6 +152,7 @@ fn assignment() -> Assign {
     };
     Assign {
         scarce: Vec::new(),
+        usage_elsewhere: Vec::new(),
         master: MASTER,
         epoch: Epoch(2),
         templates: vec![(TemplateId(1), template())],

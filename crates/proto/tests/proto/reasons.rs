@@ -40,9 +40,9 @@ fn the_samples_lack_no_kind_of_note_or_wait() {
     }
     assert!(is_variant::<NoteKind>(note_kinds().len() - 1));
     assert!(!is_variant::<NoteKind>(note_kinds().len()));
-    // `BehindOthers` is newer than the golden frames, and has the next test.
-    assert!(is_variant::<WaitCause>(wait_causes().len()));
-    assert!(!is_variant::<WaitCause>(wait_causes().len() + 1));
+    // `BehindOthers` and `FasterSite` are newer than the golden frames, and have the next test.
+    assert!(is_variant::<WaitCause>(wait_causes().len() + 1));
+    assert!(!is_variant::<WaitCause>(wait_causes().len() + 2));
 }
 
 #[test]
@@ -57,9 +57,9 @@ fn a_wait_behind_priorities_and_people_names_each_and_survives_the_wire() {
         "it is queued behind 1 task with a higher priority and 2 earlier tasks of the same person, \
          and takes turns with 3 queued tasks of other people"
     );
-    let line = state_of_t7(CurrentState::Waiting(WaitCause::from(ahead).into()));
+    let line = |cause: WaitCause| state_of_t7(CurrentState::Waiting(cause.into())).into();
     let frame = Frame::from(ExplainReply {
-        lines: vec![line.into()],
+        lines: vec![line(ahead.into()), line(WaitCause::FasterSite)],
     });
     assert_eq!(decoded(&encoded(&frame)), Some(frame));
 }

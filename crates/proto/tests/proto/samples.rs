@@ -8,7 +8,6 @@ use muster_proto::outcome::{
     ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Loss, Outcome, OutcomeKind,
     Resource, ResourceUsage, ReturnedFile, RunResult,
 };
-use muster_proto::reason::Sentence;
 use muster_proto::task::{
     Algorithm, Argv, Command, Dependency, DependencyKind, FileAttributes, FileRef, InPlace,
     InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody,
@@ -16,10 +15,10 @@ use muster_proto::task::{
 };
 use muster_proto::wire::{
     Ack, Assign, Assigned, Cancel, CancelTasks, CancelWaiting, Cancelled, CatalogCancel, Delivered,
-    Demand, DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, Frame,
-    FrameKind, HeldAttempt, Hello, Inventory, Offer, Outcomes, PoolCapacity, Recall, ReplicaHello,
-    Reports, RetainFiles, Retention, RetireTemplates, Speculate, Started, Status, StatusReply,
-    Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Vacate, WaitingTasks, Watch,
+    Demand, DrainChange, DrainWindow, Drains, Explain, ExplainSubject, Frame, FrameKind,
+    HeldAttempt, Hello, Inventory, Offer, Outcomes, PoolCapacity, Recall, ReplicaHello, Reports,
+    RetainFiles, Retention, RetireTemplates, Speculate, Started, Status, StatusReply, Stop,
+    StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Vacate, WaitingTasks, Watch,
 };
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, MasterId, RelPath, Resources, Span, TaskId, TaskKey,
@@ -28,7 +27,7 @@ use muster_proto::{
 
 use crate::catalog;
 use crate::output_samples::{output_requests, peeked};
-use crate::status_samples::{about_data, about_processes, status_reply};
+use crate::status_samples::{about_data, about_processes, explained, status_reply};
 
 pub const MASTER: MasterId = MasterId(0x1122_3344_5566_7788);
 
@@ -232,6 +231,7 @@ pub fn second_samples() -> Vec<Frame> {
     vec![
         Frame::from(Assign {
             scarce: Vec::new(),
+            usage_elsewhere: Vec::new(),
             master: MASTER,
             epoch: Epoch(2),
             templates: vec![(TemplateId(1), Arc::clone(&template))],
@@ -282,6 +282,7 @@ pub fn third_samples() -> Vec<Frame> {
     vec![
         Frame::from(Assign {
             scarce: Vec::new(),
+            usage_elsewhere: Vec::new(),
             master: MASTER,
             epoch: Epoch(2),
             templates: vec![(TemplateId(1), Arc::clone(&template))],
@@ -553,6 +554,7 @@ fn assign() -> Frame {
     };
     Frame::from(Assign {
         scarce: Vec::new(),
+        usage_elsewhere: Vec::new(),
         master: MASTER,
         epoch: Epoch(2),
         templates: every
@@ -778,12 +780,6 @@ fn outcomes() -> Frame {
         outcomes: every_outcome(),
         open: 17,
     })
-}
-
-fn explained() -> Frame {
-    let lines = ["submitted", "t7 waits: größe"].map(Sentence::cut_text);
-    let lines = lines.into();
-    ExplainReply { lines }.into()
 }
 
 fn delivered() -> Frame {

@@ -4,8 +4,8 @@ use muster_proto::certificates::{RevokedKey, Successor, Trust, TrustList};
 use muster_proto::reason::Sentence;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{
-    CacheStatus, DataUnavailable, FileStatistics, FindData, FoundData, Frame, FrameKind,
-    LinkStatus, MasterProcess, SiteStatus, StatusReply, TaskCounts,
+    CacheStatus, DataUnavailable, ExplainReply, FileStatistics, FindData, FoundData, Frame,
+    FrameKind, LinkStatus, MasterProcess, SiteStatus, StatusReply, TaskCounts,
 };
 use muster_proto::{Digest, Epoch, MasterId, Peer, Role};
 
@@ -147,4 +147,10 @@ pub fn status_reply() -> Frame {
         }],
         ..StatusReply::default()
     })
+}
+
+pub fn explained() -> Frame {
+    let lines = ["submitted", "t7 waits: größe"].map(Sentence::cut_text);
+    let lines = lines.into();
+    ExplainReply { lines }.into()
 }

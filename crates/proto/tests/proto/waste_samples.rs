@@ -59,7 +59,8 @@ pub fn as_released(mut frame: Frame) -> Frame {
                 | Capabilities::LARGE_TASKS
                 | Capabilities::DESTINATIONS
                 | Capabilities::WHOLE_DIRECTORY
-                | Capabilities::OVERLAYS,
+                | Capabilities::OVERLAYS
+                | Capabilities::FETCH_REPORTS,
         );
     }
     frame
@@ -69,6 +70,7 @@ pub fn backlog() -> Frame {
     Frame::from(Backlog {
         master: MasterId(9),
         free_cores: 256,
+        startable: None,
         tasks: vec![TaskId(3), TaskId(300)],
     })
 }

@@ -39,6 +39,8 @@ def answer(
             error = error_of(_runner.loads(value))
             if explain is not None and isinstance(error, ModuleNotFoundError) and error.name:
                 explain(error, executable)
+            if outcome.code == _runner.MISSING_SOFTWARE:
+                _name_site(error, outcome)
             raise error
         if outcome.kind == "done":
             return value
@@ -56,11 +58,20 @@ def split(outcome: Outcome) -> Parts:
     path = {name: path for name, path, _ in outcome.outputs}.get(_runner.ANSWER)
     if path is not None:
         return printed, os.fspath(path) if os.path.exists(path) and os.path.getsize(path) else b""
-    if outcome.kind not in ("done", "output_missing") or len(printed) < _runner.LENGTH.size:
+    lacked_software = outcome.code == _runner.MISSING_SOFTWARE and _runner.ANSWER_MARK in printed
+    if not (lacked_software or outcome.kind in ("done", "output_missing")) or len(printed) < _runner.LENGTH.size:
         return printed, b""
     end = len(printed) - _runner.LENGTH.size
     begin = end - _runner.LENGTH.unpack(printed[end:])[0]
     return printed[: begin - len(_runner.ANSWER_MARK)], printed[begin:end]
+
+
+def _name_site(error: BaseException, outcome: Outcome) -> None:
+    """Adds the place that lacks a module or a library to the error's message."""
+    message = f"{error} (worker {outcome.worker} at site {outcome.site})"
+    error.args = (message,)
+    if isinstance(error, ImportError):
+        error.msg = message
 
 
 def _take_file(path: str) -> Any:

@@ -49,6 +49,9 @@ ANSWER = HIDDEN + "answer"
 ANSWER_MARK = b"\0muster-answer\0"
 #: The length field after a short result.
 LENGTH = struct.Struct("<I")
+#: The exit status of a call that lacked a module or a shared library. As for a missing program,
+#: Muster then tries another host.
+MISSING_SOFTWARE = 127
 #: Task listings show only the arguments before this marker.
 UNLISTED = "--data"
 #: The parts of a stored object begin at multiples of this, as vector instructions prefer.
@@ -486,13 +489,13 @@ def variables_set(variables: dict[str, str]) -> Iterator[None]:
         set_variables(before)
 
 
-def run(words: list[str], known: Server) -> bytes:
-    """Runs one call and returns its result."""
+def run(words: list[str], known: Server) -> tuple[int, bytes]:
+    """Runs one call, and returns its exit status and its result."""
     own = "%d.%d" % sys.version_info[:2]
     if words[0] != own:
-        return returned(("version", own, sys.executable))
+        return 0, returned(("version", own, sys.executable))
     if len(words) == 1:
-        return returned(("value", own, ""))
+        return 0, returned(("value", own, ""))
     try:
         variables = known.surround(words[2])
         if known.importer is not None:
@@ -503,9 +506,20 @@ def run(words: list[str], known: Server) -> bytes:
         is_many = words[3].startswith("*")
         function = known.function_of(words[3][is_many:])
         with variables_set(variables) if variables else contextlib.nullcontext():
-            return returned(("value", call(function, is_many, *load(words[4])), ""))
+            return 0, returned(("value", call(function, is_many, *load(words[4])), ""))
     except BaseException as error:
-        return returned(("raised", raised(error), sys.executable))
+        return MISSING_SOFTWARE if lacks_software(error) else 0, returned(("raised", raised(error), sys.executable))
+
+
+def lacks_software(error: BaseException) -> bool:
+    """Whether an exception says that this host lacks a module or a shared library."""
+    # Packages such as pandas and NumPy wrap the original error in an ImportError.
+    causes = [error, error.__context__] if isinstance(error, ImportError) else [error]
+    return any(
+        isinstance(cause, ModuleNotFoundError)
+        or (isinstance(cause, (ImportError, OSError)) and "cannot open shared object file" in repr(cause.args))
+        for cause in causes
+    )
 
 
 def read(link: socket.socket, count: int) -> bytes:
@@ -558,7 +572,7 @@ def main() -> None:
         number, length = struct.unpack("<II", read(link, 8))
         words = read(link, length).decode().split("\0")[2:]
         os.chdir(home)
-        answer = run(words, known)
+        status, answer = run(words, known)
         if os.getpid() != own:
             # A forked child of the function has returned here.
             os._exit(0)
@@ -570,7 +584,7 @@ def main() -> None:
             os.chdir(home)
             with open(ANSWER, "wb") as file:
                 file.write(answer)
-        link.sendall(struct.pack("<IiB", number, 0, childless()))
+        link.sendall(struct.pack("<IiB", number, status, childless()))
 
 
 if __name__ == "__main__":

@@ -19,9 +19,9 @@ use muster_proto::{Capabilities, Resources, Role, Span, Time};
 use rustc_hash::{FxBuildHasher, FxHashSet};
 
 use super::class::ClassTable;
+use super::free_shapes::SiteReport;
 use super::host_faults::HostRecord;
 use super::quarantine::Health;
-use super::recall::SiteBacklog;
 use super::resource_sum::{Occupancy, ResourceSum};
 use super::run_times::RunTimes;
 use super::task_table::TaskList;
@@ -126,13 +126,15 @@ pub(super) struct Child {
     pub id: ChildId,
     pub kind: ChildKind,
     pub site: String,
+    /// The number of the site in `estimates`.
+    pub site_number: u32,
     pub host: String,
     /// Equal for the workers that have the same programs, because they share a host.
     pub host_id: u64,
     /// What the runs of each class have shown there.
     pub host_records: SmallMap<u32, HostRecord>,
     /// What a foreman has reported on its present link.
-    pub backlog: Option<Box<SiteBacklog>>,
+    pub report: Option<Box<SiteReport>>,
     /// The name of its process.
     pub name: String,
     /// The sites below a foreman.
@@ -190,7 +192,8 @@ impl Child {
             host: String::new(),
             host_id: id.0.into(),
             host_records: SmallMap::new(),
-            backlog: None,
+            report: None,
+            site_number: 0,
             name: String::new(),
             sites_below: Vec::new(),
             joined,
@@ -261,7 +264,9 @@ impl Child {
 
     /// The slots and leases of a class.
     pub fn class_leases(&mut self, class: u32, request: &Request) -> &mut ClassLeases {
-        if self.by_class.len() >= CLASSES_CACHED_MAX && !self.by_class.contains_key(class) {
+        if self.by_class.len() >= CLASSES_CACHED_MAX + self.leases.length as usize
+            && !self.by_class.contains_key(class)
+        {
             self.by_class
                 .retain(|_, leases| leases.running + leases.prefetched > 0);
         }
@@ -284,18 +289,20 @@ impl Child {
     /// Whether the child has the resources to start a task of `class` immediately. The caller
     /// checks its eligibility.
     pub fn has_free_slot(&mut self, class: u32, request: &Request) -> bool {
+        if !self.has_room_for(request) {
+            return false;
+        }
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
         running < slots
             && self.health.allows_lease(self.leases.length)
-            && self.has_room_for(request)
             && self.leases.length < LEASES_PER_CHILD_MAX
     }
 
-    /// The number of tasks of `class` that it can start at once, as far as one kind of resource says.
+    /// The number of tasks of `class` that fit beside the running leases.
     pub fn free_slots(&mut self, class: u32, request: &Request) -> u32 {
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
         if self.has_free_slot(class, request) {
-            slots - running
+            (slots - running).min(self.unleased().slots(request))
         } else {
             0
         }
@@ -476,6 +483,29 @@ impl Child {
     /// Cores that no running lease asks for, in thousandths.
     pub fn free_cores_milli(&self) -> u64 {
         self.total.cores_milli - self.used.sum.cores_milli
+    }
+
+    /// Returns the resources that no running lease occupies.
+    pub fn unleased(&self) -> ResourceSum {
+        let mut free = self.total;
+        free.subtract_sum(&self.used.sum);
+        free
+    }
+
+    /// Whether the child is a foreman that reports waiting tasks.
+    pub fn has_backlog(&self) -> bool {
+        self.report
+            .as_ref()
+            .is_some_and(|site| !site.waiting.is_empty())
+    }
+
+    /// Returns the classes that have leases here, each with its number of running leases.
+    pub fn leased_classes(&self) -> impl Iterator<Item = (u32, u32)> {
+        let leased = self
+            .by_class
+            .iter()
+            .filter(|(_, leases)| leases.running + leases.prefetched > 0);
+        leased.map(|(class, leases)| (class, leases.running))
     }
 
     /// Returns what its running leases occupy.

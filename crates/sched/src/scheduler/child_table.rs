@@ -51,7 +51,7 @@ impl ChildTable {
     }
 
     /// Adds a child that is not known; it offers nothing yet.
-    pub fn insert(&mut self, id: ChildId, kind: ChildKind, site: &str, host: &str) {
+    pub fn insert(&mut self, id: ChildId, kind: ChildKind, site: &str, host: &str) -> u32 {
         let number = self.free.pop().unwrap_or(self.children.len() as u32);
         if number as usize == self.children.len() {
             self.children.push(None);
@@ -63,6 +63,7 @@ impl ChildTable {
         child.host = host.to_owned();
         self.children[number as usize] = Some(child);
         self.mark_changed(number);
+        number
     }
 
     /// Removes a child that holds nothing.
@@ -153,6 +154,14 @@ impl ChildTable {
         self.children[number as usize]
             .as_mut()
             .expect("a child is used only while it is known")
+    }
+
+    /// Returns a reference that becomes stale when the child leaves.
+    pub fn reference(&self, number: u32) -> ChildRef {
+        ChildRef {
+            joined: self.get(number).joined,
+            number,
+        }
     }
 
     /// The child that a reference was made for, unless it has left.

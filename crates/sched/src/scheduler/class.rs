@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::counted::Counted;
 use muster_proto::fit::{Request, TimeNeed};
+use muster_proto::sizes::Size;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::Command;
 use muster_proto::task::{Policy, Template};
@@ -13,6 +14,7 @@ use muster_proto::{Capabilities, MasterId, Span, TaskKey, TemplateId, Time};
 use rustc_hash::FxBuildHasher;
 
 use super::child_table::ChildRef;
+use super::ladder::StepNumbers;
 use super::placement::SlotKind;
 use super::resource_sum::ResourceSum;
 use super::scarcity::Supply;
@@ -74,6 +76,13 @@ pub enum LimitGroup {
 }
 
 impl ClassSpec {
+    pub(super) fn size(&self) -> Size {
+        Size {
+            resources: self.request.resources,
+            time: self.policy.wall_max.unwrap_or_default(),
+        }
+    }
+
     /// The class of the tasks that a master has of a template, without the limits of their submit.
     pub fn of(owner: MasterId, template: &Template) -> Self {
         Self {
@@ -123,6 +132,8 @@ pub(super) struct Class {
     /// What a child's release must be able to do for any of its tasks.
     pub needs: Capabilities,
     pub category: u32,
+    /// The number of its step in the ladder of sizes.
+    pub step: u32,
     /// The numbers of the shares of its project and of its submitter.
     pub master: u32,
     pub person: u32,
@@ -200,6 +211,7 @@ pub(super) struct ClassTable {
     classes: Vec<Option<Class>>,
     free: Vec<u32>,
     by_spec: BTreeMap<Arc<ClassSpec>, u32>,
+    steps: StepNumbers,
     pub projects: Shares<MasterId>,
     /// The people by project and name. The name of the owner is empty.
     pub people: Shares<(MasterId, String)>,
@@ -209,7 +221,7 @@ impl ClassTable {
     /// Returns the class with this specification, which gets one more user; none if there is no such class.
     pub fn acquire(&mut self, spec: &ClassSpec) -> Option<u32> {
         let number = *self.by_spec.get(spec)?;
-        self.get_mut(number).users += 1;
+        self.add_user(number);
         Some(number)
     }
 
@@ -226,6 +238,7 @@ impl ClassTable {
         }
         self.by_spec.insert(spec.clone(), number);
         self.classes[number as usize] = Some(Class {
+            step: self.steps.acquire(&spec),
             spec,
             needs: Capabilities::NONE,
             category,
@@ -248,6 +261,23 @@ impl ClassTable {
         number
     }
 
+    pub fn add_user(&mut self, number: u32) {
+        self.get_mut(number).users += 1;
+    }
+
+    /// Whether there is more than one class.
+    pub fn has_several(&self) -> bool {
+        self.by_spec.len() > 1
+    }
+
+    /// Notes that the queue of a class is no longer empty, or has become empty.
+    pub fn change_queued(&mut self, number: u32, filled: u32, emptied: u32) {
+        self.change_shares(number, |share, request| {
+            share.queues = share.queues + filled - emptied;
+            change_sum(&mut share.queued, request, filled, emptied);
+        });
+    }
+
     /// Takes one user away.
     pub fn release(&mut self, number: u32) {
         let class = self.get_mut(number);
@@ -262,6 +292,7 @@ impl ClassTable {
         }
         let class = self.classes[number as usize].take()?;
         self.by_spec.remove(&class.spec);
+        self.steps.release(class.step);
         self.projects.release(&class.spec.owner);
         self.people
             .release(&(class.spec.owner, class.spec.submitter.clone()));

@@ -2,23 +2,32 @@
 //! workers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound::Unbounded;
 
 use muster_proto::fit::{WHOLE_GPU, WorkerLimits, place_id};
 use muster_proto::limits::{EXCLUDED_BYTES_MAX, EXCLUDED_MAX, FEATURES_BYTES_MAX, SHAPES_MAX};
+use muster_proto::sizes::Size;
 use muster_proto::wire::WaitingTasks;
 use muster_proto::{MasterId, Span, TaskKey};
 
-use super::service_order::Turn;
+use super::ladder::Step;
+use super::service_order::{Rank, Turn};
 use super::{ChildId, ChildKind, Scheduler};
 
 impl Scheduler {
     /// Returns the tasks that wait for a slot, grouped by their requirements. A class with a limit
     /// contributes only as many tasks as the limit permits.
-    pub fn waiting_tasks(&self) -> Vec<WaitingTasks> {
+    ///
+    /// `child` is the foreman whose pools ask, or `None` for the pools of this process. Leases that
+    /// are overdue at other sites count as waiting.
+    pub fn waiting_tasks(&self, child: Option<ChildId>) -> Vec<WaitingTasks> {
         let mut waiting: Vec<WaitingTasks> = Vec::new();
-        for rank in self.order.all() {
-            let tasks = self.describe_class(rank.class);
+        for tasks in self
+            .describe_queues()
+            .into_iter()
+            .chain(self.describe_overdue(child))
+        {
             if tasks.features.len() > FEATURES_BYTES_MAX {
                 continue;
             }
@@ -35,42 +44,122 @@ impl Scheduler {
         waiting
     }
 
+    /// Describes each queue in the order of service. Many queues are summarised by steps.
+    fn describe_queues(&self) -> Vec<WaitingTasks> {
+        let Some(steps) = self.order.steps() else {
+            return self
+                .order
+                .all()
+                .iter()
+                .map(|rank| self.describe_class(rank.class))
+                .collect();
+        };
+        let steps = Vec::from_iter(steps);
+        let parts = (SHAPES_MAX / 4 / steps.len().max(1)).clamp(1, PARTS_PER_STEP_MAX);
+        let described = steps
+            .iter()
+            .flat_map(|step| self.describe_step(step, parts));
+        BTreeMap::from_iter(described).into_values().collect()
+    }
+
+    /// Divides the first classes of a step into `parts` of similar sizes, each with its largest size.
+    /// The smallest classes are listed exactly, because a pool's workers may fit only these.
+    fn describe_step(&self, step: &Step, parts: usize) -> Vec<(Rank, WaitingTasks)> {
+        let measures: [fn(&Size) -> u64; 4] = [
+            |size| size.resources.cores_milli.into(),
+            |size| size.resources.memory_bytes,
+            |size| size.resources.disk_bytes,
+            |size| size.time.0,
+        ];
+        let smallest = BTreeSet::from_iter(
+            measures
+                .into_iter()
+                .filter_map(|measure| step.smallest_by(measure)),
+        );
+        let with_size = |rank: Rank| (self.classes.get(rank.class).spec.size(), rank);
+        let others = step
+            .fitting(Unbounded, |_| true)
+            .filter(|rank| !smallest.contains(rank));
+        let mut others = Vec::from_iter(others.take(CLASSES_PER_STEP_MAX).map(with_size));
+        others.sort_unstable();
+        let smallest = Vec::from_iter(smallest.into_iter().map(with_size));
+        let mut allowed = None;
+        let describe = |part: &[(Size, Rank)]| {
+            let first = part.iter().map(|(_, rank)| *rank).min()?;
+            let largest = part.iter().map(|(size, _)| *size).reduce(Size::max_each)?;
+            let mut tasks = self.describe_class(first.class).with_size(largest);
+            let queued = part
+                .iter()
+                .map(|(_, rank)| u64::from(self.classes.get(rank.class).queue.length));
+            // The classes of a step share their limits.
+            let allowed = allowed.get_or_insert_with(|| u64::from(self.allowed_count(first.class)));
+            tasks.count = queued.sum::<u64>().min(*allowed);
+            *allowed -= tasks.count;
+            Some((first, tasks))
+        };
+        smallest
+            .chunks(1)
+            .chain(others.chunks(others.len().div_ceil(parts).max(1)))
+            .filter_map(describe)
+            .collect()
+    }
+
+    fn describe_overdue(&self, child: Option<ChildId>) -> impl Iterator<Item = WaitingTasks> {
+        let mut by_class: BTreeMap<u32, WaitingTasks> = BTreeMap::new();
+        for task in self.overdue_for_pools(child) {
+            let task = self.tasks.get(task);
+            let first = || WaitingTasks {
+                count: 0,
+                first: task.key.task,
+                ..self.describe_class(task.class)
+            };
+            by_class.entry(task.class).or_insert_with(first).count += 1;
+        }
+        by_class.into_values()
+    }
+
     /// Sorts the demand of all projects into the order of service, for the pools of this site.
     ///
     /// Where projects or people take turns, their entries are split and interleaved, by the cores
     /// that each would then use here. The pieces grow along the list, so that it stays short.
     pub fn sort_demand(&self, mut waiting: Vec<WaitingTasks>) -> Vec<WaitingTasks> {
-        let person_of =
-            |tasks: &WaitingTasks| (tasks.master, tasks.submitter.clone().unwrap_or_default());
+        waiting.sort_by_key(|tasks| (Reverse(tasks.priority), tasks.first));
+        let mut entries_left = waiting.len();
+        // For each person, the cores that are already listed and the remaining entries.
+        let mut people: BTreeMap<(MasterId, String), (u64, VecDeque<WaitingTasks>)> =
+            BTreeMap::new();
+        for tasks in waiting {
+            let person = (tasks.master, tasks.submitter.clone().unwrap_or_default());
+            let (_, queue) = people.entry(person).or_default();
+            queue.push_back(tasks);
+        }
         let mut project_cores: BTreeMap<MasterId, u64> = BTreeMap::new();
-        let mut person_cores: BTreeMap<(MasterId, String), u64> = BTreeMap::new();
         let mut sorted = Vec::new();
         loop {
-            let turns = waiting.iter().map(|tasks| {
-                let person = person_of(tasks);
-                let of_project = project_cores.get(&tasks.master).copied().unwrap_or(0);
-                let of_person = person_cores.get(&person).copied().unwrap_or(0);
-                Turn {
-                    project_usage: self
-                        .classes
-                        .projects
-                        .weighted_cores(&tasks.master, of_project),
-                    project: tasks.master.0,
-                    priority: Reverse(tasks.priority),
-                    person_usage: self.classes.people.weighted_cores(&person, of_person),
-                    position: tasks.first.0,
-                }
-            });
-            let Some((_, index)) = turns.zip(0..).min() else {
+            people.retain(|_, (_, queue)| !queue.is_empty());
+            let has_rivals = people.len() > 1;
+            let next = people
+                .iter_mut()
+                .min_by_key(|(person, (of_person, queue))| {
+                    let tasks = &queue[0];
+                    let of_project = project_cores.get(&tasks.master).copied().unwrap_or(0);
+                    Turn {
+                        project_usage: self
+                            .classes
+                            .projects
+                            .weighted_cores(&tasks.master, of_project),
+                        project: tasks.master.0,
+                        priority: Reverse(tasks.priority),
+                        person_usage: self.classes.people.weighted_cores(person, *of_person),
+                        position: tasks.first.0,
+                    }
+                });
+            let Some((_, (of_person, queue))) = next else {
                 return sorted;
             };
-            let mut piece = waiting[index].clone();
+            let mut piece = queue[0].clone();
             let each = u64::from(piece.resources.cores_milli.max(1));
-            let of_person = person_cores.entry(person_of(&piece)).or_default();
-            let has_rivals = waiting
-                .iter()
-                .any(|tasks| person_of(tasks) != person_of(&piece));
-            if has_rivals && sorted.len() + waiting.len() < SHAPES_MAX {
+            if has_rivals && sorted.len() + entries_left < SHAPES_MAX {
                 // Tasks that share a GPU stay together, because they go into one job.
                 let least = WHOLE_GPU / piece.request().milli_of_each_gpu();
                 piece.count = piece.count.min((*of_person / each / 4).max(least.into()));
@@ -78,9 +167,14 @@ impl Scheduler {
             for cores in [of_person, project_cores.entry(piece.master).or_default()] {
                 *cores = cores.saturating_add(piece.count.saturating_mul(each));
             }
-            waiting[index].count -= piece.count;
-            waiting.retain(|tasks| tasks.count > 0);
-            sorted.push(piece);
+            queue[0].count -= piece.count;
+            if queue[0].count == 0 {
+                queue.pop_front();
+                entries_left -= 1;
+            }
+            if piece.count > 0 || sorted.is_empty() {
+                sorted.push(piece);
+            }
         }
     }
 
@@ -137,15 +231,22 @@ impl Scheduler {
 
     /// Returns the number of ready tasks of a class that its limits allow to start.
     pub(super) fn startable_count(&self, class: u32) -> u32 {
+        self.classes
+            .get(class)
+            .queue
+            .length
+            .min(self.allowed_count(class))
+    }
+
+    /// Returns the number of further tasks that the limits of a class allow.
+    fn allowed_count(&self, class: u32) -> u32 {
         let class = self.classes.get(class);
         if self.limit_of_group(&class.spec).is_some() {
             return 0;
         }
-        let room = self
-            .limits
+        self.limits
             .room(&class.spec)
-            .min(self.project.room(&class.spec.of_project));
-        class.queue.length.min(room)
+            .min(self.project.room(&class.spec.of_project))
     }
 
     fn describe_class(&self, number: u32) -> WaitingTasks {
@@ -191,3 +292,7 @@ impl Scheduler {
 
 /// The directories that are remembered of one worker.
 const UNSEEN_PLACES_MAX: usize = 64;
+/// The entries of the demand for one step, besides its smallest classes.
+const PARTS_PER_STEP_MAX: usize = 8;
+/// The classes of a step that are counted. Pools ask again while they grow.
+const CLASSES_PER_STEP_MAX: usize = 1_024;

@@ -167,7 +167,7 @@ impl Scheduler {
         self.drains.has_pool
             && own.spec.time_need.is_none()
             && worker.ends.is_some_and(would_fit)
-            && self.classes.iter().nth(1).is_some()
+            && self.classes.has_several()
     }
 
     /// Records how long a child has left until it exits on its own.

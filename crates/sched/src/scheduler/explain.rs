@@ -66,6 +66,8 @@ pub enum WaitReason {
     Behind(TasksAhead),
     /// It is next, and every child that could run it is busy.
     NoRoom,
+    /// Only a slow site has a free slot, and the other sites are expected to finish sooner.
+    FasterSite,
 }
 
 impl WaitReason {
@@ -79,6 +81,7 @@ impl WaitReason {
                 | WaitReason::Paced
                 | WaitReason::Behind(_)
                 | WaitReason::NoRoom
+                | WaitReason::FasterSite
         )
     }
 }
@@ -183,6 +186,14 @@ impl Scheduler {
             .or_else(|| self.limit_of(number))
         {
             return Some(reason);
+        }
+        let is_unused = |child: &Child| {
+            self.slow_sites.is_held(child.id)
+                && child.unleased().holds(&spec.request)
+                && self.could_run(number, child)
+        };
+        if self.children.iter().any(is_unused) {
+            return Some(WaitReason::FasterSite);
         }
         let ahead = self.tasks_ahead(task);
         Some(if ahead == TasksAhead::default() {

@@ -23,6 +23,7 @@ use muster_proto::outcome::{Failure, RunResult};
 use muster_proto::reason::HostFailure;
 use muster_proto::submit::SubmitKey;
 use muster_proto::task::{TaskBody, Template};
+use muster_proto::text::missing_part::MissingPart;
 use muster_proto::{MasterId, Span, TaskKey, Time};
 
 use super::child::Child;
@@ -129,7 +130,7 @@ struct FailureReport {
 enum Symptom {
     /// It has succeeded, or run for long.
     Works,
-    /// The program, or a program that it calls, is missing or cannot be executed.
+    /// The program, or a program, module or library that it needs, is missing or cannot be executed.
     CannotStart,
     /// The same, after the task has run for long.
     LacksProgramLate,
@@ -356,7 +357,11 @@ impl Scheduler {
         let category = self.categories.get(self.classes.get(class).category);
         let is_early = (category.run_times.recent()).is_none_or(|usual| wall + wall < usual);
         let is_at_once = wall < SURELY_AT_ONCE || wall < AT_ONCE_MAX && is_early;
-        match (symptom_of_failure(failure), is_at_once) {
+        let mut symptom = symptom_of_failure(failure);
+        if symptom == Symptom::AtOnce && MissingPart::is_software(&run.ran.stderr.tail) {
+            symptom = Symptom::CannotStart;
+        }
+        match (symptom, is_at_once) {
             (Symptom::CannotStart, false) => Symptom::LacksProgramLate,
             (_, false) => Symptom::Works,
             // A batch system runs a job's script once, whatever its exit code.

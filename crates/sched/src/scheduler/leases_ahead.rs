@@ -18,7 +18,7 @@ impl Scheduler {
     }
 
     /// Whether a child may start a task of the class without asking: it could run the task, the task
-    /// prefers no other, and no limit applies that only the master can count.
+    /// prefers no other, its CPUs are not slow, and no limit applies that only the master can count.
     pub fn may_start_alone(&self, class: ClassId, child: ChildId) -> bool {
         let spec = &self.classes.get(class.0).spec;
         self.children.find(child).is_some_and(|number| {
@@ -29,6 +29,8 @@ impl Scheduler {
             spec.group.is_none()
                 && spec.of_project.is_empty()
                 && !prefers_other
+                && (self.estimates.site_count < 2
+                    || !self.has_slow_cpus(class.0, child.site_number))
                 && (spec.policy.algorithm != Algorithm::FastestTime
                     || self.is_fastest(class.0, number))
                 && self.could_run(class.0, child)
@@ -64,7 +66,11 @@ impl Scheduler {
     /// Whether any child could start a task like this leased one at once. Costs O(children).
     pub fn has_free_slot_for(&mut self, key: TaskKey) -> bool {
         let class = self.tasks.find(key).map(|task| self.tasks.get(task).class);
-        class.is_some_and(|class| self.free_slots(class) > 0)
+        class.is_some_and(|class| {
+            let mut children = self.children.numbers().into_iter();
+            children
+                .any(|child| self.startable_at(class, child) > 0 && !self.is_too_slow(class, child))
+        })
     }
 }
 

@@ -27,7 +27,7 @@ impl Scheduler {
         if fitting.is_none()
             && let Some(rank) = self.rank(class)
         {
-            self.order.park(rank);
+            self.order.park(rank, self.classes.get(class).spec.size());
         }
     }
 
@@ -41,7 +41,8 @@ impl Scheduler {
                 .iter()
                 .any(|child| self.fits(class, self.children.get(*child)))
             {
-                self.order.unpark(class, self.rank(class));
+                self.order
+                    .unpark(class, self.rank(class), self.classes.get(class).spec.size());
             }
         }
     }

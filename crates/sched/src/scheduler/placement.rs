@@ -2,7 +2,7 @@
 //!
 //! One call of [`Scheduler::place`] goes through these steps:
 //!
-//! 1. `serve_heads` picks the class whose turn it is (see `service_order`).
+//! 1. `pass` picks the class whose turn it is (see `service_order`).
 //! 2. `serve_class` checks its limits, and takes tasks from the head of its queue.
 //! 3. `choose_child` collects the children with a free slot or, failing that, the children that may
 //!    prefetch. The task's algorithm picks one of them.
@@ -19,14 +19,11 @@ use std::num::NonZeroU32;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use muster_proto::task::{Algorithm, FileRef};
-use muster_proto::{Span, TaskKey, Time};
+use muster_proto::{Span, TaskKey};
 
 use super::child_table::ChildRef;
-use super::scarcity::Supply;
-use super::service_order::{Rank, Turn};
-use super::shares::REPLY;
+use super::estimates::{COMPARED_RUN_MIN, SITES_COMPARED_MAX, is_large};
 use super::task_table::{NO_TASK, SchedulingState};
-use super::transfers::is_large;
 use super::{ChildId, ChildKind, Scheduler, WaitReason};
 
 /// A task that goes to a child.
@@ -62,203 +59,10 @@ pub(super) enum SlotKind {
     Prefetched,
 }
 
-/// What a pass over the classes has found.
-#[derive(Debug, Default)]
-pub(super) struct Pass {
-    /// The classes that have found no slot, in the order of service.
-    pub blocked: Vec<u32>,
-    /// Since when, and until when, slots are kept for a master that has received less than others.
-    held_from: Option<Time>,
-    pub held_until: Option<Time>,
-}
-
 impl Scheduler {
-    /// Leases ready tasks to children, at most `budget` of them, and appends the placements to `out`.
-    ///
-    /// Costs O(log n) per placement under `Algorithm::FirstCome`, O(children that changed) under the others.
-    pub fn place(
-        &mut self,
-        budget: usize,
-        inputs: &dyn TaskInputs,
-        out: &mut Vec<Placement>,
-    ) -> PlacementProgress {
-        let reshaped = self.children.take_reshaped();
-        reshaped
-            .iter()
-            .for_each(|child| self.reservations.release(*child));
-        self.unpark_fitting(&reshaped);
-        self.update_supplies();
-        self.group_new_tasks(inputs);
-        self.classes.projects.count_until(self.now);
-        self.classes.people.count_until(self.now);
-        self.reservations.begin_pass(self.now);
-        self.reopen_released();
-        let full = out.len() + budget;
-        let mut progress = self.run_pass(full, inputs, out);
-        for _ in 1..PASSES_MAX {
-            if progress == PlacementProgress::BudgetSpent || !self.reopen_released() {
-                break;
-            }
-            progress = self.run_pass(full, inputs, out);
-        }
-        self.displace_prefetched();
-        self.overtake_at_sites();
-        if !self.hand_over(full, out) {
-            progress = PlacementProgress::BudgetSpent;
-        }
-        self.classes.projects.note_parts(&self.total);
-        self.classes.people.note_parts(&self.total);
-        progress
-    }
-
-    /// Goes through the order of service once.
-    fn run_pass(
-        &mut self,
-        full: usize,
-        inputs: &dyn TaskInputs,
-        out: &mut Vec<Placement>,
-    ) -> PlacementProgress {
-        self.pass.blocked.clear();
-        self.pass.held_until = None;
-        self.project.clear_awaited();
-        for supply in [Supply::Scarce, Supply::Ample] {
-            if self.serve_heads(supply, full, inputs, out) == PlacementProgress::BudgetSpent {
-                return PlacementProgress::BudgetSpent;
-            }
-        }
-        // Only a complete pass shows that a class no longer needs its reserved workers.
-        let (blocked, classes) = (&self.pass.blocked, &self.classes);
-        self.reservations.trim(|class| {
-            if blocked.contains(&class) {
-                classes.get(class).queue.length
-            } else {
-                0
-            }
-        });
-        PlacementProgress::Complete
-    }
-
-    /// Serves the classes of one supply, always the class whose turn it is.
-    fn serve_heads(
-        &mut self,
-        supply: Supply,
-        full: usize,
-        inputs: &dyn TaskInputs,
-        out: &mut Vec<Placement>,
-    ) -> PlacementProgress {
-        let mut heads = self.order.heads(supply);
-        let replying = if heads.is_empty() {
-            None
-        } else {
-            self.replying_master()
-        };
-        while let Some((turn, index)) = heads.iter().map(|rank| self.turn_of(rank)).zip(0..).min()
-            && !self.is_saturated()
-        {
-            if out.len() >= full {
-                return PlacementProgress::BudgetSpent;
-            }
-            let class = heads[index].class;
-            // Among rivals, each placement may change whose turn it is.
-            let is_alone = heads.len() == 1 && replying.is_none();
-            let most = if is_alone { full } else { out.len() + 1 };
-            if let Some((usage, until)) = replying
-                && usage < turn.project_usage
-                && self.is_long(class)
-            {
-                self.pass.held_until = Some(until);
-                self.order.skip_head(&mut heads, index);
-            } else if self.serve_class(class, most, inputs, out) {
-                self.order.renew_head(&mut heads, index);
-            } else {
-                self.order.skip_head(&mut heads, index);
-            }
-        }
-        PlacementProgress::Complete
-    }
-
-    fn turn_of(&self, rank: &Rank) -> Turn<u128> {
-        Turn {
-            project_usage: self.classes.projects.expected(rank.master, &self.total),
-            project: rank.master.into(),
-            priority: rank.priority,
-            person_usage: self.classes.people.expected(rank.person, &self.total),
-            position: rank.position,
-        }
-    }
-
-    /// Returns the usage of a master for which free slots are kept, and until when.
-    ///
-    /// A master that sends its next task only after a result has nothing queued at the moment when
-    /// its slot becomes free. Without a short wait it would lose that slot to a long task of another
-    /// master.
-    fn replying_master(&mut self) -> Option<(u128, Time)> {
-        let replying = self.classes.projects.replying(&self.total)?;
-        self.may_hold().then_some(replying)
-    }
-
-    /// Lets all classes look again at the workers whose reservations have ended. Returns whether
-    /// there were any.
-    fn reopen_released(&mut self) -> bool {
-        let mut has_reopened = false;
-        while let Some(worker) = self.reservations.pop_released() {
-            self.children.mark_changed(worker);
-            has_reopened = true;
-        }
-        has_reopened
-    }
-
-    /// Decides again which classes need scarce workers, if workers or such classes have come or gone.
-    fn update_supplies(&mut self) {
-        self.apply_census();
-        let scarce = self
-            .order
-            .open()
-            .iter()
-            .take_while(|rank| rank.supply == Supply::Scarce);
-        self.census
-            .set_waiting(scarce.map(|rank| self.classes.get(rank.class).spec.request.resources));
-        self.apply_census();
-    }
-
-    fn apply_census(&mut self) {
-        if !self.census.take_changed() {
-            return;
-        }
-        let changed = self.classes.iter().filter_map(|(number, class)| {
-            let supply = self.census.supply_for(&class.spec.request.resources);
-            (supply != class.supply).then_some((number, supply))
-        });
-        for (class, supply) in Vec::from_iter(changed) {
-            let old = self.rank(class);
-            self.classes.get_mut(class).supply = supply;
-            self.update_rank(class, old);
-        }
-    }
-
-    /// Whether further classes need not be looked at: no core is free, and so many classes are
-    /// blocked that hardly any could prefetch.
-    fn is_saturated(&self) -> bool {
-        self.pass.blocked.len() == BLOCKED_MAX && self.free_cores_milli() == 0
-    }
-
-    /// Whether slots may be kept now: for a second in each minute at most, so that a master that always replies late costs others little.
-    fn may_hold(&mut self) -> bool {
-        let now = self.now;
-        let begun = self.pass.held_from.filter(|from| *from + LONG_RUN > now);
-        let from = *self.pass.held_from.insert(begun.unwrap_or(now));
-        from + REPLY > now
-    }
-
-    /// Whether the tasks of a class usually take so long that waiting for another master's costs little beside.
-    fn is_long(&self, class: u32) -> bool {
-        self.usual_run_time(class)
-            .is_none_or(|usual| usual > LONG_RUN)
-    }
-
     /// Places tasks of one class until another class is due, `out` has `full` entries, or no child
     /// has a slot. Returns whether the class may place more tasks in this pass.
-    fn serve_class(
+    pub(super) fn serve_class(
         &mut self,
         class: u32,
         full: usize,
@@ -318,7 +122,7 @@ impl Scheduler {
     }
 
     /// Leases a task that has left its queue, and notes what the child will fetch.
-    fn lease_with_inputs(
+    pub(super) fn lease_with_inputs(
         &mut self,
         task: u32,
         child: u32,
@@ -343,14 +147,15 @@ impl Scheduler {
                 .iter()
                 .for_each(|file| holder.files.insert(*file, holder.kind.files_max()));
         }
-        if self.foremen > 0 && !inputs.is_empty() {
-            self.transfers
-                .begin_lease(self.now, task, class, holder, inputs);
-        }
-        Placement {
+        let placement = Placement {
             key: self.tasks.get(task).key,
             child: holder.id,
+        };
+        if self.has_distant_children() {
+            self.estimates
+                .begin_fetch(self.now, task, self.children.get(child), inputs);
         }
+        placement
     }
 
     /// Adds the children that changed since the class's last look to its candidates.
@@ -361,18 +166,6 @@ impl Scheduler {
             let changed = self.children.changed_since(class.seen);
             class.free_slots.extend(changed);
             class.seen = last_change;
-        }
-    }
-
-    /// Notes that a class waits for a slot, so that other classes leave it the slots that become
-    /// free.
-    fn mark_blocked(&mut self, class: u32) {
-        self.park_if_unfit(class);
-        if self.pass.blocked.len() < BLOCKED_MAX
-            && !self.order.parked().contains(&class)
-            && !self.pass.blocked.contains(&class)
-        {
-            self.pass.blocked.push(class);
         }
     }
 
@@ -408,17 +201,25 @@ impl Scheduler {
         inputs: &mut Vec<FileRef>,
     ) -> Option<(u32, SlotKind)> {
         let avoid = self.child_to_avoid(class, task);
-        if !self.affinities.is_empty()
-            && let Some(child) = self.preferred_child(class, task)
-        {
-            inputs.clear();
-            return Some((child, SlotKind::Running));
-        }
         let algorithm = self.classes.get(class).spec.policy.algorithm;
         let key = self.tasks.get(task).key;
         inputs.clear();
-        if algorithm == Algorithm::CachedFiles || self.own_policy.is_some() || self.foremen > 0 {
+        if algorithm == Algorithm::CachedFiles
+            || self.own_policy.is_some()
+            || self.has_distant_children()
+        {
             task_inputs.for_each_input(key, &mut |file| inputs.push(file));
+            self.estimate_with(class, inputs);
+        }
+        if !self.recalled.is_empty()
+            && let Some(place) = self.recall_target(class, task)
+        {
+            return Some(place);
+        }
+        if !self.affinities.is_empty()
+            && let Some(child) = self.preferred_child(class, task)
+        {
+            return Some((child, SlotKind::Running));
         }
         let is_choosy = self.too_small.contains_key(&key)
             || self.has_moved_tasks() && self.moves_of(key) > 0
@@ -449,8 +250,9 @@ impl Scheduler {
 
     /// Whether the choice of a site matters enough for a task to compare several sites.
     fn compares_sites(&self, class: u32, inputs: &[FileRef]) -> bool {
-        self.foremen > 0
-            && (inputs.iter().any(is_large) || self.usual_run_time(class) >= Some(COMPARED_RUN_MIN))
+        (self.foremen > 1 || self.estimates.site_count > 1)
+            && (inputs.iter().any(is_large)
+                || self.typical_task(class).run_time >= COMPARED_RUN_MIN)
     }
 
     /// Returns the recent run time of a class at one child, if the child has run such a task.
@@ -459,12 +261,22 @@ impl Scheduler {
         self.children.get(child).run_times.get(category)?.recent()
     }
 
-    /// Returns the candidate that is expected to finish a task first. `unmeasured` is the run time
-    /// that is assumed for a child that has run no such task.
+    /// Returns the candidate that is expected to deliver a task first. A site at which the task would
+    /// join other waiting tasks comes last. `unmeasured` is the run time that is assumed for a child
+    /// that has run no such task.
     fn fastest_candidate(&self, class: u32, inputs: &[FileRef], unmeasured: Span) -> Option<u32> {
-        self.candidate_with_least(|sched, child| {
-            sched.transfers.transfer_time(child, inputs)
-                + sched.run_time_at(class, child).unwrap_or(unmeasured)
+        self.candidate_with_least(|sched, number| {
+            let child = sched.children.get(number);
+            let download = sched
+                .estimates
+                .site(child.site_number)
+                .download_time(sched.now, inputs, 0);
+            let delay = sched.turnaround(class, child.site_number).usual
+                - sched.typical_task(class).run_time;
+            (
+                child.has_backlog() && sched.is_full_site(class, number),
+                download + sched.run_time_at(class, number).unwrap_or(unmeasured) + delay,
+            )
         })
     }
 
@@ -520,7 +332,7 @@ impl Scheduler {
         let class = self.tasks.get(task).class;
         let mut candidates = std::mem::take(&mut self.candidates);
         candidates.retain(|child| self.could_run_task(task, child.number));
-        let is_free = |it: &ChildRef| !self.is_busy_site(class, self.children.get(it.number));
+        let is_free = |child: &ChildRef| !self.is_full_site(class, child.number);
         if candidates.iter().any(is_free) {
             candidates.retain(is_free);
         }
@@ -568,63 +380,49 @@ impl Scheduler {
     }
 
     /// Whether a child is still known and has a slot of this kind for the class.
-    pub(super) fn has_slot(&mut self, number: u32, child: ChildRef, kind: SlotKind) -> bool {
-        let is_known = self.children.resolve(child).is_some();
-        if !is_known
-            || !self.could_run(number, self.children.get(child.number))
-            || self.is_behind_with_uploads(number, self.children.get(child.number))
-        {
+    pub(super) fn has_slot(&mut self, class: u32, child: ChildRef, kind: SlotKind) -> bool {
+        let Some(known) = self.children.resolve(child) else {
             return false;
-        }
-        let class = self.classes.get(number);
-        let placeable = self.children.placeable();
-        let known = self.children.get_mut(child.number);
-        let request = &class.spec.request;
-        match kind {
-            SlotKind::Running => {
-                known.has_free_slot(number, request) && self.leaves_room(number, child.number)
-            }
-            SlotKind::Prefetched if Self::unused_slots(number, request, known) > 0 => true,
+        };
+        let has_space = match kind {
+            SlotKind::Running => known.has_free_slot(class, &self.classes.get(class).spec.request),
             SlotKind::Prefetched => {
-                let mean = self.categories.get(class.category).run_times.recent();
-                // A prefetched task starts whenever its child has a slot, which would defeat
-                // `--delay`. It would also hold resources of the project while it only waits, or lose
-                // the time that it needs of its worker.
-                let may_wait = class.spec.start_interval.is_none()
-                    && class.spec.of_project.is_empty()
-                    && class.spec.time_need.is_none();
-                let Some(mean) = mean.filter(|_| !class.was_recalled && may_wait) else {
-                    return false;
-                };
-                // Half of the queue is kept back, so that the last tasks go to the children that are idle first.
-                let share = u64::from(class.queue.length) / (2 * placeable);
-                let has_several =
-                    self.classes.projects.is_contended() || self.classes.people.is_contended();
-                if !known.may_prefetch(number, request, mean, share, has_several) {
-                    return false;
-                }
-                // A prefetched task would take the next free slot from a class that is ahead of it.
-                let mut others = self.pass.blocked.iter().filter(|other| **other != number);
-                !others.any(|other| {
-                    let request = &self.classes.get(*other).spec.request;
-                    known.class_leases(*other, request).slots > 0
-                })
+                self.has_unused_slot(class, child.number) || self.may_prefetch(class, child.number)
             }
-        }
+        };
+        has_space
+            && self.could_run(class, self.children.get(child.number))
+            && !self.is_too_slow(class, child.number)
+            && (kind == SlotKind::Prefetched || self.leaves_room(class, child.number))
+    }
+
+    fn may_prefetch(&mut self, number: u32, child: u32) -> bool {
+        let class = self.classes.get(number);
+        let mean = self.categories.get(class.category).run_times.recent();
+        // A prefetched task starts whenever its child has a slot, which would defeat `--delay`. It
+        // would also hold resources of the project while it only waits, or lose the time that it
+        // needs of its worker.
+        let may_wait = class.spec.start_interval.is_none()
+            && class.spec.of_project.is_empty()
+            && class.spec.time_need.is_none();
+        let Some(mean) = mean.filter(|_| !class.was_recalled && may_wait) else {
+            return false;
+        };
+        // Half of the queue is kept back, so that the last tasks go to the children that are idle first.
+        let share = u64::from(class.queue.length) / (2 * self.children.placeable().max(1));
+        let has_several =
+            self.classes.projects.is_contended() || self.classes.people.is_contended();
+        let child = self.children.get_mut(child);
+        // A prefetched task would take the next free slot from a class that is ahead of it.
+        let mut ahead = self.pass.blocked.iter().filter(|other| **other != number);
+        !ahead.any(|other| {
+            child
+                .class_leases(*other, &self.classes.get(*other).spec.request)
+                .slots
+                > 0
+        }) && child.may_prefetch(number, &class.spec.request, mean, share, has_several)
     }
 }
 
-/// Tasks that usually run longer than this may be held for a second, in favour of a master that is
-/// below its fair share.
-const LONG_RUN: Span = Span::secs(60);
-
-/// The passes of one call. Each further pass fills the workers that the previous pass has released.
-const PASSES_MAX: usize = 4;
-/// The children with a free slot among which `Algorithm::FirstCome` seeks the fastest site.
-const SITES_COMPARED_MAX: usize = 8;
-/// The run time from which the speed of a site matters more than the cost of comparing sites.
-const COMPARED_RUN_MIN: Span = Span::secs(1);
 /// Tasks at the head of a queue that may avoid the child with a slot before the class counts as blocked.
 const AVOIDING_SKIPPED_MAX: usize = 64;
-/// Blocked classes that keep others from prefetching; more than that wait longer instead.
-const BLOCKED_MAX: usize = 64;

@@ -15,9 +15,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::machine::Deadline;
 use muster_proto::{Span, Time};
 
+use super::placement::SlotKind;
 use super::resource_sum::Occupancy;
 use super::task_table::SchedulingState;
-use super::{ChildKind, Placement, Scheduler};
+use super::{ChildKind, Placement, Scheduler, TaskInputs};
 
 /// The reserved workers.
 #[derive(Debug, Default)]
@@ -151,11 +152,11 @@ impl Reservations {
         (first.at < now).then_some(first.worker)
     }
 
-    fn class_at(&self, worker: u32) -> Option<u32> {
+    pub fn class_at(&self, worker: u32) -> Option<u32> {
         self.by_worker.get(&worker).map(|(class, _)| *class)
     }
 
-    fn count(&self, class: u32) -> u32 {
+    pub fn count(&self, class: u32) -> u32 {
         self.by_class.get(&class).map_or(0, |all| all.len() as u32)
     }
 }
@@ -202,9 +203,7 @@ impl Scheduler {
         let Some(&class) = self.pass.blocked.first() else {
             return;
         };
-        if self.prefetched == 0
-            || self.reservations.count(class) > 0
-            || !self.is_larger_than_others(class)
+        if self.prefetched == 0 || self.reservations.count(class) > 0 || !self.classes.has_several()
         {
             return;
         }
@@ -215,6 +214,7 @@ impl Scheduler {
             .take(CHILDREN_SEARCHED_MAX)
         {
             if self.children.get(child).prefetched_leases() == 0
+                || !self.is_larger_than_others(class, child)
                 || !self.waits_for_room(class, child)
             {
                 continue;
@@ -250,7 +250,7 @@ impl Scheduler {
     /// Gives a foreman one more task of a blocked class, if tasks that are behind it wait there. They
     /// would otherwise take a worker as soon as its wide task ends.
     pub(super) fn overtake_at_sites(&mut self) {
-        if self.pass.blocked.is_empty() || self.classes.iter().nth(1).is_none() {
+        if self.pass.blocked.is_empty() || !self.classes.has_several() {
             return;
         }
         for (foreman, waiting) in self.take_new_backlogs() {
@@ -298,8 +298,19 @@ impl Scheduler {
 
     /// Assigns to foremen the tasks for which they must reserve workers. Returns whether all these
     /// tasks fit in `out`, which is limited to `full` entries.
-    pub(super) fn hand_over(&mut self, full: usize, out: &mut Vec<Placement>) -> bool {
-        while let Some((class, child)) = self.reservations.handed_over.pop_first() {
+    pub(super) fn hand_over(
+        &mut self,
+        full: usize,
+        task_inputs: &dyn TaskInputs,
+        out: &mut Vec<Placement>,
+    ) -> bool {
+        if self.reservations.handed_over.is_empty() {
+            return true;
+        }
+        for class in self.pass.blocked.clone() {
+            let Some(child) = self.reservations.handed_over.remove(&class) else {
+                continue;
+            };
             if out.len() >= full {
                 return false;
             }
@@ -308,16 +319,35 @@ impl Scheduler {
             if queue.length > 0
                 && self.limit_of(class).is_none()
                 && self.could_run_task(first, child)
+                && self.has_worker_to_reserve(class, child)
+                && !self.is_too_slow(class, child)
             {
+                let mut inputs = Vec::new();
+                task_inputs
+                    .for_each_input(self.tasks.get(first).key, &mut |file| inputs.push(file));
                 self.dequeue(first);
-                self.begin_lease(first, child);
-                out.push(Placement {
-                    key: self.tasks.get(first).key,
-                    child: self.children.get(child).id,
-                });
+                out.push(self.lease_with_inputs(first, child, SlotKind::Prefetched, &inputs));
             }
         }
         true
+    }
+
+    /// Whether a site has more workers than other tasks that were handed over before this class's
+    /// task. Further tasks would only wait there, and might have to move with their inputs.
+    fn has_worker_to_reserve(&self, class: u32, foreman: u32) -> bool {
+        let (site, own) = (self.children.get(foreman), self.classes.get(class));
+        let is_ahead = |number: u32| {
+            let other = self.classes.get(number);
+            number != class
+                && (other.person, other.supply, other.category)
+                    == (own.person, own.supply, own.category)
+                && other.spec.policy.priority >= own.spec.policy.priority
+        };
+        let ahead = site
+            .prefetched_by_class()
+            .filter(|(other, _)| is_ahead(*other));
+        let workers: u64 = site.shapes.iter().map(|(_, count)| u64::from(*count)).sum();
+        (ahead.count() as u64) < workers
     }
 
     fn plan_hand_over(&mut self, class: u32, foreman: u32) {
@@ -415,11 +445,15 @@ impl Scheduler {
         self.now + Span(left)
     }
 
-    /// Whether the tasks of a class need more of something than the leased tasks of another class.
-    fn is_larger_than_others(&self, class: u32) -> bool {
+    /// Whether the tasks of a class need more of something than other tasks at a child.
+    fn is_larger_than_others(&self, class: u32, child: u32) -> bool {
         let request = &self.classes.get(class).spec.request;
-        let leased = self.classes.iter().filter(|(_, other)| other.leased > 0);
-        leased.take(CLASSES_COMPARED_MAX).any(|(_, other)| {
+        let leased = self
+            .children
+            .get(child)
+            .leased_classes()
+            .map(|(other, _)| self.classes.get(other));
+        leased.take(CLASSES_COMPARED_MAX).any(|other| {
             !request.resources.fits(&other.spec.request.resources)
                 || request.gpu_milli() > other.spec.request.gpu_milli()
                 || request.counted.times_in(&other.spec.request.counted) == 0
@@ -427,7 +461,7 @@ impl Scheduler {
     }
 
     /// Whether a child could run a task of a class if it had fewer other tasks.
-    fn waits_for_room(&mut self, class: u32, child: u32) -> bool {
+    pub(super) fn waits_for_room(&mut self, class: u32, child: u32) -> bool {
         let request = &self.classes.get(class).spec.request;
         !self.children.get_mut(child).has_free_slot(class, request)
             && self.could_run(class, self.children.get(child))

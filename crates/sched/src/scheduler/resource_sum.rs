@@ -1,18 +1,117 @@
 //! Sums of cores, GPUs, memory and disk.
 
+use muster_proto::Resources;
 use muster_proto::counted::Counted;
-use muster_proto::fit::Request;
+use muster_proto::fit::{Request, WHOLE_GPU};
+use muster_proto::wire::FreeShape;
 
 /// A sum of resources over shapes or leases; saturates.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ResourceSum {
     pub cores_milli: u64,
-    gpus_milli: u64,
+    pub gpus_milli: u64,
     memory_bytes: u64,
     disk_bytes: u64,
 }
 
+impl From<&FreeShape> for ResourceSum {
+    fn from(shape: &FreeShape) -> ResourceSum {
+        let FreeShape {
+            cores_milli,
+            gpus_milli,
+            memory_bytes,
+            disk_bytes,
+            ..
+        } = *shape;
+        ResourceSum {
+            cores_milli,
+            gpus_milli,
+            memory_bytes,
+            disk_bytes,
+        }
+    }
+}
+
 impl ResourceSum {
+    pub fn of(request: &Request) -> ResourceSum {
+        let mut sum = ResourceSum::default();
+        sum.add(request, 1);
+        sum
+    }
+
+    pub fn to_free_shape(self, workers: u32) -> FreeShape {
+        let ResourceSum {
+            cores_milli,
+            gpus_milli,
+            memory_bytes,
+            disk_bytes,
+        } = self;
+        FreeShape {
+            cores_milli,
+            gpus_milli,
+            memory_bytes,
+            disk_bytes,
+            workers,
+        }
+    }
+
+    /// Rounds a part of a GPU up.
+    pub fn to_resources(self) -> Resources {
+        let narrow = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
+        Resources {
+            cores_milli: narrow(self.cores_milli),
+            gpus: narrow(self.gpus_milli.div_ceil(WHOLE_GPU.into())),
+            memory_bytes: self.memory_bytes,
+            disk_bytes: self.disk_bytes,
+        }
+    }
+
+    /// Whether a request fits into these resources.
+    pub fn holds(&self, request: &Request) -> bool {
+        ResourceSum::default().leaves_room_for(self, request)
+    }
+
+    /// Returns how many times a request fits into these resources.
+    pub fn slots(&self, request: &Request) -> u32 {
+        let each = ResourceSum::of(request);
+        let times = [
+            self.cores_milli.checked_div(each.cores_milli),
+            self.gpus_milli.checked_div(each.gpus_milli),
+            self.memory_bytes.checked_div(each.memory_bytes),
+            self.disk_bytes.checked_div(each.disk_bytes),
+        ];
+        u32::try_from(times.into_iter().flatten().min().unwrap_or(1)).unwrap_or(u32::MAX)
+    }
+
+    /// Keeps the cores, and the other resources of which `wanted` has any.
+    pub fn restricted_to(self, wanted: &ResourceSum) -> ResourceSum {
+        let keep = |amount: u64, wanted: u64| if wanted > 0 { amount } else { 0 };
+        ResourceSum {
+            cores_milli: self.cores_milli,
+            gpus_milli: keep(self.gpus_milli, wanted.gpus_milli),
+            memory_bytes: keep(self.memory_bytes, wanted.memory_bytes),
+            disk_bytes: keep(self.disk_bytes, wanted.disk_bytes),
+        }
+    }
+
+    /// Drops memory and disk space if the tasks in `used` fill less of them than of the cores.
+    pub fn without_ample(self, used: &ResourceSum, total: &ResourceSum) -> ResourceSum {
+        let keep = |amount_of: fn(&ResourceSum) -> u64| {
+            let filled = u128::from(amount_of(used)) * u128::from(total.cores_milli);
+            let filled_cores = u128::from(used.cores_milli) * u128::from(amount_of(total));
+            if filled < filled_cores {
+                0
+            } else {
+                amount_of(&self)
+            }
+        };
+        ResourceSum {
+            memory_bytes: keep(|sum| sum.memory_bytes),
+            disk_bytes: keep(|sum| sum.disk_bytes),
+            ..self
+        }
+    }
+
     pub fn add(&mut self, request: &Request, times: u32) {
         let amount = &request.resources;
         let times = u64::from(times);

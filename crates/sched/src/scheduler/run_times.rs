@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use muster_proto::Span;
 
+use super::estimates::CategoryEstimate;
 use super::quarantine::EndCounts;
 
 /// The mean of run times, plain and exponentially weighted.
@@ -63,6 +64,7 @@ pub(super) struct Category {
     /// The time at which it lost its last class, as a number that grows.
     idle_since: u64,
     pub run_times: RunTimes,
+    pub estimate: CategoryEstimate,
     /// The numbers of its attempts that have ended.
     pub ends: EndCounts,
 }
@@ -96,6 +98,7 @@ impl Categories {
             classes: 1,
             idle_since: 0,
             run_times: RunTimes::default(),
+            estimate: CategoryEstimate::default(),
             ends: EndCounts::default(),
         };
         let number = self.free.pop().unwrap_or(self.categories.len() as u32);

@@ -23,7 +23,7 @@ pub(super) enum Supply {
 pub(super) struct WorkerCensus {
     /// The shapes leave out the disk, whose free space differs between equal workers.
     workers: BTreeMap<Resources, u64>,
-    /// The GPUs and the memory that waiting tasks need scarce workers for.
+    /// The shapes of the scarce workers that waiting tasks need for their GPUs or memory.
     wanted: BTreeSet<Resources>,
     has_changed: bool,
 }
@@ -52,7 +52,9 @@ impl WorkerCensus {
             ..request
         });
         let mut wanted = BTreeSet::new();
-        wanted.extend(needs.take(WANTED_MAX).filter(|need| self.is_scarce(need)));
+        for need in needs.take(WANTED_MAX).filter(|need| self.is_scarce(need)) {
+            wanted.extend(self.workers.keys().filter(|shape| need.fits(shape)));
+        }
         self.has_changed |= wanted != self.wanted;
         self.wanted = wanted;
     }
@@ -65,7 +67,7 @@ impl WorkerCensus {
             ..*request
         };
         let mut fitting = self.workers.keys().filter(|shape| request.fits(shape));
-        let is_wanted = |shape| self.wanted.iter().any(|need| need.fits(shape));
+        let is_wanted = |shape| self.wanted.contains(shape);
         if self.is_scarce(&request) || !self.wanted.is_empty() && fitting.all(is_wanted) {
             Supply::Scarce
         } else {

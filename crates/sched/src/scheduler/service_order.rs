@@ -16,8 +16,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
+use muster_proto::sizes::Size;
 use smallvec::SmallVec;
 
+use super::ladder::{Ladder, Step};
 use super::scarcity::Supply;
 
 /// The fixed part of a class's place in the order of service.
@@ -32,6 +34,8 @@ pub(super) struct Rank {
     /// The position of the first task.
     pub position: u64,
     pub class: u32,
+    /// The number of the class's step in the ladder of sizes.
+    pub step: u32,
 }
 
 impl Rank {
@@ -84,7 +88,19 @@ pub(super) struct ServiceOrder {
     open: BTreeSet<Rank>,
     /// The classes that no child could run. A pass does not look at them.
     parked: BTreeSet<u32>,
+    /// The same classes by step, while there are many.
+    ladders: Option<Ladders>,
 }
+
+#[derive(Debug, Default)]
+struct Ladders {
+    open: Ladder,
+    parked: Ladder,
+}
+
+/// The classes that a pass goes through.
+#[derive(Clone, Copy)]
+pub(super) struct Contenders<'a>(pub &'a BTreeSet<Rank>);
 
 impl ServiceOrder {
     /// Returns the ranks of all classes with ready tasks.
@@ -103,35 +119,87 @@ impl ServiceOrder {
     }
 
     /// Replaces the rank of a class. A class without ready tasks has no rank.
-    pub fn replace(&mut self, old: Option<Rank>, new: Option<Rank>) {
+    pub fn replace(&mut self, old: Option<Rank>, new: Option<Rank>, size: Size) {
         if let Some(old) = old {
             self.all.remove(&old);
             self.open.remove(&old);
+            if let Some(ladder) = self.ladder_of(old.class) {
+                ladder.remove(&old);
+            }
         }
         if let Some(new) = new {
             self.all.insert(new);
             if !self.parked.contains(&new.class) {
                 self.open.insert(new);
             }
+            if let Some(ladder) = self.ladder_of(new.class) {
+                ladder.insert(new, size);
+            }
         }
     }
 
+    /// Builds the index by steps when there are many classes, and drops it when there are few, so
+    /// that ordinary workloads do not pay for it.
+    pub fn update_ladders(&mut self, size_of: impl Fn(u32) -> Size) {
+        if self.all.len() < INDEXED_CLASSES_MIN / 2 {
+            self.ladders = None;
+        } else if self.all.len() >= INDEXED_CLASSES_MIN && self.ladders.is_none() {
+            self.ladders = Some(Ladders::default());
+            for rank in self.all.clone() {
+                self.replace(None, Some(rank), size_of(rank.class));
+            }
+        }
+    }
+
+    /// Returns the open classes by step, if there are many classes.
+    pub fn open_ladder(&self) -> Option<&Ladder> {
+        self.ladders.as_ref().map(|ladders| &ladders.open)
+    }
+
+    /// Returns the steps of all classes, if there are many classes.
+    pub fn steps(&self) -> Option<impl Iterator<Item = &Step>> {
+        self.ladders
+            .as_ref()
+            .map(|ladders| ladders.open.steps().chain(ladders.parked.steps()))
+    }
+
     /// Hides a class from passes.
-    pub fn park(&mut self, rank: Rank) {
+    pub fn park(&mut self, rank: Rank, size: Size) {
+        self.replace(Some(rank), None, size);
         self.parked.insert(rank.class);
-        self.open.remove(&rank);
+        self.replace(None, Some(rank), size);
     }
 
     /// Shows a class to passes again.
-    pub fn unpark(&mut self, class: u32, rank: Option<Rank>) {
+    pub fn unpark(&mut self, class: u32, rank: Option<Rank>, size: Size) {
+        self.replace(rank, None, size);
         self.parked.remove(&class);
-        self.open.extend(rank);
+        self.replace(None, rank, size);
     }
 
+    /// Returns the open classes of the same person and priority that follow `rank`.
+    pub fn followers(&self, rank: Rank) -> impl Iterator<Item = &Rank> {
+        let end = rank.end_of_person();
+        self.open
+            .range((Excluded(rank), Unbounded))
+            .take_while(move |next| **next <= end)
+    }
+
+    fn ladder_of(&mut self, class: u32) -> Option<&mut Ladder> {
+        let ladders = self.ladders.as_mut()?;
+        Some(if self.parked.contains(&class) {
+            &mut ladders.parked
+        } else {
+            &mut ladders.open
+        })
+    }
+}
+
+impl Contenders<'_> {
     /// Returns the heads at the start of a pass over the classes of one supply.
     pub fn heads(&self, supply: Supply) -> Heads {
         let mut heads = Heads::new();
-        let mut next = self.open.first().copied();
+        let mut next = self.0.first().copied();
         while let Some(first) = next.filter(|rank| rank.supply <= supply) {
             if first.supply == supply {
                 self.add_people(first, &mut heads);
@@ -150,14 +218,6 @@ impl ServiceOrder {
     /// Replaces a head whose class cannot place a task in this pass.
     pub fn skip_head(&self, heads: &mut Heads, index: usize) {
         self.advance(heads, index, Excluded(heads[index]));
-    }
-
-    /// Returns the open classes of the same person and priority that follow `rank`.
-    pub fn followers(&self, rank: Rank) -> impl Iterator<Item = &Rank> {
-        let end = rank.end_of_person();
-        self.open
-            .range((Excluded(rank), Unbounded))
-            .take_while(move |next| **next <= end)
     }
 
     fn advance(&self, heads: &mut Heads, index: usize, from: Bound<Rank>) {
@@ -186,6 +246,9 @@ impl ServiceOrder {
     }
 
     fn first_from(&self, from: Bound<Rank>) -> Option<Rank> {
-        self.open.range((from, Unbounded)).next().copied()
+        self.0.range((from, Unbounded)).next().copied()
     }
 }
+
+/// The number of classes with ready tasks from which they are indexed by steps.
+const INDEXED_CLASSES_MIN: usize = 64;

@@ -5,14 +5,21 @@
 //! GPUs, memory or disk. The next free slot goes to the holder with the lowest usage relative to
 //! its weight. Running tasks are charged in advance, at the longest usual run time. Otherwise a
 //! holder with long tasks would take every slot before it had any usage.
+//!
+//! GPUs, memory and disk count only while another holder waits with tasks that need them. Memory
+//! and disk must also be at least as full as the cores, or they are not what that holder waits for.
+//!
+//! At a foreman, a person's usage includes their tasks at other sites, which the parent reports.
 
 use std::collections::BTreeMap;
 
 use muster_proto::fit::Request;
-use muster_proto::{Span, Time};
+use muster_proto::limits::SHARING_PEOPLE_MAX;
+use muster_proto::{MasterId, Resources, Span, Time};
 
 use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
+use super::{ChildId, ChildKind, Scheduler};
 
 /// The holders that have classes, by number and by their key `K`.
 #[derive(Debug, Default)]
@@ -21,6 +28,8 @@ pub(super) struct Shares<K> {
     free: Vec<u32>,
     by_key: BTreeMap<K, u32>,
     weights: BTreeMap<K, u32>,
+    /// What holders use at other sites. A holder may be listed before its first class exists.
+    elsewhere: BTreeMap<K, ResourceSum>,
     /// The numbers of the holders that compete with each other, such as the people of one project.
     groups: BTreeMap<u32, Vec<u32>>,
     /// The time up to which `received` is counted.
@@ -41,6 +50,12 @@ pub(super) struct Share {
     pub used: ResourceSum,
     /// What its tasks ask for that wait at children for others to end.
     pub waiting: ResourceSum,
+    /// The sum of one request from each of its queues.
+    pub queued: ResourceSum,
+    /// What the waiting tasks of the other holders of its group request.
+    contested: ResourceSum,
+    /// What its tasks occupy at other sites.
+    elsewhere: ResourceSum,
     /// Its dominant part of everything since the last pass, in units of 1 / [`WHOLE`].
     part: u64,
     /// Such parts times microseconds, divided by its weight.
@@ -53,6 +68,17 @@ pub(super) struct Share {
 }
 
 impl Share {
+    /// Returns the dominant part of `total` that the contested resources among `sum` are.
+    fn part_of(&self, sum: ResourceSum, total: &ResourceSum) -> u64 {
+        sum.restricted_to(&self.contested).greatest_part(total)
+    }
+
+    fn used_everywhere(&self) -> ResourceSum {
+        let mut used = self.used;
+        used.add_sum(&self.elsewhere);
+        used
+    }
+
     /// Returns what the use of `part` for `span` adds to the account.
     fn charge(&self, part: u64, span: Span) -> u128 {
         u128::from(part) * u128::from(span.0) * u128::from(USUAL_WEIGHT) / u128::from(self.weight)
@@ -75,6 +101,7 @@ impl<K: Ord + Clone> Shares<K> {
             group,
             weight,
             classes: 1,
+            elsewhere: self.elsewhere.get(&key).copied().unwrap_or_default(),
             ..Share::default()
         });
         self.by_key.insert(key, number);
@@ -128,8 +155,9 @@ impl<K: Ord + Clone> Shares<K> {
     /// the second value prefers the holder whose last task ended earlier.
     pub fn weighted_cores(&self, key: &K, added_milli: u64) -> (u64, Time) {
         let share = self.by_key.get(key).map(|number| self.get(*number));
-        let (used, ended) =
-            share.map_or((0, Time(0)), |share| (share.used.cores_milli, share.ended));
+        let (used, ended) = share.map_or((0, Time(0)), |share| {
+            (share.used_everywhere().cores_milli, share.ended)
+        });
         let scaled = used
             .saturating_add(added_milli)
             .saturating_mul(USUAL_WEIGHT.into());
@@ -152,7 +180,7 @@ impl<K: Ord + Clone> Shares<K> {
     }
 
     /// Begins a pass: counts what the holders have received since the last pass.
-    pub fn count_until(&mut self, now: Time) {
+    pub fn count_until(&mut self, now: Time, total: &ResourceSum) {
         let span = now.since(std::mem::replace(&mut self.counted, now));
         if !self.is_contended() {
             for share in self.holders.iter_mut().flatten() {
@@ -161,16 +189,19 @@ impl<K: Ord + Clone> Shares<K> {
             return;
         }
         self.longest = RUN_MIN;
+        let mut used = ResourceSum::default();
         for share in self.holders.iter_mut().flatten() {
+            used.add_sum(&share.used);
             share.received += share.charge(share.part, span);
             self.longest = self
                 .longest
                 .max(share.run_times.recent().unwrap_or_default());
         }
         let groups = std::mem::take(&mut self.groups);
-        groups
-            .values()
-            .for_each(|members| self.limit_credit(now, members));
+        for members in groups.values() {
+            self.limit_credit(now, members);
+            self.find_contested(members, &used, total);
+        }
         self.groups = groups;
     }
 
@@ -178,8 +209,23 @@ impl<K: Ord + Clone> Shares<K> {
     pub fn note_parts(&mut self, total: &ResourceSum) {
         if self.is_contended() {
             for share in self.holders.iter_mut().flatten() {
-                share.part = share.used.greatest_part(total);
+                share.part = share.part_of(share.used_everywhere(), total);
             }
+        }
+    }
+
+    fn find_contested(&mut self, members: &[u32], used: &ResourceSum, total: &ResourceSum) {
+        let mut wanted = ResourceSum::default();
+        for share in members.iter().map(|number| self.get(*number)) {
+            wanted.add_sum(&share.queued);
+            wanted.add_sum(&share.waiting);
+        }
+        for number in members {
+            let share = self.get_mut(*number);
+            share.contested = wanted;
+            share.contested.subtract_sum(&share.queued);
+            share.contested.subtract_sum(&share.waiting);
+            share.contested = share.contested.without_ample(used, total);
         }
     }
 
@@ -205,7 +251,13 @@ impl<K: Ord + Clone> Shares<K> {
                 share.received = share.received.max(least);
             }
             share.is_present = is_present;
-            let runs = if share.queues > 0 { CREDIT_RUNS_MAX } else { 1 };
+            // Waiting for GPUs that nobody else wants does not entitle a holder to more cores later.
+            let waits_for_itself = share.queued.gpus_milli > 0 && share.contested.gpus_milli == 0;
+            let runs = if share.queues > 0 && !waits_for_itself {
+                CREDIT_RUNS_MAX
+            } else {
+                1
+            };
             share.received = share.received.max(most.saturating_sub(runs * one_run));
         }
     }
@@ -218,8 +270,8 @@ impl<K: Ord + Clone> Shares<K> {
         let share = self.get(number);
         let own = share.run_times.recent().unwrap_or(self.longest);
         share.received
-            + share.charge(share.used.greatest_part(total), self.longest)
-            + share.charge(share.waiting.greatest_part(total), own)
+            + share.charge(share.part_of(share.used_everywhere(), total), self.longest)
+            + share.charge(share.part_of(share.waiting, total), own)
     }
 
     /// Returns how many tasks with this request a holder may start before it is the turn of `rival`.
@@ -233,11 +285,8 @@ impl<K: Ord + Clone> Shares<K> {
         let lead = self
             .expected(rival, total)
             .saturating_sub(self.expected(number, total));
-        let mut task = ResourceSum::default();
-        task.add(request, 1);
-        let each = self
-            .get(number)
-            .charge(task.greatest_part(total), self.longest);
+        let share = self.get(number);
+        let each = share.charge(share.part_of(ResourceSum::of(request), total), self.longest);
         u32::try_from(lead.div_ceil(each.max(1))).unwrap_or(u32::MAX)
     }
 
@@ -252,7 +301,7 @@ impl<K: Ord + Clone> Shares<K> {
         if present.len() < 2 {
             return Vec::new();
         }
-        let part = |share: &Share| share.used.greatest_part(total);
+        let part = |share: &Share| share.part_of(share.used_everywhere(), total);
         let used: u64 = present.iter().map(|(_, share)| part(share)).sum();
         let weights: u64 = present
             .iter()
@@ -283,6 +332,80 @@ impl<K: Ord + Clone> Shares<K> {
 
     fn weight(&self, key: &K) -> u32 {
         self.weights.get(key).copied().unwrap_or(USUAL_WEIGHT)
+    }
+}
+
+impl Scheduler {
+    /// Returns what the people with tasks at a foreman use outside its site. The list is empty if no
+    /// people compete there.
+    pub fn usage_elsewhere(&self, master: MasterId, child: ChildId) -> Vec<(String, Resources)> {
+        let people = &self.classes.people;
+        let child = self
+            .children
+            .find(child)
+            .map(|number| self.children.get(number));
+        let Some(child) =
+            child.filter(|child| child.kind == ChildKind::Foreman && people.is_contended())
+        else {
+            return Vec::new();
+        };
+        let mut usage: BTreeMap<&String, ResourceSum> = BTreeMap::new();
+        for (class, leases) in child.leased_classes().chain(child.prefetched_by_class()) {
+            let class = self.classes.get(class);
+            if class.spec.owner == master {
+                let mut here = ResourceSum::default();
+                here.add(&class.spec.request, leases);
+                usage
+                    .entry(&class.spec.submitter)
+                    .or_insert_with(|| self.usage_for_site(class.person, child.id))
+                    .subtract_sum(&here);
+            }
+        }
+        let is_contended = usage.len() > 1;
+        let listed = usage
+            .into_iter()
+            .filter(|(_, used)| is_contended && used.cores_milli > 0);
+        listed
+            .take(SHARING_PEOPLE_MAX)
+            .map(|(name, used)| (name.clone(), used.to_resources()))
+            .collect()
+    }
+
+    /// Sums a person's leases, except for the leases that wait for a slot at sites other than `site`.
+    /// If these counted, each site would keep the person waiting because of the other sites' queues.
+    fn usage_for_site(&self, person: u32, site: ChildId) -> ResourceSum {
+        let share = self.classes.people.get(person);
+        let mut usage = share.used_everywhere();
+        usage.add_sum(&share.waiting);
+        let others = self.backlogged.iter().filter(|other| **other != site);
+        let waiting = others.filter_map(|other| {
+            let report = self
+                .children
+                .get(self.children.find(*other)?)
+                .report
+                .as_ref()?;
+            report.waiting_by_person.get(&person)
+        });
+        waiting.for_each(|(_, sum)| usage.subtract_sum(sum));
+        usage
+    }
+
+    /// Replaces what the people of a project use outside this site.
+    pub fn set_usage_elsewhere(&mut self, master: MasterId, usage: Vec<(String, Resources)>) {
+        let people = &mut self.classes.people;
+        if usage.is_empty() && people.elsewhere.is_empty() {
+            return;
+        }
+        people.elsewhere.retain(|(owner, _), _| *owner != master);
+        let usage = usage
+            .into_iter()
+            .map(|(name, used)| ((master, name), ResourceSum::of(&used.into())));
+        people.elsewhere.extend(usage);
+        for (key, number) in &people.by_key {
+            if let Some(share) = &mut people.holders[*number as usize] {
+                share.elsewhere = people.elsewhere.get(key).copied().unwrap_or_default();
+            }
+        }
     }
 }
 

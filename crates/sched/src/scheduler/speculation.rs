@@ -20,8 +20,15 @@ impl Scheduler {
         // A worker starts it for certain. A foreman's report may be outdated.
         let number = free.min_by_key(|it| self.children.get(*it).kind != ChildKind::Worker)?;
         let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
-        // One more would hardly be faster.
-        self.unwatch(task);
+        Some(self.lease_copy(key, class, number))
+    }
+
+    /// Leases a copy of a task to a child. The task is running, or its result is being uploaded.
+    pub(super) fn lease_copy(&mut self, key: TaskKey, class: u32, number: u32) -> Placement {
+        if let Some(task) = self.tasks.find(key) {
+            // A third copy would hardly be faster.
+            self.unwatch(task);
+        }
         let state = SchedulingState::Leased {
             child: number,
             since: self.now,
@@ -30,7 +37,7 @@ impl Scheduler {
         self.begin_lease(second, number);
         self.run_twice.insert(key);
         let child = self.children.get(number).id;
-        Some(Placement { key, child })
+        Placement { key, child }
     }
 
     /// Starts the speculative copy that the master has permitted, if the task still runs only once.

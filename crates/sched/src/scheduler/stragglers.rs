@@ -55,6 +55,8 @@ impl Scheduler {
                 }
             }
         }
+        self.review_slow_sites();
+        self.copy_overdue(&mut stragglers.speculative_runs);
         stragglers
     }
 
@@ -86,7 +88,7 @@ impl Scheduler {
         let wanted = most + self.foremen as usize;
         self.collect_candidates(class, SlotKind::Running, holder, wanted);
         let mut free = std::mem::take(&mut self.candidates);
-        free.retain(|child| !self.is_busy_site(class, self.children.get(child.number)));
+        free.retain(|child| !self.is_full_site(class, child.number));
         free.truncate(most);
         self.candidates = free;
         self.candidates.len()
@@ -133,6 +135,9 @@ impl Scheduler {
         self.straggler_deadline()
             .into_iter()
             .chain(held)
+            .chain(self.slow_sites.deadline())
+            .chain(self.download_search.deadline())
+            .chain(self.result_search.deadline())
             .chain(self.reservations.deadline())
             .chain(self.pacing_deadline())
             .chain(quarantine)

@@ -53,6 +53,7 @@ fn an_attempt_that_does_not_fit_lets_smaller_ones_pass() {
         link,
         Assign {
             scarce: Vec::new(),
+            usage_elsewhere: Vec::new(),
             master: MASTER,
             epoch: Epoch(1),
             templates: vec![(TemplateId(2), Arc::new(small))],
@@ -91,6 +92,7 @@ fn greater_priority_starts_first() {
         link,
         Assign {
             scarce: Vec::new(),
+            usage_elsewhere: Vec::new(),
             master: MASTER,
             epoch: Epoch(1),
             templates: vec![(TemplateId(2), Arc::new(urgent))],
@@ -395,6 +397,7 @@ fn a_task_of_an_unknown_template_is_handed_back() {
         link,
         Assign {
             scarce: Vec::new(),
+            usage_elsewhere: Vec::new(),
             master: MASTER,
             epoch: Epoch(1),
             templates: Vec::new(),

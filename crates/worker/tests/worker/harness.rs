@@ -175,6 +175,7 @@ impl Harness {
             link,
             Assign {
                 scarce: Vec::new(),
+                usage_elsewhere: Vec::new(),
                 master: MASTER,
                 epoch,
                 templates: vec![(TemplateId(1), Arc::new(template.clone()))],

@@ -261,6 +261,7 @@ impl Draw {
     fn assign(&mut self, master: MasterId) -> Assign {
         Assign {
             scarce: Vec::new(),
+            usage_elsewhere: Vec::new(),
             master,
             epoch: Epoch(self.small()),
             templates: self.many(4, |draw| {

@@ -14,19 +14,35 @@ pub enum MissingPart {
 impl MissingPart {
     /// Finds what the text on standard error says is missing.
     pub fn find(text: &str) -> Option<MissingPart> {
-        let between = |before: &str, after: &str| {
-            let (_, rest) = text.split_once(before)?;
-            let (name, _) = rest.split_once(after)?;
-            let is_name = !name.is_empty() && name.len() < 100 && !name.contains(char::is_control);
+        let to_name = |name: &str| {
+            let is_name = !name.is_empty() && name.len() < 200 && !name.contains(char::is_control);
             is_name.then(|| name.to_owned())
         };
-        let module = between("ModuleNotFoundError: No module named '", "'");
-        let library = || between("error while loading shared libraries: ", ": cannot open");
+        // `python -m` prints the name without quotes.
+        let module = text.rsplit_once(": No module named ");
+        let module = module.and_then(|(_, rest)| {
+            to_name(
+                rest.split_whitespace()
+                    .next()?
+                    .trim_matches(['\'', ';', ')']),
+            )
+        });
+        let library = || {
+            // The dynamic loader says this at the start of a program, and for `dlopen` in Python or R.
+            let (before, _) = text.split_once(": cannot open shared object file")?;
+            before.split_whitespace().next_back().and_then(to_name)
+        };
         let is_file = FILE_TEXTS.iter().any(|known| text.contains(known));
         module
             .map(MissingPart::Module)
             .or_else(|| library().map(MissingPart::Library))
             .or_else(|| is_file.then_some(MissingPart::File))
+    }
+
+    /// Whether standard error says that the host lacks a module or a shared library.
+    pub fn is_software(stderr: &[u8]) -> bool {
+        let missing = MissingPart::find(&String::from_utf8_lossy(stderr));
+        missing.is_some_and(|part| part != MissingPart::File)
     }
 
     /// Says what helps.

@@ -1,0 +1,104 @@
+//! A task that waits at one site is recalled only for a site where it would start (S1).
+
+use muster_proto::outcome::Loss;
+use muster_proto::wire::{Backlog, Frame, FreeShape, Startable};
+use muster_proto::{Resources, Role, Span};
+use muster_testkit::samples;
+
+use crate::harness::{Harness, MASTER, template};
+
+#[test]
+fn a_task_moves_only_to_a_free_shape_that_it_fits() {
+    let free = |cores_milli| {
+        let shape = FreeShape {
+            cores_milli,
+            workers: 4,
+            ..FreeShape::default()
+        };
+        Some(Startable {
+            shapes: vec![shape],
+            unfit: Vec::new(),
+        })
+    };
+    assert_eq!(count_moves(free(1_000)), 0);
+    assert_eq!(count_moves(free(2_000)), ROUNDS);
+}
+
+#[test]
+fn a_task_moves_at_most_once_between_foremen_that_report_no_shapes() {
+    assert_eq!(count_moves(None), 1);
+}
+
+#[test]
+fn a_recalled_task_with_a_speculative_copy_continues_as_that_copy() {
+    let mut harness = Harness::new();
+    let mut watched = template(0);
+    (watched.policy.fast_abort_percent, watched.speculation) = (Some(200), true);
+    harness.submit_tasks(watched, 11);
+    let site = harness.connect(&samples::peer(Role::Foreman, "north"));
+    harness.list_held(site, &[]);
+    harness.offer(site, 11);
+    let mut attempts = harness.take_assigned(site);
+    let late = attempts.remove(0);
+    attempts
+        .into_iter()
+        .for_each(|attempt| harness.succeed(site, attempt));
+    let worker = harness.add_worker("idle", 2);
+    harness.start(site, &[late]);
+    harness.advance(Span::secs(10));
+    assert_eq!(harness.take_assigned(worker), [late]);
+    assert!(
+        harness
+            .take_frames(site)
+            .iter()
+            .any(|frame| matches!(frame, Frame::Recall(_)))
+    );
+
+    harness.lose(site, late, Loss::Evicted);
+
+    assert_eq!(harness.take_assigned(worker), []);
+    harness.succeed(worker, late);
+    assert_eq!(harness.outcomes().len(), 11);
+}
+
+/// Lets a two-core task wait at whichever site has it, while the other site reports `startable`.
+fn count_moves(startable: Option<Startable>) -> usize {
+    let mut harness = Harness::new();
+    let [mut holder, mut other] = ["north", "south"].map(|name| {
+        let link = harness.connect(&samples::peer(Role::Foreman, name));
+        harness.list_held(link, &[]);
+        harness.offer(link, 8);
+        link
+    });
+    let mut wide = template(0);
+    wide.resources = Resources::cores(2);
+    harness.submit_tasks(wide, 1);
+    let free = Backlog {
+        master: MASTER,
+        free_cores: 4,
+        tasks: Vec::new(),
+        startable,
+    };
+    for moves in 0..ROUNDS {
+        let attempt = harness.take_assigned(holder)[0];
+        let tasks = vec![attempt.0];
+        harness.receive(
+            holder,
+            Backlog {
+                tasks,
+                ..free.clone()
+            },
+        );
+        harness.receive(other, free.clone());
+        (0..60).for_each(|_| harness.advance(Span::secs(1)));
+        let frames = harness.take_frames(holder);
+        if !frames.iter().any(|frame| matches!(frame, Frame::Recall(_))) {
+            return moves;
+        }
+        harness.lose(holder, attempt, Loss::Evicted);
+        (holder, other) = (other, holder);
+    }
+    ROUNDS
+}
+
+const ROUNDS: usize = 3;

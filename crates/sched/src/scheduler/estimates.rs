@@ -1,0 +1,531 @@
+//! Estimates how long a task takes at each child, from its lease to its delivered result (S4).
+//!
+//! ```text
+//! lease ──download──> start report ──run──> result ──upload──> delivered
+//!        site's link, inward       site's CPUs      site's link, outward
+//! ```
+//!
+//! The children of one site share its link, so they also share their measurements. `slow_sites`
+//! uses the estimate to decide where a task goes, and `overdue` to decide when it moves.
+
+mod cpu_speed;
+mod link_rate;
+mod log_mean;
+
+use std::collections::BTreeMap;
+
+use muster_proto::task::FileRef;
+use muster_proto::{Capabilities, Span, TaskKey, Time};
+use rustc_hash::FxHashMap;
+
+use self::cpu_speed::CpuSpeed;
+use self::link_rate::LinkRate;
+pub(super) use self::link_rate::scale;
+use self::log_mean::{DOUBLING, LogMean, log_of, percent_of};
+use super::child::{AssumedFiles, Child, file_prefix};
+use super::{ClassId, Scheduler};
+use crate::SmallMap;
+
+/// The measurements of all sites, and the transfers that are under way.
+#[derive(Debug, Default)]
+pub(super) struct Estimates {
+    /// A site keeps its number and its measurements while it has no workers.
+    sites: Vec<Site>,
+    by_name: BTreeMap<String, u32>,
+    /// The number of sites with children. Nothing is compared unless there are several.
+    pub site_count: u32,
+    /// The leases that wait for large inputs, by task.
+    pub fetches: BTreeMap<u32, Fetch>,
+    /// The large results that are being uploaded.
+    pub uploads: BTreeMap<TaskKey, Upload>,
+    /// The category that has last delivered a result. It stands in for a category without results.
+    latest: TypicalTask,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Site {
+    children: u32,
+    pub download: LinkRate,
+    pub upload: LinkRate,
+    /// The large files that the site has received.
+    files: AssumedFiles,
+    /// The number of leases that wait for each large file.
+    awaited: FxHashMap<u64, u32>,
+    cpus: CpuSpeed,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Fetch {
+    pub site: u32,
+    pub since: Time,
+    /// All large inputs of the task.
+    pub inputs: Vec<FileRef>,
+    /// The inputs that count in [`Site::awaited`]. There are none if the child is of an earlier
+    /// release, which does not report when they have arrived, or if the task has waited for a slot.
+    pub awaited: Vec<FileRef>,
+    pub is_recalled: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Upload {
+    pub site: u32,
+    pub since: Time,
+    pub bytes: u64,
+    /// The upload counts as a user of this class.
+    pub class: u32,
+    /// Whether the task may still get a speculative copy.
+    pub may_copy: bool,
+}
+
+/// What is known about the tasks of one category.
+#[derive(Debug, Default)]
+pub(super) struct CategoryEstimate {
+    typical: TypicalTask,
+    /// The large inputs of the task that was last considered for a lease.
+    inputs: Vec<FileRef>,
+    /// The number of ready tasks.
+    pub queued: u64,
+    pub by_site: SmallMap<u32, SiteWork>,
+}
+
+/// The tasks of one category at one site.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SiteWork {
+    pub leased: u32,
+    /// When a lease has last begun or ended.
+    pub active_at: Time,
+    run_times: LogMean,
+    measured_at: Time,
+    /// The number of runs that were compared with another site.
+    compared_runs: u8,
+}
+
+/// A task on the fastest CPUs.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TypicalTask {
+    samples: u64,
+    pub run_time: Span,
+    /// The variance of the logarithms of run times.
+    variance: i64,
+    pub output_bytes: u64,
+}
+
+/// The time from a lease to its delivered result.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Turnaround {
+    pub usual: Span,
+    /// The same for one of the longest tasks, because these decide when a run ends.
+    pub long: Span,
+}
+
+impl Site {
+    /// Returns the bytes of the large `inputs` that the site has neither received nor requested.
+    pub fn unrequested_bytes(&self, inputs: &[FileRef]) -> u64 {
+        sum_bytes(
+            self.missing(inputs)
+                .filter(|file| !self.awaited.contains_key(&file_prefix(*file))),
+        )
+    }
+
+    /// Returns the bytes of the `inputs` that only one lease waits for.
+    pub fn unshared_bytes(&self, inputs: &[FileRef]) -> u64 {
+        sum_bytes(
+            self.missing(inputs)
+                .filter(|file| self.awaited.get(&file_prefix(*file)) == Some(&1)),
+        )
+    }
+
+    pub fn missing(&self, inputs: &[FileRef]) -> impl Iterator<Item = FileRef> {
+        inputs
+            .iter()
+            .copied()
+            .filter(|file| is_large(file) && self.files.bytes_of(&[*file]) == 0)
+    }
+
+    /// Returns the time until the site would have `inputs`, if it also had to download `extra_bytes`.
+    pub fn download_time(&self, now: Time, inputs: &[FileRef], extra_bytes: u64) -> Span {
+        let missing_bytes = sum_bytes(self.missing(inputs));
+        if missing_bytes == 0 {
+            return Span::ZERO;
+        }
+        let queued = self.download.pending_bytes.saturating_add(extra_bytes);
+        self.download.time_for(
+            now,
+            queued.saturating_add(self.unrequested_bytes(inputs)),
+            missing_bytes,
+        )
+    }
+}
+
+impl Estimates {
+    pub fn site(&self, number: u32) -> &Site {
+        &self.sites[number as usize]
+    }
+
+    pub fn cpus_of(&mut self, site: u32) -> &mut CpuSpeed {
+        &mut self.sites[site as usize].cpus
+    }
+
+    /// Adds a child, and returns the number of its site.
+    pub fn add_child(&mut self, site: &str) -> u32 {
+        let number = *self.by_name.entry(site.to_owned()).or_insert_with(|| {
+            self.sites.push(Site::default());
+            self.sites.len() as u32 - 1
+        });
+        let site = &mut self.sites[number as usize];
+        self.site_count += u32::from(site.children == 0);
+        site.children += 1;
+        number
+    }
+
+    pub fn remove_child(&mut self, site: u32) {
+        let site = &mut self.sites[site as usize];
+        site.children -= 1;
+        if site.children == 0 {
+            self.site_count -= 1;
+            site.files = AssumedFiles::default();
+        }
+    }
+
+    /// Measures a site's link anew after it was down.
+    pub fn restart_link(&mut self, now: Time, site: u32) {
+        let site = &mut self.sites[site as usize];
+        site.download.restart(now);
+        site.upload.restart(now);
+    }
+
+    pub fn add_file(&mut self, site: u32, file: FileRef) {
+        if is_large(&file) {
+            self.sites[site as usize].files.insert(file, FILES_MAX);
+        }
+    }
+
+    pub fn remove_file(&mut self, site: u32, file: FileRef) {
+        self.sites[site as usize].files.remove(file);
+    }
+
+    /// Follows a new lease, if its site lacks a large input.
+    pub fn begin_fetch(&mut self, now: Time, task: u32, child: &Child, inputs: &[FileRef]) {
+        let site = &mut self.sites[child.site_number as usize];
+        let mut awaited = Vec::from_iter(site.missing(inputs));
+        if awaited.is_empty() {
+            return;
+        }
+        if !child.capabilities.contains(Capabilities::FETCH_REPORTS) {
+            awaited.clear();
+        }
+        for file in &awaited {
+            *site.awaited.entry(file_prefix(*file)).or_insert_with(|| {
+                site.download.begin(now, file.bytes);
+                0
+            }) += 1;
+        }
+        let inputs = inputs.iter().copied().filter(is_large).collect();
+        self.fetches.insert(
+            task,
+            Fetch {
+                site: child.site_number,
+                since: now,
+                inputs,
+                awaited,
+                is_recalled: false,
+            },
+        );
+    }
+
+    /// Notes that the inputs of a lease have arrived.
+    pub fn finish_fetch(&mut self, now: Time, task: u32) {
+        let Some(fetch) = self.fetches.remove(&task) else {
+            return;
+        };
+        let site = &mut self.sites[fetch.site as usize];
+        for file in fetch.inputs {
+            site.files.insert(file, FILES_MAX);
+            if site.awaited.remove(&file_prefix(file)).is_some() {
+                site.download.finish(now, file.bytes);
+            }
+        }
+    }
+
+    /// Stops following a lease whose inputs may not have arrived.
+    pub fn abandon_fetch(&mut self, now: Time, task: u32) {
+        self.stop_measuring(now, task);
+        self.fetches.remove(&task);
+    }
+
+    /// Leaves a lease out of its link's measurements. The lease can still become overdue by its age.
+    pub fn stop_measuring(&mut self, now: Time, task: u32) {
+        let Some(fetch) = self.fetches.get_mut(&task) else {
+            return;
+        };
+        let site = &mut self.sites[fetch.site as usize];
+        for file in std::mem::take(&mut fetch.awaited) {
+            match site.awaited.remove(&file_prefix(file)) {
+                Some(1) => site.download.abandon(now, file.bytes),
+                Some(leases) => drop(site.awaited.insert(file_prefix(file), leases - 1)),
+                None => {}
+            }
+        }
+    }
+
+    /// Learns from a task that has run for `wall`.
+    pub fn add_run(&mut self, now: Time, site: u32, category: &mut CategoryEstimate, wall: Span) {
+        let mut slowdown = 0;
+        if wall >= COMPARED_RUN_MIN {
+            let is_compared = self.compare_speed(now, site, category, wall);
+            let work = category.by_site.or_insert_with(site, SiteWork::default);
+            work.run_times.add(log_of(wall.0));
+            work.measured_at = now;
+            work.compared_runs = work.compared_runs.saturating_add(is_compared.into());
+            slowdown = self.site(site).cpus.slowdown(work.compared_runs);
+            category.typical.variance = category
+                .by_site
+                .values()
+                .take(SITES_COMPARED_MAX)
+                .max_by_key(|work| work.run_times.count)
+                .map_or(0, |work| work.run_times.variance);
+        }
+        let typical = &mut category.typical;
+        typical.samples = (typical.samples + 1).min(SAMPLES_MAX);
+        let on_fast_cpus = scale(wall.0, 100, percent_of(slowdown));
+        typical.run_time = Span(moving_mean(
+            typical.run_time.0,
+            on_fast_cpus,
+            typical.samples,
+        ));
+        self.latest = *typical;
+    }
+
+    /// Compares a run with the runs at the fastest other site. That site must have run the category
+    /// at about the same time, because the tasks of an earlier submit may have been shorter.
+    /// Returns whether there is such a site.
+    fn compare_speed(
+        &mut self,
+        now: Time,
+        site: u32,
+        category: &CategoryEstimate,
+        wall: Span,
+    ) -> bool {
+        let usual = category.typical.run_time;
+        let others = category.by_site.iter().filter(|(other, work)| {
+            *other != site
+                && work.run_times.count >= SAMPLES_MIN
+                && now.since(work.measured_at) <= wall.max(usual + usual)
+        });
+        let others = others
+            .take(SITES_COMPARED_MAX)
+            .map(|(other, work)| (self.site(other).cpus.relative.mean, work.run_times));
+        let Some((other_mean, reference)) = others.min_by_key(|(mean, _)| *mean) else {
+            return false;
+        };
+        self.cpus_of(site).add(wall, reference, other_mean);
+        true
+    }
+}
+
+impl Scheduler {
+    /// Returns the estimate for a new task of a class at a site, once its inputs are there.
+    pub(super) fn turnaround(&self, class: u32, site: u32) -> Turnaround {
+        let (task, work) = (self.typical_task(class), self.work_at(class, site));
+        let site = self.estimates.site(site);
+        let upload_time = |bytes| site.upload.time_for(self.now, bytes, task.output_bytes);
+        // The link uploads the earlier results while the task runs.
+        let earlier = match task.output_bytes {
+            0 => 0,
+            bytes => bytes
+                .saturating_mul(work.leased.into())
+                .saturating_add(site.upload.pending_bytes),
+        };
+        // An idle link has to wait for the first of these results.
+        let idle_time = Span(if site.upload.pending_bytes == 0 {
+            task.run_time.0 / 2
+        } else {
+            0
+        });
+        let with_upload = |slowdown: i64| {
+            let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
+            run_time.max(idle_time + upload_time(earlier)) + upload_time(task.output_bytes)
+        };
+        let slowdown = site.cpus.slowdown(work.compared_runs);
+        let two_deviations = 2 * task.variance.max(0).isqrt().min(DOUBLING);
+        Turnaround {
+            usual: with_upload(slowdown),
+            long: with_upload(slowdown + two_deviations),
+        }
+    }
+
+    /// Returns the whole estimate for the next task of a class.
+    pub(super) fn turnaround_with_inputs(&self, class: u32, site: u32) -> Turnaround {
+        let (download, rest) = (
+            self.download_time(class, site),
+            self.turnaround(class, site),
+        );
+        Turnaround {
+            usual: download + rest.usual,
+            long: download + rest.long,
+        }
+    }
+
+    /// Returns the time in which a site would download the inputs of a class's next task.
+    /// An untried link counts as fast, so that it gets a task and is measured.
+    pub(super) fn download_time(&self, class: u32, site: u32) -> Span {
+        let category = self.categories.get(self.classes.get(class).category);
+        let (site, inputs) = (self.estimates.site(site), &category.estimate.inputs);
+        if site
+            .download
+            .is_untried_for(sum_bytes(site.missing(inputs)))
+        {
+            return Span::ZERO;
+        }
+        site.download_time(self.now, inputs, 0)
+    }
+
+    pub(super) fn has_slow_cpus(&self, class: u32, site: u32) -> bool {
+        let compared_runs = self.work_at(class, site).compared_runs;
+        self.estimates.site(site).cpus.slowdown(compared_runs) > 0
+    }
+
+    pub(super) fn typical_task(&self, class: u32) -> TypicalTask {
+        let own = self
+            .categories
+            .get(self.classes.get(class).category)
+            .estimate
+            .typical;
+        if own.samples > 0 {
+            own
+        } else {
+            self.estimates.latest
+        }
+    }
+
+    pub(super) fn work_at(&self, class: u32, site: u32) -> SiteWork {
+        let category = self.categories.get(self.classes.get(class).category);
+        category
+            .estimate
+            .by_site
+            .get(site)
+            .copied()
+            .unwrap_or_default()
+    }
+
+    /// Returns the account of a class's category at a child's site, for a lease that begins or ends.
+    pub(super) fn touch_work(&mut self, class: u32, child: u32) -> &mut SiteWork {
+        let category = self.categories.get_mut(self.classes.get(class).category);
+        let work = category
+            .estimate
+            .by_site
+            .or_insert_with(self.children.get(child).site_number, SiteWork::default);
+        work.active_at = self.now;
+        work
+    }
+
+    /// Whether transfers are followed. They are not if all children are workers of one site.
+    pub(super) fn has_distant_children(&self) -> bool {
+        self.foremen > 0 || self.estimates.site_count > 1
+    }
+
+    /// Makes the following estimates for a class refer to a task with these inputs.
+    pub(super) fn estimate_with(&mut self, class: u32, inputs: &[FileRef]) {
+        if self.estimates.site_count > 1 {
+            let category = self.categories.get_mut(self.classes.get(class).category);
+            category.estimate.inputs.clear();
+            category
+                .estimate
+                .inputs
+                .extend(inputs.iter().copied().filter(is_large));
+        }
+    }
+
+    /// Whether the child should report the start of a leased task, because that ends a download.
+    pub fn awaits_inputs(&self, key: TaskKey) -> bool {
+        let fetch = || self.estimates.fetches.get(&self.tasks.find(key)?);
+        !self.estimates.fetches.is_empty() && fetch().is_some_and(|fetch| !fetch.awaited.is_empty())
+    }
+
+    /// Notes that a leased task has ended with `bytes` to upload. Call it before
+    /// [`Scheduler::complete`].
+    pub fn begin_upload(&mut self, key: TaskKey, bytes: u64) {
+        if self.estimates.site_count < 2 {
+            return;
+        }
+        let task = self.tasks.find(key).map(|task| self.tasks.get(task));
+        let Some((class, child)) = task.and_then(|task| Some((task.class, task.state.child()?)))
+        else {
+            return;
+        };
+        let bytes = if bytes >= LARGE_BYTES { bytes } else { 0 };
+        let typical = &mut self
+            .categories
+            .get_mut(self.classes.get(class).category)
+            .estimate
+            .typical;
+        typical.output_bytes = moving_mean(typical.output_bytes, bytes, typical.samples.min(7) + 1);
+        if bytes > 0 {
+            self.abandon_upload(key);
+            let site = self.children.get(child).site_number;
+            self.estimates.sites[site as usize]
+                .upload
+                .begin(self.now, bytes);
+            self.classes.add_user(class);
+            let may_copy = self.classes.get(class).spec.has_speculation;
+            self.estimates.uploads.insert(
+                key,
+                Upload {
+                    site,
+                    since: self.now,
+                    bytes,
+                    class,
+                    may_copy,
+                },
+            );
+        }
+    }
+
+    /// Notes that the result of a task has arrived.
+    pub fn finish_upload(&mut self, key: TaskKey) {
+        self.end_upload(key, LinkRate::finish);
+    }
+
+    /// Notes that the result of a task is no longer wanted, unless it has arrived.
+    pub fn abandon_upload(&mut self, key: TaskKey) {
+        self.end_upload(key, LinkRate::abandon);
+    }
+
+    fn end_upload(&mut self, key: TaskKey, end: fn(&mut LinkRate, Time, u64)) {
+        if let Some(upload) = self.estimates.uploads.remove(&key) {
+            end(
+                &mut self.estimates.sites[upload.site as usize].upload,
+                self.now,
+                upload.bytes,
+            );
+            self.release_class(ClassId(upload.class));
+            self.slow_sites.review_now(self.now);
+        }
+    }
+}
+
+/// Whether a file is so large that bandwidth, rather than latency, may decide its transfer.
+pub(super) fn is_large(file: &FileRef) -> bool {
+    file.bytes >= LARGE_BYTES
+}
+
+pub(super) fn sum_bytes(files: impl Iterator<Item = FileRef>) -> u64 {
+    files.fold(0, |sum, file| sum.saturating_add(file.bytes))
+}
+
+fn moving_mean(mean: u64, sample: u64, samples: u64) -> u64 {
+    mean - mean.div_ceil(samples) + sample / samples
+}
+
+const LARGE_BYTES: u64 = 64 << 10;
+/// The run time from which the speed of a site matters more than the cost of comparing sites.
+pub(super) const COMPARED_RUN_MIN: Span = Span::secs(1);
+/// The most sites that are compared for one task.
+pub(super) const SITES_COMPARED_MAX: usize = 8;
+/// The runs that a site needs before other sites are compared with it.
+const SAMPLES_MIN: i64 = 3;
+/// The runs that the typical run time covers. The last results of a batch are its longest tasks, and
+/// must not dominate.
+const SAMPLES_MAX: u64 = 256;
+/// The files that are remembered for each site.
+const FILES_MAX: usize = 65_536;

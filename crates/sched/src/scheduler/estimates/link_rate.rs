@@ -1,0 +1,123 @@
+//! Measures one direction of a site's link, from the times at which transfers begin and end.
+
+use muster_proto::{Span, Time};
+
+/// The rate is the bytes of finished transfers, divided by the time in which any transfer was under
+/// way. Unfinished transfers give an upper bound for it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::scheduler) struct LinkRate {
+    /// The bytes of the transfers that are under way.
+    pub pending_bytes: u64,
+    /// The later of the time at which the link became busy, and the end of the last transfer.
+    busy_since: Time,
+    /// Decaying sums over the finished transfers.
+    finished: (u64, Span),
+    /// The same for the transfers that were abandoned since the last finished transfer.
+    abandoned: (u64, Span),
+}
+
+impl LinkRate {
+    pub fn begin(&mut self, now: Time, bytes: u64) {
+        if self.pending_bytes == 0 {
+            self.busy_since = now;
+        }
+        self.pending_bytes = self.pending_bytes.saturating_add(bytes);
+    }
+
+    pub fn finish(&mut self, now: Time, bytes: u64) {
+        // Transfers that share the link end together, and the first is charged with all their time.
+        // So the sums decay with the measured time, and not with the number of transfers.
+        let busy = self.busy_time(now).0;
+        let kept = |sum: u64| sum - scale(sum, busy, self.finished.1.0).min(sum / 4);
+        self.finished = (
+            kept(self.finished.0).saturating_add(bytes),
+            Span(kept(self.finished.1.0)) + self.busy_time(now),
+        );
+        self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
+        (self.busy_since, self.abandoned) = (now, Default::default());
+    }
+
+    pub fn abandon(&mut self, now: Time, bytes: u64) {
+        self.abandoned.0 = self.abandoned.0.saturating_add(bytes);
+        if bytes >= self.pending_bytes {
+            self.abandoned.1 += self.busy_time(now);
+        }
+        self.pending_bytes = self.pending_bytes.saturating_sub(bytes);
+    }
+
+    /// Drops the measurements, because they include the time of an outage.
+    pub fn restart(&mut self, now: Time) {
+        *self = LinkRate {
+            pending_bytes: self.pending_bytes,
+            busy_since: now,
+            ..LinkRate::default()
+        };
+    }
+
+    /// Whether nothing is known about the link, not even from an unfinished transfer.
+    pub fn is_untried_for(&self, bytes: u64) -> bool {
+        !self.is_measured_for(bytes) && self.pending_bytes == 0 && self.abandoned.0 == 0
+    }
+
+    /// Whether enough has been transferred to predict `bytes`. Much smaller files measure only latency.
+    pub fn is_measured_for(&self, bytes: u64) -> bool {
+        self.finished.0 > bytes / 64
+    }
+
+    /// Returns the time that the link needs for `bytes`, in files of about `file_bytes`.
+    pub fn time_for(&self, now: Time, bytes: u64, file_bytes: u64) -> Span {
+        if bytes == 0 {
+            return Span::ZERO;
+        }
+        let unfinished_time = self.abandoned.1 + self.busy_time(now);
+        let unfinished_bytes = self
+            .abandoned
+            .0
+            .saturating_add(self.pending_bytes)
+            .max(file_bytes);
+        let least = Span(scale(unfinished_time.0, bytes, unfinished_bytes));
+        self.usual_time(bytes, file_bytes).max(least).min(TIME_MAX)
+    }
+
+    /// Returns the time until all pending transfers have ended. If they are already late, they are
+    /// expected to take as long again.
+    pub fn remaining(&self, now: Time, file_bytes: u64) -> Span {
+        let usual = self
+            .usual_time(self.pending_bytes, file_bytes)
+            .min(TIME_MAX);
+        let (allowed, spent) = (usual + Span(usual.0 / 4), self.busy_time(now));
+        if spent < allowed {
+            allowed - spent
+        } else {
+            spent
+        }
+    }
+
+    fn usual_time(&self, bytes: u64, file_bytes: u64) -> Span {
+        let (sample_bytes, time) = if self.is_measured_for(file_bytes) {
+            self.finished
+        } else {
+            UNMEASURED
+        };
+        Span(scale(time.0, bytes, sample_bytes))
+    }
+
+    fn busy_time(&self, now: Time) -> Span {
+        if self.pending_bytes > 0 {
+            now.since(self.busy_since)
+        } else {
+            Span::ZERO
+        }
+    }
+}
+
+/// Returns `value * numerator / denominator` without overflow.
+pub(in crate::scheduler) fn scale(value: u64, numerator: u64, denominator: u64) -> u64 {
+    let scaled = u128::from(value) * u128::from(numerator) / u128::from(denominator.max(1));
+    u64::try_from(scaled).unwrap_or(u64::MAX)
+}
+
+/// The rate that is assumed until a link is measured: 1 Gbit/s.
+const UNMEASURED: (u64, Span) = (125_000_000, Span::secs(1));
+/// Limits estimates to a year, so that their sums cannot overflow.
+const TIME_MAX: Span = Span::secs(365 * 86_400);

@@ -1,0 +1,40 @@
+//! Statistics of ratios, such as run times relative to each other.
+//!
+//! Logarithms keep a few very long tasks from dominating the mean. They are integers, in units of
+//! 1/1024 of a doubling, so that every machine computes the same schedule.
+
+/// The moving mean and variance of logarithms.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LogMean {
+    /// The number of samples, up to [`WINDOW`].
+    pub count: i64,
+    pub mean: i64,
+    pub variance: i64,
+}
+
+impl LogMean {
+    pub fn add(&mut self, sample: i64) {
+        self.count = (self.count + 1).min(WINDOW);
+        let before = sample - self.mean;
+        self.mean += before / self.count;
+        self.variance += (before * (sample - self.mean) - self.variance) / self.count;
+    }
+}
+
+/// Returns the logarithm, interpolated linearly between powers of two. The error is below 7 %.
+pub(super) fn log_of(value: u64) -> i64 {
+    let value = u128::from(value.max(1));
+    let whole = value.ilog2();
+    i64::from(whole) * DOUBLING + ((value * DOUBLING as u128) >> whole) as i64 - DOUBLING
+}
+
+/// Converts a logarithm to a ratio in percent, between 100 % and 64 times that.
+pub(super) fn percent_of(log: i64) -> u64 {
+    let log = log.clamp(0, 6 * DOUBLING);
+    ((100 * (DOUBLING + log % DOUBLING) / DOUBLING) << (log / DOUBLING)) as u64
+}
+
+/// The logarithm of 2.
+pub(super) const DOUBLING: i64 = 1_024;
+/// The approximate number of recent samples that the mean covers.
+const WINDOW: i64 = 64;

@@ -1,0 +1,334 @@
+//! Knows where a task would start at once.
+//!
+//! A parent counts the free resources of a worker itself. It cannot do that for a site: the site
+//! also serves other masters, and 40 GB that are free on ten workers do not fit a task of 8 GB. So a
+//! foreman reports its **free shapes**, which are the unreserved resources of single workers.
+//!
+//! The sum of a site's resources only limits how many tasks are leased to the site, so that its
+//! foreman has tasks of each project to choose from. The reported shapes decide where a task moves.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::fit::Request;
+use muster_proto::limits::{FREE_SHAPES_MAX, LEASES_PER_CHILD_MAX};
+use muster_proto::sizes::Size;
+use muster_proto::wire::{Backlog, FreeShape};
+use muster_proto::{MasterId, Span, TaskKey};
+
+use super::child::Child;
+use super::resource_sum::ResourceSum;
+use super::{ChildId, ChildKind, ClassId, Scheduler};
+use crate::SmallMap;
+
+/// The number of workers that have each amount of free resources.
+#[derive(Clone, Debug, Default)]
+pub struct FreeShapes(SmallMap<ResourceSum, u32>);
+
+impl FreeShapes {
+    /// Subtracts a request from the smallest shape that it fits. Returns whether it fits any.
+    pub fn take(&mut self, request: &Request) -> bool {
+        let Some((mut shape, count)) = self.0.iter_mut().find(|(shape, _)| shape.holds(request))
+        else {
+            return false;
+        };
+        *count -= 1;
+        if *count == 0 {
+            self.0.remove(shape);
+        }
+        shape.subtract(request);
+        self.add(shape, 1);
+        true
+    }
+
+    /// Whether no core is free.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the shapes for a report. If there are too many, each resource in turn selects its
+    /// largest shapes.
+    pub fn largest(&self) -> Vec<FreeShape> {
+        let mut shapes = Vec::from_iter(
+            self.0
+                .iter()
+                .map(|(shape, count)| shape.to_free_shape(*count)),
+        );
+        let measures: [fn(&FreeShape) -> u64; 4] = [
+            |shape| shape.gpus_milli,
+            |shape| shape.memory_bytes,
+            |shape| shape.disk_bytes,
+            |shape| shape.cores_milli,
+        ];
+        if shapes.len() > FREE_SHAPES_MAX {
+            for (turn, measure) in measures.iter().enumerate() {
+                let rest = &mut shapes[turn * FREE_SHAPES_MAX / measures.len()..];
+                rest.sort_unstable_by_key(|shape| Reverse((measure(shape), *shape)));
+            }
+            shapes.truncate(FREE_SHAPES_MAX);
+        }
+        shapes
+    }
+
+    pub(super) fn holds(&self, request: &Request) -> bool {
+        self.0.keys().any(|shape| shape.holds(request))
+    }
+
+    fn slots(&self, request: &Request) -> u32 {
+        let each = self
+            .0
+            .iter()
+            .map(|(shape, count)| shape.slots(request).saturating_mul(*count));
+        each.fold(0, u32::saturating_add)
+    }
+
+    fn add(&mut self, shape: ResourceSum, workers: u32) {
+        if shape.cores_milli > 0 && workers > 0 {
+            let count = self.0.or_insert_with(shape, || 0);
+            *count = count.saturating_add(workers);
+        }
+    }
+}
+
+/// What a foreman has reported on its present link.
+#[derive(Debug, Default)]
+pub(super) struct SiteReport {
+    /// The tasks that wait for a slot there.
+    pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
+    /// The project and the sum of these tasks, for each person.
+    pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
+    /// False for an earlier release, whose free cores stand for one shape with unlimited memory.
+    pub has_shapes: bool,
+    /// Whether reservations have yet to look at the last report.
+    pub is_new: bool,
+    /// The reported shapes, minus the tasks in `claims`.
+    free: FreeShapes,
+    /// The number of leases of each class that have begun since the report.
+    claims: SmallMap<u32, u32>,
+    /// The steps whose tasks cannot use the free shapes, for example because they need a feature.
+    unfit: BTreeSet<(MasterId, u32)>,
+}
+
+impl SiteReport {
+    pub fn begin_lease(&mut self, class: u32, request: &Request) {
+        if self.free.take(request) {
+            *self.claims.or_insert_with(class, || 0) += 1;
+        }
+    }
+
+    pub fn end_lease(&mut self, class: u32, request: &Request) {
+        if let Some(count @ 1..) = self.claims.get_mut(class) {
+            *count -= 1;
+            self.free.add(ResourceSum::of(request), 1);
+        }
+    }
+
+    pub fn waiting_count(&self) -> u32 {
+        self.waiting.values().map(|keys| keys.len() as u32).sum()
+    }
+}
+
+impl Scheduler {
+    /// Replaces what a foreman has reported about one master. `unfit` has the classes of the
+    /// templates that the frame names.
+    pub fn set_backlog(&mut self, child: ChildId, frame: &Backlog, unfit: &[ClassId]) {
+        let Some(number) = self.children.find(child) else {
+            return;
+        };
+        let mut free = FreeShapes::default();
+        for shape in frame.free_shapes().iter() {
+            free.add(ResourceSum::from(shape), shape.workers);
+        }
+        let master = frame.master;
+        let keys = frame.tasks.iter().map(|&task| TaskKey { master, task });
+        let tasks = Vec::from_iter(keys.filter_map(|key| self.task_at(key, number)));
+        for task in &tasks {
+            // The time that a task waits for a slot says nothing about the link.
+            self.estimates.stop_measuring(self.now, *task);
+        }
+        let site = self.children.get_mut(number).report.get_or_insert_default();
+        let waiting = tasks
+            .iter()
+            .map(|task| self.classes.get(self.tasks.get(*task).class));
+        site.waiting_by_person
+            .retain(|_, (owner, _)| *owner != master);
+        for class in waiting.clone() {
+            let entry = site.waiting_by_person.entry(class.person);
+            let (_, sum) = entry.or_insert((master, ResourceSum::default()));
+            sum.add(&class.spec.request, 1);
+        }
+        let unfit = waiting
+            .filter(|class| free.holds(&class.spec.request))
+            .chain(unfit.iter().map(|class| self.classes.get(class.0)));
+        site.unfit.retain(|(owner, _)| *owner != master);
+        site.unfit.extend(unfit.map(|class| (master, class.step)));
+        (site.free, site.claims) = (free, SmallMap::new());
+        (site.has_shapes, site.is_new) = (frame.startable.is_some(), true);
+        site.waiting.insert(
+            master,
+            tasks.iter().map(|task| self.tasks.get(*task).key).collect(),
+        );
+        site.waiting.retain(|_, keys| !keys.is_empty());
+        if site.waiting.is_empty() {
+            self.backlogged.remove(&child);
+        } else {
+            self.backlogged.insert(child);
+            if !site.free.is_empty() {
+                self.children.mark_changed(number);
+            }
+        }
+    }
+
+    /// Returns the free, unreserved shapes at any depth, and the classes among `known` that fit one
+    /// of these shapes but could not start there.
+    pub fn free_shapes(
+        &mut self,
+        known: impl Iterator<Item = ClassId>,
+    ) -> (FreeShapes, BTreeSet<ClassId>) {
+        let mut open = self.open_children_with_shapes();
+        open.sort_unstable_by_key(|(child, free)| (Reverse(free.0.keys().last()), *child));
+        // A worker is reserved only when a later task is about to take it. That would happen to the
+        // emptiest workers as soon as a parent sent such a task.
+        for class in self.pass.blocked.clone() {
+            let mut missing = self
+                .startable_count(class)
+                .saturating_sub(self.reservations.count(class));
+            open.retain(|(child, _)| {
+                let is_needed = missing > 0
+                    && self.children.get(*child).kind == ChildKind::Worker
+                    && self.waits_for_room(class, *child);
+                missing -= u32::from(is_needed);
+                !is_needed
+            });
+        }
+        let mut all = FreeShapes::default();
+        for (shape, count) in open.iter().rev().flat_map(|(_, free)| free.0.iter()) {
+            all.add(shape, *count);
+        }
+        let unfit = known.take_while(|_| !all.is_empty()).filter(|class| {
+            all.holds(&self.classes.get(class.0).spec.request)
+                && open
+                    .iter()
+                    .all(|(child, _)| self.startable_at(class.0, *child) == 0)
+        });
+        let unfit = unfit.collect();
+        (all, unfit)
+    }
+
+    /// Returns the children that can be given work and have free, unreserved shapes.
+    pub(super) fn open_children_with_shapes(&self) -> Vec<(u32, FreeShapes)> {
+        let with_shapes = |child: &Child| {
+            let mut free = FreeShapes::default();
+            match &child.report {
+                Some(site) => free.clone_from(&site.free),
+                None => free.add(child.unleased(), 1),
+            }
+            let is_open = !free.is_empty() && child.is_placeable() && !child.is_retiring;
+            (is_open && self.reservations.class_at(child.number).is_none())
+                .then_some((child.number, free))
+        };
+        if self.may_have_free_cores() {
+            self.children.iter().filter_map(with_shapes).collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Returns the largest sizes for which a child may have a slot, including reserved workers.
+    pub(super) fn leasable_sizes(&self) -> Vec<Size> {
+        let mut largest: Vec<Size> = Vec::new();
+        for child in self.children.iter().filter(|child| child.is_placeable()) {
+            let time = child
+                .ends
+                .map_or(Span(u64::MAX), |(ends, _)| ends.since(self.now));
+            let reported = child.report.iter().flat_map(|site| site.free.0.keys());
+            for free in reported
+                .chain([child.unleased()])
+                .filter(|free| free.cores_milli > 0)
+            {
+                for (worker, _) in &child.shapes {
+                    let size = Size {
+                        resources: free.to_resources(),
+                        time,
+                    }
+                    .min_each(Size {
+                        resources: *worker,
+                        time,
+                    });
+                    if !largest.iter().any(|known| size.fits(known)) {
+                        largest.retain(|known| !known.fits(&size));
+                        let is_full = largest.len() == FREE_SHAPES_MAX;
+                        let merged = largest.pop_if(|_| is_full).unwrap_or_default();
+                        largest.push(size.max_each(merged));
+                    }
+                }
+            }
+        }
+        largest
+    }
+
+    /// Returns the number of tasks of a class that would start at once at a child.
+    pub(super) fn startable_at(&mut self, class: u32, child: u32) -> u32 {
+        if !self.could_run(class, self.children.get(child)) {
+            return 0;
+        }
+        let request = &self.classes.get(class).spec.request;
+        let unleased = self.children.get_mut(child).free_slots(class, request);
+        match self.reported_slots(class, child) {
+            None => unleased,
+            Some(reported) if self.has_unused_slot(class, child) => reported,
+            Some(reported) => reported.min(unleased),
+        }
+    }
+
+    /// Whether a site would start a task although all its resources are leased. That happens if the
+    /// tasks that wait there need other workers, for example workers with a feature.
+    pub(super) fn has_unused_slot(&mut self, class: u32, child: u32) -> bool {
+        self.children.get(child).has_backlog() && self.reported_slots(class, child) > Some(0) && {
+            let (child, request) = (
+                self.children.get_mut(child),
+                &self.classes.get(class).spec.request,
+            );
+            child.class_leases(class, request).has_few_prefetched()
+                && child.leases.length < LEASES_PER_CHILD_MAX
+        }
+    }
+
+    /// Whether a child is a site at which a task of the class would wait, by its own report.
+    pub(super) fn is_full_site(&self, class: u32, child: u32) -> bool {
+        self.reported_slots(class, child) == Some(0)
+    }
+
+    /// Whether a core may be free at any depth.
+    pub fn may_have_free_cores(&self) -> bool {
+        let sites = self
+            .backlogged
+            .iter()
+            .filter_map(|id| self.children.find(*id));
+        let mut reports = sites.filter_map(|number| self.children.get(number).report.as_ref());
+        self.total.cores_milli > self.classes.projects.used_cores_milli()
+            || reports.any(|site| !site.free.is_empty())
+    }
+
+    /// Forgets what a child has reported on a link that is lost.
+    pub(super) fn forget_report(&mut self, number: u32) {
+        let child = self.children.get_mut(number);
+        if child.kind == ChildKind::Foreman {
+            child.report = None;
+            self.backlogged.insert(child.id);
+        }
+    }
+
+    fn reported_slots(&self, class: u32, child: u32) -> Option<u32> {
+        let (site, class) = (
+            self.children.get(child).report.as_ref()?,
+            self.classes.get(class),
+        );
+        let is_unfit = site.unfit.contains(&(class.spec.owner, class.step));
+        Some(if is_unfit {
+            0
+        } else {
+            site.free.slots(&class.spec.request)
+        })
+    }
+}

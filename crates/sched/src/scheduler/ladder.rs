@@ -1,0 +1,179 @@
+//! Indexes the queues by the ladder of sizes (see `muster_proto::sizes`).
+//!
+//! Classes that differ only in their size, and whose sizes round to the same value, form a **step**.
+//! A table with 100 000 memory requests has as many classes, but only a few steps. The index finds
+//! the first class of a step that fits a free shape, without visiting the classes that are too large.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+use muster_proto::sizes::Size;
+
+use super::class::ClassSpec;
+use super::scarcity::Supply;
+use super::service_order::Rank;
+
+/// Gives each step a number, for as long as the step has classes.
+#[derive(Debug, Default)]
+pub(super) struct StepNumbers {
+    by_spec: BTreeMap<Arc<ClassSpec>, u32>,
+    /// The rounded specification of each step, and its number of classes.
+    by_number: BTreeMap<u32, (Arc<ClassSpec>, u32)>,
+    last: u32,
+}
+
+impl StepNumbers {
+    /// Returns the step of a new class.
+    pub fn acquire(&mut self, spec: &ClassSpec) -> u32 {
+        let (mut rounded, step) = (spec.clone(), spec.size().step());
+        (rounded.request.resources, rounded.policy.wall_max) = (step.resources, Some(step.time));
+        rounded.template = None;
+        let rounded = Arc::new(rounded);
+        let number = *self.by_spec.entry(Arc::clone(&rounded)).or_insert_with(|| {
+            self.last = self.last.wrapping_add(1);
+            self.last
+        });
+        self.by_number.entry(number).or_insert((rounded, 0)).1 += 1;
+        number
+    }
+
+    /// Removes a class from its step.
+    pub fn release(&mut self, number: u32) {
+        if let Some((spec, classes)) = self.by_number.get_mut(&number) {
+            *classes -= 1;
+            if *classes == 0 {
+                self.by_spec.remove(spec);
+                self.by_number.remove(&number);
+            }
+        }
+    }
+}
+
+/// Classes with ready tasks, by step.
+#[derive(Debug, Default)]
+pub(super) struct Ladder(BTreeMap<(Supply, u32), Step>);
+
+/// The classes of one step, in blocks of neighbouring positions.
+#[derive(Debug, Default)]
+pub(super) struct Step(BTreeMap<u64, Block>);
+
+#[derive(Debug, Default)]
+struct Block {
+    sizes: BTreeMap<Rank, Size>,
+    /// If this size fits nowhere, a search skips the block.
+    least: Size,
+}
+
+impl Ladder {
+    pub fn insert(&mut self, rank: Rank, size: Size) {
+        let step = self.0.entry((rank.supply, rank.step)).or_default();
+        let block = step.0.entry(block_of(&rank)).or_default();
+        block.least = if block.sizes.is_empty() {
+            size
+        } else {
+            block.least.min_each(size)
+        };
+        block.sizes.insert(rank, size);
+    }
+
+    /// Removes a class, and returns its size if it was there.
+    pub fn remove(&mut self, rank: &Rank) -> Option<Size> {
+        let step = self.0.get_mut(&(rank.supply, rank.step))?;
+        let block = step.0.get_mut(&block_of(rank))?;
+        let size = block.sizes.remove(rank)?;
+        match block.sizes.values().copied().reduce(Size::min_each) {
+            Some(least) => block.least = least,
+            None if step.0.len() > 1 => drop(step.0.remove(&block_of(rank))),
+            None => drop(self.0.remove(&(rank.supply, rank.step))),
+        }
+        Some(size)
+    }
+
+    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+        self.0.values()
+    }
+
+    pub fn step_of(&self, rank: &Rank) -> Option<&Step> {
+        self.0.get(&(rank.supply, rank.step))
+    }
+}
+
+impl Step {
+    /// Returns the classes from a rank on whose sizes satisfy `fits`, in the order of service. If
+    /// `fits` accepts a size, it must accept all smaller sizes.
+    pub fn fitting(
+        &self,
+        from: Bound<Rank>,
+        fits: impl Fn(&Size) -> bool + Copy,
+    ) -> impl Iterator<Item = Rank> {
+        let first = match &from {
+            Included(rank) | Excluded(rank) => block_of(rank),
+            Unbounded => 0,
+        };
+        let blocks = self
+            .0
+            .range(first..)
+            .filter(move |(_, block)| fits(&block.least));
+        blocks
+            .flat_map(move |(_, block)| block.sizes.range((from, Unbounded)))
+            .filter(move |(_, size)| fits(size))
+            .map(|(rank, _)| *rank)
+    }
+
+    /// Returns the class for which `measure`, which is one dimension of its size, is least.
+    pub fn smallest_by(&self, measure: fn(&Size) -> u64) -> Option<Rank> {
+        let block = self.0.values().min_by_key(|block| measure(&block.least))?;
+        let (rank, _) = block.sizes.iter().min_by_key(|(_, size)| measure(size))?;
+        Some(*rank)
+    }
+}
+
+/// A search among 100 000 classes compares at most 400 blocks, and 256 classes in a block.
+fn block_of(rank: &Rank) -> u64 {
+    rank.position / 256
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cmp::Reverse;
+
+    use muster_proto::rng::Rng;
+    use muster_proto::{Resources, Span};
+
+    use super::*;
+
+    #[test]
+    fn the_index_finds_the_same_classes_as_a_scan() {
+        let (mut rng, mut ladder, mut all) = (Rng::new(1), Ladder::default(), BTreeMap::new());
+        for _ in 0..2_000 {
+            let rank = Rank {
+                supply: Supply::Ample,
+                master: 0,
+                priority: Reverse(0),
+                person: 0,
+                position: 40 * rng.below(100),
+                class: 0,
+                step: 1,
+            };
+            let [size, free] = [(); 2].map(|()| Size {
+                resources: Resources {
+                    memory_bytes: rng.below(100),
+                    ..Resources::cores(1)
+                },
+                time: Span(rng.below(100)),
+            });
+            if let Some(known) = all.remove(&rank) {
+                assert_eq!(ladder.remove(&rank), Some(known));
+            } else {
+                all.insert(rank, size);
+                ladder.insert(rank, size);
+            }
+            let found = ladder
+                .steps()
+                .flat_map(|step| step.fitting(Included(rank), |size| size.fits(&free)));
+            let scanned = all.range(rank..).filter(|(_, size)| size.fits(&free));
+            assert!(found.eq(scanned.map(|(rank, _)| *rank)));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Children join, say what they offer, pause and leave.
+
+use muster_proto::counted::CountedWorker;
+use muster_proto::task::FileRef;
+use muster_proto::{Resources, TaskKey};
+
+use super::{ChildId, ChildKind, Scheduler};
+
+impl Scheduler {
+    /// Sets the name of a child's process, by which users may drain it.
+    pub fn set_name(&mut self, child: ChildId, name: &str) {
+        if let Some(number) = self.children.find(child) {
+            self.children.get_mut(number).name = name.to_owned();
+        }
+    }
+
+    /// Sets the sites below a foreman. Tasks that prefer one of them prefer the foreman.
+    pub fn set_sites_below(&mut self, child: ChildId, sites: &[String]) {
+        if let Some(number) = self.children.find(child) {
+            self.children
+                .change(number, |child| child.sites_below = sites.to_vec());
+        }
+    }
+
+    /// Adds a child, which gets tasks once it has offered shapes. For a known child, updates kind,
+    /// site and host.
+    pub fn add_child(&mut self, child: ChildId, kind: ChildKind, site: &str, host: &str) {
+        let Some(number) = self.children.find(child) else {
+            let number = self.children.insert(child, kind, site, host);
+            self.children.get_mut(number).site_number = self.estimates.add_child(site);
+            self.foremen += u32::from(kind == ChildKind::Foreman);
+            self.backlogged
+                .extend((kind == ChildKind::Foreman).then_some(child));
+            return;
+        };
+        let known = self.children.get_mut(number);
+        self.foremen -= u32::from(known.kind == ChildKind::Foreman);
+        self.foremen += u32::from(kind == ChildKind::Foreman);
+        known.kind = kind;
+        if known.site != site || known.host != host {
+            known.site = site.to_owned();
+            known.host = host.to_owned();
+        }
+    }
+
+    /// Sets a worker's search paths, by which the workers of one host are recognised. Until then,
+    /// each worker is treated as a separate host.
+    pub fn set_search_paths(&mut self, child: ChildId, search_paths: u64) {
+        if let Some(number) = self.children.find(child) {
+            self.children.get_mut(number).identify_host(search_paths);
+        }
+    }
+
+    /// Sets the workers of a child that have counted resources. They take effect with its next
+    /// offer.
+    pub fn set_counted_workers(&mut self, child: ChildId, workers: &[(CountedWorker, u32)]) {
+        if let Some(number) = self.children.find(child) {
+            self.children.get_mut(number).counted_workers = workers.to_vec();
+        }
+    }
+
+    /// Replaces the shapes that a child offers, each with its number of workers. Its leases stay.
+    pub fn set_offer(&mut self, child: ChildId, shapes: &[(Resources, u32)]) {
+        if let Some(number) = self.children.find(child) {
+            let site = self.children.get(number).site_number;
+            self.estimates.cpus_of(site).note_workers(shapes);
+            // A task avoids a child by its `offering_since`. A site that has lost all its workers
+            // and got new ones gets a new number, so that the old losses no longer count against
+            // it.
+            let has_offered_nothing = self.children.get(number).shapes.is_empty();
+            if has_offered_nothing && !shapes.is_empty() {
+                let since = self.children.next_joined();
+                self.children.get_mut(number).offering_since = since;
+            }
+            let classes = &mut self.classes;
+            // Other shapes change which leases can run and which wait, so the child leaves the
+            // sums and enters them again.
+            self.total.subtract_sum(self.children.get(number).total());
+            self.census.subtract(&self.children.get(number).shapes);
+            self.prefetched -= self.children.get(number).prefetched_leases();
+            self.children
+                .change(number, |child| child.set_offer(shapes, classes));
+            self.total.add_sum(self.children.get(number).total());
+            self.census.add(&self.children.get(number).shapes);
+            self.prefetched += self.children.get(number).prefetched_leases();
+            self.exclude_unsupported(number);
+            self.exclude_by_name(number);
+        }
+    }
+
+    /// Notes that a child has a file which tasks may need.
+    pub fn add_file(&mut self, child: ChildId, file: FileRef) {
+        if let Some(number) = self.children.find(child) {
+            let holder = self.children.get_mut(number);
+            holder.files.insert(file, holder.kind.files_max());
+            self.estimates.add_file(holder.site_number, file);
+        }
+    }
+
+    /// Notes that a child does not have a file that it was assumed to have.
+    pub fn remove_file(&mut self, child: ChildId, file: FileRef) {
+        if let Some(number) = self.children.find(child) {
+            self.children.get_mut(number).files.remove(file);
+            self.estimates
+                .remove_file(self.children.get(number).site_number, file);
+        }
+    }
+
+    /// Notes that a child cannot run the tasks of the class of `key`, until it makes another offer. Returns whether another
+    /// child could.
+    pub fn exclude(&mut self, child: ChildId, key: TaskKey) -> bool {
+        let (Some(number), Some(task)) = (self.children.find(child), self.tasks.find(key)) else {
+            return true;
+        };
+        let class = self.tasks.get(task).class;
+        if self.children.get_mut(number).excluded.insert(class) {
+            self.count_refusal(class, number);
+        }
+        let avoid = self.children.get(number).offering_since;
+        self.can_avoid(class, avoid)
+    }
+
+    /// Places nothing at a child until [`Scheduler::resume`]. Its leases stay.
+    pub fn pause(&mut self, child: ChildId) {
+        if let Some(number) = self.children.find(child) {
+            self.children.change(number, |child| child.is_paused = true);
+            self.limits.forget_starts_at(self.now, number);
+            self.forget_report(number);
+        }
+    }
+
+    /// Whether a child can be given work.
+    pub fn is_open(&self, child: ChildId) -> bool {
+        let number = self.children.find(child);
+        number.is_some_and(|number| self.children.get(number).is_placeable())
+    }
+
+    /// Returns the number of children that can be given work.
+    pub fn open_children(&self) -> u64 {
+        self.children.placeable()
+    }
+
+    /// Resumes placing tasks on a paused child.
+    pub fn resume(&mut self, child: ChildId) {
+        if let Some(number) = self.children.find(child) {
+            let known = self.children.get(number);
+            if known.is_paused && (known.kind == ChildKind::Foreman || known.leases.length > 0) {
+                self.estimates.restart_link(self.now, known.site_number);
+            }
+            self.children
+                .change(number, |child| child.is_paused = false);
+        }
+    }
+
+    /// Removes a child and the tasks that it held; returns these, in order.
+    pub fn remove_child(&mut self, child: ChildId) -> Vec<TaskKey> {
+        let Some(number) = self.children.find(child) else {
+            return Vec::new();
+        };
+        self.end_speculative_runs_at(child);
+        let held: Vec<TaskKey> = self.leases_of(child).collect();
+        for key in &held {
+            self.remove(*key);
+        }
+        self.forget_quarantine(number);
+        self.reservations.forget_child(number);
+        self.estimates
+            .remove_child(self.children.get(number).site_number);
+        self.backlogged.remove(&child);
+        self.total.subtract_sum(self.children.get(number).total());
+        self.census.subtract(&self.children.get(number).shapes);
+        self.foremen -= u32::from(self.children.get(number).kind == ChildKind::Foreman);
+        self.children.remove(number);
+        held
+    }
+}

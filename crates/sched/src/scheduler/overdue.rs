@@ -1,0 +1,343 @@
+//! Finds the leases that another site would deliver much sooner (S4).
+//!
+//! | the task | what happens |
+//! |---|---|
+//! | waits for its inputs | It counts as demand for the pools of other sites, and is recalled when one has a slot. |
+//! | runs on slow CPUs, or its result is being uploaded | It gets a copy at another site, if it was submitted with `--speculate`. |
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::machine::Deadline;
+use muster_proto::task::FileRef;
+use muster_proto::{Digest, Span, TaskKey, Time};
+
+use super::estimates::{Fetch, Site, scale, sum_bytes};
+use super::free_shapes::FreeShapes;
+use super::{ChildId, Placement, Scheduler};
+
+/// Spaces the searches for overdue leases, each of which looks at all children.
+#[derive(Debug, Default)]
+pub(super) struct SearchTimer {
+    earliest: Time,
+    due: Option<Time>,
+}
+
+impl SearchTimer {
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.due.map(|at| Deadline {
+            at,
+            why: "another site may deliver a task sooner",
+        })
+    }
+
+    /// Returns whether to search now. If it is too early, the timer fires as soon as it is not.
+    fn begin_search(&mut self, now: Time) -> bool {
+        self.due = (now < self.earliest).then_some(self.earliest);
+        if self.due.is_none() {
+            self.earliest = now + SEARCH_INTERVAL;
+        }
+        self.due.is_none()
+    }
+
+    /// Plans another search for work that began at `since`. The intervals grow with its age.
+    fn repeat(&mut self, now: Time, since: Option<Time>) {
+        self.due = since.map(|since| now + Span(now.since(since).0 / 16).max(SEARCH_INTERVAL));
+    }
+}
+
+/// The downloads that one search has decided to move.
+#[derive(Default)]
+struct MovedDownloads {
+    /// The bytes that each site no longer has to download.
+    removed_bytes: BTreeMap<u32, u64>,
+    /// The files and bytes that each target gets in addition.
+    added: BTreeMap<Option<u32>, (BTreeSet<Digest>, u64)>,
+}
+
+/// A started task, and the time until its result is expected.
+struct LateResult {
+    key: TaskKey,
+    class: u32,
+    site: u32,
+    since: Time,
+    remaining: Span,
+}
+
+impl Scheduler {
+    /// Returns the leases to recall now, at most `most`, because their inputs are overdue. Called in
+    /// each turn.
+    pub fn take_overdue(&mut self, most: usize) -> Vec<Placement> {
+        let mut recalled = Vec::new();
+        self.download_search.due = None;
+        if self.estimates.fetches.is_empty()
+            || !self.may_move_work()
+            || !self.download_search.begin_search(self.now)
+        {
+            return recalled;
+        }
+        let (mut targets, mut moved) =
+            (self.open_children_with_shapes(), MovedDownloads::default());
+        let fetching = self.fetching_tasks();
+        self.download_search.repeat(
+            self.now,
+            fetching
+                .first()
+                .map(|task| self.estimates.fetches[task].since),
+        );
+        for task in fetching {
+            let fetch = self.estimates.fetches[&task].clone();
+            let Some(holder) = self.tasks.get(task).state.child() else {
+                continue;
+            };
+            self.estimate_with(self.tasks.get(task).class, &fetch.inputs);
+            let is_better = |sched: &Scheduler, child: u32| {
+                let site = sched.children.get(child).site_number;
+                site != fetch.site
+                    && sched.may_move_to(task, child)
+                    && sched.gain(task, Some(site), &moved) > PATIENCE
+                    && sched.may_try_link(task, site, &moved)
+            };
+            if recalled.len() < most
+                && self.may_leave(task)
+                && let Some(target) =
+                    self.take_place(self.tasks.get(task).class, &mut targets, is_better)
+            {
+                self.add_move(
+                    &fetch,
+                    Some(self.children.get(target).site_number),
+                    &mut moved,
+                );
+                self.estimates.fetches.insert(
+                    task,
+                    Fetch {
+                        is_recalled: true,
+                        ..fetch
+                    },
+                );
+                recalled.push(self.recall_for(task, holder, target));
+            }
+        }
+        recalled
+    }
+
+    /// Returns the overdue leases that new workers should be started for. `child` is the foreman whose
+    /// pools ask, or `None` for the pools of this process.
+    pub(super) fn overdue_for_pools(&self, child: Option<ChildId>) -> Vec<u32> {
+        let child = child.and_then(|child| self.children.find(child));
+        let site = child.map(|child| self.children.get(child).site_number);
+        let (mut overdue, mut moved) = (self.fetching_tasks(), MovedDownloads::default());
+        overdue.retain(|task| {
+            let fetch = &self.estimates.fetches[task];
+            let is_overdue = Some(fetch.site) != site
+                && !fetch.awaited.is_empty()
+                && self.may_leave(*task)
+                && self.gain(*task, site, &moved) > WORKER_START;
+            if is_overdue {
+                self.add_move(fetch, site, &mut moved);
+            }
+            is_overdue
+        });
+        overdue
+    }
+
+    /// Starts copies of the speculative tasks that a slow site is still running or uploading.
+    pub(super) fn copy_overdue(&mut self, copies: &mut Vec<Placement>) {
+        self.result_search.due = None;
+        let has_work = !self.estimates.uploads.is_empty() || !self.watched_classes.is_empty();
+        if !has_work || !self.may_move_work() || !self.result_search.begin_search(self.now) {
+            return;
+        }
+        let mut late = self.late_results();
+        late.sort_unstable_by_key(|result| Reverse((result.since, result.key)));
+        self.result_search
+            .repeat(self.now, late.first().map(|result| result.since));
+        let mut targets: Option<Vec<(u32, FreeShapes)>> = None;
+        for LateResult {
+            key,
+            class,
+            site,
+            since,
+            remaining,
+        } in late
+        {
+            let is_better = |sched: &Scheduler, child: u32| {
+                let other = sched.children.get(child).site_number;
+                other != site
+                    && sched.turnaround_with_inputs(class, other).usual + PATIENCE < remaining
+            };
+            let targets = targets.get_or_insert_with(|| self.open_children_with_shapes());
+            if since + PATIENCE <= self.now
+                && self.limit_of(class).is_none()
+                && let Some(target) = self.take_place(class, targets, is_better)
+            {
+                self.estimates
+                    .uploads
+                    .entry(key)
+                    .and_modify(|upload| upload.may_copy = false);
+                copies.push(self.lease_copy(key, class, target));
+            }
+        }
+    }
+
+    fn late_results(&self) -> Vec<LateResult> {
+        let uploads = self
+            .estimates
+            .uploads
+            .iter()
+            .filter(|(_, upload)| upload.may_copy);
+        let mut late = Vec::from_iter(uploads.map(|(key, upload)| {
+            LateResult {
+                key: *key,
+                class: upload.class,
+                site: upload.site,
+                since: upload.since,
+                remaining: self
+                    .estimates
+                    .site(upload.site)
+                    .upload
+                    .remaining(self.now, upload.bytes),
+            }
+        }));
+        for &class in &self.watched_classes {
+            let spec = &self.classes.get(class).spec;
+            let Some(percent) = spec
+                .policy
+                .fast_abort_percent
+                .filter(|_| spec.has_speculation && !spec.needs_permits)
+            else {
+                continue;
+            };
+            let allowed = Span(scale(
+                self.typical_task(class).run_time.0,
+                percent.into(),
+                100,
+            ));
+            let running = self.classes.get(class).watched.values().flatten();
+            late.extend(running.filter_map(|attempt| {
+                let site = self
+                    .children
+                    .get(self.tasks.get(attempt.task).state.child()?)
+                    .site_number;
+                // A task that is late is expected to take as long again.
+                let age = self.now.since(attempt.since);
+                let remaining = if age > allowed { age } else { Span::ZERO };
+                let result = LateResult {
+                    key: attempt.key,
+                    class,
+                    site,
+                    since: attempt.since,
+                    remaining,
+                };
+                self.has_slow_cpus(class, site).then_some(result)
+            }));
+        }
+        late.retain(|result| !self.run_twice.contains(&result.key));
+        late
+    }
+
+    fn may_move_work(&self) -> bool {
+        self.estimates.site_count > 1 && self.may_have_free_cores()
+    }
+
+    /// Returns the leases that wait for inputs. The newest come first, because their downloads have
+    /// made the least progress.
+    fn fetching_tasks(&self) -> Vec<u32> {
+        let unasked = self
+            .estimates
+            .fetches
+            .iter()
+            .filter(|(_, fetch)| !fetch.is_recalled);
+        let mut tasks = Vec::from_iter(
+            unasked.map(|(task, fetch)| (fetch.since, self.tasks.get(*task).key, *task)),
+        );
+        tasks.sort_unstable();
+        tasks
+            .into_iter()
+            .rev()
+            .take(FETCHES_SEARCHED_MAX)
+            .map(|(.., task)| task)
+            .collect()
+    }
+
+    /// Whether a lease has had some time for its inputs, at a child that the user does not prefer.
+    fn may_leave(&self, task: u32) -> bool {
+        let (known, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
+        let preferred = &self.classes.get(known.class).spec.policy.preferred;
+        let holder = known.state.child().map(|child| self.children.get(child));
+        fetch.since + PATIENCE <= self.now
+            && holder.is_some_and(|holder| !holder.is_paused && holder.preference(preferred) > 0)
+    }
+
+    /// Returns how much sooner a site would deliver a task that waits for its inputs. `None` stands
+    /// for a site that nothing is known about.
+    fn gain(&self, task: u32, target: Option<u32>, moved: &MovedDownloads) -> Span {
+        let (fetch, class) = (&self.estimates.fetches[&task], self.tasks.get(task).class);
+        let (holder, unknown) = (self.estimates.site(fetch.site), Site::default());
+        let here = match sum_bytes(holder.missing(&fetch.inputs)) {
+            0 => return Span::ZERO,
+            _ if fetch.awaited.is_empty() => self.now.since(fetch.since),
+            bytes => {
+                let pending = holder.download.pending_bytes;
+                let staying = pending
+                    .saturating_sub(moved.removed_bytes.get(&fetch.site).copied().unwrap_or(0));
+                Span(scale(
+                    holder.download.remaining(self.now, bytes).0,
+                    staying,
+                    pending,
+                ))
+            }
+        };
+        let extra_bytes = moved.added.get(&target).map_or(0, |(files, bytes)| {
+            let own = fetch
+                .inputs
+                .iter()
+                .filter(|file| files.contains(&file.digest));
+            bytes.saturating_sub(sum_bytes(own.copied()))
+        });
+        let other = target.map_or(&unknown, |site| self.estimates.site(site));
+        let there = other.download_time(self.now, &fetch.inputs, extra_bytes);
+        let [rest_here, rest_there] = [fetch.site, target.unwrap_or(fetch.site)]
+            .map(|site| self.turnaround(class, site).usual);
+        // A move wastes the bytes that have arrived, so the new download counts twice.
+        (here + rest_here) - (there + there + rest_there)
+    }
+
+    /// A link of unknown speed gets one task as a probe, and only a task that has not moved before.
+    fn may_try_link(&self, task: u32, site: u32, moved: &MovedDownloads) -> bool {
+        let (target, fetch) = (self.estimates.site(site), &self.estimates.fetches[&task]);
+        let bytes = sum_bytes(target.missing(&fetch.inputs));
+        let is_idle = target.download.pending_bytes == 0 && !moved.added.contains_key(&Some(site));
+        bytes == 0
+            || target.download.is_measured_for(bytes)
+            || is_idle && !self.was_returned(self.tasks.get(task).key)
+    }
+
+    fn add_move(&self, fetch: &Fetch, target: Option<u32>, moved: &mut MovedDownloads) {
+        let removed = moved.removed_bytes.entry(fetch.site).or_default();
+        *removed = removed.saturating_add(
+            self.estimates
+                .site(fetch.site)
+                .unshared_bytes(&fetch.inputs),
+        );
+        let is_new = |file: &FileRef| {
+            target.is_none_or(|site| self.estimates.site(site).unrequested_bytes(&[*file]) > 0)
+        };
+        let (files, bytes) = moved.added.entry(target).or_default();
+        let added = fetch
+            .inputs
+            .iter()
+            .copied()
+            .filter(|file| is_new(file) && files.insert(file.digest));
+        *bytes = bytes.saturating_add(sum_bytes(added));
+    }
+}
+
+/// The time that every transfer gets, and the least gain for which a task moves.
+const PATIENCE: Span = Span::secs(5);
+/// The least gain for which a pool starts a worker.
+const WORKER_START: Span = Span::secs(20);
+/// The least time between two searches. Recalled tasks take the free slots meanwhile.
+const SEARCH_INTERVAL: Span = Span::secs(2);
+/// The leases that one search considers.
+const FETCHES_SEARCHED_MAX: usize = 4_096;

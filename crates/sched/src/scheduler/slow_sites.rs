@@ -1,0 +1,216 @@
+//! Keeps tasks from a slow site when the other sites would finish them sooner (S4).
+//!
+//! A slow site helps with a long queue. Near the end of a run, however, its tasks would finish after
+//! all others. So a site that is measured to be slow gets a task only if the result is expected
+//! before the other sites have worked through the queued tasks of its category.
+
+use std::collections::BTreeMap;
+
+use muster_proto::machine::Deadline;
+use muster_proto::task::Algorithm;
+use muster_proto::{Span, Time};
+
+use super::estimates::scale;
+use super::{ChildId, Scheduler};
+
+/// The children whose free slots are left unused.
+#[derive(Debug, Default)]
+pub(super) struct SlowSites {
+    /// Each child that was passed over since the last review, and since when it is being passed over.
+    held: BTreeMap<ChildId, Time>,
+    /// The same before the last review.
+    held_before: BTreeMap<ChildId, Time>,
+    review_at: Option<Time>,
+    /// The last result of `other_sites` in this pass, with its class and site.
+    cached: Option<((u32, u32), Option<OtherSites>)>,
+}
+
+/// What the other sites can do for a class.
+#[derive(Clone, Copy, Debug)]
+struct OtherSites {
+    /// The least usual turnaround.
+    fastest: Span,
+    /// The time until they have delivered the last queued task.
+    finish_in: Span,
+    /// When a lease of the category has last begun or ended there.
+    active_at: Time,
+}
+
+/// The slots of one site for a class.
+#[derive(Default)]
+struct Slots {
+    total: u64,
+    free: u64,
+    /// The leases that wait there for a slot.
+    waiting: u64,
+}
+
+impl SlowSites {
+    /// Makes the next pass look at the held children again.
+    pub fn review_now(&mut self, now: Time) {
+        self.review_at = self.review_at.map(|_| now);
+    }
+
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.review_at.map(|at| Deadline {
+            at,
+            why: "a slow site may now be fast enough",
+        })
+    }
+
+    pub fn is_held(&self, child: ChildId) -> bool {
+        self.held.contains_key(&child)
+    }
+}
+
+impl Scheduler {
+    /// Lets the classes look at the held children again, if a review is due.
+    pub(super) fn review_slow_sites(&mut self) {
+        let slow = &mut self.slow_sites;
+        slow.cached = None;
+        if slow.review_at.take_if(|at| *at <= self.now).is_none() {
+            return;
+        }
+        slow.held_before = std::mem::take(&mut slow.held);
+        for id in slow.held_before.keys() {
+            slow.review_at = Some(self.now + REVIEW_INTERVAL_MAX);
+            if let Some(child) = self.children.find(*id) {
+                self.children.mark_changed(child);
+            }
+        }
+    }
+
+    /// Whether a child must leave the next task of a class to other sites.
+    pub(super) fn is_too_slow(&mut self, class: u32, child: u32) -> bool {
+        if self.estimates.site_count < 2 {
+            return false;
+        }
+        let (id, site) = (
+            self.children.get(child).id,
+            self.children.get(child).site_number,
+        );
+        let (task, measured) = (self.typical_task(class), self.estimates.site(site));
+        if !self.has_slow_cpus(class, site)
+            && task.output_bytes == 0
+            && self.download_time(class, site) == Span::ZERO
+        {
+            return false;
+        }
+        // A started task cannot move, so a site must deliver one large result before it makes more.
+        let is_unproven = task.output_bytes >= PROVEN_BYTES_MIN
+            && measured.upload.pending_bytes > 0
+            && !measured.upload.is_measured_for(task.output_bytes);
+        let own = self.turnaround_with_inputs(class, site);
+        let is_slower_than = |other: Span| own.usual > other + Span(other.0 / 2) + MARGIN;
+        if !is_unproven && !is_slower_than(task.run_time) || self.ignores_speed(class, child) {
+            return false;
+        }
+        let Some(others) = self.other_sites(class, site) else {
+            return false;
+        };
+        let slow = &mut self.slow_sites;
+        let since = slow
+            .held
+            .get(&id)
+            .or(slow.held_before.get(&id))
+            .copied()
+            .unwrap_or(self.now);
+        // The estimate for the other sites grows while they make no progress, so no task waits for ever.
+        let stalled = self.now.since(since.max(others.active_at)) - others.fastest;
+        let is_held =
+            is_unproven || is_slower_than(others.fastest) && own.long > others.finish_in + stalled;
+        if is_held {
+            slow.held.insert(id, since);
+            let review_at = self.now + Span(task.run_time.0 / 8).clamp(MARGIN, REVIEW_INTERVAL_MAX);
+            slow.review_at = Some(slow.review_at.unwrap_or(review_at).min(review_at));
+            self.estimates
+                .cpus_of(site)
+                .hold(self.now, review_at, own.usual, self.counts.ready);
+        }
+        is_held
+    }
+
+    /// Whether the user has chosen the child, or the next task has already failed at other children.
+    fn ignores_speed(&self, class: u32, child: u32) -> bool {
+        let class = self.classes.get(class);
+        let policy = &class.spec.policy;
+        let first = self
+            .tasks
+            .iter(&class.queue)
+            .next()
+            .map(|task| self.tasks.get(task).key);
+        self.own_policy.is_some()
+            || policy.algorithm == Algorithm::PreferredHosts
+                && self.children.get(child).preference(&policy.preferred) < usize::MAX
+            || first.is_some_and(|key| self.moves_of(key) > 0 || self.too_small.contains_key(&key))
+    }
+
+    /// Returns `None` if no other site runs the class's category or has a slot for it.
+    fn other_sites(&mut self, class: u32, own_site: u32) -> Option<OtherSites> {
+        if let Some((key, others)) = self.slow_sites.cached
+            && key == (class, own_site)
+        {
+            return others;
+        }
+        let category = self.categories.get(self.classes.get(class).category);
+        let (mut queued, mut free, mut tasks_per_year) = (category.estimate.queued, 0, 0_u64);
+        let (mut fastest, mut active_at) = (None, Time(0));
+        for (site, slots) in self.slots_by_site(class, own_site) {
+            let (work, estimate) = (
+                self.work_at(class, site),
+                self.turnaround_with_inputs(class, site),
+            );
+            let usable = (u64::from(work.leased).saturating_sub(slots.waiting) + slots.free)
+                .min(slots.total);
+            queued += slots.waiting;
+            if usable > 0 {
+                free += slots.free;
+                tasks_per_year =
+                    tasks_per_year.saturating_add(scale(usable, YEAR.0, estimate.usual.0));
+                fastest = fastest
+                    .into_iter()
+                    .chain([(estimate.usual, estimate.long)])
+                    .min();
+                active_at = active_at.max(work.active_at);
+            }
+        }
+        let wait = Span(scale(queued.saturating_sub(free), YEAR.0, tasks_per_year)).min(YEAR);
+        let others = fastest.map(|(fastest, long)| OtherSites {
+            fastest,
+            finish_in: wait + long,
+            active_at,
+        });
+        self.slow_sites.cached = Some(((class, own_site), others));
+        others
+    }
+
+    /// Counts the slots for a class at each site except `own_site`.
+    fn slots_by_site(&mut self, class: u32, own_site: u32) -> BTreeMap<u32, Slots> {
+        let mut sites: BTreeMap<u32, Slots> = BTreeMap::new();
+        for number in self.children.numbers() {
+            let child = self.children.get(number);
+            if child.site_number == own_site || !self.could_run(class, child) {
+                continue;
+            }
+            let (slots, request) = (
+                sites.entry(child.site_number).or_default(),
+                &self.classes.get(class).spec.request,
+            );
+            let waiting = child.report.as_ref().map_or(0, |site| site.waiting_count());
+            slots.total += u64::from(child.class_slots(class, request));
+            slots.waiting += u64::from(waiting);
+            // A report lags behind the results, so it counts only where tasks have had to wait.
+            if waiting == 0 && !self.slow_sites.is_held(child.id) {
+                slots.free += u64::from(self.children.get_mut(number).free_slots(class, request));
+            }
+        }
+        sites
+    }
+}
+
+/// Differences below this time are within the noise of round trips and process starts.
+const MARGIN: Span = Span::secs(1);
+const REVIEW_INTERVAL_MAX: Span = Span::secs(30);
+/// The size of results from which a site waits for its first upload.
+const PROVEN_BYTES_MIN: u64 = 1 << 20;
+const YEAR: Span = Span::secs(365 * 86_400);
