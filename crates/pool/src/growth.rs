@@ -2,12 +2,29 @@
 //!
 //! Until a worker has shown that jobs start and connect, only the backlog is submitted. After that,
 //! the pool submits what the tasks need. Short tasks justify only the jobs that they can keep busy
-//! for as long as a job takes to start.
+//! for as long as a job takes to start. A job that fails to start sets the pool back to its backlog.
 
 use muster_proto::wire::WaitingTasks;
+use serde::{Deserialize, Serialize};
 
 use crate::plan::SETTLE_MS;
 use crate::{Definition, Job, Pool, WallMs};
+
+/// The last job whose worker has connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WorkingJob {
+    queued_ms: u64,
+    cores_milli: u32,
+}
+
+impl WorkingJob {
+    pub fn of(job: &Job) -> WorkingJob {
+        WorkingJob {
+            queued_ms: job.time.queued,
+            cores_milli: job.shape.cores_milli,
+        }
+    }
+}
 
 impl Pool {
     /// Returns the number of jobs that may be in the batch queue after this plan.
@@ -22,19 +39,12 @@ impl Pool {
         }
         let backlog = definition.backlog.max(1) as usize;
         let since_ms = self.growing_since_ms.take().unwrap_or(now);
-        let mut known = self
-            .jobs
-            .values()
-            .rev()
-            .chain(self.ended.iter().map(|ended| &ended.job));
-        let is_proof = |job: &&Job| job.has_connected && now < job.live.active_ms + PROOF_MS;
-        let Some(proof) = known.find(is_proof) else {
+        let Some(proof) = self.working_job else {
             return backlog;
         };
-        let start_ms = proof.time.queued.min(definition.idle_ms).max(SETTLE_MS);
+        let start_ms = proof.queued_ms.min(definition.idle_ms).max(SETTLE_MS);
         let cores_milli = u64::from(
             proof
-                .shape
                 .cores_milli
                 .max(self.worker_slots.saturating_mul(1_000)),
         );
@@ -64,7 +74,5 @@ impl Pool {
     }
 }
 
-/// The time for which a worker that was new or busy proves that the pool's jobs work.
-const PROOF_MS: u64 = 300_000;
 /// The jobs that one plan adds beyond the backlog. The next plan may find that they are enough.
 const SUBMITS_PER_PLAN_MAX: u64 = 32;

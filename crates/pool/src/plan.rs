@@ -171,7 +171,8 @@ impl Pool {
         for at in 0..waiting.len() {
             while waiting[at].count > 0
                 && self.has_room(now, definition, queued_max)
-                && let Some(job) = self.job_for(now, definition, &waiting[at])
+                && let sized = self.largest_of_step(now, definition, &waiting[at], &waiting)
+                && let Some(job) = self.job_for(now, definition, &sized)
                 && self.take(
                     now,
                     definition,

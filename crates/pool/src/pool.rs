@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ceiling::Ceiling;
 use crate::exclusions::UnservedExclusion;
 use crate::expected_worker::Sample;
+use crate::growth::WorkingJob;
 use crate::job::LiveJob;
 use crate::job_ends::{JobEnds, LostJob};
 use crate::{
@@ -54,6 +55,9 @@ pub struct Pool {
     pub(crate) request_holds: Vec<(JobRequest, SubmitBackoff)>,
     /// What workers have offered, oldest first.
     pub(crate) samples: Vec<Sample>,
+    /// The proof that jobs work. It is dropped when a job fails to start.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) working_job: Option<WorkingJob>,
     /// The greatest number of a job.
     pub(crate) last: u64,
     /// The time since which tasks have waited although the pool has had a worker.
@@ -185,6 +189,7 @@ impl Pool {
                 job.live.active_ms = now;
             }
             if !job.has_connected {
+                self.working_job = Some(WorkingJob::of(job));
                 self.failed_starts = 0;
                 self.hold.succeed();
                 self.request_holds
@@ -377,6 +382,7 @@ impl Pool {
         if !job.failure.is_empty() {
             self.last_failure.clone_from(&job.failure);
         }
+        self.working_job = None;
         self.failed_starts += 1;
         let is_due = if self.hold.is_probing() {
             job.submitted_ms >= self.hold.until_ms

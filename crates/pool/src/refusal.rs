@@ -66,6 +66,41 @@ impl Pool {
             .map(|hold| hold.reason.as_str())
     }
 
+    /// Returns `tasks` with the largest size that any of the `waiting` tasks of their step needs, so
+    /// that one job can run all these tasks. Sizes that the pool cannot provide do not count.
+    pub(crate) fn largest_of_step(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        tasks: &WaitingTasks,
+        waiting: &[WaitingTasks],
+    ) -> WaitingTasks {
+        let (mut largest, step) = (tasks.clone(), tasks.size().step());
+        // The last holds are kept for requests without which tasks cannot run.
+        if definition.system.hosts().is_some() || self.request_holds.len() >= HALVINGS_MAX {
+            return largest;
+        }
+        for other in waiting.iter().filter(|other| other.size().step() == step) {
+            if other.size().fits(&largest.size()) || !other.with_size(tasks.size()).is_like(tasks) {
+                continue;
+            }
+            let larger = tasks.with_size(largest.size().max_each(other.size()));
+            let may_be_granted = |ProposedJob { request, .. }| {
+                let mut refused = self.request_holds.iter().map(|(held, _)| held);
+                !refused.any(|held| {
+                    held.shape.fits(&request.shape) && held.time_limit_ms <= request.time_limit_ms
+                })
+            };
+            if self
+                .propose(now, definition, &larger)
+                .is_ok_and(may_be_granted)
+            {
+                largest = larger;
+            }
+        }
+        largest
+    }
+
     /// Returns the job to submit for these tasks, or why its worker would take none of them.
     pub(crate) fn propose<'a>(
         &self,

@@ -95,7 +95,15 @@ impl Pool {
             staying.partition(|(_, job)| taken_by(job) > 0);
         let mut leaving = self.jobs.len() - fitting.len() - unfit.len() + retired.len();
         let each = taken_by(&Job::new(now, proposal.request, None)).max(1);
-        let needed = usize::try_from(tasks.count.div_ceil(each)).unwrap_or(usize::MAX);
+        let of_step = waiting.iter().filter(|other| {
+            other.size().step() == tasks.size().step()
+                && tasks.size().fits(&other.size())
+                && (other.master, other.priority) == (tasks.master, tasks.priority)
+                && other.size() != tasks.size()
+                && other.with_size(tasks.size()).is_like(tasks)
+        });
+        let count = of_step.fold(tasks.count, |sum, other| sum.saturating_add(other.count));
+        let needed = usize::try_from(count.div_ceil(each)).unwrap_or(usize::MAX);
         unfit.retain(|(_, job)| {
             job.connected_ms
                 .is_some_and(|since| since + SETTLE_MS <= now)
