@@ -30,17 +30,22 @@ class Batch:
     step: int = 0
     #: Further keys of its `[[work]]`.
     keys: str = ""
+    #: The memory of each task, if the tasks differ. Only the simulator reads it.
+    own_memory_gb: list[int] = field(default_factory=list)
 
     def predecessors(self, task: int) -> range:
         first = task - task % self.step if self.step else 0
         return range(max(0, first - self.step), first)
 
     def to_toml(self, category: int) -> str:
-        rows = "".join(f"{task},{run:.3f},{' '.join(map(str, self.predecessors(task)))}\n" for task, run in enumerate(self.run_s))
+        memory_gb = self.own_memory_gb or [self.memory_gb] * len(self.run_s)
+        rows = "".join(
+            f"{task},{run:.3f},{memory_gb[task]}GB,{' '.join(map(str, self.predecessors(task)))}\n" for task, run in enumerate(self.run_s)
+        )
         return (
             f"[[work]]\ncategory = 'c{category}'\nmaster = '{self.project}'\nsubmitter = '{self.person}'\n"
             f"at = '{START_S + self.at_s}s'\ncores = {self.cores}\nmemory = '{self.memory_gb}GB'\n"
-            f"priority = {self.priority}\n{self.keys}\nlist = '''\nid,run_time,after\n{rows}'''\n"
+            f"priority = {self.priority}\n{self.keys}\nlist = '''\nid,run_time,memory,after\n{rows}'''\n"
         )
 
 

@@ -61,6 +61,34 @@ class Trial:
     def far_site(self, inputs: str) -> float:
         return self.added_site(Batch(self.times(128, 300), keys=inputs), Site(4), Site(4, bandwidth="100Mbit/s"))
 
+    def slow_site(self, added: Site, keys: str = "", is_measured: bool = False) -> float:
+        """Compares a batch with and without a slow site, which an earlier batch may have measured."""
+        batches = [Batch(self.times(200, 900, 0.4), at_s=30_000 * number, keys=keys) for number in range(1 + is_measured)]
+        both, alone = (self.run(batches, sites).duration(batches[-1]) for sites in ([Site(8), added], [Site(8)]))
+        return both / alone
+
+    def many_sizes(self) -> float:
+        """Compares three sites with one site that has the same workers."""
+        memory_gb = [min(60, 4 + 4 * int(size)) for size in self.times(400, 2, 0.8)]
+        batches = [Batch(self.times(400, 1200), keys="own_input = '2GB'", own_memory_gb=memory_gb)]
+        return self.run(batches, [Site(4, 16)] * 3).duration() / self.run(batches, [Site(12, 16)]).duration()
+
+    def colleague_at_one_site(self) -> float:
+        """Compares a batch that fits one small site with the same batch on its own."""
+        batch, sites = Batch(self.times(20), 8, at_s=1800, person="colleague"), [Site(1), Site(24, 1)]
+        return self.run([Batch(self.times(2500)), batch], sites).duration(batch) / sum(batch.run_s)
+
+    def beside_own_gpu_tasks(self) -> float:
+        """Compares a person's CPU tasks with and without other tasks of that person on all GPUs."""
+        batch, sites = Batch(self.times(300), at_s=3600, person="colleague"), [Site(16), Site(1, keys="gpus = 4")]
+        batches, training = [Batch(self.times(3000)), batch], Batch(self.times(100), person="colleague", keys="gpus = 1")
+        return self.run([*batches, training], sites).duration(batch) / self.run(batches, sites).duration(batch)
+
+    def later_batch(self) -> float:
+        batches, site = [Batch(self.times(128), at_s=at_s) for at_s in (0, 10_800)], Site(16, queue_s=1200)
+        usual, at_once = (self.run(batches, [pool]).duration(batches[1]) for pool in (site, replace(site, keys="backlog = 16")))
+        return usual / at_once
+
     def steps_at_unequal_sites(self, algorithm: str) -> float:
         steps = [Batch(self.times(240, sigma=0.1), step=24, keys=f"algorithm = '{algorithm}'")]
         return self.makespan(steps, [Site(4, speed=0.5), Site(4, keys="from = '10s'")])
@@ -72,6 +100,8 @@ class Trial:
     def cost(self, run_s: list[float], sites: list[Site]) -> float:
         return self.run([Batch(run_s)], sites).paid_over_used
 
+
+SLOW_CPUS, SLOW_LINK, SLOWER_LINK = Site(4, speed=0.25), Site(4, bandwidth="100Mbit/s"), Site(4, bandwidth="10Mbit/s")
 
 #: The situations, grouped by their reference.
 ROWS: dict[str, dict[str, Callable[[Trial], float]]] = {
@@ -95,6 +125,7 @@ ROWS: dict[str, dict[str, Callable[[Trial], float]]] = {
         "8 late tasks with priority": lambda trial: trial.late(8, priority=1),
         "32 late tasks of 4 cores with priority": lambda trial: trial.late(32, 4, priority=1),
         "32 late tasks of 8 cores with priority": lambda trial: trial.late(32, 8, priority=1),
+        "a person whose tasks fit a quarter of the cores, at one site": Trial.colleague_at_one_site,
     },
     "half of the cores": {
         "two projects, tasks of 1 and 4 cores": lambda trial: trial.share(4, project="second"),
@@ -108,10 +139,21 @@ ROWS: dict[str, dict[str, Callable[[Trial], float]]] = {
             Batch(trial.times(8, 3600, 0.1)), Site(20, 1, queue_s=30), Site(200, 1, queue_s=43_200)
         ),
         "a site a third as fast; 128 tasks": lambda trial: trial.added_site(Batch(trial.times(128)), Site(4), Site(4, speed=1 / 3)),
+        "a site a quarter as fast, after an earlier batch": lambda trial: trial.slow_site(SLOW_CPUS, is_measured=True),
+        "a site a quarter as fast, with `--speculate 2`": lambda trial: trial.slow_site(SLOW_CPUS, "speculate = 2"),
+        "outputs of 2 GB at 100 Mbit/s": lambda trial: trial.slow_site(SLOW_LINK, "output = '2GB'"),
+        "outputs of 2 GB, after an earlier batch": lambda trial: trial.slow_site(SLOW_LINK, "output = '2GB'", True),
+        "outputs of 2 GB, with `--speculate 2`": lambda trial: trial.slow_site(SLOW_LINK, "output = '2GB'\nspeculate = 2"),
+        "outputs of 500 MB at 10 Mbit/s": lambda trial: trial.slow_site(SLOWER_LINK, "output = '500MB'"),
+        "outputs of 500 MB, after an earlier batch": lambda trial: trial.slow_site(SLOWER_LINK, "output = '500MB'", True),
+        "outputs of 500 MB, with `--speculate 2`": lambda trial: trial.slow_site(SLOWER_LINK, "output = '500MB'\nspeculate = 2"),
     },
+    "the same workers at one site": {"three sites; 2 GB inputs and 15 memory sizes": Trial.many_sizes},
+    "without the GPU tasks": {"CPU tasks of a person who fills the GPUs": Trial.beside_own_gpu_tasks},
     "all jobs submitted at once": {
         "a pool of 100 jobs that queue for 30 s": lambda trial: trial.growth(30),
         "a pool of 100 jobs that queue for 10 min": lambda trial: trial.growth(600),
+        "a pool's second batch, three hours later": Trial.later_batch,
     },
     "used core time": {
         "paid core time: 100 tasks of 30 min, three free sites": lambda trial: trial.cost(

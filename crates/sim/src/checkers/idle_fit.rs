@@ -2,6 +2,9 @@
 //!
 //! The check applies only while no fault is injected. It skips tasks that may need more than a free
 //! slot: tasks with predecessors, limits, GPUs, counted or learned resources, or site data.
+//!
+//! S1 lets a slow site leave its slots unused. The check makes no such exception, because all sites
+//! of a chaos world are equally fast. It therefore fails if a site is wrongly held back for long.
 
 use std::collections::{BTreeMap, BTreeSet};
 

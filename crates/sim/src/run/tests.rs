@@ -9,6 +9,7 @@ mod files;
 mod sharing;
 mod shipped;
 mod traces;
+mod unequal_sites;
 mod work;
 mod workloads;
 

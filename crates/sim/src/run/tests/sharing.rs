@@ -3,10 +3,11 @@
 mod list_scheduler;
 mod workload;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use self::list_scheduler::{Order, schedule};
-use self::workload::{RUN_MAX_S, Workload};
+use self::workload::{INPUT_MB, RUN_MAX_S, Workload};
 use super::{assert_near, play_changed};
 use crate::run::RunReport;
 use crate::scenario::Scenario;
@@ -34,12 +35,57 @@ fn delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     delays
 }
 
-fn assert_good_schedules(seeds: Range<u64>) {
+/// Describes each way in which a run has moved tasks and files, or started batch jobs, in vain.
+fn waste(workload: &Workload, report: &RunReport) -> Vec<String> {
+    // A site holds later steps in advance. It returns them if it has no slot for them, and whenever
+    // a task of a higher priority waits.
+    let submits = workload.submits.iter();
+    let dependent: usize = submits
+        .clone()
+        .map(|submit| submit.run_s.len().saturating_sub(submit.step_width))
+        .sum();
+    let urgent: usize = submits
+        .filter(|submit| submit.priority > 0)
+        .map(|submit| submit.run_s.len())
+        .sum();
+    let returned_steps = (dependent * (2 + urgent / 4)) as u64;
+    let links = report
+        .links
+        .iter()
+        .filter(|link| link.upper.starts_with("project"));
+    let sent_mb = links.map(|link| link.files_down).sum::<u64>() / 1_000_000;
+    let in_sized_jobs = report.tasks.iter().filter(|task| task.pool == "sized");
+    let jobs = BTreeSet::from_iter(in_sized_jobs.clone().map(|task| &task.worker));
+    [
+        (
+            "assignments",
+            report.assigned,
+            report.submitted * 5 / 4 + returned_steps,
+        ),
+        (
+            "MB of inputs",
+            sent_mb,
+            report.submitted * INPUT_MB * 13 / 10,
+        ),
+        (
+            "batch jobs",
+            jobs.len() as u64,
+            8 + in_sized_jobs.count() as u64 / 4,
+        ),
+    ]
+    .iter()
+    .filter(|(_, found, most)| found > most)
+    .map(|(what, found, most)| format!("{found} {what} instead of at most {most}"))
+    .collect()
+}
+
+fn assert_good_schedules(generate: fn(u64) -> Workload, seeds: Range<u64>) {
     let mut failures = Vec::new();
     for seed in seeds {
-        let workload = Workload::generate(seed);
+        let workload = generate(seed);
         let mut ends = vec![Vec::new(); workload.submits.len()];
-        for task in play_changed(&workload.to_toml(), "").tasks {
+        let report = play_changed(&workload.to_toml(), "");
+        for task in &report.tasks {
             assert_eq!(task.outcome, "done", "seed {seed}");
             let number: usize = task.category["submit".len()..].parse().unwrap();
             ends[number].push(task.ended_s as u64);
@@ -50,6 +96,7 @@ fn assert_good_schedules(seeds: Range<u64>) {
         failures.extend(
             delays(&workload, &ends)
                 .iter()
+                .chain(&waste(&workload, &report))
                 .map(|delay| format!("seed {seed}, {delay}")),
         );
     }
@@ -58,12 +105,22 @@ fn assert_good_schedules(seeds: Range<u64>) {
 
 #[test]
 fn s3_mixed_workloads_end_about_as_soon_as_in_a_list_schedule() {
-    assert_good_schedules(0..3);
+    assert_good_schedules(Workload::generate, 0..3);
 }
 
 #[test]
 fn many_seeds_of_mixed_workloads_end_about_as_soon_as_in_a_list_schedule() {
-    assert_good_schedules(3..60);
+    assert_good_schedules(Workload::generate, 3..60);
+}
+
+#[test]
+fn s4_tasks_of_many_sizes_run_efficiently_on_unequal_sites() {
+    assert_good_schedules(Workload::generate_unequal, 0..2);
+}
+
+#[test]
+fn many_seeds_of_tasks_of_many_sizes_run_efficiently_on_unequal_sites() {
+    assert_good_schedules(Workload::generate_unequal, 2..30);
 }
 
 #[test]

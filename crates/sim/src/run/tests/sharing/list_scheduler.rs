@@ -21,6 +21,7 @@ pub(super) enum Order {
 
 struct Run {
     submit: usize,
+    size: Size,
     worker: usize,
     end_s: u64,
 }
@@ -42,7 +43,7 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
         let (mut free, mut cores) = (workers.clone(), vec![[0; PEOPLE]; workload.weights.len()]);
         for run in &runs {
             let submit = &submits[run.submit];
-            occupy(&mut free[run.worker], submit.size);
+            occupy(&mut free[run.worker], run.size);
             cores[submit.project][submit.person] += submit.size[0];
         }
         let mut ready = Vec::from_iter(
@@ -59,18 +60,17 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
             })
         {
             let (submit, task) = (&submits[number], ready[number].pop_front().unwrap());
+            let size = submit.size_of(task);
             let suitable = open
                 .iter()
                 .copied()
-                .filter(|worker| fits(submit.size, workers[*worker]));
-            if let Some(worker) = suitable
-                .clone()
-                .find(|worker| fits(submit.size, free[*worker]))
-            {
+                .filter(|worker| fits(size, workers[*worker]));
+            if let Some(worker) = suitable.clone().find(|worker| fits(size, free[*worker])) {
                 let end_s = now + submit.run_s[task];
-                occupy(&mut free[worker], submit.size);
+                occupy(&mut free[worker], size);
                 runs.push(Run {
                     submit: number,
+                    size,
                     worker,
                     end_s,
                 });

@@ -2,7 +2,7 @@
 
 use muster_proto::rng::Rng;
 
-/// Cores, gigabytes of memory and GPUs.
+/// Cores, megabytes of memory and GPUs.
 pub(super) type Size = [u64; 3];
 
 /// Tasks that one person submits together.
@@ -17,6 +17,9 @@ pub(super) struct Submit {
     /// Each task waits for the task that is this many places before it.
     pub step_width: usize,
     has_time_limit: bool,
+    /// The memory in megabytes and the time limit in seconds of each task, if the tasks differ.
+    own_requests: Vec<(u64, u64)>,
+    output_mb: u64,
 }
 
 /// Equal workers at one site.
@@ -39,6 +42,7 @@ pub(super) struct Workload {
     /// The TOML of further sites that are of no use, which the list scheduler leaves out.
     useless_sites: String,
     has_foremen: bool,
+    has_wall_times: bool,
 }
 
 impl Workload {
@@ -48,11 +52,11 @@ impl Workload {
         let sites = 1 + rng.below(3);
         let mut clusters = Vec::from_iter((0..sites).map(|site| Cluster {
             workers: 6 / sites as usize,
-            size: [8, 32, 0],
+            size: [8, 32_000, 0],
             site,
             has_queue: rng.below(3) == 0,
         }));
-        for size in [[8, 256, 0], [8, 32, 4]] {
+        for size in [[8, 256_000, 0], [8, 32_000, 4]] {
             clusters.push(Cluster {
                 workers: 1,
                 size,
@@ -72,10 +76,41 @@ impl Workload {
                 .filter(|_| rng.below(3) == 0)
                 .collect(),
             has_foremen: weights.len() > 1 || rng.below(3) > 0,
+            has_wall_times: false,
             weights,
             submits,
             clusters,
         }
+    }
+
+    /// Generates a workload in which each task has its own requests, for sites that are unequal.
+    pub fn generate_unequal(seed: u64) -> Workload {
+        let (mut workload, mut rng) = (Workload::generate(seed), Rng::new(!seed));
+        let added =
+            [SLOW_SITE, SLOW_WORKER, SLOW_UPLOADS, SLOW_CPUS, SIZED_POOL][seed as usize % 5];
+        // A worker without a foreman serves only one project.
+        let is_possible = added != SLOW_WORKER || workload.weights.len() == 1;
+        workload.useless_sites = if is_possible { added } else { SLOW_SITE }.to_owned();
+        workload.has_wall_times = rng.below(2) == 0;
+        for submit in &mut workload.submits {
+            submit.run_s.truncate(400);
+            submit.has_time_limit &= added != SLOW_CPUS;
+            submit.output_mb = if added == SLOW_UPLOADS { 500 } else { 0 };
+            for run_s in &submit.run_s {
+                let memory = submit.size[1] + rng.below(12_000);
+                submit
+                    .own_requests
+                    .push((memory, run_s + rng.between(60, RUN_MAX_S)));
+            }
+            if rng.below(2) == 0 {
+                let mut sorted =
+                    Vec::from_iter(submit.own_requests.iter().map(|request| request.0));
+                sorted.sort_unstable();
+                (submit.own_requests.iter_mut().zip(sorted))
+                    .for_each(|(request, memory)| request.0 = memory);
+            }
+        }
+        workload
     }
 
     /// Returns the scenario. The category of each task is `submit` and the number of its submit.
@@ -95,9 +130,12 @@ impl Workload {
                 text += &format!("[[site]]\nname = 'site{site}'\n");
             }
             text += &format!("[[pool]]\nname = 'pool{number}'\nmachines = {workers}\n");
-            text += &format!("cores = {cores}\nmemory = '{memory}GB'\ngpus = {gpus}\n");
+            text += &format!("cores = {cores}\nmemory = '{memory}MB'\ngpus = {gpus}\n");
             if self.has_foremen {
                 text += &format!("site = 'site{site}'\n");
+            }
+            if cluster.has_queue && self.has_wall_times {
+                text += "walltime = '3h'\n";
             }
             text += &if cluster.has_queue {
                 format!("max_workers = {workers}\nqueue = '1min'\n")
@@ -119,18 +157,18 @@ impl Workload {
 impl Submit {
     fn generate(rng: &mut Rng, projects: usize, at_s: u64, is_large: bool) -> Submit {
         let sizes = [
-            [1, 1, 0],
-            [2, 4, 0],
-            [4, 8, 0],
-            [8, 8, 0],
-            [1, 1, 0],
-            [2, 100, 0],
-            [1, 4, 1],
+            [1, 1_000, 0],
+            [2, 4_000, 0],
+            [4, 8_000, 0],
+            [8, 8_000, 0],
+            [1, 1_000, 0],
+            [2, 100_000, 0],
+            [1, 4_000, 1],
         ];
         let size = sizes[rng.below(if is_large { 3 } else { 7 }) as usize];
         let count = if is_large {
             1_000 / size[0]
-        } else if size[1] > 32 || size[2] > 0 {
+        } else if size[1] > 32_000 || size[2] > 0 {
             4 + rng.below(12)
         } else {
             (24 + rng.below(200)) / size[0]
@@ -147,7 +185,20 @@ impl Submit {
                 .collect(),
             step_width: count.div_ceil(steps) as usize,
             has_time_limit: rng.below(2) == 0,
+            own_requests: Vec::new(),
+            output_mb: 0,
         }
+    }
+
+    pub fn size_of(&self, task: usize) -> Size {
+        let [cores, memory, gpus] = self.size;
+        [
+            cores,
+            self.own_requests
+                .get(task)
+                .map_or(memory, |request| request.0),
+            gpus,
+        ]
     }
 
     fn to_toml(&self, number: usize) -> String {
@@ -162,17 +213,21 @@ impl Submit {
         let mut text = format!(
             "[[work]]\ncategory = 'submit{number}'\nmaster = 'project{project}'\n\
              submitter = 'person{person}'\npriority = {priority}\nat = '{at_s}s'\n\
-             cores = {cores}\nmemory = '{memory}GB'\ngpus = {gpus}\nown_input = '20MB'\n"
+             cores = {cores}\nmemory = '{memory}MB'\ngpus = {gpus}\nown_input = '{INPUT_MB}MB'\n"
         );
-        if self.has_time_limit {
-            text += &format!("time_limit = '{}s'\n", RUN_MAX_S + 60);
-        }
-        text += "list = '''\nid,run_time,after\n";
+        text += &format!("output = '{}MB'\n", self.output_mb);
+        text += "list = '''\nid,run_time,after,memory,task_time_limit\n";
         for (task, run_s) in self.run_s.iter().enumerate() {
             let after = task
                 .checked_sub(self.step_width)
                 .map(|before| before.to_string());
-            text += &format!("{task},{run_s},{}\n", after.unwrap_or_default());
+            let own = self.own_requests.get(task).copied();
+            let (memory, limit) = own.unwrap_or((*memory, RUN_MAX_S + 60));
+            let limit = limit * u64::from(self.has_time_limit);
+            text += &format!(
+                "{task},{run_s},{},{memory}MB,{limit}\n",
+                after.unwrap_or_default()
+            );
         }
         text + "'''\n"
     }
@@ -188,3 +243,16 @@ const SLOW_SITE: &str = "[[site]]\nname = 'slow'\nlink = { bandwidth = '50kbit/s
 /// A large site whose batch queue takes half a day.
 const BUSY_SITE: &str = "[[site]]\nname = 'busy'\n[[pool]]\nname = 'busy'\nsite = 'busy'\n\
     machines = 200\nmax_workers = 200\nqueue = '12h'\ncores = 8\nmemory = '32GB'\n";
+/// The same link as that of [`SLOW_SITE`], but without a foreman.
+const SLOW_WORKER: &str = "[[pool]]\nname = 'slow'\nlink = { bandwidth = '50kbit/s' }\n\
+    machines = 1\nat_once = 1\ncores = 8\nmemory = '32GB'\n";
+/// A site that needs longer to upload a large output than to compute it.
+const SLOW_UPLOADS: &str = "[[site]]\nname = 'slow'\nlink = { bandwidth = '5Mbit/s' }\n\
+    [[pool]]\nname = 'slow'\nsite = 'slow'\nmachines = 1\nat_once = 1\ncores = 4\nmemory = '32GB'\n";
+const SLOW_CPUS: &str = "[[site]]\nname = 'slow'\n[[pool]]\nname = 'slow'\nsite = 'slow'\n\
+    machines = 1\nat_once = 1\ncores = 4\nmemory = '32GB'\nspeed = { mean = 0.1 }\n";
+/// A small pool whose jobs request what the waiting tasks need.
+const SIZED_POOL: &str = "[[site]]\nname = 'sized'\n[[pool]]\nname = 'sized'\nsite = 'sized'\n\
+    machines = 4\nmax_workers = 4\nqueue = '1min'\nsize_jobs = true\ncores = 8\nmemory = '32GB'\n";
+/// The size of each task's own input.
+pub(super) const INPUT_MB: u64 = 20;
