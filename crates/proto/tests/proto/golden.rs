@@ -270,8 +270,8 @@ fn free_shapes_follow_the_released_payload_of_a_backlog() {
         unfit: vec![muster_proto::TemplateId(7)],
     });
     let bytes = encoded(&backlog.clone().into());
-    // The first four bytes are the length.
-    assert!(bytes[4..].starts_with(&released[4..]));
+    // The first eight bytes are the header, with the length and the schema.
+    assert!(bytes[8..].starts_with(&released[8..]));
     assert_eq!(decoded(&bytes), Some(backlog.into()));
 }
 

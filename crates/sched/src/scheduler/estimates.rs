@@ -354,6 +354,21 @@ impl Scheduler {
         }
     }
 
+    /// Returns the time between two results of a site that runs a class in this many slots. Either
+    /// the slots or the uploads limit it.
+    pub(super) fn result_interval(&self, class: u32, site: u32, slots: u64) -> Span {
+        let (task, measured) = (self.typical_task(class), self.estimates.site(site));
+        let slowdown = measured
+            .cpus
+            .slowdown(self.work_at(class, site).compared_runs);
+        let run_time = Span(scale(task.run_time.0, percent_of(slowdown), 100));
+        let in_slot = self.download_time(class, site) + run_time;
+        let upload = measured
+            .upload
+            .time_for(self.now, task.output_bytes, task.output_bytes);
+        Span(in_slot.0 / slots).max(upload)
+    }
+
     /// Returns the whole estimate for the next task of a class.
     pub(super) fn turnaround_with_inputs(&self, class: u32, site: u32) -> Turnaround {
         let (download, rest) = (

@@ -117,8 +117,10 @@ impl Scheduler {
             .unwrap_or(self.now);
         // The estimate for the other sites grows while they make no progress, so no task waits for ever.
         let stalled = self.now.since(since.max(others.active_at)) - others.fastest;
+        // A late result at a slow site costs much more than an idle slot there, so allow for errors.
+        let latest = own.long.max(own.usual + Span(own.usual.0 / 4));
         let is_held =
-            is_unproven || is_slower_than(others.fastest) && own.long > others.finish_in + stalled;
+            is_unproven || is_slower_than(others.fastest) && latest > others.finish_in + stalled;
         if is_held {
             slow.held.insert(id, since);
             let review_at = self.now + Span(task.run_time.0 / 8).clamp(MARGIN, REVIEW_INTERVAL_MAX);
@@ -165,8 +167,8 @@ impl Scheduler {
             queued += slots.waiting;
             if usable > 0 {
                 free += slots.free;
-                tasks_per_year =
-                    tasks_per_year.saturating_add(scale(usable, YEAR.0, estimate.usual.0));
+                let interval = self.result_interval(class, site, usable);
+                tasks_per_year = tasks_per_year.saturating_add(YEAR.0 / interval.0.max(1));
                 fastest = fastest
                     .into_iter()
                     .chain([(estimate.usual, estimate.long)])

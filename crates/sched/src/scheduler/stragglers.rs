@@ -55,7 +55,6 @@ impl Scheduler {
                 }
             }
         }
-        self.review_slow_sites();
         self.copy_overdue(&mut stragglers.speculative_runs);
         stragglers
     }

@@ -281,6 +281,9 @@ impl World {
     }
 
     fn stragglers(&mut self) {
+        // As in a turn of a master, the other timers are handled first.
+        self.sched.advance_drains(self.now);
+        while self.place() == PlacementProgress::BudgetSpent {}
         let late = self.sched.take_stragglers(self.now);
         let found = late.aborted.len() + late.speculative_runs.len();
         for second in late.speculative_runs {
@@ -299,7 +302,7 @@ impl World {
         let due = self.sched.deadline();
         assert!(
             found > 0 || due.is_none_or(|due| due.at > self.now),
-            "what was due has been reported"
+            "what was due has been reported: {due:?}"
         );
     }
 

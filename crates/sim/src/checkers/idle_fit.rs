@@ -3,8 +3,8 @@
 //! The check applies only while no fault is injected. It skips tasks that may need more than a free
 //! slot: tasks with predecessors, limits, GPUs, counted or learned resources, or site data.
 //!
-//! S1 lets a slow site leave its slots unused. The check makes no such exception, because all sites
-//! of a chaos world are equally fast. It therefore fails if a site is wrongly held back for long.
+//! A worker that has run long tasks may be measured to be slow, and is then not suitable while others
+//! would finish sooner. Its bound is therefore longer, by twice its second longest run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,8 @@ pub(super) struct IdleFitChecker {
     waiting_since: BTreeMap<TaskKey, Time>,
     /// The last start or end of a run at each worker.
     changed_at: BTreeMap<ActorId, Time>,
+    /// The two longest runs of each worker, in ascending order.
+    longest_runs: BTreeMap<ActorId, [Span; 2]>,
     /// The kinds of tasks that have failed by their own fault. Hosts may be suspected of that.
     failing_kinds: BTreeSet<(MasterId, String)>,
 }
@@ -38,6 +40,9 @@ impl IdleFitChecker {
                 attempt,
                 result,
             } => {
+                let longest = self.longest_runs.entry(*actor).or_default();
+                longest[0] = longest[0].max(result.measured.wall);
+                longest.sort_unstable();
                 let is_own = !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
                 if let Some(task) = facts.book.get(attempt.key).filter(|_| is_own) {
                     self.failing_kinds.insert(kind_of(attempt.key, task));
@@ -69,9 +74,10 @@ impl IdleFitChecker {
         let may_reserve = waiting.iter().any(|(_, it)| is_large(it));
         let mut free = BTreeMap::from_iter(facts.actors.workers.iter().copied());
         free.retain(|worker, _| {
+            let [slow_run, _] = self.longest_runs.get(worker).copied().unwrap_or_default();
             self.changed_at
                 .get(worker)
-                .is_none_or(|at| *at + bound < now)
+                .is_none_or(|at| *at + bound + slow_run + slow_run < now)
         });
         for (worker, run) in facts.runs.running() {
             if may_reserve {
