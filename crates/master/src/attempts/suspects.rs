@@ -124,7 +124,7 @@ impl Suspects {
         must_wait
     }
 
-    /// Returns whether it is the next suspect's turn, usually because the last has its outcome.
+    /// Returns whether it is the next suspect's turn, usually because the previous suspect has ended.
     pub(super) fn take_turn(&mut self, state: &DurableState) -> bool {
         let ended = self.current.take_if(|task| !state.open.contains_key(task));
         std::mem::take(&mut self.is_vacant) || ended.is_some()

@@ -114,7 +114,7 @@ pub(super) struct TypicalTask {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turnaround {
     pub usual: Span,
-    /// The same for one of the longest tasks, because these decide when a run ends.
+    /// The turnaround of an unusually long task. The longest tasks decide when a run ends.
     pub long: Span,
 }
 

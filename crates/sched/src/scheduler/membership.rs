@@ -1,4 +1,4 @@
-//! Children join, say what they offer, pause and leave.
+//! Adds, pauses and removes children, and records their offers and cached files.
 
 use muster_proto::counted::CountedWorker;
 use muster_proto::task::FileRef;
@@ -14,7 +14,7 @@ impl Scheduler {
         }
     }
 
-    /// Sets the sites below a foreman. Tasks that prefer one of them prefer the foreman.
+    /// Sets the sites below a foreman. A task that prefers any of these sites prefers the foreman.
     pub fn set_sites_below(&mut self, child: ChildId, sites: &[String]) {
         if let Some(number) = self.children.find(child) {
             self.children
@@ -152,7 +152,7 @@ impl Scheduler {
         }
     }
 
-    /// Removes a child and the tasks that it held; returns these, in order.
+    /// Removes a child and its leased tasks. Returns the tasks in order.
     pub fn remove_child(&mut self, child: ChildId) -> Vec<TaskKey> {
         let Some(number) = self.children.find(child) else {
             return Vec::new();

@@ -31,7 +31,7 @@ impl SearchTimer {
         })
     }
 
-    /// Returns whether to search now. If it is too early, the timer fires as soon as it is not.
+    /// Returns whether to search now. Otherwise sets the timer to the earliest allowed time.
     fn begin_search(&mut self, now: Time) -> bool {
         self.due = (now < self.earliest).then_some(self.earliest);
         if self.due.is_none() {
@@ -95,7 +95,7 @@ impl Scheduler {
                 let site = sched.children.get(child).site_number;
                 site != fetch.site
                     && sched.may_move_to(task, child)
-                    && sched.gain(task, Some(site), &moved) > PATIENCE
+                    && sched.gain(task, Some(site), &moved) > MOVE_THRESHOLD
                     && sched.may_try_link(task, site, &moved)
             };
             if recalled.len() < most
@@ -164,10 +164,10 @@ impl Scheduler {
             let is_better = |sched: &Scheduler, child: u32| {
                 let other = sched.children.get(child).site_number;
                 other != site
-                    && sched.turnaround_with_inputs(class, other).usual + PATIENCE < remaining
+                    && sched.turnaround_with_inputs(class, other).usual + MOVE_THRESHOLD < remaining
             };
             let targets = targets.get_or_insert_with(|| self.open_children_with_shapes());
-            if since + PATIENCE <= self.now
+            if since + MOVE_THRESHOLD <= self.now
                 && self.limit_of(class).is_none()
                 && let Some(target) = self.take_place(class, targets, is_better)
             {
@@ -265,7 +265,7 @@ impl Scheduler {
         let (known, fetch) = (self.tasks.get(task), &self.estimates.fetches[&task]);
         let preferred = &self.classes.get(known.class).spec.policy.preferred;
         let holder = known.state.child().map(|child| self.children.get(child));
-        fetch.since + PATIENCE <= self.now
+        fetch.since + MOVE_THRESHOLD <= self.now
             && holder.is_some_and(|holder| !holder.is_paused && holder.preference(preferred) > 0)
     }
 
@@ -334,7 +334,7 @@ impl Scheduler {
 }
 
 /// The time that every transfer gets, and the least gain for which a task moves.
-const PATIENCE: Span = Span::secs(5);
+const MOVE_THRESHOLD: Span = Span::secs(5);
 /// The least gain for which a pool starts a worker.
 const WORKER_START: Span = Span::secs(20);
 /// The least time between two searches. Recalled tasks take the free slots meanwhile.

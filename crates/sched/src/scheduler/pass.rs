@@ -278,7 +278,8 @@ impl Scheduler {
         }
     }
 
-    /// Whether slots may be kept now: for a second in each minute at most, so that a master that always replies late costs others little.
+    /// Whether free slots may be kept for a master now. They are kept for at most one second a minute,
+    /// so a master that always replies late hardly delays the other masters.
     fn may_hold(&mut self) -> bool {
         let now = self.now;
         let begun = self.pass.held_from.filter(|from| *from + LONG_RUN > now);
@@ -286,7 +287,7 @@ impl Scheduler {
         from + REPLY > now
     }
 
-    /// Whether the tasks of a class usually take so long that waiting for another master's costs little beside.
+    /// Whether the tasks of a class run so long that a short wait for another master's task is negligible.
     fn is_long(&self, class: u32) -> bool {
         self.usual_run_time(class)
             .is_none_or(|usual| usual > LONG_RUN)

@@ -42,7 +42,7 @@ impl Scheduler {
     pub fn held_beside_free_slots(&mut self, most: usize) -> Vec<Placement> {
         let (mut targets, mut held) = (self.open_children_with_shapes(), Vec::new());
         // The classes that would start nowhere.
-        let mut hopeless = BTreeSet::new();
+        let mut unplaceable = BTreeSet::new();
         for holder in self.children.numbers() {
             if targets.is_empty() || held.len() >= most {
                 break;
@@ -53,7 +53,7 @@ impl Scheduler {
             let untouched = (!is_worker && child.report.is_none()).then(|| targets.clone());
             for task in self.candidates_for_recall(holder) {
                 let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
-                if held.len() >= most || hopeless.contains(&class) {
+                if held.len() >= most || unplaceable.contains(&class) {
                     continue;
                 }
                 let is_other = |sched: &Scheduler, child: u32| {
@@ -69,7 +69,7 @@ impl Scheduler {
                 } else if untouched.is_none()
                     && self.find_place(class, &targets, |_, _| true).is_none()
                 {
-                    hopeless.insert(class);
+                    unplaceable.insert(class);
                 }
             }
             targets = untouched.unwrap_or(targets);

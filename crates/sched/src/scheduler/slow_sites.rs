@@ -18,7 +18,7 @@ use super::{ChildId, Scheduler};
 pub(super) struct SlowSites {
     /// Each child that was passed over since the last review, and since when it is being passed over.
     held: BTreeMap<ChildId, Time>,
-    /// The same before the last review.
+    /// The value of `held` before the last review.
     held_before: BTreeMap<ChildId, Time>,
     review_at: Option<Time>,
     /// The last result of `other_sites` in this pass, with its class and site.

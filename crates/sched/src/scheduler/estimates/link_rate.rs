@@ -12,7 +12,7 @@ pub(in crate::scheduler) struct LinkRate {
     busy_since: Time,
     /// Decaying sums over the finished transfers.
     finished: (u64, Span),
-    /// The same for the transfers that were abandoned since the last finished transfer.
+    /// The bytes and time of the transfers that were abandoned since the last finished transfer.
     abandoned: (u64, Span),
 }
 
