@@ -299,7 +299,11 @@ impl Attempts {
                     NextJob::Offered => used.memory_bytes.saturating_add(used.memory_bytes / 8),
                 };
             } else if next == NextJob::Same {
-                it.time_need = Some(TimeNeed::Preferred(rounded_down(quarters(used.time, 3))));
+                // The task fails if it uses up this job too, so it must get nearly all of its time.
+                let nearly_all = used.time - Span(used.time.0 / 32).max(LATE_START);
+                it.time_need = Some(TimeNeed::Preferred(
+                    whole_minutes(nearly_all).max(rounded_down(quarters(used.time, 3))),
+                ));
             } else {
                 // An equal job whose worker has started a little faster is not a longer one.
                 let span = rounded_down(quarters(used.time, 5) + START_SPREAD);
@@ -347,6 +351,12 @@ fn rounded_down(span: Span) -> Span {
     Span(span.0 >> dropped << dropped)
 }
 
+fn whole_minutes(span: Span) -> Span {
+    Span(span.0 - span.0 % Span::secs(60).0)
+}
+
+/// The time for which a job counts as new, however short it is.
+const LATE_START: Span = Span::secs(60);
 /// The time between two looks at the tasks that wait for larger jobs.
 const CHECK_INTERVAL: Span = Span::secs(1);
 /// The difference between the times that workers of equal jobs take to start.

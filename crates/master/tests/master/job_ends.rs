@@ -28,6 +28,23 @@ fn a_task_that_uses_up_two_jobs_fails_and_names_their_time() {
 }
 
 #[test]
+fn the_second_try_waits_for_nearly_a_whole_job() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 1);
+    let first = add_job(&mut harness, "first", JOB);
+    let attempt = harness.take_assigned(first)[0];
+    harness.advance(JOB - Span::secs(600));
+    let used = add_job(&mut harness, "used", JOB);
+    harness.advance(Span::secs(600));
+
+    leave(&mut harness, first, attempt);
+
+    assert_eq!(harness.take_assigned(used), []);
+    let fresh = add_job(&mut harness, "fresh", JOB);
+    assert_eq!(harness.take_assigned(fresh).len(), 1);
+}
+
+#[test]
 fn a_worker_with_more_time_gets_such_a_task() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
