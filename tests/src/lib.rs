@@ -109,6 +109,8 @@ mod protected_keys;
 #[cfg(test)]
 mod reports;
 #[cfg(test)]
+mod reserves;
+#[cfg(test)]
 mod restores;
 #[cfg(test)]
 mod result_files;

@@ -15,8 +15,8 @@
 //!
 //! A lease ahead is Waiting between Staging and Ready, until its predecessors have succeeded here.
 //!
-//! Only the [`Spool`] is durable: results that were acknowledged to workers. Leases live as long as
-//! the process. After a crash the workers' inventories tell which attempts still run, and the
+//! Only the [`Spool`] is durable: results that were acknowledged to workers, and the reserves.
+//! Leases live as long as the process. After a crash the workers' inventories tell which attempts still run, and the
 //! masters lease the other tasks again. A foreman without a link to its masters goes on working.
 //!
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a
@@ -33,6 +33,7 @@
 //! - Reporting waiting tasks, so that a parent can recall them: `attempts/backlog.rs`.
 //! - Which attempt continues when a child reconnects: `attempts/long_runs.rs`.
 //! - Chains that the site runs without the master: `attempts/leases_ahead.rs`.
+//! - Waiting tasks that the site starts without the master: `reserves.rs`.
 //! - What is recorded when a task ends: `durable/spool.rs`. `durable/legacy.rs` reads the records
 //!   of earlier releases.
 //! - Outputs in the site's storage: `files/data_writes.rs`.
@@ -43,11 +44,13 @@ mod attempts;
 mod durable;
 mod files;
 mod links;
+mod reserves;
 mod routing;
 mod turn;
 mod views;
 
 pub use durable::event::{SpoolEvent, SpooledResult};
+pub use durable::reserves::{ReserveEvent, SavedRun};
 pub use durable::spool::Spool;
 pub use files::data_writes::WriteRequest;
 pub use files::site_data::{DataRequest, ForemanInput};
@@ -107,6 +110,9 @@ pub struct Foreman {
     offers: ChildOffers,
     /// After a restart, the inventories of workers that may still run tasks.
     awaited: Option<AwaitedInventories>,
+    /// The time after the start by which masters and workers have had a chance to reconnect.
+    settled_at: Time,
+    reserves: reserves::SiteReserves,
     pools: PoolTracker,
 
     leases: SiteLeases,
@@ -151,6 +157,8 @@ impl Foreman {
         let awaited = AwaitedInventories::new(lessees, now + SETTLE);
         Self {
             policy: SitePolicy::default(),
+            settled_at: now + SETTLE,
+            reserves: reserves::SiteReserves::of(&spool.reserves, &mut cache),
             journal: SpoolJournal::new(spool, lsn),
             links: SiteLinks::default(),
             copies: MasterCopies::new(config.wall.at),
@@ -276,6 +284,7 @@ impl Machine for Foreman {
             restart,
             placement,
             self.backlog.deadline(),
+            self.reserves.deadline(),
             self.queries.deadline(),
             self.activity.as_ref().and_then(|it| it.deadline()),
             self.links.children.deadline(),

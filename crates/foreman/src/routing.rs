@@ -58,7 +58,10 @@ impl Foreman {
             | Input::Announced { .. }
             | Input::Tick => {}
             Input::Drain => self.policy.is_draining = true,
-            Input::Local(ForemanInput::Rules(rules)) => self.set_rules(rules),
+            Input::Local(ForemanInput::Rules(rules)) => {
+                self.set_rules(rules);
+                self.apply_reserve_rule();
+            }
             Input::Local(ForemanInput::OwnPools { pools, room }) => {
                 self.answer_own_pools(pools, room, out)
             }
@@ -121,8 +124,17 @@ impl Foreman {
             Frame::RetainFiles(retain) => {
                 retention::set_retention(cache, &links.parents, journal, link, &retain, out)
             }
+            Frame::Reserve(change) => self.change_reserve(now, link, change, out),
             Frame::Drains(drains) => {
-                masters::set_drains(leases, links, self.config.wall, link, drains, out)
+                self.record_drains(link, &drains, out);
+                masters::set_drains(
+                    &mut self.leases,
+                    &mut self.links,
+                    self.config.wall,
+                    link,
+                    drains,
+                    out,
+                )
             }
             Frame::RetireTemplates(retire) => {
                 masters::retire_templates(leases, links, link, &retire)
@@ -202,6 +214,7 @@ impl Foreman {
             | Frame::KeysReleased(_)
             | Frame::RetryChanged(_)
             | Frame::ForgetSite(_)
+            | Frame::WithdrawReserves(_)
             | Frame::TaskStates(_)
             | Frame::Submit(_)
             | Frame::Submitted(_)

@@ -25,7 +25,9 @@ impl Foreman {
         self.use_free_space(out);
         self.writes.follow_fetches(&mut self.cache, out);
 
-        // 3. Ready leases get slots.
+        // 3. The reserves of absent masters become leases, and ready leases get slots.
+        self.restart_lost(out);
+        self.update_reserves(now, out);
         if self.policy.is_open() {
             self.fill_slots(now, out);
         }
@@ -38,7 +40,9 @@ impl Foreman {
 
         // 6. Files are deleted when no step can pin one any more. The offer says whether the disk
         // is still full then, and must not overtake the report of a refused task.
-        self.evict_and_offer(out);
+        self.disk.evict_files(&mut self.cache, &self.journal, out);
+        self.stage_reserves(now, out);
+        self.send_offer(out);
 
         // 7. Summaries describe the state that the turn leaves.
         if let Some(activity) = &mut self.activity {
@@ -67,7 +71,13 @@ impl Foreman {
         let Self { leases, links, .. } = self;
         leases.sched.set_has_own_pool(self.pools.total_room() > 0);
         self.offers.end_quarantines(now, &mut leases.sched);
-        losses::return_stranded(leases, &mut self.cache, links, &self.offers);
+        losses::return_stranded(
+            leases,
+            &mut self.cache,
+            links,
+            &self.offers,
+            self.journal.spool(),
+        );
     }
 
     fn use_free_space(&mut self, out: &mut Vec<Effect>) {
@@ -90,6 +100,10 @@ impl Foreman {
             ..
         } = self;
         let awaited = self.awaited.as_ref();
+        if !self.reserves.is_empty() {
+            // A restarted attempt may go to the child whose earlier run of it is being cancelled.
+            links.outbox.flush_cancels(journal.gates(), out);
+        }
         projects::yield_replaced(now, leases, cache, links, journal, awaited, out);
         placement::place_tasks(now, leases, links, journal, out);
         // Slots that are free now are free for long runs, too.
@@ -107,6 +121,9 @@ impl Foreman {
             out,
         );
         self.spool_complete(now, out);
+        self.restart_lost(out);
+        let abandoned = self.abandoned_checkpoints();
+        self.record_results(abandoned, out);
         // Each end may orphan leases ahead, which must not be passed on to a foreman below.
         leases_ahead::return_orphaned(&mut self.leases, &mut self.cache, &mut self.links);
         if self.policy.is_open() {
@@ -136,8 +153,9 @@ impl Foreman {
         links.parents.end_turn(journal.gates().recorded);
     }
 
-    fn evict_and_offer(&mut self, out: &mut Vec<Effect>) {
-        self.disk.evict_files(&mut self.cache, &self.journal, out);
+    /// Sends the site's offer to the parents that do not have it.
+    pub(crate) fn send_offer(&mut self, out: &mut Vec<Effect>) {
+        self.offers.set_reserve(self.reserve_offer());
         self.offers.send(
             &mut self.links,
             &self.cache,

@@ -31,6 +31,7 @@ pub(crate) mod project_resources;
 pub(crate) mod queues;
 pub(crate) mod recall;
 pub(crate) mod recovery;
+pub(crate) mod reserves;
 pub(crate) mod results;
 pub(crate) mod returned_runs;
 pub(crate) mod second_tries;

@@ -22,6 +22,7 @@ pub(crate) mod open_destinations;
 pub(crate) mod predecessor_runs;
 pub(crate) mod progress;
 pub(crate) mod recomputed;
+pub(crate) mod reserves;
 pub(crate) mod snapshot;
 pub(crate) mod state;
 pub(crate) mod undelivered;

@@ -42,6 +42,7 @@
 //! - Chains that a site runs without the master: `chains/leases_ahead.rs`,
 //!   `attempts/successor_attempts.rs`, `attempts/ahead_table.rs` and `durable/predecessor_runs.rs`.
 //!   See `docs/decisions/0016-leases-ahead.md`.
+//! - Waiting tasks that a site may start without the master: `attempts/reserves.rs`.
 //! - Outputs in a site's storage: `attempts/data_writes.rs`.
 //! - Deleting files: `files/deletion.rs`, `files/file_collector.rs` and `files/full_disk.rs`.
 //! - Task states for `wait` and `explain`: `views/task_states.rs` and `views/explain.rs`.
@@ -75,6 +76,7 @@ mod router;
 mod users;
 mod views;
 
+pub use attempts::reserves::ReservePolicy;
 pub use chains::recompute::RECOMPUTE_SESSION;
 pub use durable::event::{Amended, MasterEvent, Opened, Submitted};
 pub use durable::failed_tasks::FailedTasks;
@@ -93,7 +95,7 @@ pub use views::task_list::{LISTED_MAX, LogEntry, LogEvent, LogReply, LogRequest,
 
 use muster_proto::machine::Output;
 use muster_proto::wire::QueueSize;
-use muster_proto::{Epoch, Lsn, MasterId, Time, WallStart};
+use muster_proto::{Epoch, Lsn, MasterId, WallStart};
 
 /// A request of a master to its driver.
 pub type Effect = Output<MasterEvent, LogRequest>;
@@ -121,9 +123,4 @@ pub struct MasterConfig {
     pub is_promoted: bool,
     /// The limit of open tasks.
     pub open_max: QueueSize,
-}
-
-/// Returns the time in milliseconds since 1970.
-fn wall_ms(now: Time, wall: WallStart) -> u64 {
-    wall.ms.saturating_add(now.since(wall.at).0 / 1_000)
 }

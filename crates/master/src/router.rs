@@ -13,6 +13,7 @@
 //! | `reports` | reports of attempts, and the files of results |
 //! | `outcomes` | the ends of tasks, to all parts that must hear of them |
 //! | `site_files` | site outputs that are wanted, found or lost |
+//! | `sleep` | the time for which the process was suspended, to the waits for sites |
 //! | `questions` | questions of users, to the views |
 
 mod inputs;
@@ -21,6 +22,7 @@ mod outcomes;
 mod questions;
 mod reports;
 mod site_files;
+mod sleep;
 mod submits;
 mod turn;
 
@@ -33,6 +35,7 @@ use muster_sched::{Scheduler, SiteGrace};
 use crate::attempts::Attempts;
 use crate::attempts::leases::Leases;
 use crate::attempts::queues::Queues;
+use crate::attempts::reserves::{ReservePolicy, Reserves};
 use crate::attempts::starts::Start;
 use crate::attempts::template_numbers::TemplateNumbers;
 use crate::chains::Chains;
@@ -58,6 +61,8 @@ pub struct Master {
     files: Files,
     views: Views,
     is_draining: bool,
+    /// When the next input is due at the latest, while the master waits for a child.
+    heartbeat: Option<Time>,
     /// Whether the next tick has effects to hand out.
     needs_tick: bool,
 }
@@ -79,7 +84,7 @@ impl Master {
         let stored: Vec<FileRef> = files.into_iter().collect();
         let mut sched = Scheduler::new(config.seed);
         sched.set_drains(start.opened.master, &state.drains, config.wall);
-        let leases = Leases::new(sched);
+        let leases = Leases::new(sched, Reserves::of(now, state));
         let mut queues = Queues::new(TemplateNumbers(start.incarnation.template_count));
         queues.begin_recovery(now, state, &leases.children);
         Self {
@@ -96,6 +101,7 @@ impl Master {
             views: Views::default(),
             journal,
             is_draining: false,
+            heartbeat: None,
             needs_tick: true,
         }
     }
@@ -106,6 +112,13 @@ impl Master {
         let Attempts { leases, queues } = &mut self.attempts;
         leases.children.set_site_grace(grace);
         queues.begin_recovery(now, self.journal.state(), &leases.children);
+        self
+    }
+
+    /// Sets whether sites get reserves.
+    #[must_use]
+    pub fn with_reserves(mut self, policy: ReservePolicy) -> Self {
+        self.attempts.leases.reserves.policy = policy;
         self
     }
 

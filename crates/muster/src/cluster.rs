@@ -12,6 +12,7 @@ pub mod joined_site;
 mod pool_change;
 pub mod primary;
 pub mod project_rule;
+pub mod reserves;
 pub mod site_plan;
 
 use muster_proto::diagnostic::{Diagnostic, ExitCode};

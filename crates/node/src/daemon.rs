@@ -39,6 +39,7 @@ use crate::driver::{Acceptor, DriverError};
 
 pub use crate::driver::{GivenAddress, ProjectRules};
 pub use catalog::CATALOG_PORT;
+pub use muster_master::ReservePolicy;
 pub use muster_sched::SiteGrace;
 use muster_transport::endpoint::{EndpointError, LinkRate, Listener, listen};
 use muster_transport::identity::{Credentials, IdentityError};

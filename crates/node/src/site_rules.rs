@@ -11,6 +11,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use jiff::ZonedDateTime;
+use muster_proto::Span;
+use muster_proto::limits::RESERVE_LIFETIME;
 use muster_proto::reason::NoteKind;
 use muster_proto::served_people::ServedPeople;
 use serde::Deserialize;
@@ -33,6 +35,8 @@ pub struct RulesFile {
     pub jobs: Option<u32>,
     /// The most workers and foremen that are linked.
     connections: Option<u32>,
+    /// The hours of work that the site holds for the case that a master is away.
+    reserve_hours: f64,
     /// When tasks may begin, such as `Mon-Fri 18:00-08:00`; always, if it is empty.
     hours: Vec<Hours>,
     /// The projects that are served: a regular expression for whole names.
@@ -190,6 +194,13 @@ impl RulesFile {
         };
         let rules: RulesFile =
             toml::from_str(&text).map_err(|error| format!("{}: {error}", path.display()))?;
+        let hours_max = RESERVE_LIFETIME.as_secs_f64() / 3_600.0;
+        if !(0.0..=hours_max).contains(&rules.reserve_hours) {
+            return Err(format!(
+                "{}: reserve_hours must be between 0 and {hours_max}, because a reserve expires after {hours_max} hours",
+                path.display()
+            ));
+        }
         for pattern in [&rules.projects, &rules.banned_projects]
             .into_iter()
             .flatten()
@@ -218,6 +229,10 @@ impl RulesFile {
                 state,
                 cores_milli_max: self.cores.map(|cores| u64::from(cores) * 1_000),
                 links_max: self.connections,
+                reserve: match order {
+                    Some(_) => Span::ZERO,
+                    None => Span((self.reserve_hours * 3.6e9) as u64),
+                },
                 weights: { self.weights.iter() }
                     .map(|(project, weight)| (project.clone(), weight.0))
                     .collect(),

@@ -49,6 +49,22 @@ impl Pool {
         room.max((!self.jobs.is_empty()).into())
     }
 
+    /// Returns the size that the pool may reach with at most `jobs_max` jobs.
+    pub fn limit(&self, definition: &Definition, jobs_max: u32) -> muster_proto::wire::PoolLimit {
+        let accepted = self
+            .ceiling
+            .as_ref()
+            .map_or(usize::MAX, |ceiling| ceiling.jobs);
+        let jobs = u32::try_from(definition.max_jobs().min(accepted))
+            .map_or(jobs_max, |jobs| jobs.min(jobs_max));
+        muster_proto::wire::PoolLimit {
+            workers: jobs * definition.workers_per_job(),
+            cores_milli: definition.cores_milli,
+            memory_bytes: definition.memory_bytes,
+            gpus: definition.gpus,
+        }
+    }
+
     /// Takes a refusal for a ceiling, unless it may concern the job itself. Returns whether it has.
     pub(crate) fn note_ceiling(
         &mut self,

@@ -58,6 +58,9 @@ pub struct Definition {
     pub asks_for_time: bool,
     /// The time without a task after which a worker leaves.
     pub idle_ms: u64,
+    /// Whether the user has explicitly set `idle_ms` to its default.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_idle_timeout: bool,
     /// Cores of a worker, in thousandths. By default as many as a waiting task needs, or all cores
     /// of the host.
     pub cores_milli: Option<u32>,
@@ -177,7 +180,8 @@ impl Definition {
             queue_time_ms: 86_400_000,
             time_limit_ms: None,
             asks_for_time: false,
-            idle_ms: 300_000,
+            idle_ms: IDLE_DEFAULT_MS,
+            has_idle_timeout: false,
             cores_milli: None,
             memory_bytes: None,
             gpus: None,
@@ -205,6 +209,11 @@ impl Definition {
     /// Returns the time without a foreman after which an instance ends, even if it runs tasks.
     pub(crate) fn parent_timeout_ms(&self) -> u64 {
         self.idle_ms.saturating_mul(3).max(PARENT_TIMEOUT_MIN_MS)
+    }
+
+    /// Whether the user has chosen the idle timeout. Pools of earlier releases record only its value.
+    pub fn has_own_idle_timeout(&self) -> bool {
+        self.has_idle_timeout || self.idle_ms != IDLE_DEFAULT_MS
     }
 
     /// Returns the prefix of the pool's job names.
@@ -237,3 +246,5 @@ impl BatchSystem {
 const MAX_WORKERS: u32 = 10;
 /// Longer than the restart of a foreman.
 const PARENT_TIMEOUT_MIN_MS: u64 = 30_000;
+/// The idle timeout of a pool whose user has chosen none.
+pub const IDLE_DEFAULT_MS: u64 = 300_000;

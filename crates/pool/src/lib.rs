@@ -43,7 +43,7 @@ mod script;
 mod submit_backoff;
 pub mod systems;
 
-pub use definition::{BatchSystem, Definition, Desired, Ec2Settings};
+pub use definition::{BatchSystem, Definition, Desired, Ec2Settings, IDLE_DEFAULT_MS};
 pub use event::{JobChange, JobEvent};
 pub use job::{EndedJob, Job, JobState, JobTime};
 pub use job_ends::EndQuestion;

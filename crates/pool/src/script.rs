@@ -152,6 +152,10 @@ fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
             "--idle-timeout={}s",
             definition.idle_ms.div_ceil(1_000)
         ));
+        if !definition.has_own_idle_timeout() {
+            // Finished results should survive a restart or maintenance of the login node.
+            options.push("--result-timeout=1h".to_owned());
+        }
         // The pool ends the job when all its workers are idle.
         options.extend(
             definition

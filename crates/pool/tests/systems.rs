@@ -173,7 +173,7 @@ fn a_script_becomes_its_worker_or_passes_signals_on() {
     let job = Job::new(0, request(2), None);
     let script = job_script(&definition, &job, &files);
     let exec = "exec '/my home/muster' worker head:9124 --site=campus --name=muster-p-0a-1 --identity=/d/identity \
-                --idle-timeout=300s --hide=/keys --cores=\"${SLURM_CPUS_ON_NODE:-2}\" \
+                --idle-timeout=300s --result-timeout=1h --hide=/keys --cores=\"${SLURM_CPUS_ON_NODE:-2}\" \
                 --time-limit=7200s --gpus=\"${SLURM_GPUS_ON_NODE:-0}\"\n";
     assert!(script.ends_with(exec), "{script}");
     definition.epilog = Some("echo bye".to_owned());

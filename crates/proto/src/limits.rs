@@ -162,6 +162,18 @@ pub const PREDECESSORS_AHEAD_MAX: usize = 64;
 pub const LEASES_AHEAD_PER_SLOT_MAX: usize = 4 * DEPTH_AHEAD_MAX;
 /// Bytes of the descriptions of a site's leases ahead: a quarter of what may wait on its link.
 pub const LEASES_AHEAD_BYTES_MAX: usize = LINK_QUEUE_BYTES_MAX / 4;
+/// Tasks in the reserves of one master, at all sites together.
+pub const RESERVED_TASKS_MAX: usize = 100_000;
+/// Tasks in a reserve for each slot of its site, while their run time is unknown.
+pub const RESERVED_PER_SLOT_UNMEASURED: u64 = 32;
+/// Bytes of the task descriptions in one reserve: a quarter of what may wait on the site's link.
+pub const RESERVE_BYTES_MAX: usize = LINK_QUEUE_BYTES_MAX / 4;
+/// Bytes of the description of one task in a reserve, with its template.
+pub const RESERVED_TASK_BYTES_MAX: usize = BODY_BYTES_MAX / 2;
+/// The time from the last contact with a master until a site drops that master's reserve.
+pub const RESERVE_LIFETIME: Span = Span::secs(24 * 3_600);
+/// How often a site restarts a task that has lost its worker while the master is away.
+pub const SITE_RESTARTS_MAX: usize = 2;
 /// Placements of one call of the scheduler.
 pub const PLACEMENTS_PER_CALL_MAX: usize = 1_024;
 /// The time that a report waits for others while the sender has more work: at thousands of tasks a second this saves most

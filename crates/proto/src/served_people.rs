@@ -6,7 +6,7 @@ use crate::task::Template;
 pub const OWNER: &str = "owner";
 
 /// The people whose tasks are run: by default all.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ServedPeople {
     /// If there are any, no others are served.
     pub served: Vec<String>,

@@ -711,6 +711,12 @@ impl Template {
             || !self.streams.is_empty()
     }
 
+    /// Whether a site may start these tasks without their master. The tasks may then run twice, and
+    /// the master cannot count them.
+    pub fn suits_reserve(&self) -> bool {
+        !self.has_side_effects() && self.running_max.is_none() && self.start_interval.is_none()
+    }
+
     /// Returns the time that a program has to exit after it was told to.
     pub fn grace_time(&self) -> Span {
         self.grace.unwrap_or(GRACE_DEFAULT)

@@ -21,6 +21,11 @@ pub struct WallStart {
 }
 
 impl WallStart {
+    /// Returns the wall time at an instant, in milliseconds since 1970.
+    pub fn ms_at(self, now: Time) -> u64 {
+        self.ms.saturating_add(now.since(self.at).0 / 1_000)
+    }
+
     /// The instant at which the wall clock shows `ms`; the start if that is earlier.
     pub fn time_of(self, ms: u64) -> Time {
         self.at + Span::millis(ms.saturating_sub(self.ms))

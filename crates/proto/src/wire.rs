@@ -31,6 +31,7 @@ mod live_output;
 mod lost_sites;
 mod pools;
 mod project;
+mod reserve;
 mod retry;
 mod site_data;
 mod status;
@@ -70,6 +71,9 @@ pub use live_output::{
 pub use lost_sites::ForgetSite;
 pub use pools::{PoolNote, PoolSize, PoolSummary, PoolTime, Pools, job_of_worker, pool_of_worker};
 pub use project::ProjectInfo;
+pub use reserve::{
+    PoolLimit, Reserve, ReserveBatch, ReserveOffer, ReserveState, ReserveStatus, WithdrawReserves,
+};
 pub use retry::{OptionChanges, RetryChanged};
 pub use site_data::{DataPaths, DataUnavailable, FindData, FoundData};
 pub use status::{
@@ -96,6 +100,8 @@ pub const KEYS_VERSION: u16 = TENTH_VERSION;
 
 /// The wire version of release 0.4, which has added many kinds of frames.
 pub const TENTH_VERSION: u16 = 10;
+/// The first version with reserves.
+pub const RESERVES_VERSION: u16 = 12;
 
 /// The reason why a link is closed; the numbers are a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,6 +167,7 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::TaskStates
         | FrameKind::KeyedTasks
         | FrameKind::KeysReleased
+        | FrameKind::Reserve
         | FrameKind::SubmitInfo => role == Role::Master,
         FrameKind::Backlog | FrameKind::JobEnded => role == Role::Foreman,
         FrameKind::Addresses => parent || role == Role::Catalog,
@@ -184,7 +191,7 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         FrameKind::Explain | FrameKind::Inspect | FrameKind::Status | FrameKind::ReadOutput => {
             role.is_person() || parent
         }
-        FrameKind::ForgetSite => role == Role::User,
+        FrameKind::ForgetSite | FrameKind::WithdrawReserves => role == Role::User,
         FrameKind::Drains => role == Role::User || parent,
         FrameKind::Submitted | FrameKind::Outcomes | FrameKind::Cancelled | FrameKind::Retried => {
             role == Role::Master

@@ -6,6 +6,7 @@
 //! recently used unpinned files are evicted. The driver moves the bytes.
 
 mod limit;
+mod spare;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,8 +46,12 @@ pub struct Cache {
     files: BTreeMap<Digest, CachedFile>,
     /// Stored files that are neither pinned nor retained, least recently used first.
     idle: BTreeSet<(u64, Digest)>,
-    /// The number of masters that retain each file. That holds also while the file is missing.
-    retentions: BTreeMap<Digest, u32>,
+    /// The number of masters that retain each file, and its size. That holds also while the file is
+    /// missing.
+    retentions: BTreeMap<Digest, (u32, u64)>,
+    retained_bytes: u64,
+    /// Files that tasks have requested, and that have not arrived.
+    awaited: BTreeSet<Digest>,
     stored: StoredSize,
     /// Bytes of pinned files, stored or not.
     bytes_needed: u64,
@@ -172,6 +177,8 @@ impl Cache {
             files: BTreeMap::new(),
             idle: BTreeSet::new(),
             retentions: BTreeMap::new(),
+            retained_bytes: 0,
+            awaited: BTreeSet::new(),
             stored: StoredSize::default(),
             bytes_needed: 0,
             limit: limit::CacheLimit::new(bytes_max),
@@ -200,6 +207,9 @@ impl Cache {
         entry.wanted += 1;
         entry.is_obsolete = false;
         self.counts.wanted += 1;
+        if matches!(entry.state, FileState::Fetching(_)) {
+            self.awaited.insert(file.digest);
+        }
         match &mut entry.state {
             FileState::Stored => {
                 self.idle.remove(&(entry.last_used, file.digest));
@@ -327,6 +337,7 @@ impl Cache {
                 entry.state = FileState::Stored;
                 self.stored.add(entry.bytes);
                 self.counts.fetched_bytes += entry.bytes;
+                self.awaited.remove(&digest);
                 if entry.pins == 0 {
                     self.mark_idle(digest);
                 }
@@ -423,18 +434,23 @@ impl Cache {
     /// Keeps a file until [`Cache::end_retention`], whether or not a task needs it. It does not count as needed when
     /// space for inputs is planned.
     pub fn begin_retention(&mut self, file: FileRef) {
-        *self.retentions.entry(file.digest).or_default() += 1;
+        let (count, _) = self.retentions.entry(file.digest).or_insert_with(|| {
+            self.retained_bytes += file.bytes;
+            (0, file.bytes)
+        });
+        *count += 1;
         let last_used = self.entry(file).last_used;
         self.idle.remove(&(last_used, file.digest));
     }
 
     /// Undoes one call of [`Cache::begin_retention`].
     pub fn end_retention(&mut self, digest: Digest) {
-        let Some(count) = self.retentions.get_mut(&digest) else {
+        let Some((count, bytes)) = self.retentions.get_mut(&digest) else {
             return;
         };
         *count -= 1;
         if *count == 0 {
+            self.retained_bytes -= *bytes;
             self.retentions.remove(&digest);
             if self.is_stored(digest) && !self.is_pinned(digest) {
                 self.mark_idle(digest);
@@ -488,6 +504,7 @@ impl Cache {
             return;
         }
         entry.urgency = None;
+        self.awaited.remove(&digest);
         match &entry.state {
             FileState::Stored => self.mark_idle(digest),
             FileState::Fetching(PendingFetch { link: None, .. }) => self.abandon_fetch(digest),

@@ -391,6 +391,19 @@ impl ChildRegistry {
         })
     }
 
+    /// Gives all disconnected children more time to reconnect.
+    pub fn extend_graces(&mut self, more: Span) {
+        for (_, child) in std::mem::take(&mut self.disconnected) {
+            if let Some(LinkState::Disconnected { until, long }) =
+                self.children.get_mut(&child).map(|known| &mut known.link)
+            {
+                *until = *until + more;
+                long.values_mut().for_each(|end| *end = *end + more);
+                self.disconnected.insert((*until, child));
+            }
+        }
+    }
+
     /// Returns the time at which the first grace ends.
     pub fn deadline(&self) -> Option<Deadline> {
         self.disconnected.first().map(|(at, _)| Deadline {

@@ -67,7 +67,7 @@ pub fn send_inventory<E, C>(
             held,
             last,
             settled,
-            retained: Vec::new(),
+            ..Default::default()
         });
         out.push(Output::Send { link, frame, gate });
     }
@@ -87,6 +87,11 @@ impl AwaitedInventories {
             peers: peers.into_iter().collect(),
             until,
         }
+    }
+
+    /// Extends the timeout.
+    pub fn extend(&mut self, more: muster_proto::Span) {
+        self.until = self.until + more;
     }
 
     /// Notes that a child's inventory is complete.

@@ -91,8 +91,8 @@ pub use recall_timer::RecallTimer;
 pub use run_clock::RunClock;
 pub use scheduler::{
     Candidate, ChildId, ChildKind, ClassId, ClassSpec, Counts, FreeShapes, HostRun, HostVerdict,
-    LimitGroup, MoveScope, Placement, PlacementPolicy, PlacementProgress, Quarantine, QueuedTasks,
-    Scheduler, Stragglers, TaskInputs, WaitReason,
+    LimitGroup, MoveScope, Placement, PlacementPolicy, PlacementProgress, Quarantine, QueueWalk,
+    QueuedTasks, ReserveHint, Scheduler, Stragglers, TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;

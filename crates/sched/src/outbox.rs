@@ -170,6 +170,15 @@ impl Outbox {
         }
     }
 
+    /// Sends the acknowledgements, which leave when the record `recorded` is durable.
+    pub fn flush_acknowledgements<E, C>(&mut self, recorded: Lsn, out: &mut Vec<Output<E, C>>) {
+        for ((link, master), attempts) in std::mem::take(&mut self.acks) {
+            for attempts in cut(attempts, |_| 0) {
+                out.push(send_after(recorded, link, Ack { master, attempts }));
+            }
+        }
+    }
+
     /// Sends all messages, cut into frames.
     pub fn flush<E, C>(&mut self, gates: Gates, out: &mut Vec<Output<E, C>>) {
         let Gates { recorded, assigned } = gates;
@@ -184,11 +193,8 @@ impl Outbox {
                 send(link, Frame::from(RetainFiles { master, files }), recorded);
             }
         }
-        for ((link, master), attempts) in std::mem::take(&mut self.acks) {
-            for attempts in cut(attempts, |_| 0) {
-                send(link, Frame::from(Ack { master, attempts }), recorded);
-            }
-        }
+        self.flush_acknowledgements(recorded, out);
+        let mut send = |link, frame, lsn| out.push(send_after(lsn, link, frame));
         for ((link, master), attempts) in std::mem::take(&mut self.started) {
             for attempts in cut(attempts, |_| 0) {
                 send(link, Frame::from(Started { master, attempts }), Lsn(0));

@@ -75,7 +75,8 @@ impl PoolRooms {
             .filter(|(link, _)| !self.refuses(*link, tasks))
     }
 
-    fn refuses(&self, link: LinkId, tasks: &WaitingTasks) -> bool {
+    /// Whether the pools behind a link have said that they cannot run these tasks.
+    pub fn refuses(&self, link: LinkId, tasks: &WaitingTasks) -> bool {
         let mut notes = self.notes.get(&link).into_iter().flatten();
         notes.any(|note| note.tasks.is_some() && note.concerns(tasks))
     }

@@ -148,6 +148,7 @@ mod tests {
             protection: Vec::new(),
             is_disk_full: false,
             search_paths: 0,
+            reserve: None,
         };
         let peers = [
             (Role::Worker, "muster-big-gpu-0a12ff-1"),

@@ -1,9 +1,9 @@
 //! What a master or foreman knows of the pools below it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::limits::{DRAINS_MAX, SHAPES_MAX};
-use muster_proto::wire::{Demand, Offer, PoolNote, PoolSummary, Pools, WaitingTasks};
+use muster_proto::limits::{DRAINS_MAX, POOLS_MAX, SHAPES_MAX};
+use muster_proto::wire::{Demand, Offer, PoolLimit, PoolNote, PoolSummary, Pools, WaitingTasks};
 use muster_proto::{LinkId, Peer, Role};
 
 use crate::worker_samples::WorkerSamples;
@@ -14,11 +14,13 @@ use crate::{ChildRegistry, PoolRooms, PoolTable, Scheduler};
 pub struct PoolTracker {
     rooms: PoolRooms,
     samples: WorkerSamples,
+    /// The size that the pools behind each link may reach.
+    limits: BTreeMap<LinkId, Vec<PoolLimit>>,
     /// The links whose peers may retire workers.
     operators: BTreeSet<LinkId>,
     /// The notes of the pools, as far as they hold for all links.
     notes: Vec<PoolNote>,
-    have_notes_changed: bool,
+    has_changed: bool,
     /// `None` where it is not read, as in simulations.
     table: Option<Box<PoolTable>>,
 }
@@ -128,6 +130,8 @@ impl PoolTracker {
             sched.set_retiring_jobs(&frame.retiring);
         }
         self.rooms.set_notes(link, std::mem::take(&mut frame.notes));
+        let before = self.limits.insert(link, frame.limits.clone());
+        self.has_changed |= before.unwrap_or_default() != frame.limits;
         self.update_notes();
         if let Some(table) = &mut self.table {
             table.set_reported(link, frame, children);
@@ -137,6 +141,10 @@ impl PoolTracker {
     /// Forgets a link. Returns whether that may have changed the total capacity of the pools.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
         self.operators.remove(&link);
+        self.has_changed |= self
+            .limits
+            .remove(&link)
+            .is_some_and(|limits| !limits.is_empty());
         if let Some(table) = &mut self.table {
             table.disconnect(link);
         }
@@ -147,6 +155,21 @@ impl PoolTracker {
         had_pools
     }
 
+    /// Returns the size that each running pool may reach.
+    pub fn limits(&self) -> Vec<PoolLimit> {
+        self.limits
+            .values()
+            .flatten()
+            .copied()
+            .take(POOLS_MAX)
+            .collect()
+    }
+
+    /// Whether the pools behind a link have said that they cannot run these tasks.
+    pub fn refuses(&self, link: LinkId, tasks: &WaitingTasks) -> bool {
+        self.rooms.refuses(link, tasks)
+    }
+
     /// Returns why pools start no workers.
     pub fn notes(&self) -> &[PoolNote] {
         &self.notes
@@ -154,7 +177,7 @@ impl PoolTracker {
 
     fn update_notes(&mut self) {
         let notes = self.rooms.notes();
-        self.have_notes_changed |= notes != self.notes;
+        self.has_changed |= notes != self.notes;
         self.notes = notes;
     }
 
@@ -176,6 +199,6 @@ impl PoolTracker {
         self.table
             .as_mut()
             .is_some_and(|table| table.take_changed())
-            | std::mem::take(&mut self.have_notes_changed)
+            | std::mem::take(&mut self.has_changed)
     }
 }

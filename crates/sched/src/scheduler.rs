@@ -59,6 +59,7 @@ mod project_resources;
 mod quarantine;
 mod recall;
 mod reservation;
+mod reserves;
 mod resource_sum;
 mod run_times;
 mod scarcity;
@@ -80,6 +81,7 @@ pub use host_faults::{HostRun, HostVerdict, MoveScope};
 pub use own_policy::{Candidate, PlacementPolicy};
 pub use placement::{Placement, PlacementProgress, TaskInputs};
 pub use quarantine::Quarantine;
+pub use reserves::{QueueWalk, ReserveHint};
 pub use stragglers::Stragglers;
 
 use std::cmp::Reverse;
@@ -121,6 +123,7 @@ pub struct Scheduler {
     order: ServiceOrder,
     pass: Pass,
     reservations: Reservations,
+    reserved: reserves::ReservedTasks,
     census: WorkerCensus,
     estimates: Estimates,
     slow_sites: SlowSites,
@@ -184,6 +187,7 @@ impl Scheduler {
             order: ServiceOrder::default(),
             pass: Pass::default(),
             reservations: Reservations::default(),
+            reserved: reserves::ReservedTasks::default(),
             census: WorkerCensus::default(),
             estimates: Estimates::default(),
             slow_sites: SlowSites::default(),
@@ -291,6 +295,7 @@ impl Scheduler {
                 .queue
                 .remove(&mut self.tasks, task);
             self.tasks.get_mut(task).class = to.0;
+            self.reserved.note_departure(task, self.tasks.get(task).key);
             self.classes
                 .get_mut(to.0)
                 .queue
@@ -583,6 +588,7 @@ impl Scheduler {
             .queue
             .remove(&mut self.tasks, task);
         self.file_groups.leave_queue(task);
+        self.reserved.note_departure(task, self.tasks.get(task).key);
         self.counts.ready -= 1;
         let category = self.classes.get(class).category;
         self.categories.get_mut(category).estimate.queued -= 1;

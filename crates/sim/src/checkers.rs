@@ -28,6 +28,7 @@ mod limits;
 mod order;
 mod progress;
 mod reference;
+mod reserves;
 mod rules;
 mod runs;
 mod storage;
@@ -212,6 +213,7 @@ pub struct Checkers {
     progress: ProgressChecker,
     reference: ReferenceChecker,
     rules: RuleChecker,
+    reserves: reserves::ReserveChecker,
     features: FeatureTracker,
     /// The shares of masters that contend for a foreman, in worlds where they do.
     pub fairness: Option<FairnessChecker>,
@@ -256,6 +258,7 @@ impl Checkers {
             progress: ProgressChecker::default(),
             reference: ReferenceChecker::default(),
             rules: RuleChecker::default(),
+            reserves: reserves::ReserveChecker::default(),
             features: FeatureTracker::default(),
             fairness: None,
             violations: Vec::new(),
@@ -429,6 +432,7 @@ impl Observer for Checkers {
             .observe(facts, &self.failures, observation, findings);
         self.order.observe(facts, observation, findings);
         self.rules.observe(facts, observation, findings);
+        self.reserves.observe(facts, observation, findings);
         self.features.observe(now, facts, &self.rules, observation);
         conservation::check(facts, &self.ledger, observation, findings);
         if let Some(fairness) = &mut self.fairness {

@@ -13,6 +13,8 @@ use crate::actor::{LocalEffect, LocalInput};
 pub struct DemandReader {
     /// Workers that its pool can still start.
     pub room: u32,
+    /// The size that its pool may reach, if that is reported.
+    pub limit: Option<muster_proto::wire::PoolLimit>,
     /// The workers that should get no more tasks, and whether the last report had any.
     pub retiring: Vec<String>,
     had_retiring: bool,
@@ -29,6 +31,7 @@ impl DemandReader {
             room,
             retiring: Vec::new(),
             had_retiring: false,
+            limit: None,
             interval: INTERVAL_MAX,
             next_at: now,
             waiting: BTreeMap::new(),
@@ -58,11 +61,12 @@ impl Machine for DemandReader {
             Input::Tick => {
                 self.next_at = now + self.interval;
                 self.send(&PoolCapacity { workers: self.room }.into(), out);
-                if self.had_retiring || !self.retiring.is_empty() {
+                if self.had_retiring || !self.retiring.is_empty() || self.limit.is_some() {
                     let retiring = self.retiring.clone();
                     self.send(
                         &Pools {
                             retiring,
+                            limits: Vec::from_iter(self.limit),
                             ..Pools::default()
                         }
                         .into(),

@@ -259,6 +259,8 @@ impl WorkSpec {
 pub struct SiteSpec {
     /// Whether its foremen are behind one link, as on one campus.
     pub shares_link: bool,
+    /// The hours of work that each site holds in reserve, as in its rules.
+    pub reserve_hours: f64,
     /// The kind's name; if there are several, a number from 1 is appended.
     pub name: String,
     /// The number of sites; at least 1, because kinds without any are dropped.

@@ -144,6 +144,7 @@ pub fn offer(cores: u32) -> Offer {
         protection: Vec::new(),
         is_disk_full: false,
         search_paths: 0,
+        reserve: None,
     }
 }
 
@@ -168,7 +169,7 @@ pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
         held: held.collect(),
         last: true,
         settled,
-        retained: Vec::new(),
+        ..Default::default()
     }
 }
 

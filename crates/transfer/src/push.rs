@@ -246,8 +246,9 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Files that a connection remembers, so that it pushes none twice.
-const KNOWN_FILES_MAX: usize = 16_384;
+/// Files that a connection remembers, so that it pushes none twice. A site downloads the inputs of
+/// its reserve long before their tasks are assigned.
+const KNOWN_FILES_MAX: usize = 65_536;
 /// Memory for pushed files that are not requested yet: what may be queued, and as much on its way.
 const KEPT_BYTES_MAX: u64 = 2 * PACK_BYTES;
 /// The memory of an entry beside its contents.

@@ -189,6 +189,11 @@ impl Worker {
             && self.cache.pinned_count() == 0
     }
 
+    /// Whether the worker holds results that its parent has not acknowledged.
+    pub fn has_results(&self) -> bool {
+        !self.results.is_empty()
+    }
+
     /// Sets the key protection that the worker reports to its parent and to users.
     #[must_use]
     pub fn with_protection(mut self, protection: Option<Protection>) -> Self {
@@ -324,6 +329,8 @@ impl Worker {
             | Frame::KeysReleased(_)
             | Frame::RetryChanged(_)
             | Frame::ForgetSite(_)
+            | Frame::Reserve(_)
+            | Frame::WithdrawReserves(_)
             | Frame::WriteData(_)
             | Frame::DataWritten(_)
             | Frame::DataPaths(_)
@@ -413,6 +420,7 @@ impl Worker {
             protection: self.protection.clone(),
             is_disk_full: false,
             search_paths: self.search_paths,
+            reserve: None,
         };
         out.push(send_now(link, offer));
     }

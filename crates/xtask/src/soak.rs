@@ -98,12 +98,13 @@ fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), Ea
 
 /// The profiles, and the divisor of the number of seeds for each: faults that `default` includes get a tenth, and worlds
 /// that cost as much as a hundred others a hundredth.
-const PROFILES: [(&str, u64); 10] = [
+const PROFILES: [(&str, u64); 11] = [
     ("default", 1),
     ("pairs", 10),
     ("crashes", 10),
     ("network", 10),
     ("disks", 10),
+    ("away", 10),
     ("large", 100),
     ("fair", 100),
     ("sites", 10),

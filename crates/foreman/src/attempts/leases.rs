@@ -40,6 +40,8 @@ pub(crate) struct SiteLeases {
     /// Leases that were too large for a child, with the bytes that they need at least.
     pub too_large: BTreeMap<TaskKey, u64>,
     pub counts: AttemptCounts,
+    /// The runs that were lost in this turn while their master is away.
+    pub unreported_losses: Vec<(TaskKey, Lease, Loss)>,
     /// Whether a lease may have lost its last child that could run it, or has become ready.
     pub may_have_stranded: bool,
     /// Whether a lease may be of a project that was replaced.
@@ -230,6 +232,7 @@ impl SiteLeases {
             classes: BTreeMap::new(),
             too_large: BTreeMap::new(),
             counts: AttemptCounts::default(),
+            unreported_losses: Vec::new(),
             may_have_stranded: false,
             // The spool may name a replaced project whose attempts are adopted.
             may_have_replaced: true,
@@ -272,6 +275,15 @@ impl SiteLeases {
     pub fn release_class(&mut self, master: MasterId, template: TemplateId) {
         if let Some(class) = self.classes.remove(&(master, template)) {
             self.sched.release_class(class);
+        }
+    }
+
+    /// Releases the classes of all templates of a master. Later leases acquire them again.
+    pub fn release_classes(&mut self, master: MasterId) {
+        for (owner, template) in Vec::from_iter(self.classes.keys().copied()) {
+            if owner == master {
+                self.release_class(master, template);
+            }
         }
     }
 
@@ -416,6 +428,9 @@ impl SiteLeases {
             self.counts.add_loss(loss);
         }
         links.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
+        if has_begun && links.parents.link_to(key.master).is_none() {
+            self.unreported_losses.push((key, lease, loss));
+        }
     }
 
     /// Whether a lease that one child has given back may go to another. One that was adopted after a

@@ -138,10 +138,10 @@ pub(crate) fn list_for_parent(
 ) {
     if let Some(link) = parents.link_to(held.attempt.key.master) {
         let frame = Inventory {
-            retained: Vec::new(),
             held: vec![held],
             last: false,
             settled: false,
+            ..Default::default()
         }
         .into();
         out.push(Output::Send {

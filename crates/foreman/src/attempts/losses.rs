@@ -10,6 +10,7 @@ use crate::files::full_disk;
 use crate::links::offers::ChildOffers;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
+use crate::reserves::is_kept_at_site;
 
 /// Returns why a leased attempt was lost, where the foreman knows more than the child.
 pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Loss {
@@ -142,13 +143,20 @@ pub(crate) fn return_stranded(
     cache: &mut Cache,
     links: &mut SiteLinks,
     offers: &ChildOffers,
+    spool: &crate::Spool,
 ) {
     let may_have_stranded = std::mem::take(&mut leases.may_have_stranded);
     if !offers.has_changed() && !may_have_stranded {
         return;
     }
     full_disk::return_too_large(leases, cache, links);
-    for (key, loss) in leases.sched.take_stranded() {
+    let must_stay = |key| {
+        leases
+            .by_task
+            .get(&key)
+            .is_some_and(|lease| is_kept_at_site(spool, &links.parents, key, lease))
+    };
+    for (key, loss) in leases.sched.take_stranded(must_stay) {
         leases.lose(cache, links, key, loss);
     }
 }

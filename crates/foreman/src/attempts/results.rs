@@ -9,8 +9,9 @@ use muster_proto::limits::RESULTS_HELD_MAX;
 use muster_proto::machine::Urgency;
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss, RunResult};
 use muster_proto::task::FileRef;
+use muster_proto::wire::Ack;
 use muster_proto::wire::Reports;
-use muster_proto::{AttemptId, Digest, LinkId, Role, Span, TaskKey, Time};
+use muster_proto::{AttemptId, Digest, LinkId, Span, TaskKey, Time};
 use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
@@ -43,14 +44,7 @@ impl Foreman {
         // A frame that fills a batch by itself gains nothing from waiting for more results.
         let is_batch = frame.reports.len() >= SPOOL_BATCH;
         let mut results = Vec::new();
-        let lower_site = self
-            .links
-            .children
-            .peer_of(child)
-            .filter(|peer| peer.role == Role::Foreman);
-        let lower_site = lower_site
-            .map(|peer| peer.site.clone())
-            .filter(|_| self.links.site.is_some());
+        let lower_site = self.links.site_below(child);
         for mut report in frame.reports {
             if let (AttemptEnd::Ran(ran), Some(site)) = (&mut report.end, &lower_site) {
                 Arc::make_mut(ran)
@@ -58,6 +52,12 @@ impl Foreman {
                     .get_or_insert_with(|| site.as_str().into());
             }
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
+            if let AttemptEnd::Ran(ran) = &report.end
+                && self.is_outdated_interruption(attempt, child, ran)
+            {
+                self.acknowledge_at_once(link, attempt, out);
+                continue;
+            }
             if let AttemptEnd::Ran(ran) = &mut report.end
                 && self.is_moved(now, child, LeasedRun { attempt, ran })
             {
@@ -97,6 +97,19 @@ impl Foreman {
             }
         }
         self.spool_results(results, out);
+    }
+
+    /// Acknowledges a report ahead of the assignments of this turn, which may repeat its attempt.
+    fn acknowledge_at_once(&self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
+        let (master, attempts) = (
+            attempt.key.master,
+            vec![(attempt.key.task, attempt.attempt_no)],
+        );
+        out.push(muster_sched::send_after(
+            self.journal.assign_after(),
+            link,
+            Ack { master, attempts },
+        ));
     }
 
     /// Ends the leases of an unknown master, which the inventory before these reports has listed as running.
@@ -308,31 +321,58 @@ impl Foreman {
         self.spool_results(results, out);
     }
 
-    /// Records results in the spool, and reports them to parents.
+    /// Spools results, except for the interruptions from which the site continues by itself.
     fn spool_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
-        let Self {
-            leases,
-            links,
-            journal,
-            ..
-        } = self;
+        let count = results.len();
+        let results = self.settle_reserved(results, out);
+        let has_continued = results.len() < count;
+        self.remove_finished_entries(&results, out);
+        self.record_results(results, out);
+        if self.leases.successors.take_has_followed() {
+            // A successor starts only when the results that it has followed are durable.
+            self.journal.hold_assignments();
+            self.leases.needs_turn = true;
+        }
+        if has_continued {
+            // The worker must get the acknowledgement before it gets the same attempt again.
+            self.journal.hold_assignments();
+            self.links
+                .outbox
+                .flush_acknowledgements(self.journal.last(), out);
+        }
+    }
+
+    /// Records results in the spool, and reports them to parents.
+    pub(crate) fn record_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         for results in cut(results, SpooledResult::weight) {
             for SpooledResult { attempt, ran } in &results {
-                if leases.has_lease(*attempt) {
-                    if self.config.has_task_log {
-                        task_log::log_task(&leases.by_task, journal.spool(), *attempt, ran, out);
-                    }
-                    leases.end(&mut self.cache, links, attempt.key);
-                }
+                self.end_finished_lease(*attempt, ran, out);
                 let end = AttemptEnd::Ran(Arc::clone(ran));
-                links.report(attempt.key, attempt.attempt_no, end);
+                self.links.report(attempt.key, attempt.attempt_no, end);
             }
-            journal.record(SpoolEvent::Spooled(results), out);
+            self.journal.record(SpoolEvent::Spooled(results), out);
         }
-        if leases.successors.take_has_followed() {
-            // A successor starts only when the results that it has followed are durable.
-            journal.hold_assignments();
-            leases.needs_turn = true;
+    }
+
+    /// Logs a run and ends its lease, if it has one.
+    pub(crate) fn end_finished_lease(
+        &mut self,
+        attempt: AttemptId,
+        ran: &RunResult,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.leases.has_lease(attempt) {
+            if self.config.has_task_log {
+                task_log::log_task(
+                    &self.leases.by_task,
+                    self.journal.spool(),
+                    attempt,
+                    ran,
+                    out,
+                );
+            }
+            self.leases
+                .end(&mut self.cache, &mut self.links, attempt.key);
         }
     }
 }

@@ -12,6 +12,8 @@ use muster_proto::wire::ProjectInfo;
 use muster_proto::{AttemptId, Digest, Epoch, MasterId, Peer};
 use serde::{Deserialize, Serialize};
 
+use super::reserves::ReserveEvent;
+
 /// A fact that a restarted foreman could not learn again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SpoolEvent {
@@ -33,6 +35,8 @@ pub enum SpoolEvent {
     Process(MasterId, Epoch, u64),
     /// The project of a master.
     Project(ProjectInfo),
+    /// A change of a master's reserve.
+    Reserve(MasterId, ReserveEvent),
 }
 
 /// A result in the spool.
@@ -61,6 +65,7 @@ impl Record for SpoolEvent {
             SpoolEvent::Cleared(peer) => write(buffer, 5, PLAIN, peer),
             SpoolEvent::Kept(master, files) => write(buffer, 6, PLAIN, &(master, files)),
             SpoolEvent::Freed(master, files) => write(buffer, 7, PLAIN, &(master, files)),
+            SpoolEvent::Reserve(master, event) => write(buffer, 10, TAGGED, &(master, event)),
             SpoolEvent::Project(project) => write(buffer, 9, PLAIN, project),
             SpoolEvent::Process(master, epoch, process) => {
                 write(buffer, 8, PLAIN, &(master, epoch, process));
@@ -77,6 +82,8 @@ impl Record for SpoolEvent {
                 .collect()
         } else if let SpoolEvent::Kept(_, files) = self {
             files.iter().map(|file| file.digest).collect()
+        } else if let SpoolEvent::Reserve(_, ReserveEvent::Saved(.., saved)) = self {
+            saved.ran.files().map(|file| file.digest).collect()
         } else {
             Vec::new()
         }
@@ -97,6 +104,7 @@ impl Record for SpoolEvent {
             (8, 1) => read(payload)
                 .map(|(master, epoch, process)| SpoolEvent::Process(master, epoch, process)),
             (9, 1) => read(payload).map(SpoolEvent::Project),
+            (10, TAGGED) => read(payload).map(|(master, event)| SpoolEvent::Reserve(master, event)),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
     }

@@ -31,6 +31,7 @@ pub struct Spool {
     pub lessees: HashSet<Peer>,
     /// Files that are retained for a master, with their lengths.
     pub retained: BTreeMap<(MasterId, Digest), u64>,
+    pub(crate) reserves: super::reserves::StoredReserves,
 }
 
 impl Spool {
@@ -40,6 +41,7 @@ impl Spool {
             .results
             .values()
             .flat_map(|ran| ran.files())
+            .chain(self.reserves.saved_files())
             .map(|file| file.digest);
         of_results
             .chain(self.retained.keys().map(|(_, digest)| *digest))
@@ -52,6 +54,7 @@ impl Spool {
         let masters = self
             .results
             .keys()
+            .chain(self.reserves.saved.keys())
             .map(|attempt| attempt.key.master)
             .chain(self.retained.keys().map(|(master, _)| *master));
         let current = masters.filter(|master| {
@@ -62,6 +65,15 @@ impl Spool {
         current
             .map(|master| crate::links::projects::project_of(self, master).unwrap_or("unknown"))
             .collect()
+    }
+
+    /// Returns the number of tasks in all reserves.
+    pub fn reserved_count(&self) -> usize {
+        self.reserves
+            .by_master
+            .values()
+            .map(|reserve| reserve.entries.len())
+            .sum()
     }
 
     /// Applies an event. The same events give the same spool.
@@ -76,8 +88,10 @@ impl Spool {
             SpoolEvent::Project(project) => {
                 self.projects.insert(project.master, project.clone());
             }
+            SpoolEvent::Reserve(master, event) => self.reserves.apply(*master, event),
             SpoolEvent::Spooled(results) => {
                 for result in results {
+                    self.reserves.saved.remove(&result.attempt);
                     self.results.insert(result.attempt, result.ran.clone());
                 }
             }
@@ -137,6 +151,7 @@ impl RecordedState for Spool {
             .chain(results.map(SpoolEvent::Spooled))
             .chain(lessees.into_iter().cloned().map(SpoolEvent::Leased))
             .chain(kept)
+            .chain(self.reserves.to_records())
             .collect()
     }
 

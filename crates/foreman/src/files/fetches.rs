@@ -86,7 +86,14 @@ impl Foreman {
             }
             FetchCompletion::Failed(tasks) => {
                 for key in tasks {
-                    let is_final = inputs::is_authoritative(&links.parents, link, key);
+                    // The master has never had a checkpoint that was saved in its absence.
+                    let is_final = inputs::is_authoritative(&links.parents, link, key)
+                        && !self
+                            .journal
+                            .spool()
+                            .reserves
+                            .saved_files()
+                            .any(|file| file.digest == digest);
                     let result = if is_final {
                         result
                     } else {

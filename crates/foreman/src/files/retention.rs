@@ -70,6 +70,7 @@ pub(crate) fn send_retained(
             last: false,
             settled: false,
             retained,
+            ..Default::default()
         };
         out.push(send_after(journal.last(), link, frame));
     }

@@ -183,6 +183,10 @@ impl Foreman {
         for peer in awaited.absent(&self.links.children) {
             self.journal.record(SpoolEvent::Cleared(peer), out);
         }
+        for link in Vec::from_iter(self.links.parents.links()) {
+            self.hand_over_reserves(link, out);
+        }
+        self.leases.needs_turn |= !self.journal.spool().reserves.saved.is_empty();
         for (peer, link) in self.links.parents.connected() {
             self.send_inventory(now, link, peer, out);
         }

@@ -76,5 +76,14 @@ impl MasterCopies {
             SpoolEvent::Process(said.master, said.epoch, said.process),
             out,
         );
+        // A reserve runs under the recorded epoch after a crash, so no worker may know a later one.
+        if journal
+            .spool()
+            .reserves
+            .by_master
+            .contains_key(&said.master)
+        {
+            journal.hold_assignments();
+        }
     }
 }

@@ -6,6 +6,7 @@ use muster_proto::counted::CountedWorker;
 use muster_proto::features::{FeaturedWorker, within_offer};
 use muster_proto::limits::{COUNTED_WORKERS_MAX, SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::wire::Offer;
+use muster_proto::wire::ReserveOffer;
 use muster_proto::{Capabilities, LinkId, Resources, Time};
 use muster_sched::{Cache, ChildId, Scheduler};
 
@@ -27,6 +28,7 @@ pub(crate) struct ChildOffers {
     has_changed: bool,
     /// Whether that offer has said that the disk is full.
     is_disk_full: bool,
+    reserve: Option<ReserveOffer>,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +55,12 @@ impl ChildOffers {
     /// Keeps the whole offer of a child, for when the site's limit of cores is divided anew.
     pub fn set_full_offer(&mut self, child: ChildId, link: LinkId, offer: Offer) {
         self.full.insert(child, (link, offer));
+    }
+
+    /// Sets the reserve that the site asks for.
+    pub fn set_reserve(&mut self, reserve: Option<ReserveOffer>) {
+        self.has_changed |= self.reserve != reserve;
+        self.reserve = reserve;
     }
 
     /// Returns the whole offer of each child.
@@ -220,6 +228,7 @@ impl ChildOffers {
             protection: links.children.protection(),
             is_disk_full,
             search_paths: 0,
+            reserve: self.reserve.clone().map(Box::new),
         };
         links.parents.send_offer(&offer, out);
     }

@@ -32,6 +32,8 @@ impl Foreman {
         self.links
             .parents
             .connect(link, &peer, brought.map(|(master, _)| *master));
+        self.hand_over_reserves(link, out);
+        self.leases.may_have_stranded |= !self.reserves.is_empty();
         if let Some(activity) = &mut self.activity {
             activity.report(&self.leases, &self.links, out);
         }
@@ -41,15 +43,9 @@ impl Foreman {
             &mut self.cache,
             &mut self.links,
             &self.offers,
+            self.journal.spool(),
         );
-        self.offers.send(
-            &mut self.links,
-            &self.cache,
-            &self.disk,
-            &self.policy,
-            &self.config.name,
-            out,
-        );
+        self.send_offer(out);
         send_results(&self.journal, link, &peer, out);
         retention::send_retained(&self.links.parents, &self.journal, link, &peer, out);
         self.send_inventory(now, link, &peer, out);
@@ -106,20 +102,10 @@ impl Foreman {
             scarce,
             usage_elsewhere,
         } = assign;
-        let new_bringer = match self.links.parents.peer_at(link) {
-            _ if self.links.parents.brings(link, master) => None,
-            Some(peer) => Some(peer.clone()),
-            None => {
-                let code = CloseCode::WrongRole;
-                return out.push(Output::Close { link, code });
-            }
-        };
-        let known = self.links.masters.entry(master).or_default();
-        if epoch < known.epoch {
-            // A later process of the master has fenced the sender.
+        if !self.accept_master(link, master, epoch, out) {
             return;
         }
-        known.epoch = epoch;
+        let known = self.links.masters.entry(master).or_default();
         if known.templates.len() + templates.len() > TEMPLATES_PER_MASTER_MAX {
             let code = CloseCode::Protocol;
             return out.push(Output::Close { link, code });
@@ -135,7 +121,50 @@ impl Foreman {
                 template,
             );
         }
+        self.leases
+            .sched
+            .set_usage_elsewhere(master, usage_elsewhere);
+        self.backlog.note_assignment(master, link);
+        for task in tasks {
+            // A result from the reserve may have crossed the assignment of the same attempt.
+            if !self.reserves.is_empty()
+                && self.has_result(AttemptId::new(master, task.task, task.attempt_no))
+            {
+                continue;
+            }
+            let is_scarce = scarce.contains(&task.task);
+            self.take_lease(now, master, task, is_scarce, out);
+        }
+    }
+
+    /// Notes that the parent at `link` brings the tasks of a master. Returns false if the sender is no
+    /// parent, or if a later process of the master has fenced it.
+    pub(crate) fn accept_master(
+        &mut self,
+        link: LinkId,
+        master: MasterId,
+        epoch: muster_proto::Epoch,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let new_bringer = match self.links.parents.peer_at(link) {
+            _ if self.links.parents.brings(link, master) => None,
+            Some(peer) => Some(peer.clone()),
+            None => {
+                out.push(Output::Close {
+                    link,
+                    code: CloseCode::WrongRole,
+                });
+                return false;
+            }
+        };
+        let known = self.links.masters.entry(master).or_default();
+        if epoch < known.epoch {
+            return false;
+        }
+        known.epoch = epoch;
         if let Some(peer) = new_bringer {
+            // The new parent has got no inventory of the reserve.
+            self.drop_reserve(master, out);
             self.links.parents.set_route(master, &peer);
             self.journal
                 .record(SpoolEvent::Met(master, peer.clone()), out);
@@ -147,14 +176,7 @@ impl Foreman {
             // Another parent may have brought attempts at these tasks earlier: their results go to this one now.
             send_results(&self.journal, link, &peer, out);
         }
-        self.leases
-            .sched
-            .set_usage_elsewhere(master, usage_elsewhere);
-        self.backlog.note_assignment(master, link);
-        for task in tasks {
-            let is_scarce = scarce.contains(&task.task);
-            self.take_lease(now, master, task, is_scarce, out);
-        }
+        true
     }
 
     /// Takes a lease. It replaces one of an earlier attempt at the same task, unless that is far ahead.

@@ -28,6 +28,12 @@ impl SiteLinks {
         sites.into_iter().take(SITES_BELOW_MAX).cloned().collect()
     }
 
+    /// Returns the site of a child that is a foreman, if this foreman knows its own site.
+    pub fn site_below(&self, child: muster_sched::ChildId) -> Option<String> {
+        let peer = self.children.peer_of(child)?;
+        (peer.role == muster_proto::Role::Foreman && self.site.is_some()).then(|| peer.site.clone())
+    }
+
     /// Reports the end of an attempt to its parent. A disconnected parent learns it after the reconnect: a result from the
     /// spool, a loss from the inventory.
     pub fn report(&mut self, key: TaskKey, attempt_no: AttemptNo, end: AttemptEnd) {

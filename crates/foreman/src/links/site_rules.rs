@@ -28,6 +28,8 @@ pub struct SiteRules {
     pub cores_milli_max: Option<u64>,
     /// The most workers and foremen that may be linked.
     pub links_max: Option<u32>,
+    /// How much work the site holds in reserve for each master; zero for none.
+    pub reserve: muster_proto::Span,
     /// The people whose tasks may run.
     pub people: ServedPeople,
     /// The subset of `people` who may write to the site's storage.

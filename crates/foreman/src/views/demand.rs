@@ -116,6 +116,7 @@ pub(crate) fn send_pools(
     if pools.take_changed() || is_needed {
         let frame = Pools {
             pools: pools.summaries(),
+            limits: pools.limits(),
             notes: pool_notes(pools, parents, policy, foreman_name),
             ..Pools::default()
         };

@@ -120,6 +120,7 @@ impl Foreman {
             certificates_left: below.certificates_left,
             protection: self.links.children.protection().into(),
             pools: self.pools.summaries().into(),
+            reserves: self.reserve_statuses(is_visible).into(),
             activity: (self.activity.as_ref()).map(|it| it.summary(&self.leases, &self.links)),
             ..StatusReply::default()
         }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_foreman::{SpoolEvent, SpooledResult};
+use muster_foreman::{ReserveEvent, SavedRun, SpoolEvent, SpooledResult};
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::wire::ProjectInfo;
 use muster_proto::{AttemptId, Epoch, RelPath, Role, TaskId, TaskKey};
@@ -27,7 +27,7 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
             owner: Some("ada".to_owned()),
             is_replaced: true,
         })),
-        SpoolEvent::Project(_) => None,
+        SpoolEvent::Project(_) | SpoolEvent::Reserve(..) => None,
     };
     let met = SpoolEvent::Met(MASTER, peer(Role::Master, "m1"));
     let names = [
@@ -45,6 +45,29 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
         .into_iter()
         .zip(std::iter::successors(Some(met), next))
         .collect()
+}
+
+fn reserve_samples() -> [(&'static str, SpoolEvent); 8] {
+    let (task, number) = (TaskId(300), attempt_no(1, 2));
+    let added = crate::reserves::batch(&crate::harness::Harness::new(), &[300], &[7]);
+    let saved = SavedRun {
+        ran: ran(Err(Failure::Cancelled), &[]),
+        unreported_time: muster_proto::Span::secs(30),
+    };
+    [
+        ("10-contact.9", ReserveEvent::Contact(1_800_000_000_000)),
+        ("10-dropped.9", ReserveEvent::Dropped),
+        ("10-added.9", ReserveEvent::Added(added)),
+        ("10-removed.9", ReserveEvent::Removed(vec![task])),
+        ("10-drained.9", ReserveEvent::Drained(Vec::new())),
+        (
+            "10-lost.9",
+            ReserveEvent::Lost(task, number, muster_proto::outcome::Loss::Evicted),
+        ),
+        ("10-losses-reported.9", ReserveEvent::LossesReported),
+        ("10-saved.9", ReserveEvent::Saved(task, number, saved)),
+    ]
+    .map(|(name, event)| (name, SpoolEvent::Reserve(MASTER, event)))
 }
 
 fn attempt(task: u64, n: u32) -> AttemptId {
@@ -88,6 +111,7 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
     };
     let ran = ran(Err(failure), &[]);
     let mut all = samples();
+    all.extend(reserve_samples());
     all.push((
         "2-spooled.6",
         SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),

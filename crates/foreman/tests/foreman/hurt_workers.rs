@@ -113,6 +113,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             protection: Vec::new(),
             is_disk_full: false,
             search_paths: 0,
+            reserve: None,
         },
     );
     assert_eq!(summarize(&harness.take_frames(large)).assigned, [first(3)]);

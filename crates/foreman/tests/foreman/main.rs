@@ -16,6 +16,7 @@ mod masters;
 mod pacing;
 mod projects;
 mod refusals;
+mod reserves;
 mod site;
 mod status;
 mod stragglers;

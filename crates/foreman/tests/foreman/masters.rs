@@ -186,6 +186,7 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             protection: Vec::new(),
             is_disk_full: false,
             search_paths: 0,
+            reserve: None,
         },
     );
     harness.list_held(below, &[]);

@@ -61,6 +61,7 @@ fn an_offer_of_too_many_shapes_is_folded_and_loses_no_worker() {
             protection: Vec::new(),
             is_disk_full: false,
             search_paths: 0,
+            reserve: None,
         },
     );
     harness.list_held(worker, &[]);

@@ -455,6 +455,15 @@ impl Client {
         self.send_request(SessionRequest::ForgetSite(frame)).await
     }
 
+    /// Makes a master that is about to be stopped withdraw the reserves of all sites.
+    ///
+    /// # Errors
+    /// Fails if the master cannot be reached or refuses the request.
+    pub async fn withdraw_reserves(&self) -> Result<(), ClientError> {
+        self.check_allowed(FrameKind::WithdrawReserves)?;
+        self.send_request(SessionRequest::WithdrawReserves).await
+    }
+
     /// Tells the master or foreman the time of the pools whose jobs the caller starts, for its status.
     ///
     /// # Errors

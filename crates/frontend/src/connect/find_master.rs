@@ -503,6 +503,7 @@ fn with_waiting_tasks(name: &str) -> String {
         Some(StoppedMaster {
             open_tasks,
             undelivered: 0,
+            ..
         }) => format!(
             "{name} ({tasks})",
             tasks = counted(open_tasks, "waiting task")
@@ -510,6 +511,7 @@ fn with_waiting_tasks(name: &str) -> String {
         Some(StoppedMaster {
             open_tasks,
             undelivered,
+            ..
         }) => format!(
             "{name} ({tasks}, {results} to fetch)",
             tasks = counted(open_tasks, "waiting task"),

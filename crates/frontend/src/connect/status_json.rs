@@ -3,7 +3,7 @@
 use muster_proto::Role;
 use muster_proto::reason::{Note, Sentence};
 use muster_proto::wire::{
-    CacheStatus, FileStatistics, SiteActivity, SiteStatus, StatusReply, WaitingQueue,
+    CacheStatus, FileStatistics, ReserveStatus, SiteActivity, SiteStatus, StatusReply, WaitingQueue,
 };
 use serde_json::{Map, Value, json};
 
@@ -57,6 +57,7 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "cache": cache_json(&status.cache),
         "sites": status.sites.iter().map(site_json).collect::<Vec<_>>(),
         "pools": status.pools,
+        "reserves": status.reserves.iter().map(reserve_json).collect::<Vec<_>>(),
         "people": status.people.iter().map(|person| json!({
             "name": person.name,
             "queued": person.queued,
@@ -130,6 +131,16 @@ fn activity_json(site: &SiteActivity) -> Value {
         "paused_pools": site.paused_pools,
         "is_silent": site.is_silent,
         "is_lost": site.is_lost(),
+    })
+}
+
+fn reserve_json(reserve: &ReserveStatus) -> Value {
+    json!({
+        "site": reserve.site,
+        "state": reserve.state,
+        "tasks": reserve.tasks,
+        "ready_tasks": reserve.ready_tasks,
+        "seconds": reserve.span.map(|span| span.as_secs_f64().round()),
     })
 }
 

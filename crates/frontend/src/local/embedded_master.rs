@@ -56,6 +56,7 @@ impl EmbeddedMaster {
             resources: muster_proto::counted::Counted::NONE,
             start: muster_node::daemon::MasterStart::Plain,
             site_grace: muster_node::daemon::SiteGrace::default(),
+            reserves: muster_node::daemon::ReservePolicy::NotDurable,
             output_cache_bytes: muster_proto::limits::OUTPUT_CACHE_BYTES,
             open_max: QueueSize::DEFAULT_MAX,
             keeps_event_log: options.keeps_event_log,

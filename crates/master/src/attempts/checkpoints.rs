@@ -244,23 +244,7 @@ fn next_checkpoint(template: &Template, open: &OpenTask, ran: &RunResult) -> (Ch
             (previous, template.in_place.is_some())
         };
     }
-    let interval = template
-        .checkpoint_interval
-        .map(|it| previous.next_interval(it));
-    let is_periodic =
-        ran.result == Err(Failure::Cancelled) && interval.is_some_and(|it| wall >= it);
-    let next = match newer_checkpoint(open, ran) {
-        Some(new) => Checkpoint {
-            charged_time: previous.charged_time + if is_periodic { wall } else { Span::ZERO },
-            empty_stops: 0,
-            ..new.clone()
-        },
-        // With longer and longer runs, a program that never saves comes to its end too.
-        None => Checkpoint {
-            empty_stops: previous.empty_stops.saturating_add(is_periodic.into()),
-            ..previous
-        },
-    };
+    let next = previous.after_interruption(template.checkpoint_interval, ran);
     (next, ran.checkpoint().is_some())
 }
 

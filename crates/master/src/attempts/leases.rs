@@ -17,6 +17,7 @@ use crate::attempts::arrivals::Arrivals;
 use crate::attempts::data_writes::DataWrites;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 use crate::attempts::project_resources::for_children;
+use crate::attempts::reserves::Reserves;
 use crate::attempts::returned_runs::RefusedAttempts;
 use crate::attempts::stopping::StoppingTasks;
 use crate::attempts::variants::Variants;
@@ -38,6 +39,7 @@ pub(crate) struct Leases {
     pub arrivals: Arrivals,
     pub writes: DataWrites,
     pub ahead: LeasesAhead,
+    pub reserves: Reserves,
     pub history: TaskHistory,
     pub(super) tasks: LiveTasks,
     pub(super) counts: AttemptCounts,
@@ -47,9 +49,10 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    pub fn new(sched: Scheduler) -> Leases {
+    pub fn new(sched: Scheduler, reserves: Reserves) -> Leases {
         Leases {
             sched,
+            reserves,
             children: ChildRegistry::default(),
             outbox: Outbox::default(),
             arrivals: Arrivals::default(),
@@ -123,8 +126,8 @@ impl Leases {
             let Some(open) = state.open.get(&task) else {
                 continue;
             };
+            let attempt_no = self.number_lease(state, task, child);
             let live = self.tasks.or_default(task);
-            let attempt_no = live.number_attempt(state.epoch);
             live.clock = RunClock::start(now, open.body.saved_time());
             live.stage = TaskStage::Leased { attempt_no, child };
             self.counts.add_lease();
@@ -156,6 +159,9 @@ impl Leases {
         let mut body = open.body.clone();
         if let moves @ 1.. = self.sched.moves_of(attempt.key) {
             body.progress.get_or_insert_default().moves = moves;
+        }
+        if self.sched.uses_project_resources(attempt.key) {
+            body.progress.get_or_insert_default().is_counted = true;
         }
         if self.sched.awaits_inputs(attempt.key) {
             body.progress.get_or_insert_default().reports_start = true;

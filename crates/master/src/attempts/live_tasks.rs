@@ -17,6 +17,8 @@ pub(crate) struct LiveTask {
     pub attempts: u32,
     /// How many of these attempts a child returned without starting them.
     pub returned: u32,
+    /// Runs that a site has started without the master, and that `attempts` does not include.
+    pub site_runs: u8,
     /// The variant of its template by which it runs since an attempt has lacked something.
     pub variant: Option<TemplateId>,
     /// Attempts in a row that asked to be continued and saved nothing.
@@ -191,5 +193,6 @@ impl LiveTask {
         let waiting = matches!(self.stage, TaskStage::Ahead { .. });
         self.attempts
             .saturating_sub(self.returned + u32::from(waiting))
+            + u32::from(self.site_runs)
     }
 }

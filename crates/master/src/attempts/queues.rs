@@ -54,6 +54,13 @@ impl Queues {
         self.recovery = RecoveryWait::of(now, state, children);
     }
 
+    /// Waits longer for the inventories after a restart.
+    pub fn extend_recovery(&mut self, more: muster_proto::Span) {
+        if let Some(recovery) = &mut self.recovery {
+            recovery.awaited.extend(more);
+        }
+    }
+
     pub fn recovery(&self) -> Option<&RecoveryWait> {
         self.recovery.as_ref()
     }
@@ -234,6 +241,9 @@ impl Queues {
                 && awaited_outputs.input_of(state, task).is_none()
             {
                 self.enqueue(state, leases, task, avoid);
+                leases.reserves.mark(state, &mut leases.sched, task);
+            } else {
+                leases.reserves.withdraw(state, task);
             }
         }
         // The journal does not say when the last task with `--delay` has started.

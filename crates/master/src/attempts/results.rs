@@ -168,6 +168,7 @@ impl Leases {
         let counters = live.map_or_else(LiveTask::default, |live| LiveTask {
             attempts: live.attempts,
             returned: live.returned,
+            site_runs: live.site_runs,
             stalls: live.stalls,
             losses: live.losses,
             variant: live.variant,
@@ -391,6 +392,7 @@ impl Attempts {
         self.queues.cut_tasks.remove(outcome.task);
         self.leases.tasks.remove(outcome.task);
         self.leases.refused.remove(outcome.task);
+        self.leases.reserves.withdraw(state, outcome.task);
         self.queues.second_tries.remove(outcome.task);
         let event = TaskEvent::of_outcome(outcome);
         self.leases.history.add(now, outcome.task, event);

@@ -84,6 +84,19 @@ impl AwaitedOutputs {
         *self.absent.entry(foreman).or_insert(now)
     }
 
+    /// Waits longer for all disconnected sites.
+    pub fn extend_waits(&mut self, more: muster_proto::Span) {
+        self.absent
+            .values_mut()
+            .for_each(|since| *since = *since + more);
+        let mut earlier = std::mem::take(&mut self.timeouts);
+        while let Some(Deadline { at, .. }) = earlier.deadline()
+            && let Some(digest) = earlier.pop_due(at)
+        {
+            self.timeouts.set(at + more, digest);
+        }
+    }
+
     /// Notes that a foreman is connected.
     pub fn note_return(&mut self, foreman: &Peer) {
         self.absent.remove(foreman);

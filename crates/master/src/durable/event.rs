@@ -88,6 +88,10 @@ pub enum MasterEvent {
     SiteLinked(String),
     /// A user has said that a lost site will not return.
     SiteForgotten(String),
+    /// A foreman may start these attempts while the master is away.
+    Reserved(Peer, Vec<(TaskId, AttemptNo)>),
+    /// These tasks have left their reserves.
+    Unreserved(Vec<TaskId>),
     /// A part of the state, which a compaction has written in the place of all records before it.
     Restored(StatePart),
 }
@@ -178,6 +182,8 @@ impl Record for MasterEvent {
             MasterEvent::SiteLinked(site) => write(buffer, 31, PLAIN, site),
             MasterEvent::SiteForgotten(site) => write(buffer, 32, PLAIN, site),
             MasterEvent::DataSite(digest, site) => write(buffer, 33, PLAIN, &(digest, site)),
+            MasterEvent::Reserved(peer, tasks) => write(buffer, 34, PLAIN, &(peer, tasks)),
+            MasterEvent::Unreserved(tasks) => write(buffer, 35, PLAIN, tasks),
             MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
@@ -223,6 +229,8 @@ impl Record for MasterEvent {
             (31, 1) => read(payload).map(MasterEvent::SiteLinked),
             (32, 1) => read(payload).map(MasterEvent::SiteForgotten),
             (33, 1) => read(payload).map(|(digest, site)| MasterEvent::DataSite(digest, site)),
+            (34, 1) => read(payload).map(|(peer, tasks)| MasterEvent::Reserved(peer, tasks)),
+            (35, 1) => read(payload).map(MasterEvent::Unreserved),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
@@ -266,6 +274,8 @@ impl Record for MasterEvent {
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::SiteLinked(_)
             | MasterEvent::SiteForgotten(_)
+            | MasterEvent::Reserved(..)
+            | MasterEvent::Unreserved(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::Drained(_) => Vec::new(),
         }

@@ -158,7 +158,7 @@ impl RecordedState for DurableState {
                     .cloned()
                     .map(MasterEvent::SiteLinked),
             )
-            .chain(lessees)
+            .chain(lessees.chain(self.reserves.to_records()))
             .collect()
     }
 }

@@ -60,6 +60,7 @@ pub struct DurableState {
     pub(crate) ended_sessions: BTreeSet<u64>,
     /// Children that may hold leases.
     pub lessees: BTreeSet<Peer>,
+    pub(crate) reserves: super::reserves::ReserveTable,
     /// Outputs that stay at their site.
     pub site_outputs: BTreeMap<Digest, SiteOutput>,
     /// Copies of site outputs that another site keeps as well: their holder is told to drop them when it connects.
@@ -174,12 +175,10 @@ impl DurableState {
                 outcomes.iter().for_each(|outcome| self.account(outcome));
             }
             MasterEvent::Delivered(tasks) => tasks.iter().for_each(|task| self.deliver(*task)),
-            MasterEvent::Leased(peer) => {
-                self.lessees.insert(peer.clone());
-            }
-            MasterEvent::Cleared(peer) => {
-                self.lessees.remove(peer);
-            }
+            MasterEvent::Leased(peer) => drop(self.lessees.insert(peer.clone())),
+            MasterEvent::Cleared(peer) => drop(self.lessees.remove(peer)),
+            MasterEvent::Reserved(peer, attempts) => self.reserves.add(peer, attempts),
+            MasterEvent::Unreserved(tasks) => self.reserves.remove(tasks),
             MasterEvent::Kept(peer, files) => self.keep_at_site(peer, files),
             MasterEvent::Freed(files) => files.iter().for_each(|digest| {
                 self.site_outputs.remove(digest);
@@ -231,6 +230,14 @@ impl DurableState {
     /// Returns the number of tasks that have an outcome.
     pub fn accounted(&self) -> u64 {
         self.delivered + self.undelivered.len() as u64
+    }
+
+    /// Returns the names of the sites that hold a reserve.
+    pub fn sites_with_reserve(&self) -> BTreeSet<String> {
+        self.reserves
+            .iter()
+            .map(|(_, entry)| entry.holder.site.clone())
+            .collect()
     }
 
     /// Returns the size of the open tasks.
@@ -493,6 +500,7 @@ impl DurableState {
         self.open_weight -= task.body.weight();
         self.destinations.remove(&task.body);
         self.outdated.remove(&outcome.task);
+        self.reserves.remove(&[outcome.task]);
         if !self.successors.is_empty() {
             self.forget_predecessors(outcome.task, task.body.lease_ahead());
             self.follow_outcome(outcome);

@@ -26,6 +26,7 @@ impl Machine for Master {
         if self.start.record_once(&mut self.journal, out) {
             self.finish_start(now, out);
         }
+        self.discount_sleep(now);
         // The end of a lease or of a link may begin an interval of `--delay`.
         self.attempts.leases.sched.advance_drains(now);
         match input {
@@ -74,6 +75,8 @@ impl Machine for Master {
             leases.stopping().deadline(leases.tasks()),
             leases.children.deadline(),
             leases.writes.deadline(),
+            leases.reserves.deadline(),
+            self.heartbeat_deadline(),
             queues.deadline(),
             self.chains.awaited_outputs.deadline(),
             self.users.deadline(),
@@ -117,7 +120,16 @@ impl Master {
         let (person, name) = (users.watchers.person(link), users.watchers.name(link));
         match limit_to_own(now, state, &mut leases.history, person, frame) {
             Frame::Offer(offer) => self.accept_offer(now, link, &offer),
-            Frame::ForgetSite(frame) => forget_site(journal, frame.site, out),
+            Frame::ForgetSite(frame) => {
+                leases.reserves.forget_site(state, &frame.site);
+                forget_site(journal, frame.site, out)
+            }
+            Frame::WithdrawReserves(_) => {
+                leases.reserves.suspend(now);
+                // At once, so that a status that follows on the same link shows the result.
+                self.attempts
+                    .update_reserves(now, journal, &views.pools, out);
+            }
             Frame::Activity(it) => {
                 if views.activity.is_some() {
                     note_sites(journal, &it, out);
@@ -194,6 +206,9 @@ impl Master {
                 change_drains(journal, sched, children, wall, link, &drains, out);
             }
             Frame::Pools(frame) => {
+                if !frame.notes.is_empty() {
+                    leases.reserves.request_plan();
+                }
                 views.note_activity(now, |table| table.set_paused(link, &frame));
                 if leases.children.child_at(link).is_none() {
                     self.attempts.queues.cut_tasks.workers.accept(&frame);
@@ -203,7 +218,10 @@ impl Master {
                     .set_reported(link, frame, &leases.children, &mut leases.sched);
             }
             Frame::Status(_) => views.queries.ask_status(now, link, &leases.children, out),
-            Frame::StatusReply(reply) => views.queries.add_status(link, reply, &leases.children),
+            Frame::StatusReply(reply) => {
+                leases.reserves.note_status(link, &reply.reserves);
+                views.queries.add_status(link, reply, &leases.children)
+            }
             Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
             Frame::ExplainReply(reply) => views.queries.add_file(link, reply, &leases.children),
             Frame::FindData(find) => {
@@ -227,6 +245,7 @@ impl Master {
             | Frame::DataPaths(_)
             | Frame::Demand(_)
             | Frame::Assign(_)
+            | Frame::Reserve(_)
             | Frame::Ack(_)
             | Frame::Cancel(_)
             | Frame::Stop(_)

@@ -23,7 +23,10 @@ impl Master {
         out: &mut Vec<Effect>,
     ) {
         let Leases {
-            sched, children, ..
+            sched,
+            children,
+            reserves,
+            ..
         } = &mut self.attempts.leases;
         self.start
             .announce(now, &self.journal, link, peer.role, out);
@@ -31,6 +34,9 @@ impl Master {
             project.announce(&self.journal, link, out);
         }
         let child = children.connect(link, peer.clone(), sched);
+        if peer.role == Role::Foreman {
+            reserves.connect(now, &peer, child, link);
+        }
         self.views
             .note_activity(now, |table| table.connect(link, child, peer));
         tell_drains(&self.journal, children, link, out);
@@ -45,6 +51,9 @@ impl Master {
             awaited_outputs.start_timeout(now + READ_AGAIN_AFTER, digest);
         }
         leases.writes.disconnect(now, link);
+        leases
+            .reserves
+            .disconnect(now, state, &mut leases.sched, link);
         let cut_tasks = &mut self.attempts.queues.cut_tasks;
         cut_tasks.note_departure(now, state, leases, link, Departure::LinkLost);
         let child = disconnect_child(now, state, leases, link);
@@ -69,6 +78,10 @@ impl Master {
 
     /// Takes over what a child offers.
     pub(super) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
+        self.attempts
+            .leases
+            .reserves
+            .set_offer(link, offer.reserve.as_deref());
         let (leases, cut_tasks) = (&self.attempts.leases, &mut self.attempts.queues.cut_tasks);
         (cut_tasks.workers).note_offer(now, link, offer, &leases.children);
         if offer.shapes.is_empty() {
@@ -120,11 +133,23 @@ impl Master {
         let Some(child) = attempts.leases.children.child_at(link) else {
             return;
         };
+        for (attempt, loss) in &inventory.lost {
+            attempts
+                .leases
+                .note_site_loss(now, journal, *attempt, *loss, out);
+        }
         for held in &inventory.held {
             if held.attempt.key.master == journal.state().master {
+                attempts
+                    .leases
+                    .note_reserve_start(journal, held.attempt, child, out);
                 attempts.reconcile_attempt(now, journal, link, child, held, out);
             }
         }
+        let Leases {
+            sched, reserves, ..
+        } = &mut attempts.leases;
+        reserves.reconcile(journal.state(), sched, link, inventory);
         let sites = &mut attempts.leases.sites();
         free_unknown_outputs(journal.state(), sites, link, &inventory.retained);
         // Only the last frame shows what the child does not hold.

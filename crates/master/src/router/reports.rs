@@ -81,6 +81,8 @@ impl Master {
         run: ReportedRun,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
+        self.attempts
+            .adopt_reserved_run(now, &mut self.journal, &run, out);
         let (state, attempts) = (self.journal.state(), &mut self.attempts);
         let (attempt, task) = (run.attempt, run.task());
         let verdict = attempts.leases.judge_run(now, state, &run);

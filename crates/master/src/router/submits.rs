@@ -18,7 +18,7 @@ use crate::users::amend::{amend_tasks, change_options};
 use crate::users::keys::reclaim_keys;
 use crate::users::ownership::check_reader;
 use crate::users::retry::{Retries, number_retries, record_retried};
-use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted, wall_ms};
+use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted};
 
 impl Master {
     /// Accepts the tasks of a submit, or repeats the answer if the session has sent it before.
@@ -54,7 +54,7 @@ impl Master {
             session,
             sequence,
             part: SubmitPart {
-                at_ms: wall_ms(now, self.config.wall),
+                at_ms: self.config.wall.ms_at(now),
                 begins: submit.begins,
                 rows: submit.rows,
             },
@@ -110,6 +110,7 @@ impl Master {
         let (journal, attempts) = (&mut self.journal, &mut self.attempts);
         let dependents = &mut self.chains.dependents;
         accept_tasks(now, journal, attempts, dependents, submitted, out);
+        attempts.leases.reserves.request_plan();
     }
 
     /// Submits the tasks of a group that do not continue an earlier task. Returns the task of each

@@ -59,6 +59,8 @@ impl Master {
             self.handle_stragglers(now, out);
             recall_tasks(now, &self.journal, &mut self.attempts.leases, out);
         }
+        self.attempts
+            .update_reserves(now, &mut self.journal, &self.views.pools, out);
 
         // 6. Frames leave, behind the records above. Only streams that no user took are packed.
         let Master {
@@ -84,6 +86,7 @@ impl Master {
         // 8. Views see the state at the end of the turn.
         self.sample_load(now, out);
         self.send_answers(now, out);
+        self.schedule_heartbeat(now);
     }
 
     fn release_held_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {

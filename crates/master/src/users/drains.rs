@@ -73,7 +73,8 @@ pub(crate) fn drain_notes(
     })
 }
 
-fn all_drains(state: &DurableState) -> Drains {
+/// Returns the frame that replaces all drains of this master at a foreman.
+pub(crate) fn all_drains(state: &DurableState) -> Drains {
     Drains {
         master: state.master,
         change: DrainChange::All,

@@ -8,6 +8,7 @@ use muster_proto::wire::ExplainReply;
 use muster_proto::{Digest, Peer, TaskId, Time, WallStart};
 use muster_sched::{ChildId, PoolTracker, WaitReason};
 
+use crate::DurableState;
 use crate::attempts::data_writes::unwritten;
 use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::TaskStage;
@@ -17,7 +18,6 @@ use crate::files::site_outputs::is_kept_here;
 use crate::users::submit_table::explain_submit;
 use crate::views::demand::pool_notes_of;
 use crate::views::history::HistoryEntry;
-use crate::{DurableState, wall_ms};
 
 /// What explanations are made from.
 pub(crate) struct Explainer<'a> {
@@ -49,7 +49,7 @@ impl Explainer<'_> {
             age: now.since(entry.at),
             event: entry.event.clone().map_child(|child| self.peer_of(child)),
         }));
-        lines.extend(explain_submit(wall_ms(now, self.wall), self.state, task));
+        lines.extend(explain_submit(self.wall.ms_at(now), self.state, task));
         lines.extend(self.explain_allocation(task));
         lines.extend(self.explain_checkpoint(task));
         let mut mixed = self.state.recomputed.mixed();

@@ -7,12 +7,12 @@ use muster_proto::wire::{KnownState, LogPosition, Overview, WaitingQueue};
 use muster_proto::{Role, TaskId, Time};
 use muster_sched::SiteReplies;
 
+use crate::LISTED_MAX;
 use crate::users::submit_table::submit_progress;
 use crate::views::explain::Explainer;
 use crate::views::phases::PhaseView;
 use crate::views::status::StatusView;
 use crate::views::task_list::open_record;
-use crate::{LISTED_MAX, wall_ms};
 
 /// A question that the event log answers.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub enum LogQuestion {
 /// Returns the status with the submits, and why the first task of each queue waits.
 pub(crate) fn overview(now: Time, status: &StatusView<'_>, explainer: &Explainer<'_>) -> Overview {
     Overview {
-        at_ms: wall_ms(now, status.wall),
+        at_ms: status.wall.ms_at(now),
         status: status.status(now, SiteReplies::default(), |role| role != Role::Worker),
         submits: submit_progress(explainer.state, status.owner),
         queues: waiting_queues(now, explainer),

@@ -8,11 +8,11 @@ use muster_proto::phase::PhaseCounts;
 use muster_proto::{Span, Time, WallStart};
 use muster_sched::{ActivityTable, Debounce};
 
+use crate::DurableState;
 use crate::attempts::leases::Leases;
 use crate::chains::dependents::Dependents;
 use crate::views::phases::PhaseView;
 use crate::views::status::count_tasks;
-use crate::{DurableState, wall_ms};
 
 /// The reports of the children, and the run time since the last sample.
 #[derive(Debug, Default)]
@@ -79,7 +79,7 @@ impl ProjectActivity {
         };
         let sites = view.site_activities();
         let sample = complete.map(|(sample, begin, _)| LoadSample {
-            at_ms: wall_ms(now, wall),
+            at_ms: wall.ms_at(now),
             span_ms: now.since(begin).0 / 1_000,
             phases: view.count_phases(&sites),
             ..sample

@@ -7,7 +7,10 @@ use muster_proto::peer::is_name;
 use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::served_people::OWNER;
 use muster_proto::sort::IndexSort as _;
-use muster_proto::wire::{Frame, OutputUnavailable, PersonUsage, StatusReply, TaskCounts};
+use muster_proto::wire::{
+    ActivitySummary, Frame, OutputUnavailable, PersonUsage, ReserveState, ReserveStatus,
+    StatusReply, TaskCounts,
+};
 use muster_proto::{LinkId, Role, TaskId, Time, WallStart};
 use muster_sched::{PoolTracker, SiteReplies, UserAnswer, host_notes};
 
@@ -83,6 +86,7 @@ impl StatusView<'_> {
         StatusReply {
             standby: None,
             people: self.people().into(),
+            reserves: self.reserves(activity.as_deref()).into(),
             activity,
             epoch: state.epoch.0,
             rss_bytes: 0,
@@ -105,6 +109,23 @@ impl StatusView<'_> {
             pools: self.pools.summaries().into(),
         }
         .cut()
+    }
+
+    /// Says for each site how long it could continue without the master.
+    fn reserves(&self, activity: Option<&ActivitySummary>) -> Vec<ReserveStatus> {
+        let PhaseView { state, leases, .. } = self.phases;
+        let mut reserves = leases.reserves.statuses(state, &leases.sched);
+        let sites = activity.into_iter().flat_map(|activity| &activity.sites);
+        reserves.extend(
+            sites
+                .filter(|site| !site.parent_site.is_empty())
+                .map(|site| ReserveStatus {
+                    site: site.site.clone(),
+                    state: ReserveState::Nested,
+                    ..ReserveStatus::default()
+                }),
+        );
+        reserves
     }
 
     /// Returns the people who have tasks or have had any. People with open tasks come first.

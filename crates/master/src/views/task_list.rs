@@ -230,6 +230,8 @@ impl LogEntry {
             | MasterEvent::Drained(_)
             | MasterEvent::SiteLinked(_)
             | MasterEvent::SiteForgotten(_)
+            | MasterEvent::Reserved(..)
+            | MasterEvent::Unreserved(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::Continued(..)

@@ -83,7 +83,9 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
             muster_proto::Digest([4; 32]),
             "lab".to_owned(),
         )),
-        MasterEvent::DataSite(..) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::DataSite(..) => Some(reserved()),
+        MasterEvent::Reserved(..) => Some(MasterEvent::Unreserved(vec![TaskId(300)])),
+        MasterEvent::Unreserved(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
@@ -97,7 +99,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 52] = [
+const NAMES: [&str; 54] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -130,6 +132,8 @@ const NAMES: [&str; 52] = [
     "31-site-linked.1",
     "32-site-forgotten.1",
     "33-data-site.1",
+    "34-reserved.1",
+    "35-unreserved.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",
@@ -185,6 +189,13 @@ fn keys() -> StatePart {
         held: None,
     };
     StatePart::Keys(vec![(TaskId(300), entry)])
+}
+
+fn reserved() -> MasterEvent {
+    MasterEvent::Reserved(
+        peer(Role::Foreman, "f1"),
+        vec![(TaskId(300), attempt_no(1, 2))],
+    )
 }
 
 fn counters() -> StatePart {

@@ -180,8 +180,15 @@ impl Harness {
         panic!("the master never rests");
     }
 
+    /// Lets time pass. The master gets a tick within ten seconds of each deadline, because it would take
+    /// a later tick for a sign that its process has slept.
     pub fn advance(&mut self, span: Span) {
-        self.now = self.now + span;
+        let end = self.now + span;
+        while let Some(deadline) = self.master.deadline().filter(|deadline| deadline.at < end) {
+            self.now = deadline.at.max(self.now + Span::secs(10)).min(end);
+            self.tick();
+        }
+        self.now = end;
         self.tick();
     }
 

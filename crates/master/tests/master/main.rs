@@ -25,6 +25,7 @@ mod output_cache;
 mod pacing;
 mod queue_limits;
 mod recompute;
+mod reserves;
 mod restart;
 mod results;
 mod retry;

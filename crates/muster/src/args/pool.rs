@@ -7,7 +7,7 @@ use clap::Args;
 use muster_frontend::FileError;
 use muster_frontend::describe::task_options::values::parse_resource;
 use muster_node::pools::{pool_variables, run_command};
-use muster_pool::{BatchSystem, Definition};
+use muster_pool::{BatchSystem, Definition, IDLE_DEFAULT_MS};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Resources, Span};
 use muster_transport::clock::wall_ms;
@@ -40,9 +40,10 @@ pub struct PoolOptions {
     /// Time limit of each job
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
-    /// Stop a worker after it has been idle for this long
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_span)]
-    idle_timeout: Span,
+    /// Stop a worker after it has been idle for this long [default: 5m, and up to one further hour
+    /// while the worker holds results that it cannot deliver]
+    #[arg(long, value_name = "TIME", value_parser = parse_span)]
+    idle_timeout: Option<Span>,
     /// CPU cores per worker [default: as many as a waiting task needs; all cores in a local, ssh or
     /// ec2 pool, or with --nodes]
     #[arg(long, value_parser = parse_cores)]
@@ -131,7 +132,8 @@ impl PoolOptions {
             backlog: self.backlog,
             queue_time_ms: to_ms(self.max_queue_time),
             time_limit_ms: self.time_limit.map(to_ms),
-            idle_ms: to_ms(self.idle_timeout),
+            idle_ms: self.idle_timeout.map_or(IDLE_DEFAULT_MS, to_ms),
+            has_idle_timeout: self.idle_timeout.map(to_ms) == Some(IDLE_DEFAULT_MS),
             cores_milli: self.cores.map(|cores| cores.div_ceil(1_000) * 1_000),
             memory_bytes: self.memory,
             gpus: self.gpus,

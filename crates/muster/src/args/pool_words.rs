@@ -33,7 +33,11 @@ pub fn pool_words(pool: &Definition, overlay: OverlayName) -> Vec<String> {
             "time-limit",
             pool.time_limit_ms.map(|ms| with_unit(ms, &TIME_UNITS)),
         ),
-        ("idle-timeout", time(pool.idle_ms, usual.idle_ms)),
+        (
+            "idle-timeout",
+            pool.has_own_idle_timeout()
+                .then(|| with_unit(pool.idle_ms, &TIME_UNITS)),
+        ),
         (
             "cores",
             pool.cores_milli
@@ -64,12 +68,8 @@ pub fn pool_words(pool: &Definition, overlay: OverlayName) -> Vec<String> {
     words.extend(pool.no_memory.then(|| "--no-memory".to_owned()));
     words.extend(pool.protection.clone());
     if pool.overlay != overlay.worker_option() {
-        words.push(
-            pool.overlay
-                .as_deref()
-                .unwrap_or("--overlay=auto")
-                .to_owned(),
-        );
+        let option = pool.overlay.as_deref().unwrap_or("--overlay=auto");
+        words.push(option.to_owned());
     }
     if !pool.options.is_empty() {
         words.push("--".to_owned());

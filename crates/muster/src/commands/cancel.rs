@@ -10,6 +10,7 @@ use muster_proto::wire::KnownState;
 use muster_transport::tasks::spawn_blocking;
 
 use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, describe_tasks};
+use crate::cluster::reserves::warn_of_unreached;
 use crate::output::{confirm, print};
 use crate::task_list::TaskFilter;
 
@@ -39,6 +40,11 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         let mut count = 0;
         for ranges in ranges.chunks(RANGES_MAX) {
             count += client.stop(ranges.to_vec()).await?;
+        }
+        if count > 0
+            && let Ok(status) = client.status().await
+        {
+            warn_of_unreached(&status, "cancelled tasks");
         }
         Ok((count, client.user().role == Role::Submitter))
     })?;

@@ -16,6 +16,7 @@ use crate::args::pool_words::{pool_add_words, pool_words};
 use crate::args::values::parse_name;
 use crate::cluster::batch_system::PoolChoice;
 use crate::cluster::daemon::{Daemon, on_any_port};
+use crate::cluster::reserves;
 use crate::cluster::site_plan::{SiteKind, has_own_options};
 use crate::cluster::{account, joined_site, primary};
 use crate::output::{Waiting, print, shell_quote, wait_for};
@@ -61,6 +62,9 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let restore = restoring_commands(&site, kind, &master, &foreman)?;
     // First, so that a refusal changes nothing.
     let other_master = hold_back_standby(&master)?;
+    if master.installed.is_some() && other_master != OtherMaster::GoesOn {
+        reserves::withdraw_from_sites(&master)?;
+    }
     if kind == SiteKind::Joined {
         joined_site::remember(&site)?;
     }
@@ -69,6 +73,8 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
             "pool {pool} is removed; it has no jobs any more\n"
         ))?;
     }
+    // After the pools are gone, so that no master refills the reserve.
+    reserves::drop_at_site(&site)?;
     foreman.uninstall()?;
     if other_master == OtherMaster::HeldBack {
         // The first request lapses if the jobs take long to end.

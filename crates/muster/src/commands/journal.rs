@@ -165,6 +165,10 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
         }
         master::MasterEvent::DataRead(digest, path) => event_json("data_read", &(digest, path)),
         master::MasterEvent::Outdated(task, last) => event_json("outdated", &(task, last)),
+        master::MasterEvent::Reserved(foreman, attempts) => {
+            event_json("reserved", &(foreman, attempts))
+        }
+        master::MasterEvent::Unreserved(tasks) => event_json("unreserved", tasks),
         master::MasterEvent::LeasedAhead(leased) => event_json("leased_ahead", leased),
         master::MasterEvent::Continued(task, saved) => event_json("continued", &(task, saved)),
     }
@@ -179,6 +183,7 @@ fn of_foreman(event: &foreman::SpoolEvent) -> Result<Value, InvalidRecord> {
         foreman::SpoolEvent::Cleared(peer) => event_json("cleared", peer),
         foreman::SpoolEvent::Kept(master, files) => event_json("kept", &(master, files)),
         foreman::SpoolEvent::Freed(master, files) => event_json("freed", &(master, files)),
+        foreman::SpoolEvent::Reserve(master, change) => event_json("reserve", &(master, change)),
         foreman::SpoolEvent::Project(project) => event_json("project", project),
         foreman::SpoolEvent::Process(master, epoch, process) => {
             event_json("process", &(master, epoch, process))

@@ -57,6 +57,9 @@ pub struct MasterArgs {
     resource: Vec<(String, u32)>,
     #[command(flatten)]
     site_grace: crate::args::SiteGraceArgs,
+    /// Give sites no reserve of waiting tasks, so that they start none while the master is unreachable
+    #[arg(long)]
+    no_reserves: bool,
     /// Serve the project's web dashboard on this address, like `muster web`
     #[arg(long, value_name = "ADDR:PORT")]
     web: Option<SocketAddr>,
@@ -130,6 +133,13 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         },
         resources: counted_resources(&args.resource)?,
         site_grace: args.site_grace.grace(),
+        reserves: if args.no_reserves {
+            daemon::ReservePolicy::SwitchedOff
+        } else if args.daemon.is_embedded() {
+            daemon::ReservePolicy::NotDurable
+        } else {
+            daemon::ReservePolicy::Give
+        },
         output_cache_bytes: args.output_cache.unwrap_or(if args.daemon.is_embedded() {
             EMBEDDED_CACHE_BYTES
         } else {

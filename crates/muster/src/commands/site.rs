@@ -151,6 +151,7 @@ cores = 400                             # the most that tasks use together
 jobs = 50                               # the most batch jobs of all pools together
 connections = 200                       # the most workers and foremen that are linked
 hours = ["Mon-Fri 18:00-08:00", "Sat-Sun 00:00-24:00"]   # when tasks may begin
+reserve_hours = 12                      # the work to hold for the case that a master is away
 projects = "fold.*|genome"              # the projects that are served
 banned_projects = "fold-old"
 people = ["owner", "carol"]             # who may run tasks and read data; owner holds the federation's key

@@ -132,6 +132,9 @@ pub struct WorkerArgs {
     /// the job
     #[arg(long, hide = true, requires = "idle_timeout")]
     stay_while_connected: bool,
+    /// Extend the idle and parent timeouts by this time while results are undelivered
+    #[arg(long, value_name = "TIME", value_parser = parse_span, hide = true)]
+    result_timeout: Option<Span>,
     /// Exit after this long without a connection to the foreman or master, even if tasks are
     /// running [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
@@ -285,15 +288,28 @@ impl WorkerArgs {
     /// depends on the parent.
     fn start_timers(&self, clock: Clock, ends: Option<Time>) -> Option<Arc<ParentState>> {
         let parent_state = Arc::new(ParentState::default());
+        let extended = |timeout: Span| {
+            let (state, more) = (
+                Arc::clone(&parent_state),
+                self.result_timeout.unwrap_or_default(),
+            );
+            move || {
+                if state.has_results.load(Ordering::Relaxed) {
+                    timeout + more
+                } else {
+                    timeout
+                }
+            }
+        };
         if let Some(timeout) = self.idle_timeout {
             let (stays, parent_state) = (self.stay_while_connected, Arc::clone(&parent_state));
-            timed_exit::exit_after(timeout, move || {
+            timed_exit::exit_after(extended(timeout), move || {
                 stays && parent_state.is_connected.load(Ordering::Relaxed) || timed_exit::has_task()
             });
         }
         if let Some(timeout) = self.parent_timeout {
             let parent_state = Arc::clone(&parent_state);
-            timed_exit::exit_after(timeout, move || {
+            timed_exit::exit_after(extended(timeout), move || {
                 parent_state.is_connected.load(Ordering::Relaxed)
             });
         }
@@ -305,12 +321,15 @@ impl WorkerArgs {
         }
         if self.single_shot {
             let state = Arc::clone(&parent_state);
-            timed_exit::exit_after(Span::millis(1), move || {
-                !state.was_lost.load(Ordering::Relaxed)
-            });
+            timed_exit::exit_after(
+                || Span::millis(1),
+                move || !state.was_lost.load(Ordering::Relaxed),
+            );
         }
-        (self.single_shot || self.stay_while_connected || self.parent_timeout.is_some())
-            .then_some(parent_state)
+        (self.single_shot
+            || self.stay_while_connected
+            || self.parent_timeout.or(self.result_timeout).is_some())
+        .then_some(parent_state)
     }
 
     /// Returns the features given as options, and the host's detected features.

@@ -236,6 +236,7 @@ fn set_up(site: &Site, wanted: &Wanted) -> Result<String, CommandError> {
             .to_string();
     }
     removal::cancel_drain(site)?;
+    text += &crate::cluster::reserves::set_default_rule(site)?;
     Ok(text
         + &joined_site::plan(site, wanted.pool, &wanted.options)?.apply(
             manager,

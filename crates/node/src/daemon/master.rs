@@ -56,6 +56,8 @@ pub struct MasterOptions {
     pub open_max: QueueSize,
     /// How long the tasks of a disconnected site stay there.
     pub site_grace: super::SiteGrace,
+    /// Whether sites get reserves.
+    pub reserves: super::ReservePolicy,
     /// Disk space for delivered outputs that later tasks may need.
     pub output_cache_bytes: u64,
     /// The counted resources that all tasks of the project share.
@@ -430,6 +432,7 @@ fn configure(
         .with_activity()
         .with_site_grace(clock.now(), options.site_grace.clone())
         .with_output_cache(options.output_cache_bytes)
+        .with_reserves(options.reserves)
         .with_resources(options.resources.clone())
 }
 

@@ -11,12 +11,14 @@ use super::standby_driver::copy_role::{CopyRole, RoleFile};
 use super::state::JOURNAL_DIR;
 
 /// The work that waits for a stopped master.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct StoppedMaster {
     /// Tasks without an outcome.
     pub open_tasks: usize,
     /// Outcomes that no user has taken.
     pub undelivered: usize,
+    /// The sites that hold a reserve of its tasks.
+    pub sites_with_reserve: std::collections::BTreeSet<String>,
 }
 
 impl StoppedMaster {
@@ -35,6 +37,7 @@ impl StoppedMaster {
         Some(StoppedMaster {
             open_tasks: state.open.len(),
             undelivered: state.undelivered.len(),
+            sites_with_reserve: state.sites_with_reserve(),
         })
     }
 }

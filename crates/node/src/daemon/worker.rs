@@ -306,6 +306,8 @@ pub struct ParentState {
     pub is_connected: AtomicBool,
     /// Whether a connection to a parent has ever ended.
     pub was_lost: AtomicBool,
+    /// Whether the worker holds results that its parent has not acknowledged.
+    pub has_results: AtomicBool,
 }
 
 /// Returns an observer that also keeps `parent_state` up to date.
@@ -323,6 +325,9 @@ fn observe_parent(
         state
             .is_connected
             .store(worker.has_parent(), Ordering::Relaxed);
+        state
+            .has_results
+            .store(worker.has_results(), Ordering::Relaxed);
         if let Some(other) = &mut other {
             (other.observe)(worker);
         }

@@ -8,7 +8,7 @@ use muster_pool::{Definition, Desired, Pool, PoolPlan, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::{BATCH_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use muster_proto::reason::{IdlePool, NoteKind};
-use muster_proto::wire::{PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks};
+use muster_proto::wire::{PoolLimit, PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks};
 use muster_proto::{Span, Time};
 use muster_transport::clock::Clock;
 
@@ -109,6 +109,7 @@ impl SiteLoad {
         let paused = (self.pools.iter()).filter(|(_, (it, _))| it.desired == Desired::Paused);
         Pools {
             pools: pools.collect(),
+            limits: self.limits(),
             notes: self.notes(now, site),
             paused: paused
                 .map(|(name, _)| name.clone())
@@ -129,6 +130,21 @@ impl SiteLoad {
                 .take(POOLS_MAX)
                 .collect(),
         }
+    }
+
+    /// Returns the size that each running pool may reach within the site's limit on jobs.
+    fn limits(&self) -> Vec<PoolLimit> {
+        let mut jobs_left = self.jobs_max.unwrap_or(u32::MAX);
+        let running = self
+            .pools
+            .values()
+            .filter(|(definition, _)| definition.desired == Desired::Running);
+        let limits = running.take(POOLS_MAX).map(|(definition, pool)| {
+            let limit = pool.limit(definition, jobs_left);
+            jobs_left -= limit.workers / definition.workers_per_job();
+            limit
+        });
+        limits.collect()
     }
 
     /// Returns a note for each pool that starts no workers at all, and for each kind of waiting

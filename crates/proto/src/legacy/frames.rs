@@ -123,7 +123,7 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
             held: held.collect(),
             last,
             settled,
-            retained: Vec::new(),
+            ..Default::default()
         }
         .into())
     } else if kind == FrameKind::Submit {
@@ -352,6 +352,7 @@ fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, Deco
         protection: Vec::new(),
         is_disk_full: false,
         search_paths: 0,
+        reserve: None,
     }
     .into())
 }

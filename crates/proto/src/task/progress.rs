@@ -1,7 +1,7 @@
 //! The data that is added to a task after submission: its predecessors' outputs and its checkpoint.
 
 use super::{Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, Overlay, files_weight};
-use crate::outcome::{Failure, ReturnedFile};
+use crate::outcome::{Failure, ReturnedFile, RunResult};
 use crate::{AttemptNo, RelPath, Span, TaskId, tagged_fields};
 
 /// The durable progress of an open task.
@@ -27,6 +27,9 @@ pub struct TaskProgress {
     pub moves: u8,
     /// Whether the parent wants to know when the task starts, to measure the link. Not recorded.
     pub reports_start: bool,
+    /// Whether the task uses a resource that only its master counts, so that a site must not restart
+    /// it. Not recorded.
+    pub is_counted: bool,
 }
 
 tagged_fields!(TaskProgress {
@@ -40,7 +43,8 @@ tagged_fields!(TaskProgress {
         lease_ahead,
         is_awaited,
         moves,
-        reports_start
+        reports_start,
+        is_counted
     ],
 });
 
@@ -111,7 +115,7 @@ impl TaskProgress {
             .chain(self.checkpoint.as_ref().map(Checkpoint::weight))
             .sum::<usize>()
             + self.lease_ahead.as_ref().map_or(0, |_| LeaseAhead::WEIGHT)
-            + 160
+            + 176
     }
 }
 
@@ -211,6 +215,36 @@ impl Checkpoint {
         super::replace_inputs(&mut self.files, saved);
         self.files
             .dedup_by(|one, other| one.kind == InputKind::Archive && one == other);
+    }
+
+    /// Whether a run from this checkpoint was stopped because its checkpoint `interval` was over.
+    pub fn is_periodic_stop(&self, interval: Option<Span>, ran: &RunResult) -> bool {
+        ran.result == Err(Failure::Cancelled)
+            && interval.is_some_and(|interval| ran.measured.wall >= self.next_interval(interval))
+    }
+
+    /// Returns the checkpoint from which a task continues after a run from this checkpoint was
+    /// interrupted.
+    #[must_use]
+    pub fn after_interruption(self, interval: Option<Span>, ran: &RunResult) -> Checkpoint {
+        let is_periodic = self.is_periodic_stop(interval, ran);
+        match ran.checkpoint().filter(|new| new.run_time > self.run_time) {
+            Some(new) => Checkpoint {
+                charged_time: self.charged_time
+                    + if is_periodic {
+                        ran.measured.wall
+                    } else {
+                        Span::ZERO
+                    },
+                empty_stops: 0,
+                ..new.clone()
+            },
+            // With longer and longer runs, a program that never saves comes to its end too.
+            None => Checkpoint {
+                empty_stops: self.empty_stops.saturating_add(is_periodic.into()),
+                ..self
+            },
+        }
     }
 
     /// Returns the run time after which the next attempt is stopped, for this interval.

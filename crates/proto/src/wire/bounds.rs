@@ -47,7 +47,10 @@ impl Bounded for Frame {
             Frame::Addresses(frame) => frame.within(),
             Frame::JobEnded(frame) => all(&frame.attempts),
             Frame::Recall(frame) => all(&frame.attempts),
-            Frame::Inventory(frame) => all(&frame.held) && frame.retained.len() <= BATCH_MAX,
+            Frame::Inventory(frame) => {
+                all(&frame.held) && all(&frame.retained) && all(&frame.reserved) && all(&frame.lost)
+            }
+            Frame::Reserve(frame) => frame.within(),
             Frame::Started(frame) => all(&frame.attempts),
             Frame::RetireTemplates(frame) => all(&frame.templates),
             Frame::RetainFiles(frame) => all(&frame.files),
@@ -110,6 +113,7 @@ impl Bounded for Frame {
             | Frame::Follow(_)
             | Frame::QuerySubmit(_)
             | Frame::KeysReleased(_)
+            | Frame::WithdrawReserves(_)
             | Frame::PoolCapacity(_)
             | Frame::CatalogCancel(_)
             | Frame::ReplicaHello(_) => true,
@@ -155,6 +159,7 @@ impl Bounded for StatusReply {
             && self.people.iter().all(|person| is_name(&person.name))
             && self.notes.iter().all(Bounded::within)
             && pools::are_within(&self.pools)
+            && self.reserves.iter().all(|reserve| is_name(&reserve.site))
             && self
                 .activity
                 .iter()
@@ -187,6 +192,7 @@ impl Bounded for Offer {
         is_line(&self.host, HOST_BYTES_MAX)
             && self.shapes.len() <= SHAPES_MAX
             && all(&self.sites)
+            && self.reserve.as_deref().is_none_or(Bounded::within)
             && self.sites.iter().all(|site| is_name(site))
             && self.protection.len() <= Protection::COUNT
             && crate::features::within_offer(&self.featured).count() == self.featured.len()

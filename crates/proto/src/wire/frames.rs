@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::reserve::{Reserve, ReserveOffer, WithdrawReserves};
 use crate::certificates::Trust;
 use crate::digest::Digest;
 use crate::ids::{AttemptId, AttemptNo, Epoch, MasterId, TaskId, TemplateId};
@@ -242,6 +243,10 @@ frames! {
     DataWritten = 72,
     /// The paths of inputs that are site data. Since version 10.
     DataPaths = 73,
+    /// Changes a site's reserve. Since version 12.
+    Reserve = 74,
+    /// Withdraws all reserves before a master is stopped. Since version 12.
+    WithdrawReserves = 75,
 }
 
 /// The first frame each way: settles the version.
@@ -282,6 +287,8 @@ pub struct Offer {
     /// A hash of a worker's user and search paths. Workers of a host that differ in these may not
     /// find the same programs, and count as different hosts.
     pub search_paths: u64,
+    /// The reserve that a foreman asks for, if its rules allow one.
+    pub reserve: Option<Box<ReserveOffer>>,
 }
 
 tagged_fields!(Offer {
@@ -293,7 +300,8 @@ tagged_fields!(Offer {
         protection,
         counted,
         is_disk_full,
-        search_paths
+        search_paths,
+        reserve
     ],
 });
 
@@ -389,7 +397,7 @@ pub struct Cancel {
 }
 
 /// A part of what a child holds. Its unacknowledged reports precede it on the link.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
     /// Attempts leased to it that have not ended.
     pub held: Vec<HeldAttempt>,
@@ -399,12 +407,16 @@ pub struct Inventory {
     pub settled: bool,
     /// Files that a foreman retains. Their master frees any file that it does not know.
     pub retained: Vec<(MasterId, Digest)>,
+    /// The unused entries of a foreman's reserves.
+    pub reserved: Vec<AttemptId>,
+    /// Runs that a site has lost while its master was away. They precede the site's results.
+    pub lost: Vec<(AttemptId, crate::outcome::Loss)>,
 }
 
 tagged_fields!(Inventory {
     fixed: [held, last, settled],
     required: [],
-    ignorable: [retained],
+    ignorable: [retained, reserved, lost],
 });
 
 /// An attempt that a child holds.

@@ -26,12 +26,14 @@ pub struct Pools {
     pub growable: Vec<GrowablePool>,
     /// The names of its jobs whose workers should get no more tasks; at most [`BATCH_MAX`].
     pub retiring: Vec<String>,
+    /// The size that each running pool may reach; at most [`POOLS_MAX`].
+    pub limits: Vec<super::PoolLimit>,
 }
 
 tagged_fields!(Pools {
     fixed: [pools],
     required: [],
-    ignorable: [notes, paused, ended, growable, retiring],
+    ignorable: [notes, paused, ended, growable, retiring, limits],
     kinds: note_kinds of notes,
 });
 
@@ -85,6 +87,7 @@ impl Pools {
             && self.ended.len() <= BATCH_MAX
             && self.retiring.len() <= BATCH_MAX
             && self.growable.len() <= POOLS_MAX
+            && self.limits.len() <= POOLS_MAX
             && self.notes.len() <= POOL_NOTES_MAX
             && self.notes.iter().all(is_within)
     }

@@ -62,6 +62,8 @@ pub struct StatusReply {
     pub people: ThinVec<PersonUsage>,
     /// The pools that start no workers for any task, each with its site.
     pub idle_pools: ThinVec<(String, crate::reason::IdlePool)>,
+    /// How long each site could continue without the master. A foreman lists its own reserves.
+    pub reserves: ThinVec<super::ReserveStatus>,
 }
 
 /// The tasks of one person in a project, at all sites.
@@ -90,7 +92,8 @@ tagged_fields!(StatusReply {
         standby,
         activity,
         people,
-        idle_pools
+        idle_pools,
+        reserves
     ],
     kinds: note_kinds of notes,
 });
@@ -166,6 +169,12 @@ impl StatusReply {
             .idle_pools
             .iter()
             .map(|(site, pool)| site.len() + pool.name.len() + pool.reason.len() + 8)
+            .sum::<usize>();
+        self.reserves.truncate(crate::limits::SITES_LISTED_MAX);
+        bytes += self
+            .reserves
+            .iter()
+            .map(|reserve| reserve.site.len() + 40)
             .sum::<usize>();
         // Version 9 gets some texts twice.
         bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();

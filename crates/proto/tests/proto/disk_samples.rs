@@ -34,6 +34,7 @@ fn frames_about_full_disks_have_the_bytes_they_had() {
         last: true,
         settled: true,
         retained: vec![(MasterId::default(), digest(7))],
+        ..Default::default()
     });
     for frame in [reports_of_full_disks(), inventory] {
         let name = format!("{:03}-{:?}.10.hex", frame.kind() as u16, frame.kind());

@@ -322,6 +322,7 @@ impl Draw {
 
     fn progress(&mut self) -> TaskProgress {
         TaskProgress {
+            is_counted: false,
             reports_start: self.flag(),
             is_awaited: self.number().is_multiple_of(2),
             moves: self.of(&[0, 1, 2]),

@@ -281,6 +281,7 @@ fn no_golden_file_is_without_its_kind() {
     let tagged = kinds.clone().filter(|kind| kind.has_tagged_fields());
     let mut known: Vec<String> = kinds.map(|kind| file_name(*kind, 1)).collect();
     known.extend(tagged.map(|kind| file_name(*kind, 9)));
+    known.push("reserve-fields.12.hex".to_owned());
     known.extend(earlier_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
     known.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
     known.extend(

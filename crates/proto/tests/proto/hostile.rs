@@ -233,7 +233,7 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
         (0, 1),
         (28, 1),
         (31, 1),
-        (74, 1),
+        (76, 1),
         (u16::MAX, 1),
         (1, 0),
         (1, 2),
@@ -317,6 +317,7 @@ fn offers_that_make_no_sense_are_refused() {
         protection: Vec::new(),
         is_disk_full: false,
         search_paths: 0,
+        reserve: None,
     };
     let (small, large) = (Resources::cores(1), Resources::cores(2));
     assert!(received(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
@@ -342,6 +343,7 @@ fn offers_that_make_no_sense_are_refused() {
                 protection: Vec::new(),
                 is_disk_full: false,
                 search_paths: 0,
+                reserve: None,
             },
             host,
         );

@@ -41,6 +41,7 @@ pub fn samples() -> Vec<Frame> {
         counted: Vec::new(),
         is_disk_full: false,
         search_paths: 0,
+        reserve: None,
     };
     let held = HeldAttempt {
         basis: muster_proto::task::Basis(0x1234_5678_9abc),
@@ -52,7 +53,7 @@ pub fn samples() -> Vec<Frame> {
         held: vec![held],
         last: true,
         settled: true,
-        retained: Vec::new(),
+        ..Default::default()
     };
     vec![
         offer.into(),
@@ -123,6 +124,7 @@ fn assignment() -> Assign {
         pack: body().inputs.first().cloned(),
     };
     let progress = TaskProgress {
+        is_counted: false,
         reports_start: false,
         is_awaited: true,
         moves: 0,

@@ -25,7 +25,7 @@ fn json(frame: &Frame) -> Value {
         Delivered CancelTasks StopTasks RetryTasks Retried CancelWaiting Drains Cancelled Status StatusReply Explain ExplainReply ReadOutput ReadOutputReply CatalogRequest CatalogCancel CatalogResponse
         ReplicaHello RaftMessage CopyStarted RaiseEpoch DescribeQueue QueueInfo QueryStates TaskStates QuerySubmit SubmitInfo ProjectInfo Follow Activity Inspect InspectReply
         KeyedTasks ReleaseKeys KeysReleased RetryChanged Backlog JobEnded Addresses ForgetSite
-        WriteData DataWritten DataPaths
+        WriteData DataWritten DataPaths Reserve WithdrawReserves
     );
     value.expect("plain data has a form in JSON")
 }

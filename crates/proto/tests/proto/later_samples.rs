@@ -88,6 +88,7 @@ pub fn seventh_samples() -> Vec<Frame> {
         protection: Vec::new(),
         is_disk_full: false,
         search_paths: 0,
+        reserve: None,
     };
     vec![reports.into(), outcomes.into(), offer.into()]
 }

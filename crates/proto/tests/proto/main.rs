@@ -17,6 +17,7 @@ mod output_list;
 mod output_samples;
 mod reason_samples;
 mod reasons;
+mod reserve_samples;
 mod samples;
 mod status_samples;
 mod storage_samples;

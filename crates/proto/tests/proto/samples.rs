@@ -136,6 +136,8 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::DataPaths => crate::storage_samples::data_paths(),
         FrameKind::ForgetSite => crate::network_samples::forget_site(),
         FrameKind::Drains => drains(),
+        FrameKind::Reserve => crate::reserve_samples::reserve(),
+        FrameKind::WithdrawReserves => vec![muster_proto::wire::WithdrawReserves {}.into()],
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
         FrameKind::TimeLeft => time_left(),
         FrameKind::PoolCapacity => vec![Frame::from(PoolCapacity { workers: 300 })],
@@ -360,6 +362,7 @@ fn empty_offer() -> Frame {
         protection: Vec::new(),
         is_disk_full: false,
         search_paths: 0,
+        reserve: None,
     })
 }
 
@@ -453,6 +456,7 @@ fn offer() -> Frame {
         protection: Vec::new(),
         is_disk_full: false,
         search_paths: 0,
+        reserve: None,
     })
 }
 
@@ -700,7 +704,7 @@ fn empty_inventory() -> Frame {
         held: Vec::new(),
         last: false,
         settled: false,
-        retained: Vec::new(),
+        ..Default::default()
     })
 }
 
@@ -722,7 +726,7 @@ fn inventory() -> Frame {
         held: vec![held],
         last: true,
         settled: true,
-        retained: Vec::new(),
+        ..Default::default()
     })
 }
 

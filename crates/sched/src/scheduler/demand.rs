@@ -249,7 +249,7 @@ impl Scheduler {
             .min(self.project.room(&class.spec.of_project))
     }
 
-    fn describe_class(&self, number: u32) -> WaitingTasks {
+    pub(super) fn describe_class(&self, number: u32) -> WaitingTasks {
         let class = self.classes.get(number);
         let spec = &class.spec;
         let recent = self.usual_run_time(number);

@@ -106,6 +106,13 @@ impl FileGroups {
         self.of_task.get(&task).map(|(key, _)| *key)
     }
 
+    /// Whether other tasks have the same large input as this task.
+    pub fn is_shared(&self, task: u32) -> bool {
+        self.key_of(task)
+            .and_then(|key| self.get(&key))
+            .is_some_and(|group| group.tasks > 1)
+    }
+
     /// The group with this key.
     pub fn get(&self, key: &GroupKey) -> Option<&Group> {
         self.groups.get(key)

@@ -93,7 +93,11 @@ impl Scheduler {
                 is_blocked = true;
                 break;
             };
-            let task = match self.better_suited(class, first, child, kind) {
+            let suited = self.better_suited(class, first, child, kind);
+            let task = match self
+                .own_reserved_task(first, suited, child, kind)
+                .or(suited)
+            {
                 Some(task) => {
                     inputs.clear();
                     task_inputs

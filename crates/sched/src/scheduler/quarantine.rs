@@ -217,12 +217,14 @@ impl Scheduler {
     ///
     /// The loss is [`Loss::NotServed`] if the suitable children have refused the task, are drained
     /// or exit too soon. Otherwise the suitable children have left or are in quarantine.
-    pub fn take_stranded(&mut self) -> Vec<(TaskKey, Loss)> {
+    /// Tasks for which `must_stay` is true keep waiting.
+    pub fn take_stranded(&mut self, must_stay: impl Fn(TaskKey) -> bool) -> Vec<(TaskKey, Loss)> {
         let mut stranded = Vec::new();
         for rank in self.order.all() {
             if let Some(loss) = self.stranded_loss(rank.class) {
                 let tasks = self.tasks.iter(&self.classes.get(rank.class).queue);
-                stranded.extend(tasks.map(|task| (self.tasks.get(task).key, loss)));
+                let keys = tasks.map(|task| self.tasks.get(task).key);
+                stranded.extend(keys.filter(|key| !must_stay(*key)).map(|key| (key, loss)));
             }
         }
         for (key, _) in &stranded {

@@ -57,7 +57,9 @@ impl Scheduler {
             }),
             Algorithm::FirstCome | Algorithm::Random | Algorithm::WorstFit => None,
         };
-        let better = better.filter(|task| *task != first && self.may_get(*task, child, kind))?;
+        let better = better.filter(|task| {
+            *task != first && !self.goes_last(*task) && self.may_get(*task, child, kind)
+        })?;
         self.classes.get_mut(number).passed_over += 1;
         Some(better)
     }
@@ -119,7 +121,7 @@ impl Scheduler {
     }
 
     /// Whether a child has a slot for a waiting task that is not the next.
-    fn may_get(&mut self, task: u32, child: u32, kind: SlotKind) -> bool {
+    pub(super) fn may_get(&mut self, task: u32, child: u32, kind: SlotKind) -> bool {
         let class = self.tasks.get(task).class;
         let SchedulingState::Ready { avoid, .. } = self.tasks.get(task).state else {
             return false;

@@ -181,7 +181,7 @@ impl World {
                 names.collect()
             }
             "stranded" => {
-                let stranded = self.sched.take_stranded();
+                let stranded = self.sched.take_stranded(|_| false);
                 stranded.iter().map(|(key, _)| self.name(*key)).collect()
             }
             "leave" => {

@@ -75,6 +75,7 @@ impl FaultInjector {
             Some(FaultKind::Partition) => self.partition_link(world),
             Some(FaultKind::CutLongRun) => self.cut_long_run(world),
             Some(FaultKind::FlappingLink) => self.plan_flapping(world),
+            Some(FaultKind::LongAbsence) => self.part_site_and_master(world),
             Some(FaultKind::Pause) => self.pause_process(world),
             Some(FaultKind::StaleFrame) => world.replay_stale_frame(&mut self.rng),
             Some(FaultKind::CorruptContent) => self.corrupt_foreman_content(world),
@@ -269,6 +270,30 @@ impl FaultInjector {
             };
             self.planned_cuts.insert((at, flap));
             at = heals_at + Span::millis(self.rng.between(1, longest));
+        }
+    }
+
+    /// Suspends a master, or cuts one of its sites off. The other faults go on meanwhile.
+    fn part_site_and_master<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
+        let (child, parent) = self.pick_link(world);
+        if (world.identity(child).role, world.identity(parent).role)
+            != (Role::Foreman, Role::Master)
+        {
+            return;
+        }
+        let span = Span::secs(self.rng.between(60, 600));
+        if world.is_running(parent) && self.rng.permille(500) {
+            world.pause_process(parent, span);
+        } else {
+            cut_link(
+                world,
+                LinkCut {
+                    child,
+                    parent,
+                    heals_at: world.now() + span,
+                    directions: 2,
+                },
+            );
         }
     }
 

@@ -26,6 +26,8 @@ pub enum FaultKind {
     FlappingLink,
     /// A process is stopped for a while.
     Pause,
+    /// A master sleeps, or a site is cut off from it, for many minutes.
+    LongAbsence,
     /// A frame from a master of an earlier epoch is delivered again.
     StaleFrame,
     /// Contents in a foreman's store are corrupted.
@@ -42,7 +44,8 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// The kinds after which a process may run on without its links.
-    const SILENCING: [FaultKind; 4] = [
+    const SILENCING: [FaultKind; 5] = [
+        FaultKind::LongAbsence,
         FaultKind::Partition,
         FaultKind::CutLongRun,
         FaultKind::FlappingLink,
@@ -61,6 +64,7 @@ impl FaultKind {
         FaultKind::HostFault,
         FaultKind::FullDisk,
         FaultKind::SharedName,
+        FaultKind::LongAbsence,
     ];
 }
 

@@ -217,7 +217,10 @@ impl TopologyBuilder {
                 pick_some(&self.masters, rng)
             };
             let part = RoleConfig::Foreman {
-                rules: SiteRules::default(),
+                rules: SiteRules {
+                    reserve: Span::secs(*rng.clone().pick(&[0, 60, 12 * 3_600])),
+                    ..SiteRules::default()
+                },
                 site_grace: draw_site_grace(rng),
                 site: Some(site_of(self.actors.len())),
                 name: format!("foreman{}", self.actors.len()),

@@ -193,6 +193,7 @@ impl Operator {
         ];
         let rules = SiteRules {
             writers: Default::default(),
+            reserve: Span::ZERO,
             state: *rng.pick(&[
                 SiteState::Open,
                 SiteState::Closed,
@@ -239,9 +240,10 @@ impl Operator {
     }
 }
 
-/// Gives a foreman rules, which also hold after its restart.
-fn set_rules(world: &mut ChaosWorld, foreman: ActorId, new: SiteRules) {
+/// Gives a foreman rules, which also hold after its restart. The size of its reserve stays.
+fn set_rules(world: &mut ChaosWorld, foreman: ActorId, mut new: SiteRules) {
     if let RoleConfig::Foreman { rules, .. } = world.role_config_mut(foreman) {
+        new.reserve = rules.reserve;
         rules.clone_from(&new);
     }
     world.announce(foreman, &OperatorAction::SetRules(Box::new(new.clone())));

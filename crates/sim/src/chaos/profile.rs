@@ -62,7 +62,7 @@ impl std::error::Error for UnknownProfile {}
 
 impl Profile {
     /// Returns every profile.
-    pub fn all() -> [Profile; 10] {
+    pub fn all() -> [Profile; 11] {
         let swarm = Profile::default;
         [
             swarm(),
@@ -82,6 +82,7 @@ impl Profile {
                         FaultKind::Partition,
                         FaultKind::CutLongRun,
                         FaultKind::FlappingLink,
+                        FaultKind::LongAbsence,
                         FaultKind::Pause,
                         FaultKind::StaleFrame,
                     ],
@@ -125,6 +126,7 @@ impl Profile {
                 ..swarm()
             },
             Profile::of_sites(),
+            Profile::of_absences(),
             Profile::of_topology("catalog", Topology::Catalog),
             Profile::of_topology("standby", Topology::Standby),
         ]
@@ -135,6 +137,30 @@ impl Profile {
             name: "pairs",
             is_steered: true,
             foremen_min: 2,
+            ..Profile::default()
+        }
+    }
+
+    /// Many tasks wait for few workers, so that sites work from their reserves for long.
+    fn of_absences() -> Profile {
+        use FaultKind::{Crash, CutLongRun, LongAbsence, Partition};
+        Profile {
+            name: "away",
+            masters_max: 2,
+            foremen_min: 2,
+            workers_max: 3,
+            tasks_max: 80,
+            allowed_faults: AllowedFaults {
+                kinds: &[
+                    LongAbsence,
+                    LongAbsence,
+                    Crash,
+                    Crash,
+                    Partition,
+                    CutLongRun,
+                ],
+                ..AllowedFaults::ALL
+            },
             ..Profile::default()
         }
     }

@@ -64,6 +64,11 @@ fn many_seeds_of_shared_sites_waste_no_slot() {
 }
 
 #[test]
+fn many_seeds_with_absent_masters_break_no_guarantee() {
+    assert_seeds_pass(0..SEEDS / 5, &Profile::named("away").unwrap());
+}
+
+#[test]
 fn many_seeds_of_the_catalog_break_no_guarantee() {
     assert_seeds_pass(0..SEEDS, &Profile::named("catalog").unwrap());
 }
@@ -101,7 +106,8 @@ fn a_seed_says_what_it_is_made_of_and_picks_its_own_faults() {
             .weighted_kinds
             .len()
     };
-    assert!((0..1_000).any(|seed| kinds(seed) == 1) && (0..200).any(|seed| kinds(seed) > 3));
+    // A seed with a single kind becomes about half as likely with each kind of fault that is added.
+    assert!((0..4_000).any(|seed| kinds(seed) == 1) && (0..200).any(|seed| kinds(seed) > 3));
 }
 
 #[test]
@@ -110,7 +116,7 @@ fn an_unknown_profile_is_refused_with_the_names_of_those_there_are() {
     let sentence = refused.expect_err("there is none").to_string();
     assert_eq!(
         sentence,
-        "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, large, fair, sites, catalog, standby"
+        "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, large, fair, sites, away, catalog, standby"
     );
 }
 

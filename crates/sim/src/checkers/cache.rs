@@ -230,7 +230,13 @@ impl CacheChecker {
             self.leaving.insert(actor);
         }
         match action {
-            OperatorAction::SetRules(rules) if **rules == SiteRules::default() => {
+            OperatorAction::SetRules(rules)
+                if **rules
+                    == (SiteRules {
+                        reserve: rules.reserve,
+                        ..SiteRules::default()
+                    }) =>
+            {
                 self.refusing.remove(&actor);
             }
             OperatorAction::SetRules(_) | OperatorAction::Terminate => {
@@ -276,6 +282,7 @@ impl CacheChecker {
             }
             Ok(
                 SpoolEvent::Met(..)
+                | SpoolEvent::Reserve(..)
                 | SpoolEvent::Process(..)
                 | SpoolEvent::Project(_)
                 | SpoolEvent::Leased(_)

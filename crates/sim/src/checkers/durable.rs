@@ -1,12 +1,13 @@
 //! Checks that nothing is acknowledged before it is durable: submits (M1) and outcomes (M3) to
 //! users, results to workers (F1).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use muster_foreman::SpoolEvent;
+use muster_foreman::{ReserveEvent, SpoolEvent};
 use muster_proto::machine::Record;
+use muster_proto::outcome::{AttemptEnd, RunResult};
 use muster_proto::wire::{Ack, Frame};
-use muster_proto::{AttemptId, TaskId, TaskKey};
+use muster_proto::{AttemptId, Span, TaskId, TaskKey};
 
 use crate::actor::{ActorId, Observation};
 use crate::checkers::{Facts, Findings};
@@ -15,6 +16,10 @@ use crate::checkers::{Facts, Findings};
 #[derive(Debug, Default)]
 pub struct DurabilityChecker {
     spooled: BTreeSet<(ActorId, AttemptId)>,
+    /// The attempts that foremen may continue by themselves, with the run time of their durable checkpoint.
+    saved: BTreeMap<(ActorId, AttemptId), Span>,
+    /// The saved run times of the interruptions that foremen have received, by foreman and child.
+    interruptions: BTreeMap<(ActorId, ActorId, AttemptId), Span>,
 }
 
 impl DurabilityChecker {
@@ -28,14 +33,62 @@ impl DurabilityChecker {
             Observation::RecordDurable { actor, record }
                 if facts.actors.foremen.contains(actor) =>
             {
-                if let Ok(SpoolEvent::Spooled(results)) = SpoolEvent::decode(record) {
-                    self.spooled
-                        .extend(results.iter().map(|result| (*actor, result.attempt)));
+                self.note_record(*actor, record);
+            }
+            Observation::FrameReceived {
+                from,
+                to,
+                frame: Frame::Reports(frame),
+                ..
+            } => {
+                for report in &frame.reports {
+                    let key = (
+                        *to,
+                        *from,
+                        AttemptId::new(frame.master, report.task, report.attempt_no),
+                    );
+                    if let AttemptEnd::Ran(ran) = &report.end
+                        && ran.is_interrupted()
+                    {
+                        self.interruptions.insert(key, saved_time(ran));
+                    } else {
+                        self.interruptions.remove(&key);
+                    }
                 }
+            }
+            Observation::FrameSent {
+                from,
+                to,
+                frame: Frame::Ack(ack),
+                ..
+            } if facts.actors.queue_of(*from).is_none() => {
+                self.check_ack(*from, *to, ack, findings)
             }
             Observation::DiskLost { actor } => self.spooled.retain(|(foreman, _)| foreman != actor),
             Observation::FrameSent { from, frame, .. } => {
                 self.check_frame(facts, *from, frame, findings)
+            }
+            _ => {}
+        }
+    }
+
+    fn note_record(&mut self, foreman: ActorId, record: &[u8]) {
+        match SpoolEvent::decode(record) {
+            Ok(SpoolEvent::Spooled(results)) => self
+                .spooled
+                .extend(results.iter().map(|result| (foreman, result.attempt))),
+            Ok(SpoolEvent::Reserve(master, ReserveEvent::Added(batch))) => {
+                for task in batch.tasks {
+                    self.saved
+                        .entry((foreman, AttemptId::new(master, task.task, task.attempt_no)))
+                        .or_default();
+                }
+            }
+            Ok(SpoolEvent::Reserve(master, ReserveEvent::Saved(task, attempt_no, saved))) => {
+                self.saved.insert(
+                    (foreman, AttemptId::new(master, task, attempt_no)),
+                    saved_time(&saved.ran),
+                );
             }
             _ => {}
         }
@@ -49,7 +102,6 @@ impl DurabilityChecker {
         findings: &mut Findings<'_>,
     ) {
         match (frame, facts.actors.queue_of(from)) {
-            (Frame::Ack(ack), None) => self.check_ack(from, ack, findings),
             (Frame::Submitted(answer), Some(master)) => {
                 let tasks = answer
                     .result
@@ -88,7 +140,7 @@ impl DurabilityChecker {
         }
     }
 
-    fn check_ack(&self, foreman: ActorId, ack: &Ack, findings: &mut Findings<'_>) {
+    fn check_ack(&self, foreman: ActorId, child: ActorId, ack: &Ack, findings: &mut Findings<'_>) {
         for (task, attempt_no) in &ack.attempts {
             let key = TaskKey {
                 master: ack.master,
@@ -98,7 +150,9 @@ impl DurabilityChecker {
                 key,
                 attempt_no: *attempt_no,
             };
-            if !self.spooled.contains(&(foreman, attempt)) {
+            let reported = self.interruptions.get(&(foreman, child, attempt));
+            let is_saved = reported.is_some() && reported <= self.saved.get(&(foreman, attempt));
+            if !is_saved && !self.spooled.contains(&(foreman, attempt)) {
                 let what = format!(
                     "foreman {} acknowledges {attempt}, which is not durable",
                     foreman.0
@@ -107,4 +161,9 @@ impl DurabilityChecker {
             }
         }
     }
+}
+
+fn saved_time(ran: &RunResult) -> Span {
+    ran.checkpoint()
+        .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
 }

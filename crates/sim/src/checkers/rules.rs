@@ -27,7 +27,13 @@ impl RuleChecker {
         self.rules
             .get(&foreman)
             .map(|(rules, _)| rules)
-            .filter(|it| **it != SiteRules::default())
+            .filter(|rules| {
+                **rules
+                    != SiteRules {
+                        reserve: rules.reserve,
+                        ..SiteRules::default()
+                    }
+            })
     }
 
     /// Returns whether a drain keeps the tasks of `master` away from `child` at a time.

@@ -94,6 +94,8 @@ impl JournaledRun {
             | MasterEvent::Drained(_)
             | MasterEvent::SiteLinked(_)
             | MasterEvent::SiteForgotten(_)
+            | MasterEvent::Reserved(..)
+            | MasterEvent::Unreserved(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::Received(..)
             | MasterEvent::Checkpointed(..)

@@ -82,6 +82,7 @@ pub(super) fn build_world(
     let mut pools = Pools::default();
     pools.waits_for_checkpoints = scenario.work.iter().any(|it| it.checkpoint_bytes.is_some());
     pools.poll_interval = poll_interval(scenario);
+    pools.reports_limits = scenario.sites.iter().any(|site| site.reserve_hours > 0.0);
     builder.open_pools(&mut pools);
     BuiltScenario {
         world: builder.world,
@@ -236,6 +237,7 @@ impl ScenarioBuilder<'_> {
                 site: None,
                 rules: muster_foreman::SiteRules {
                     weights: self.weights.clone(),
+                    reserve: Span((spec.reserve_hours * 3.6e9) as u64),
                     ..Default::default()
                 },
                 site_grace: muster_sched::SiteGrace::default(),

@@ -87,6 +87,11 @@ impl KeptPool {
         }
     }
 
+    /// Returns the size that the pool may reach.
+    pub fn limit(&self) -> muster_proto::wire::PoolLimit {
+        self.pool.limit(&self.definition, u32::MAX)
+    }
+
     /// Returns the pilots that should get no more tasks.
     pub fn retired_pilots(&self) -> impl Iterator<Item = usize> {
         self.pool

@@ -315,6 +315,13 @@ impl RunMetrics {
                 .submit_times
                 .add(TaskKey { master, task }, now);
         }
+        if let Frame::Reserve(reserve) = frame {
+            let keys = reserve.added.tasks.iter().map(|entry| TaskKey {
+                master: reserve.master,
+                task: entry.task,
+            });
+            self.attempts.reserved.extend(keys);
+        }
         if let Frame::Cancel(cancel) = frame {
             self.attempts.attempts_cancelled(now, cancel);
         }

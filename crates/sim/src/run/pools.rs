@@ -132,6 +132,8 @@ pub(super) struct Pools {
     pub waits_for_checkpoints: bool,
     /// How often pools with `max_workers` look for waiting tasks.
     pub poll_interval: Span,
+    /// Whether pools report their full size, which only reserves need.
+    pub reports_limits: bool,
     /// Pilots that are not gone.
     pilots_left: usize,
 }
@@ -400,6 +402,7 @@ impl Pools {
         let mut waiting = Vec::new();
         if let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(kept.reader) {
             (reader.room, reader.interval) = (kept.room(now), self.poll_interval);
+            reader.limit = self.reports_limits.then(|| kept.limit());
             waiting = reader.waiting();
         }
         let requests = kept.decide(now, &waiting, &states);

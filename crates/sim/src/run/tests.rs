@@ -3,6 +3,7 @@
 use crate::run::{RunOptions, RunReport, run};
 use crate::scenario::Scenario;
 
+mod absences;
 mod accuracy;
 mod costs;
 mod files;

@@ -213,6 +213,7 @@ fn site(mut keys: TableReader<'_, '_>) -> Result<SiteSpec, InvalidScenario> {
         parent: keys.reference("under", ReferenceKind::Above)?,
         link: link(keys.table("link")?, LinkSpec::default())?,
         shares_link: keys.boolean("shares_link")?.unwrap_or(false),
+        reserve_hours: keys.number("reserve_hours", 0.0..=24.0)?.unwrap_or(0.0),
         lan: link(keys.table("lan")?, LinkSpec::lan())?,
         processor_speed: keys
             .number("processor_speed", SPEED_MIN..=SPEED_MAX)?

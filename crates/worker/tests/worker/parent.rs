@@ -45,6 +45,7 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             protection: Vec::new(),
             is_disk_full: false,
             search_paths: 0,
+            reserve: None,
         })
     );
     assert!(
@@ -194,6 +195,7 @@ fn only_the_parent_can_assign_and_cancel() {
             protection: Vec::new(),
             is_disk_full: false,
             search_paths: 0,
+            reserve: None,
         },
     );
     assert_eq!(harness.closed.last(), Some(&(link, CloseCode::Protocol)));

@@ -13,8 +13,8 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     Answer, CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow,
     ExplainSubject, ForgetSite, FoundData, Frame, InspectReply, KeyedTasks, Outcomes, OutputChunk,
-    OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange, Status, StatusReply,
-    SubmitRecord, SubmitRefusal, Submitted, TENTH_VERSION, VERSIONS,
+    OutputUnavailable, Pools, QueueInfo, RESERVES_VERSION, ReadOutputReply, StateRange, Status,
+    StatusReply, SubmitRecord, SubmitRefusal, Submitted, TENTH_VERSION, VERSIONS, WithdrawReserves,
 };
 use muster_proto::{Role, TaskId};
 use muster_transport::outbox::EXIT_STALL_TIMEOUT;
@@ -45,6 +45,8 @@ pub(super) enum SessionRequest {
     Pools(Pools),
     /// A lost site. It has no reply.
     ForgetSite(ForgetSite),
+    /// The master is about to be stopped. The request has no reply.
+    WithdrawReserves,
 }
 
 /// The receiver of the reply to a frame.
@@ -341,6 +343,8 @@ impl Session {
             SessionRequest::Pools(_) if self.version == FIRST_VERSION => {}
             SessionRequest::ForgetSite(_) if self.version < TENTH_VERSION => {}
             SessionRequest::ForgetSite(frame) => Frame::from(frame).encode(bytes),
+            SessionRequest::WithdrawReserves if self.version < RESERVES_VERSION => {}
+            SessionRequest::WithdrawReserves => Frame::from(WithdrawReserves {}).encode(bytes),
             SessionRequest::Pools(pools) => Frame::from(pools).encode(bytes),
             SessionRequest::Delivered(delivered) => {
                 for task in &delivered.tasks {
@@ -556,6 +560,8 @@ impl Session {
             | Frame::RetryTasks(_)
             | Frame::RetryChanged(_)
             | Frame::ForgetSite(_)
+            | Frame::Reserve(_)
+            | Frame::WithdrawReserves(_)
             | Frame::ReleaseKeys(_)
             | Frame::CancelWaiting(_)
             | Frame::Status(_)

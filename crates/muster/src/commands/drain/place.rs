@@ -18,6 +18,7 @@ use muster_transport::clock::wall_ms;
 
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
+use crate::cluster::reserves::warn_of_unreached;
 use crate::foreman_dir::foreman_dir;
 use crate::pool_link::connect;
 use crate::runtime::runtime;
@@ -67,9 +68,11 @@ impl PlaceArgs {
         let master = self.master.with_runs();
         let project = master.name()?;
         master.with_client(async |client| {
-            let Some(windows) = client.drain(change, windows).await? else {
+            let adds_drain = change == DrainChange::Add && !windows.is_empty();
+let Some(windows) = client.drain(change, windows).await? else {
                 return Ok(None);
             };
+if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&status, "tasks"); }
             Ok(Some(ChangedDrains {
                 windows,
                 known_names: known_names(client).await,

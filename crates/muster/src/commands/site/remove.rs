@@ -69,7 +69,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let mut session = match log_in(args, &record) {
         Err(error) if args.force => {
             eprintln!(
-                "muster: warning: the services and jobs at {site} are left as they are: {error}"
+                "muster: warning: the services and jobs at {site} are left as they are, and may run the site's reserve for up to 24 hours: {error}"
             );
             None
         }

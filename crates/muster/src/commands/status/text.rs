@@ -57,6 +57,7 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
         "standby",
         Vec::from_iter(status.standby.as_ref().map(|it| it.describe())),
     );
+    add("reserve", describe_reserves(status));
     add("note", describe_notes(status));
     if details.is_verbose {
         add(
@@ -247,6 +248,23 @@ fn describe_workers(sites: &[SiteActivity]) -> String {
             counted(cores(sum(|site| site.cores_milli)), "core")
         ),
     }
+}
+
+/// Says how long each site could continue without the master. Sites with the same answer share a line.
+fn describe_reserves(status: &StatusReply) -> Vec<String> {
+    let mut sites: std::collections::BTreeMap<String, Vec<&str>> = Default::default();
+    for reserve in &status.reserves {
+        sites
+            .entry(reserve.to_string())
+            .or_default()
+            .push(&reserve.site);
+    }
+    let lines = sites
+        .iter()
+        .map(|(answer, sites)| format!("{}: {answer}", sites.join(", ")));
+    std::collections::BTreeSet::from_iter(lines)
+        .into_iter()
+        .collect()
 }
 
 fn describe_protection(status: &StatusReply) -> Vec<String> {

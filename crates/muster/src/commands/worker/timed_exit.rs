@@ -9,10 +9,13 @@ use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 /// Sends SIGTERM to this process when `is_needed` has been false for `timeout`.
-pub fn exit_after(timeout: Span, is_needed: impl Fn() -> bool + Send + 'static) {
+pub fn exit_after(
+    timeout: impl Fn() -> Span + Send + 'static,
+    is_needed: impl Fn() -> bool + Send + 'static,
+) {
     thread::spawn(move || {
         let mut idle = Duration::ZERO;
-        while idle < Duration::from_micros(timeout.0) {
+        while idle < Duration::from_micros(timeout().0) {
             thread::park_timeout(INTERVAL);
             idle = if is_needed() {
                 Duration::ZERO

@@ -94,6 +94,7 @@ impl Draw {
             }),
             is_disk_full: false,
             search_paths: 0,
+            reserve: None,
         }
     }
 
@@ -161,6 +162,7 @@ impl Draw {
             attempts: self.number(),
         };
         StatusReply {
+            reserves: Default::default(),
             idle_pools: Default::default(),
             people: thin_vec::ThinVec::new(),
             activity: None,
@@ -240,7 +242,7 @@ impl Draw {
             held: self.many(500, Self::held),
             last: self.flag(),
             settled: self.flag(),
-            retained: Vec::new(),
+            ..Default::default()
         }
     }
 
@@ -424,6 +426,8 @@ impl Draw {
             | FrameKind::Backlog
             | FrameKind::JobEnded
             | FrameKind::ForgetSite
+            | FrameKind::Reserve
+            | FrameKind::WithdrawReserves
             | FrameKind::WriteData
             | FrameKind::DataWritten
             | FrameKind::DataPaths

@@ -106,6 +106,8 @@ pub(super) struct AttemptMetrics {
     running: BTreeMap<(AttemptId, ActorId), RunUnderWay>,
     /// The tasks that have failed with a predecessor.
     prevented: BTreeSet<TaskKey>,
+    /// The unfinished tasks that have been in a reserve, which a site may start without a lease.
+    pub reserved: BTreeSet<TaskKey>,
     pub groups: Groups,
     pub submit_times: SubmitTimes,
     /// When outcomes reached their users, since the first submit.
@@ -150,6 +152,7 @@ impl AttemptMetrics {
             slot_core_us: 0,
             longest_run: Span::ZERO,
             prevented: BTreeSet::new(),
+            reserved: BTreeSet::new(),
             run_time_sums: (0.0, 0.0),
             run_times: Quantiles::new(),
             hop_latencies: [
@@ -240,6 +243,13 @@ impl AttemptMetrics {
                 .resize(worker.0 + 1, (0, LossCause::Evicted));
         }
         let deaths = self.worker_deaths[worker.0].0;
+        if self.reserved.contains(&key)
+            && self
+                .find_task(key)
+                .is_none_or(|open| open.attempt_no < attempt_no)
+        {
+            self.attempt_leased(now, key, attempt_no);
+        }
         if let Some(open) = self.find_attempt(AttemptId { key, attempt_no }) {
             open.worker = Some((worker.0 as u32, deaths));
             open.reached_worker_at = now;
@@ -344,12 +354,14 @@ impl AttemptMetrics {
     /// Outcomes reach their user.
     pub fn outcomes_received(&mut self, now: Time, master: MasterId, outcomes: &Outcomes) {
         for outcome in &outcomes.outcomes {
+            let key = TaskKey {
+                master,
+                task: outcome.task,
+            };
+            self.reserved.remove(&key);
             let tasks = self.open.get_mut(&master);
             let is_prevented = matches!(outcome.kind, OutcomeKind::GivenUp(Failure::Dependency(_)))
-                && self.prevented.insert(TaskKey {
-                    master,
-                    task: outcome.task,
-                });
+                && self.prevented.insert(key);
             // A repeated outcome finds no open attempt.
             if let Some(open) = tasks.and_then(|tasks| tasks.remove(&outcome.task)) {
                 self.latest_outcome = now;

@@ -1,0 +1,168 @@
+//! The durable part of the reserves: their tasks, and what became of the runs that were lost or
+//! interrupted while the master was away.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_proto::outcome::{Loss, RunResult};
+use muster_proto::task::{FileRef, Template};
+use muster_proto::wire::{Assigned, DrainWindow, ReserveBatch};
+use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskId, TaskKey};
+use serde::{Deserialize, Serialize};
+
+use crate::SpoolEvent;
+
+/// A change of one master's reserve. A part of the journal's format: new variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReserveEvent {
+    /// The master allows a reserve, and was connected at this time in milliseconds since 1970.
+    Contact(u64),
+    /// The whole reserve has been withdrawn, or has expired.
+    Dropped,
+    /// Tasks enter the reserve, or replace their earlier entries.
+    Added(ReserveBatch),
+    /// Tasks leave the reserve.
+    Removed(Vec<TaskId>),
+    /// Replaces the master's drains.
+    Drained(Vec<DrainWindow>),
+    /// A run has lost its worker.
+    Lost(TaskId, AttemptNo, Loss),
+    /// The master has been told of all losses so far.
+    LossesReported,
+    /// An interrupted run has saved a checkpoint, from which the site continues the attempt.
+    Saved(TaskId, AttemptNo, SavedRun),
+}
+
+/// The latest checkpoint of an attempt that the site continues by itself. It becomes the attempt's
+/// result if no later run has one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedRun {
+    /// The interrupted run. The site has the only copy of its files.
+    pub ran: Arc<RunResult>,
+    /// The run time that the master does not know of, because it is in no checkpoint of the master.
+    pub unreported_time: Span,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoredReserves {
+    pub by_master: BTreeMap<MasterId, StoredReserve>,
+    /// Losses and checkpoints outlive their reserve, because the master still needs them.
+    pub losses: BTreeMap<AttemptId, Vec<Loss>>,
+    pub saved: BTreeMap<AttemptId, SavedRun>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct StoredReserve {
+    pub contact_ms: u64,
+    pub drains: Vec<DrainWindow>,
+    pub entries: BTreeMap<TaskId, ReserveEntry>,
+}
+
+/// A task that the site may start. The entry stays while the task runs, for the case of a restart.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReserveEntry {
+    pub assigned: Assigned,
+    pub template: Arc<Template>,
+}
+
+impl StoredReserves {
+    pub fn entry(&self, key: TaskKey) -> Option<&ReserveEntry> {
+        self.by_master.get(&key.master)?.entries.get(&key.task)
+    }
+
+    /// Iterates over the entries of one master.
+    pub fn entries(&self, master: MasterId) -> impl Iterator<Item = (AttemptId, &ReserveEntry)> {
+        let entries = self
+            .by_master
+            .get(&master)
+            .into_iter()
+            .flat_map(|reserve| &reserve.entries);
+        entries.map(move |(task, entry)| {
+            (
+                AttemptId::new(master, *task, entry.assigned.attempt_no),
+                entry,
+            )
+        })
+    }
+
+    /// Whether an earlier run of an attempt was lost or interrupted here.
+    pub fn has_run(&self, attempt: AttemptId) -> bool {
+        self.losses.contains_key(&attempt) || self.saved.contains_key(&attempt)
+    }
+
+    /// Returns the files of all checkpoints, once for each mention.
+    pub fn saved_files(&self) -> impl Iterator<Item = FileRef> {
+        self.saved.values().flat_map(|saved| saved.ran.files())
+    }
+
+    pub fn apply(&mut self, master: MasterId, event: &ReserveEvent) {
+        match (event, self.by_master.get_mut(&master)) {
+            (ReserveEvent::Contact(ms), _) => {
+                self.by_master.entry(master).or_default().contact_ms = *ms
+            }
+            (ReserveEvent::Dropped, _) => drop(self.by_master.remove(&master)),
+            (ReserveEvent::Added(batch), Some(reserve)) => {
+                reserve
+                    .entries
+                    .extend(batch.tasks.iter().filter_map(|assigned| {
+                        let template = Arc::clone(batch.templates.get(&assigned.template)?);
+                        Some((
+                            assigned.task,
+                            ReserveEntry {
+                                assigned: assigned.clone(),
+                                template,
+                            },
+                        ))
+                    }));
+            }
+            (ReserveEvent::Removed(tasks), Some(reserve)) => tasks
+                .iter()
+                .for_each(|task| drop(reserve.entries.remove(task))),
+            (ReserveEvent::Drained(windows), Some(reserve)) => reserve.drains.clone_from(windows),
+            (
+                ReserveEvent::Added(_) | ReserveEvent::Removed(_) | ReserveEvent::Drained(_),
+                None,
+            ) => {}
+            (ReserveEvent::Lost(task, attempt_no, loss), _) => {
+                self.losses
+                    .entry(AttemptId::new(master, *task, *attempt_no))
+                    .or_default()
+                    .push(*loss);
+            }
+            (ReserveEvent::LossesReported, _) => self
+                .losses
+                .retain(|attempt, _| attempt.key.master != master),
+            (ReserveEvent::Saved(task, attempt_no, saved), _) => {
+                self.saved
+                    .insert(AttemptId::new(master, *task, *attempt_no), saved.clone());
+            }
+        }
+    }
+
+    /// Returns the records that rebuild this state after a compaction.
+    pub fn to_records(&self) -> Vec<SpoolEvent> {
+        let mut records = Vec::new();
+        let mut add = |master, event| records.push(SpoolEvent::Reserve(master, event));
+        for (master, reserve) in &self.by_master {
+            add(*master, ReserveEvent::Contact(reserve.contact_ms));
+            add(*master, ReserveEvent::Drained(reserve.drains.clone()));
+            let entries = reserve.entries.values().cloned();
+            for batch in ReserveBatch::cut(entries.map(|entry| (entry.assigned, entry.template))) {
+                add(*master, ReserveEvent::Added(batch));
+            }
+        }
+        for (AttemptId { key, attempt_no }, losses) in &self.losses {
+            for loss in losses {
+                add(key.master, ReserveEvent::Lost(key.task, *attempt_no, *loss));
+            }
+        }
+        for (AttemptId { key, attempt_no }, saved) in &self.saved {
+            add(
+                key.master,
+                ReserveEvent::Saved(key.task, *attempt_no, saved.clone()),
+            );
+        }
+        records
+    }
+}

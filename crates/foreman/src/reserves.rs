@@ -1,0 +1,293 @@
+//! Reserves: tasks that the site may start while their master is away (F8).
+//!
+//! ```text
+//!          added             link lost              placed            result
+//! master ─────────> entry ──────────────> Ready ───────────> Leased ─────────> spooled
+//!                    ^ ^    link returns    │                  │
+//!                    │ └────────────────────┘                  │
+//!                    └───────── worker lost, or interrupted ───┘
+//! ```
+//!
+//! This module keeps the entries, which are journalled in `durable::reserves`. `inputs` downloads
+//! their files in the background. `activation` turns the entries into ordinary leases when the link
+//! is lost, so the scheduler, the shares and the pools need not know about reserves. `restarts`
+//! handles lost and interrupted runs, and `hand_over` tells a returning master what has happened.
+
+mod activation;
+mod hand_over;
+mod inputs;
+mod restarts;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::limits::{BATCH_MAX, RESERVE_LIFETIME, RESERVED_TASKS_MAX};
+use muster_proto::machine::{Deadline, Output};
+use muster_proto::wire::{
+    CloseCode, Drains, Reserve, ReserveBatch, ReserveOffer, ReserveState, ReserveStatus,
+};
+use muster_proto::{LinkId, MasterId, Span, TaskId, TaskKey, Time};
+use muster_sched::Cache;
+
+use crate::durable::reserves::{ReserveEvent, StoredReserves};
+use crate::{Effect, Foreman, SiteState, SpoolEvent};
+use inputs::ReserveInputs;
+pub(crate) use restarts::is_kept_at_site;
+
+/// The live state of the reserves. It has the same masters as the durable state.
+#[derive(Debug, Default)]
+pub(crate) struct SiteReserves {
+    by_master: BTreeMap<MasterId, LiveReserve>,
+    /// Whether the site had no space for further results at the end of the last turn.
+    lacks_space: bool,
+    /// Whether the site's rules forbid reserves. This is false until the rules are read after a start.
+    are_forbidden: bool,
+    next_check: Option<Time>,
+}
+
+#[derive(Debug, Default)]
+struct LiveReserve {
+    inputs: ReserveInputs,
+    was_connected: bool,
+    /// Whether the entries have been, or are being, turned into leases.
+    is_active: bool,
+    /// The entries that still have to become leases. The last goes first.
+    pending: Vec<TaskId>,
+}
+
+impl SiteReserves {
+    /// Continues the recorded reserves after a start, and pins the files that they need.
+    pub fn of(stored: &StoredReserves, cache: &mut Cache) -> SiteReserves {
+        stored
+            .saved_files()
+            .for_each(|file| cache.insert_pinned(file));
+        let mut reserves = SiteReserves::default();
+        for (master, reserve) in &stored.by_master {
+            let inputs = &mut reserves.by_master.entry(*master).or_default().inputs;
+            reserve
+                .entries
+                .values()
+                .for_each(|entry| inputs.add(cache, &entry.assigned, &entry.template));
+        }
+        reserves
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_master.is_empty()
+    }
+
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.next_check.map(|at| Deadline {
+            at,
+            why: "a reserve may start, expire or fetch inputs",
+        })
+    }
+
+    /// Asks for a turn at a time in the future.
+    fn check_at(&mut self, now: Time, at: Time) {
+        if at > now {
+            self.next_check = Some(self.next_check.map_or(at, |earlier| earlier.min(at)));
+        }
+    }
+}
+
+impl Foreman {
+    /// Returns the reserve that the site asks its masters for.
+    pub(crate) fn reserve_offer(&self) -> Option<ReserveOffer> {
+        let (rules, bytes) = (&self.policy.rules, self.cache.reserve_bytes_max());
+        // The limit follows the free space of the disk. Rounding it avoids a new offer for each file.
+        let unit = 1 << bytes.max(1).ilog2().saturating_sub(3);
+        self.allows_reserves().then(|| ReserveOffer {
+            span: rules.reserve.min(RESERVE_LIFETIME),
+            input_bytes_max: bytes / unit * unit,
+            cores_milli_max: rules.cores_milli_max,
+            people: rules.people.clone(),
+            pools: self.pools.limits(),
+        })
+    }
+
+    /// Applies a master's change of its reserve.
+    pub(crate) fn change_reserve(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        frame: Reserve,
+        out: &mut Vec<Effect>,
+    ) {
+        let Reserve {
+            master,
+            epoch,
+            is_enabled,
+            withdrawn,
+            mut added,
+        } = frame;
+        if !self.accept_master(link, master, epoch, out) {
+            return;
+        }
+        if !is_enabled || !self.allows_reserves() {
+            return self.drop_reserve(master, out);
+        }
+        let spool = self.journal.spool();
+        added.tasks.retain(|task| {
+            added.templates.get(&task.template).is_some_and(|template| {
+                template.suits_reserve() && self.policy.serves(spool, master, template)
+            })
+        });
+        match spool.reserves.by_master.get(&master) {
+            None => self.record_contact(now, master, out),
+            // A master sends withdrawals before additions, but the site adds restarted tasks too.
+            Some(reserve) if reserve.entries.len() > 2 * RESERVED_TASKS_MAX => {
+                return out.push(Output::Close {
+                    link,
+                    code: CloseCode::Protocol,
+                });
+            }
+            Some(_) => {}
+        }
+        self.reserves.by_master.entry(master).or_default();
+        self.remove_entries(master, withdrawn, out);
+        self.add_entries(master, added, out);
+    }
+
+    /// Records the drains of a master with a reserve, so that they hold after a restart.
+    pub(crate) fn record_drains(&mut self, link: LinkId, drains: &Drains, out: &mut Vec<Effect>) {
+        let reserve = self.stored_reserves().by_master.get(&drains.master);
+        if self.links.parents.brings(link, drains.master)
+            && reserve.is_some_and(|reserve| reserve.drains != drains.windows)
+        {
+            self.record_reserve(
+                drains.master,
+                ReserveEvent::Drained(drains.windows.clone()),
+                out,
+            );
+        }
+    }
+
+    /// Applies new rules. The next turn drops the reserves, or activates the entries that the rules allow.
+    pub(crate) fn apply_reserve_rule(&mut self) {
+        self.reserves.are_forbidden = !self.allows_reserves();
+        self.masters_with_reserve()
+            .into_iter()
+            .for_each(|master| self.deactivate(master));
+    }
+
+    /// Drops a master's whole reserve. Tasks that have started continue.
+    pub(crate) fn drop_reserve(&mut self, master: MasterId, out: &mut Vec<Effect>) {
+        self.deactivate(master);
+        if let Some(reserve) = self.reserves.by_master.remove(&master) {
+            reserve.inputs.release(&mut self.cache);
+            self.record_reserve(master, ReserveEvent::Dropped, out);
+        }
+    }
+
+    /// Describes the reserves of the masters that the reader may know of.
+    pub(crate) fn reserve_statuses(
+        &self,
+        is_visible: impl Fn(MasterId) -> bool,
+    ) -> Vec<ReserveStatus> {
+        let visible = self
+            .reserves
+            .by_master
+            .iter()
+            .filter(|(master, _)| is_visible(**master));
+        let describe = |(master, reserve): (&MasterId, &LiveReserve)| {
+            let entries = || {
+                self.stored_reserves()
+                    .entries(*master)
+                    .map(|(_, entry)| entry)
+            };
+            let state = if reserve.was_connected {
+                ReserveState::Held
+            } else {
+                ReserveState::Disconnected
+            };
+            ReserveStatus {
+                site: self
+                    .links
+                    .site
+                    .clone()
+                    .unwrap_or_else(|| self.config.name.clone()),
+                state,
+                tasks: entries().count() as u64,
+                ready_tasks: inputs::with_inputs(&self.cache, entries()).count() as u64,
+                span: None,
+            }
+        };
+        visible
+            .map(describe)
+            .filter(|status| status.tasks > 0)
+            .collect()
+    }
+
+    fn allows_reserves(&self) -> bool {
+        let rules = &self.policy.rules;
+        // A site that is closed by day needs its reserve for the night.
+        rules.reserve > Span::ZERO && matches!(rules.state, SiteState::Open | SiteState::Closed)
+    }
+
+    fn add_entries(&mut self, master: MasterId, mut batch: ReserveBatch, out: &mut Vec<Effect>) {
+        let Some(reserve) = self
+            .reserves
+            .by_master
+            .get_mut(&master)
+            .filter(|_| !batch.tasks.is_empty())
+        else {
+            return;
+        };
+        let mut seen = BTreeSet::new();
+        batch.tasks.retain(|task| seen.insert(task.task));
+        for task in &batch.tasks {
+            if let Some(template) = batch.templates.get(&task.template) {
+                reserve.inputs.add(&mut self.cache, task, template);
+            }
+            if let Some(replaced) = self.journal.spool().reserves.entry(TaskKey {
+                master,
+                task: task.task,
+            }) {
+                reserve.inputs.remove(&mut self.cache, replaced);
+            }
+        }
+        self.record_reserve(master, ReserveEvent::Added(batch), out);
+    }
+
+    /// Removes the entries of these tasks, as far as they have entries.
+    fn remove_entries(&mut self, master: MasterId, tasks: Vec<TaskId>, out: &mut Vec<Effect>) {
+        let Some(reserve) = self.reserves.by_master.get_mut(&master) else {
+            return;
+        };
+        let mut removed = Vec::new();
+        for task in BTreeSet::from_iter(tasks) {
+            if let Some(entry) = self
+                .journal
+                .spool()
+                .reserves
+                .entry(TaskKey { master, task })
+            {
+                reserve.inputs.remove(&mut self.cache, entry);
+                removed.push(task);
+            }
+        }
+        for tasks in removed.chunks(BATCH_MAX) {
+            self.record_reserve(master, ReserveEvent::Removed(tasks.to_vec()), out);
+        }
+    }
+
+    fn record_contact(&mut self, now: Time, master: MasterId, out: &mut Vec<Effect>) {
+        self.record_reserve(
+            master,
+            ReserveEvent::Contact(self.config.wall.ms_at(now)),
+            out,
+        );
+    }
+
+    fn record_reserve(&mut self, master: MasterId, event: ReserveEvent, out: &mut Vec<Effect>) {
+        self.journal.record(SpoolEvent::Reserve(master, event), out);
+    }
+
+    fn stored_reserves(&self) -> &StoredReserves {
+        &self.journal.spool().reserves
+    }
+
+    fn masters_with_reserve(&self) -> Vec<MasterId> {
+        self.reserves.by_master.keys().copied().collect()
+    }
+}

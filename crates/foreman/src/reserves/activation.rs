@@ -1,0 +1,214 @@
+//! Turns the entries of a reserve into leases while their master is away, and ends the leases that
+//! have not started when the site can no longer run them.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use muster_proto::limits::{PLACEMENTS_PER_CALL_MAX, RESERVE_LIFETIME, SITE_RESTARTS_MAX};
+use muster_proto::{AttemptId, MasterId, Span, TaskId, TaskKey, Time};
+
+use super::inputs::with_inputs;
+use crate::attempts::leases::{AssignedTask, Lease, LeaseStage};
+use crate::files::staging;
+use crate::{Effect, Foreman};
+
+impl Foreman {
+    /// Starts, stops and expires reserves, according to the links to their masters.
+    pub(crate) fn update_reserves(&mut self, now: Time, out: &mut Vec<Effect>) {
+        self.reserves.next_check = None;
+        for master in self.masters_with_reserve() {
+            let is_connected = self.links.parents.link_to(master).is_some();
+            if self.reserves.are_forbidden || self.has_expired(now, master, out) {
+                self.drop_reserve(master, out);
+            } else if !is_connected && self.may_run_reserve(now, master) {
+                self.activate(master, out);
+            } else {
+                self.deactivate(master);
+            }
+        }
+    }
+
+    /// Records the last contact with a master, and returns whether its reserve is no longer valid.
+    fn has_expired(&mut self, now: Time, master: MasterId, out: &mut Vec<Effect>) -> bool {
+        let is_connected = self.links.parents.link_to(master).is_some();
+        let live = self.reserves.by_master.entry(master).or_default();
+        let has_left = std::mem::replace(&mut live.was_connected, is_connected) && !is_connected;
+        let (spool, wall) = (self.journal.spool(), self.config.wall);
+        let Some(stored) = spool.reserves.by_master.get(&master) else {
+            return true;
+        };
+        let is_replaced = spool
+            .projects
+            .get(&master)
+            .is_some_and(|project| project.is_replaced);
+        let has_entries = !stored.entries.is_empty();
+        let mut age = Span::millis(wall.ms_at(now).saturating_sub(stored.contact_ms));
+        if has_left || is_connected && has_entries && age >= CONTACT_INTERVAL {
+            self.record_contact(now, master, out);
+            age = Span::ZERO;
+        }
+        if has_entries {
+            self.reserves.check_at(
+                now,
+                now + (if is_connected {
+                    CONTACT_INTERVAL
+                } else {
+                    RESERVE_LIFETIME
+                } - age),
+            );
+        }
+        is_replaced || !is_connected && age >= RESERVE_LIFETIME
+    }
+
+    fn may_run_reserve(&mut self, now: Time, master: MasterId) -> bool {
+        // After a restart, the master may be reachable and workers may still run these tasks.
+        self.reserves.check_at(now, self.settled_at);
+        let now_ms = self.config.wall.ms_at(now);
+        let mut drains = self
+            .stored_reserves()
+            .by_master
+            .get(&master)
+            .into_iter()
+            .flat_map(|reserve| &reserve.drains);
+        let is_drained = drains.any(|drain| {
+            Some(&drain.name) == self.links.site.as_ref()
+                && (drain.begins_ms..drain.ends_ms).contains(&now_ms)
+        });
+        now >= self.settled_at
+            && self.policy.is_open()
+            && self.allows_reserves()
+            && !is_drained
+            && !self.reserves.lacks_space
+    }
+
+    /// Turns a bounded number of entries into leases.
+    fn activate(&mut self, master: MasterId, out: &mut Vec<Effect>) {
+        let stored = &self.journal.spool().reserves.by_master[&master];
+        let reserve = self.reserves.by_master.entry(master).or_default();
+        if !std::mem::replace(&mut reserve.is_active, true) {
+            // Workers ignore assignments of an old epoch, and after a restart only the journal knows it.
+            if let Some((epoch, _)) = self.journal.spool().processes.get(&master) {
+                let known = self.links.masters.entry(master).or_default();
+                known.epoch = known.epoch.max(*epoch);
+            }
+            self.leases
+                .sched
+                .set_drains(master, &stored.drains, self.config.wall);
+            // What people use at other sites is no longer known.
+            self.leases.sched.set_usage_elsewhere(master, Vec::new());
+            // Each person's first tasks go first, because the first leases may get slots at once.
+            let mut counts = BTreeMap::new();
+            let turns = stored.entries.iter().map(|(task, entry)| {
+                let priority = Reverse(entry.template.policy.priority);
+                let count: &mut u64 = counts
+                    .entry((priority, &entry.template.submitter))
+                    .or_default();
+                *count += 1;
+                (priority, *count, *task)
+            });
+            reserve.pending = BTreeSet::from_iter(turns)
+                .into_iter()
+                .rev()
+                .map(|(.., task)| task)
+                .collect();
+        }
+        let next = reserve.pending.split_off(
+            reserve
+                .pending
+                .len()
+                .saturating_sub(PLACEMENTS_PER_CALL_MAX),
+        );
+        self.leases.needs_turn |= !reserve.pending.is_empty();
+        for task in next.into_iter().rev() {
+            self.lease_entry(master, task, out);
+        }
+    }
+
+    /// Makes a lease of an entry, if the site may start it and has all its inputs.
+    fn lease_entry(&mut self, master: MasterId, task: TaskId, out: &mut Vec<Effect>) {
+        let (key, spool) = (TaskKey { master, task }, self.journal.spool());
+        let Some(entry) = with_inputs(&self.cache, spool.reserves.entry(key)).next() else {
+            return;
+        };
+        let attempt = AttemptId {
+            key,
+            attempt_no: entry.assigned.attempt_no,
+        };
+        let losses = spool.reserves.losses.get(&attempt).map_or(0, Vec::len);
+        if losses > SITE_RESTARTS_MAX
+            || self.is_under_way(attempt)
+            || !self.policy.serves(spool, master, &entry.template)
+        {
+            return;
+        }
+        let task = AssignedTask {
+            template_id: entry.assigned.template,
+            template: Arc::clone(&entry.template),
+            body: entry.assigned.body.clone(),
+            is_scarce: false,
+        };
+        self.leases
+            .by_task
+            .insert(key, Lease::new(attempt.attempt_no, task));
+        staging::stage(
+            &mut self.leases,
+            &mut self.cache,
+            &self.links.parents,
+            key,
+            out,
+        );
+    }
+
+    /// Whether the site has a lease of the attempt's task, or a result of the attempt.
+    pub(super) fn is_under_way(&self, attempt: AttemptId) -> bool {
+        self.leases.by_task.contains_key(&attempt.key) || self.has_result(attempt)
+    }
+
+    /// Whether a result of the attempt is arriving or spooled.
+    pub(crate) fn has_result(&self, attempt: AttemptId) -> bool {
+        self.leases.arrivals.contains(attempt)
+            || self.journal.spool().results.contains_key(&attempt)
+    }
+
+    /// Ends the leases of entries that no child holds. If the master is back, an attempt that has run
+    /// before keeps its lease, and the master adopts it.
+    pub(super) fn deactivate(&mut self, master: MasterId) {
+        let Some(reserve) = self
+            .reserves
+            .by_master
+            .get_mut(&master)
+            .filter(|reserve| reserve.is_active)
+        else {
+            return;
+        };
+        (reserve.is_active, reserve.pending) = (false, Vec::new());
+        let Self {
+            leases,
+            cache,
+            links,
+            ..
+        } = self;
+        let (stored, is_connected) = (
+            &self.journal.spool().reserves,
+            links.parents.link_to(master).is_some(),
+        );
+        for (attempt, _) in stored.entries(master) {
+            let is_waiting = leases.by_task.get(&attempt.key).is_some_and(|lease| {
+                lease.attempt_no == attempt.attempt_no
+                    && lease.holder().is_none()
+                    && lease.stage != LeaseStage::Arriving
+            });
+            if is_waiting && !(is_connected && stored.has_run(attempt)) {
+                leases.cancel(cache, links, attempt.key);
+            }
+        }
+        // The master retires only the templates of its own assignments.
+        leases.release_classes(master);
+        leases.may_have_stranded = true;
+    }
+}
+
+/// How often the contact with a connected master is recorded. After a crash of the foreman, the
+/// reserve expires at most this much too early.
+const CONTACT_INTERVAL: Span = Span::secs(10 * 60);

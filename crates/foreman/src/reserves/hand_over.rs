@@ -1,0 +1,76 @@
+//! Tells a master that has reconnected what has become of its reserve.
+
+use muster_proto::batch::cut;
+use muster_proto::wire::Inventory;
+use muster_proto::{LinkId, MasterId};
+use muster_sched::send_after;
+
+use crate::durable::reserves::ReserveEvent;
+use crate::{Effect, Foreman};
+
+impl Foreman {
+    /// Stops the reserves of the masters behind a link, and sends their losses and their unused
+    /// entries. The caller then sends the results and the leases.
+    pub(crate) fn hand_over_reserves(&mut self, link: LinkId, out: &mut Vec<Effect>) {
+        let routes = self
+            .links
+            .parents
+            .routes()
+            .filter(|(_, route)| *route == link);
+        for master in Vec::from_iter(routes.map(|(master, _)| master)) {
+            self.deactivate(master);
+            if let Some(reserve) = self.reserves.by_master.get_mut(&master) {
+                reserve.inputs.resume();
+            }
+            let stored = self.stored_reserves();
+            let (used, unused): (Vec<_>, Vec<_>) = stored
+                .entries(master)
+                .map(|(attempt, _)| attempt)
+                .partition(|attempt| stored.has_run(*attempt) || self.is_under_way(*attempt));
+            self.remove_entries(
+                master,
+                used.iter().map(|attempt| attempt.key.task).collect(),
+                out,
+            );
+            self.report_losses(link, master, out);
+            // Until the workers have reported after a restart, any entry may turn out to be running.
+            if self.awaited.is_none() {
+                for reserved in cut(unused, |_| 0) {
+                    out.push(send_after(
+                        self.journal.last(),
+                        link,
+                        Inventory {
+                            reserved,
+                            ..Inventory::default()
+                        },
+                    ));
+                }
+            }
+        }
+    }
+
+    fn report_losses(&mut self, link: LinkId, master: MasterId, out: &mut Vec<Effect>) {
+        let own = self
+            .stored_reserves()
+            .losses
+            .iter()
+            .filter(|(attempt, _)| attempt.key.master == master);
+        let batches = cut(
+            own.flat_map(|(attempt, losses)| losses.iter().map(|loss| (*attempt, *loss))),
+            |_| 0,
+        );
+        if !batches.is_empty() {
+            self.record_reserve(master, ReserveEvent::LossesReported, out);
+        }
+        for lost in batches {
+            out.push(send_after(
+                self.journal.last(),
+                link,
+                Inventory {
+                    lost,
+                    ..Inventory::default()
+                },
+            ));
+        }
+    }
+}

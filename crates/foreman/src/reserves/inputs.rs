@@ -1,0 +1,236 @@
+//! Downloads the inputs of a reserve while the link is otherwise idle, and gives them up first when
+//! the cache is full.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::limits::RESULTS_HELD_MAX;
+use muster_proto::machine::Urgency;
+use muster_proto::task::{FileRef, Template};
+use muster_proto::wire::Assigned;
+use muster_proto::{Digest, LinkId, Span, TemplateId, Time};
+use muster_sched::Cache;
+
+use crate::durable::reserves::ReserveEntry;
+use crate::{Effect, Foreman};
+
+/// The input files of one reserve. Each is `missing` or `pinned`.
+#[derive(Debug, Default)]
+pub(super) struct ReserveInputs {
+    /// The number of entries with each template. A template's files count once.
+    templates: BTreeMap<TemplateId, u64>,
+    /// Each file with the number of its users.
+    files: BTreeMap<Digest, (QueuedFile, u64)>,
+    missing: BTreeSet<QueuedFile>,
+    pinned: BTreeSet<QueuedFile>,
+    /// The pinned files that are being downloaded.
+    fetching: BTreeSet<QueuedFile>,
+    last_number: u64,
+    /// No download starts before this time, because one has failed or the cache was full.
+    paused_until: Time,
+    /// While the disk stays full, no further files are given up before this time.
+    kept_until: Time,
+}
+
+/// A file at its place in the order of downloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueuedFile {
+    /// Files that could not be downloaded go last, so that they do not hold up the others.
+    has_failed: bool,
+    priority: Reverse<i32>,
+    number: u64,
+    file: FileRef,
+}
+
+impl Foreman {
+    /// Gives up inputs of reserves if space is short, and otherwise downloads the next inputs. Idle
+    /// files must have been evicted first.
+    pub(crate) fn stage_reserves(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if self.reserves.is_empty() {
+            return;
+        }
+        let Self {
+            reserves, cache, ..
+        } = self;
+        let is_disk_short = self.disk.is_full() || cache.exceeds_room();
+        let lacks_space = is_disk_short || self.journal.spool().results.len() >= RESULTS_HELD_MAX;
+        self.leases.needs_turn |=
+            std::mem::replace(&mut reserves.lacks_space, lacks_space) != lacks_space;
+        let mut checks = Vec::new();
+        for (master, reserve) in &mut reserves.by_master {
+            let (inputs, link) = (&mut reserve.inputs, self.links.parents.link_to(*master));
+            inputs.note_finished_fetches(now, cache);
+            // Without the master nothing can be fetched again, so only the disk itself is a limit.
+            let must_shrink = match link {
+                Some(_) => is_disk_short || cache.is_overfull(),
+                None => is_disk_short && !reserve.is_active && now >= inputs.kept_until,
+            };
+            if must_shrink {
+                self.leases.needs_turn |= inputs.give_up_half(now, cache);
+            } else if let Some(link) = link
+                && now >= inputs.paused_until
+                && !cache.is_fetching_for_tasks()
+            {
+                inputs.fetch_next(cache, link, out);
+            }
+            if !inputs.missing.is_empty() {
+                checks.extend([inputs.paused_until, inputs.kept_until]);
+            }
+        }
+        checks.into_iter().for_each(|at| reserves.check_at(now, at));
+    }
+}
+
+/// Returns the entries whose inputs are all in the cache.
+pub(super) fn with_inputs<'a>(
+    cache: &Cache,
+    entries: impl IntoIterator<Item = &'a ReserveEntry>,
+) -> impl Iterator<Item = &'a ReserveEntry> {
+    let mut by_template = BTreeMap::new();
+    entries.into_iter().filter(move |entry| {
+        let has_shared = || {
+            entry
+                .template
+                .files()
+                .all(|input| cache.is_stored(input.file.digest))
+        };
+        *by_template
+            .entry(entry.assigned.template)
+            .or_insert_with(has_shared)
+            && entry
+                .assigned
+                .body
+                .files()
+                .all(|input| cache.is_stored(input.file.digest))
+    })
+}
+
+impl ReserveInputs {
+    /// Adds the inputs of a new entry, and pins the files that are already stored.
+    pub fn add(&mut self, cache: &mut Cache, task: &Assigned, template: &Template) {
+        let entries = self.templates.entry(task.template).or_default();
+        *entries += 1;
+        let shared = (*entries == 1)
+            .then_some(template)
+            .into_iter()
+            .flat_map(Template::files);
+        for file in shared.chain(task.body.files()).map(|input| input.file) {
+            let (_, users) = self.files.entry(file.digest).or_insert_with(|| {
+                self.last_number += 1;
+                let queued = QueuedFile {
+                    has_failed: false,
+                    priority: Reverse(template.policy.priority),
+                    number: self.last_number,
+                    file,
+                };
+                if cache.is_stored(file.digest) {
+                    cache.insert_pinned(file);
+                    self.pinned.insert(queued);
+                } else {
+                    self.missing.insert(queued);
+                }
+                (queued, 0)
+            });
+            *users += 1;
+        }
+    }
+
+    /// Undoes [`ReserveInputs::add`].
+    pub fn remove(&mut self, cache: &mut Cache, entry: &ReserveEntry) {
+        let entries = self.templates.remove(&entry.assigned.template).unwrap_or(0);
+        if entries > 1 {
+            self.templates.insert(entry.assigned.template, entries - 1);
+        }
+        let shared = (entries == 1)
+            .then_some(&*entry.template)
+            .into_iter()
+            .flat_map(Template::files);
+        for digest in shared
+            .chain(entry.assigned.body.files())
+            .map(|input| input.file.digest)
+        {
+            let Some((queued, users)) = self.files.get_mut(&digest) else {
+                continue;
+            };
+            *users -= 1;
+            if *users == 0 {
+                // A download cannot be cancelled, so it keeps its place in `fetching`.
+                self.missing.remove(queued);
+                if self.pinned.remove(queued) {
+                    cache.unpin(digest);
+                }
+                self.files.remove(&digest);
+            }
+        }
+    }
+
+    /// Unpins all files.
+    pub fn release(self, cache: &mut Cache) {
+        self.pinned
+            .iter()
+            .for_each(|queued| cache.unpin_as_oldest(queued.file.digest));
+    }
+
+    /// Ends the pause that a lost link has caused.
+    pub fn resume(&mut self) {
+        self.paused_until = Time(0);
+    }
+
+    fn fetch_next(&mut self, cache: &mut Cache, link: LinkId, out: &mut Vec<Effect>) {
+        let mut bytes: u64 = self.fetching.iter().map(|queued| queued.file.bytes).sum();
+        while bytes < FETCHING_BYTES
+            && self.fetching.len() < FETCHING_FILES_MAX
+            && let Some(&next @ QueuedFile { file, .. }) = self.missing.first()
+            && (cache.is_pinned(file.digest) || cache.can_spare(file.bytes))
+        {
+            self.missing.remove(&next);
+            self.pinned.insert(next);
+            if cache.request_pinned(file, link) {
+                cache.raise_urgency(file.digest, Urgency::Background);
+                out.extend(cache.fetch_from(link, file.digest));
+            }
+            if !cache.is_stored(file.digest) {
+                self.fetching.insert(next);
+                bytes += file.bytes;
+            }
+        }
+    }
+
+    fn note_finished_fetches(&mut self, now: Time, cache: &mut Cache) {
+        for queued in std::mem::take(&mut self.fetching) {
+            let digest = queued.file.digest;
+            if cache.is_being_fetched(digest) {
+                self.fetching.insert(queued);
+            } else if !cache.is_stored(digest)
+                && self.pinned.remove(&queued)
+                && let Some((known, _)) = self.files.get_mut(&digest)
+            {
+                cache.unpin(digest);
+                if std::mem::replace(&mut known.has_failed, true) {
+                    self.paused_until = now + PAUSE;
+                }
+                self.missing.insert(*known);
+            }
+        }
+    }
+
+    /// Unpins the later half of the files. Returns whether there were any.
+    fn give_up_half(&mut self, now: Time, cache: &mut Cache) -> bool {
+        let count = self.pinned.len().div_ceil(2);
+        for queued in std::iter::from_fn(|| self.pinned.pop_last()).take(count) {
+            cache.unpin_as_oldest(queued.file.digest);
+            self.missing.insert(queued);
+            (self.paused_until, self.kept_until) = (now + PAUSE, now + FULL_DISK_RETRY);
+        }
+        count > 0
+    }
+}
+
+/// No further download starts while this many bytes are under way. A leased task may have to share
+/// the link with these bytes.
+const FETCHING_BYTES: u64 = 8 << 20;
+const FETCHING_FILES_MAX: usize = 64;
+/// The pause after a repeated failure, or after the cache was full.
+const PAUSE: Span = Span::secs(60);
+/// The time within which a download that found the disk full is repeated.
+const FULL_DISK_RETRY: Span = Span::secs(3);

@@ -1,0 +1,267 @@
+//! Restarts tasks that lose their worker or are interrupted while their master is away.
+//!
+//! Only the master numbers attempts, so all runs at the site share one attempt number, and the
+//! master gets one result for them. A checkpoint is therefore kept outside the spooled results for
+//! as long as the site continues from it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_proto::outcome::{Failure, Loss, RunResult};
+use muster_proto::task::EXIT_CODE_RESTART;
+use muster_proto::wire::{Assigned, ReserveBatch};
+use muster_proto::{AttemptId, MasterId, Span, TaskKey};
+
+use crate::attempts::leases::Lease;
+use crate::durable::reserves::{ReserveEntry, ReserveEvent, SavedRun};
+use crate::links::parent_links::ParentLinks;
+use crate::{Effect, Foreman, Spool, SpooledResult};
+
+/// Whether the site must find a worker for a lease by itself, instead of returning it.
+pub(crate) fn is_kept_at_site(
+    spool: &Spool,
+    parents: &ParentLinks,
+    key: TaskKey,
+    lease: &Lease,
+) -> bool {
+    let is_suitable = || {
+        lease.assigned().is_none_or(|task| {
+            task.template.suits_reserve()
+                && task
+                    .body
+                    .progress
+                    .as_ref()
+                    .is_none_or(|progress| !progress.is_counted)
+        })
+    };
+    spool.reserves.by_master.contains_key(&key.master)
+        && parents.link_to(key.master).is_none()
+        && !lease.is_revoked
+        && !lease.is_ahead()
+        && is_suitable()
+}
+
+impl Foreman {
+    /// Records the runs that were lost while their master is away, and queues their tasks again.
+    pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
+        for (key, lease, loss) in std::mem::take(&mut self.leases.unreported_losses) {
+            let attempt = AttemptId {
+                key,
+                attempt_no: lease.attempt_no,
+            };
+            if let Some(entry) = self.entry_to_restart(attempt, Some(&lease)) {
+                self.restart(key.master, entry, Some(loss), out);
+            }
+        }
+    }
+
+    /// Continues the interrupted tasks of absent masters. Returns the results to spool.
+    pub(crate) fn settle_reserved(
+        &mut self,
+        mut results: Vec<SpooledResult>,
+        out: &mut Vec<Effect>,
+    ) -> Vec<SpooledResult> {
+        if !self.reserves.is_empty() || !self.stored_reserves().saved.is_empty() {
+            results.retain(|result| !self.continue_interrupted(result, out));
+            results
+                .iter_mut()
+                .for_each(|result| self.merge_saved(result));
+        }
+        results
+    }
+
+    /// Removes the entries of tasks whose results are about to be spooled.
+    pub(crate) fn remove_finished_entries(
+        &mut self,
+        results: &[SpooledResult],
+        out: &mut Vec<Effect>,
+    ) {
+        for master in self.masters_with_reserve() {
+            let attempts = results.iter().map(|result| result.attempt);
+            let own = attempts.filter(|attempt| {
+                attempt.key.master == master && self.entry_of(*attempt).is_some()
+            });
+            self.remove_entries(master, own.map(|attempt| attempt.key.task).collect(), out);
+        }
+    }
+
+    /// Whether a child reports an interruption that the site has already continued from, or that is
+    /// of no use because the attempt was restarted.
+    pub(crate) fn is_outdated_interruption(
+        &self,
+        attempt: AttemptId,
+        child: muster_sched::ChildId,
+        ran: &RunResult,
+    ) -> bool {
+        let stored = self.stored_reserves();
+        if !ran.is_interrupted()
+            || ran.interruption.is_none()
+            || self.leases.arrivals.contains(attempt)
+        {
+            return false;
+        }
+        let saved = stored.saved.get(&attempt).map(|saved| &*saved.ran);
+        if self.leases.is_leased(attempt, child) {
+            saved.is_some_and(|saved| {
+                saved.worker == ran.worker && saved.checkpoint() == ran.checkpoint()
+            })
+        } else {
+            (stored.has_run(attempt) || self.entry_of(attempt).is_some())
+                && saved_time(ran) <= saved.map_or(Span::ZERO, saved_time)
+        }
+    }
+
+    /// Returns the checkpoints that the site no longer continues from, as results for their masters.
+    pub(crate) fn abandoned_checkpoints(&self) -> Vec<SpooledResult> {
+        let saved = self.stored_reserves().saved.iter().filter(|(attempt, _)| {
+            self.awaited.is_none()
+                && !self.leases.has_lease(**attempt)
+                && self.entry_of(**attempt).is_none()
+                && !self.has_result(**attempt)
+        });
+        saved
+            .map(|(attempt, saved)| SpooledResult {
+                attempt: *attempt,
+                ran: Arc::clone(&saved.ran),
+            })
+            .collect()
+    }
+
+    /// Queues an interrupted task again with its new checkpoint. Returns whether it has.
+    fn continue_interrupted(&mut self, result: &SpooledResult, out: &mut Vec<Effect>) -> bool {
+        let (attempt, key, ran) = (result.attempt, result.attempt.key, &result.ran);
+        if !ran.is_interrupted() || ran.interruption.is_none() {
+            return false;
+        }
+        let entry = self.entry_to_restart(attempt, self.leases.by_task.get(&key));
+        let Some(mut entry) = entry.filter(|entry| entry.template.checkpoint) else {
+            return false;
+        };
+        let previous = entry
+            .assigned
+            .body
+            .checkpoint()
+            .cloned()
+            .unwrap_or_default();
+        let (gained, interval) = (
+            saved_time(ran) - previous.run_time,
+            entry.template.checkpoint_interval,
+        );
+        let is_planned = previous.is_periodic_stop(interval, ran)
+            || gained > Span::ZERO && ran.result == Err(Failure::Exit(EXIT_CODE_RESTART));
+        entry
+            .assigned
+            .body
+            .progress
+            .get_or_insert_default()
+            .checkpoint = Some(previous.after_interruption(interval, ran));
+        self.end_finished_lease(attempt, ran, out);
+        self.restart(
+            key.master,
+            entry,
+            (!is_planned).then_some(Loss::Evicted),
+            out,
+        );
+        let mut unneeded = Some(Arc::clone(ran));
+        let earlier = self.stored_reserves().saved.get(&attempt);
+        // After a crash, the entry may already have a checkpoint whose own record was lost.
+        if saved_time(ran) > earlier.map_or(Span::ZERO, |earlier| saved_time(&earlier.ran)) {
+            let unreported_time =
+                earlier.map_or(gained, |earlier| earlier.unreported_time + gained);
+            unneeded = earlier.map(|earlier| Arc::clone(&earlier.ran));
+            let saved = SavedRun {
+                ran: Arc::clone(ran),
+                unreported_time,
+            };
+            self.record_reserve(
+                key.master,
+                ReserveEvent::Saved(key.task, attempt.attempt_no, saved),
+                out,
+            );
+        }
+
+        unneeded
+            .iter()
+            .flat_map(|ran| ran.files())
+            .for_each(|file| self.cache.unpin(file.digest));
+        true
+    }
+
+    /// Makes the last run of an attempt stand for the earlier runs at this site too.
+    fn merge_saved(&mut self, result: &mut SpooledResult) {
+        let Some(mut saved) = self.stored_reserves().saved.get(&result.attempt).cloned() else {
+            return;
+        };
+        if !result.ran.is_interrupted() {
+            Arc::make_mut(&mut result.ran).measured.wall += saved.unreported_time;
+        } else if saved_time(&result.ran) < saved_time(&saved.ran) {
+            std::mem::swap(&mut result.ran, &mut saved.ran);
+        }
+        saved
+            .ran
+            .files()
+            .for_each(|file| self.cache.unpin(file.digest));
+    }
+
+    /// Returns the description of an attempt that the site may run again by itself.
+    fn entry_to_restart(&self, attempt: AttemptId, lease: Option<&Lease>) -> Option<ReserveEntry> {
+        let (AttemptId { key, attempt_no }, parents) = (attempt, &self.links.parents);
+        let may_restart = parents.link_to(key.master).is_none()
+            && lease.is_none_or(|lease| {
+                lease.attempt_no == attempt_no
+                    && is_kept_at_site(self.journal.spool(), parents, key, lease)
+            });
+        if !may_restart {
+            return None;
+        }
+        let leased = lease.and_then(Lease::assigned).map(|task| ReserveEntry {
+            assigned: Assigned {
+                task: key.task,
+                attempt_no,
+                template: task.template_id,
+                body: task.body.clone(),
+            },
+            template: Arc::clone(&task.template),
+        });
+        self.entry_of(attempt).cloned().or(leased)
+    }
+
+    fn entry_of(&self, attempt: AttemptId) -> Option<&ReserveEntry> {
+        self.stored_reserves()
+            .entry(attempt.key)
+            .filter(|entry| entry.assigned.attempt_no == attempt.attempt_no)
+    }
+
+    fn restart(
+        &mut self,
+        master: MasterId,
+        entry: ReserveEntry,
+        loss: Option<Loss>,
+        out: &mut Vec<Effect>,
+    ) {
+        let Assigned {
+            task,
+            attempt_no,
+            template,
+            ..
+        } = entry.assigned;
+        if let Some(loss) = loss {
+            self.record_reserve(master, ReserveEvent::Lost(task, attempt_no, loss), out);
+        }
+        let batch = ReserveBatch {
+            templates: BTreeMap::from([(template, entry.template)]),
+            tasks: vec![entry.assigned],
+        };
+        self.add_entries(master, batch, out);
+        if let Some(reserve) = self.reserves.by_master.get_mut(&master) {
+            reserve.pending.push(task);
+        }
+        self.leases.needs_turn = true;
+    }
+}
+
+/// Returns the run time that the checkpoint of a run holds, or zero.
+fn saved_time(ran: &RunResult) -> Span {
+    ran.checkpoint()
+        .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
+}

@@ -1,0 +1,278 @@
+//! A site runs its reserve while its master is away, and restarts lost runs by itself (F8).
+
+use std::sync::Arc;
+
+use muster_foreman::{ForemanInput, SiteRules, SiteState};
+use muster_proto::limits::{RESERVE_LIFETIME, SETTLE};
+use muster_proto::machine::{FetchResult, Input, Relation, Urgency};
+use muster_proto::outcome::{AttemptEnd, Failure, Interruption, Loss};
+use muster_proto::task::{Checkpoint, TaskBody};
+use muster_proto::wire::{
+    Assigned, DrainChange, DrainWindow, Drains, Frame, Inventory, Reserve, ReserveBatch,
+};
+use muster_proto::{Epoch, LinkId, Role, Span, TaskId, TemplateId};
+use muster_testkit::samples::{attempt, input, offer};
+
+use crate::harness::{Harness, MASTER, digest, first, peer, ran, reports, summarize};
+
+#[test]
+fn a_reserve_runs_only_from_the_loss_of_the_link_until_its_return() {
+    let (mut harness, master, worker) = site();
+    reserve(&mut harness, master, &[1, 2, 3, 4], &[]);
+    harness.receive(
+        master,
+        Reserve {
+            withdrawn: vec![TaskId(1)],
+            ..enabled()
+        },
+    );
+    harness.advance(Span::secs(60));
+    assert_eq!(harness.take_summary(worker).assigned, []);
+
+    harness.disconnect(master);
+    assert_eq!(harness.take_summary(worker).assigned, [first(2)]);
+
+    let master = harness.connect_parent("m1");
+    let frames = harness.take_frames(master);
+    assert_eq!(summarize(&frames).held, [first(2)]);
+    assert_eq!(
+        inventory(&frames).reserved,
+        [attempt(first(3)), attempt(first(4))]
+    );
+    harness.finish(worker, first(2), &[]);
+    assert_eq!(harness.take_summary(worker).assigned, []);
+}
+
+#[test]
+fn inputs_wait_for_an_idle_link_and_a_task_without_its_inputs_does_not_start() {
+    let (mut harness, master, worker) = site();
+    harness.assign(master, MASTER, 1, &[first(1)], &[1]);
+    reserve(&mut harness, master, &[2], &[2]);
+    reserve(&mut harness, master, &[3], &[3]);
+    assert_eq!(harness.fetches, [(master, digest(1))]);
+
+    harness.finish_fetch(master, 1, FetchResult::Stored);
+    assert_eq!(harness.urgencies[&digest(2)], Urgency::Background);
+    harness.finish_fetch(master, 3, FetchResult::Stored);
+    harness.disconnect(master);
+    harness.finish(worker, first(1), &[]);
+
+    assert_eq!(harness.take_summary(worker).assigned, [first(1), first(3)]);
+}
+
+#[test]
+fn a_full_disk_takes_the_inputs_of_the_reserve() {
+    let (mut harness, master, _) = site();
+    reserve(&mut harness, master, &[2], &[2]);
+    harness.finish_fetch(master, 2, FetchResult::Stored);
+
+    harness.assign(master, MASTER, 1, &[first(1)], &[1]);
+    harness.finish_fetch(master, 1, FetchResult::DiskFull);
+
+    assert_eq!(harness.forgotten, [digest(2)]);
+}
+
+#[test]
+fn a_lost_run_is_restarted_twice_unless_it_has_side_effects() {
+    for (side_effects, runs) in [(false, 3), (true, 1)] {
+        let (mut harness, master, worker) = site();
+        harness.template.side_effects = side_effects;
+        harness.assign(master, MASTER, 1, &[first(1)], &[]);
+        harness.disconnect(master);
+
+        for _ in 0..runs {
+            assert_eq!(harness.take_summary(worker).assigned, [first(1)]);
+            harness.lose(worker, first(1), Loss::Evicted);
+        }
+
+        assert_eq!(harness.take_summary(worker).assigned, []);
+        let mut harness = restart(harness);
+        let master = harness.connect_parent("m1");
+        let lost = inventory(&harness.take_frames(master)).lost;
+        assert_eq!(lost.len(), if side_effects { 0 } else { 3 });
+    }
+}
+
+#[test]
+fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_result() {
+    for (last_end, saved, wall) in [
+        (AttemptEnd::Ran(ran(Ok(()), &[])), None, 71),
+        (AttemptEnd::Lost(Loss::Evicted), Some(70), 1),
+    ] {
+        let (mut harness, master, worker) = site();
+        harness.template.checkpoint = true;
+        reserve(&mut harness, master, &[1], &[]);
+        harness.disconnect(master);
+
+        for seconds in [30, 70] {
+            harness.take_frames(worker);
+            harness.receive(worker, reports(first(1), interrupted(seconds)));
+            harness.tick();
+            let [Frame::Ack(_), Frame::Assign(next)] = &harness.take_frames(worker)[..] else {
+                panic!("the acknowledgement precedes the next run");
+            };
+            assert_eq!(next.tasks[0].body.saved_time(), Span::secs(seconds));
+        }
+        harness.receive(worker, reports(first(1), last_end));
+        harness.tick();
+        let master = harness.connect_parent("m1");
+        harness.tick();
+
+        assert_eq!(harness.take_summary(master).ran, [first(1)]);
+        let result = &harness.foreman.spool().results[&attempt(first(1))];
+        assert_eq!(
+            result.checkpoint().map(|checkpoint| checkpoint.run_time),
+            saved.map(Span::secs)
+        );
+        assert_eq!(result.measured.wall, Span::secs(wall));
+    }
+}
+
+#[test]
+fn a_restarted_foreman_waits_for_its_workers_and_keeps_the_drains() {
+    let (mut harness, master, _) = site();
+    reserve(&mut harness, master, &[1, 2, 3], &[]);
+    let windows = vec![DrainWindow {
+        name: "w2".to_owned(),
+        begins_ms: 0,
+        ends_ms: u64::MAX,
+    }];
+    harness.receive(
+        master,
+        Drains {
+            master: MASTER,
+            change: DrainChange::All,
+            windows,
+        },
+    );
+    harness.disconnect(master);
+
+    let mut harness = restart(harness);
+    let [drained, idle] = ["w2", "w3"].map(|name| harness.add_worker(name, 1));
+    let busy = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
+    harness.receive(busy, offer(1));
+    harness.list_held(busy, &[first(1)]);
+    harness.advance(SETTLE);
+
+    let assigned = [drained, idle, busy].map(|worker| harness.take_summary(worker).assigned);
+    assert_eq!(assigned, [vec![], vec![first(2)], vec![]]);
+}
+
+#[test]
+fn a_reserve_expires_a_day_after_the_last_contact_even_across_a_restart() {
+    let (mut harness, master, _) = site();
+    reserve(&mut harness, master, &[1, 2], &[]);
+    harness.advance(RESERVE_LIFETIME);
+    harness.disconnect(master);
+    harness.advance(RESERVE_LIFETIME - Span::secs(1));
+    let mut harness = restart(harness);
+    assert_eq!(harness.foreman.spool().reserved_count(), 2);
+
+    harness.advance(Span::secs(1));
+
+    assert_eq!(harness.foreman.spool().reserved_count(), 0);
+}
+
+#[test]
+fn a_closed_site_keeps_its_reserve_for_later_and_a_stopped_site_drops_it() {
+    for (state, runs) in [
+        (SiteState::Closed, true),
+        (SiteState::Stopped, false),
+        (SiteState::Leaving, false),
+    ] {
+        let (mut harness, master, worker) = site();
+        reserve(&mut harness, master, &[1], &[]);
+        set_rules(&mut harness, state);
+        harness.disconnect(master);
+        assert_eq!(harness.take_summary(worker).assigned, []);
+
+        set_rules(&mut harness, SiteState::Open);
+
+        assert_eq!(harness.take_summary(worker).assigned == [first(1)], runs);
+    }
+}
+
+/// Returns a foreman with an empty reserve, the link to its master, and a one-core worker.
+fn site() -> (Harness, LinkId, LinkId) {
+    let mut harness = Harness::new();
+    set_rules(&mut harness, SiteState::Open);
+    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
+    harness.receive(master, enabled());
+    harness.advance(SETTLE);
+    (harness, master, worker)
+}
+
+fn restart(harness: Harness) -> Harness {
+    let mut harness = harness.restart();
+    set_rules(&mut harness, SiteState::Open);
+    harness
+}
+
+fn set_rules(harness: &mut Harness, state: SiteState) {
+    harness.input(Input::Local(ForemanInput::Rules(SiteRules {
+        state,
+        reserve: Span::secs(3_600),
+        ..SiteRules::default()
+    })));
+    harness.tick();
+}
+
+fn enabled() -> Reserve {
+    Reserve {
+        master: MASTER,
+        epoch: Epoch(1),
+        is_enabled: true,
+        ..Reserve::default()
+    }
+}
+
+fn reserve(harness: &mut Harness, master: LinkId, tasks: &[u64], files: &[u8]) {
+    let added = batch(harness, tasks, files);
+    harness.receive(master, Reserve { added, ..enabled() });
+    harness.tick();
+}
+
+pub fn batch(harness: &Harness, tasks: &[u64], files: &[u8]) -> ReserveBatch {
+    let body = TaskBody {
+        inputs: files.iter().copied().map(input).collect(),
+        ..TaskBody::default()
+    };
+    let tasks = tasks
+        .iter()
+        .copied()
+        .map(first)
+        .map(|(task, attempt_no)| Assigned {
+            task,
+            attempt_no,
+            template: TemplateId(1),
+            body: body.clone(),
+        });
+    ReserveBatch {
+        templates: [(TemplateId(1), Arc::new(harness.template.clone()))].into(),
+        tasks: tasks.collect(),
+    }
+}
+
+fn interrupted(saved_seconds: u64) -> AttemptEnd {
+    let mut ran = ran(Err(Failure::Cancelled), &[]);
+    let checkpoint = Checkpoint {
+        run_time: Span::secs(saved_seconds),
+        ..Checkpoint::default()
+    };
+    Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption {
+        checkpoint: Some(checkpoint),
+    }));
+    AttemptEnd::Ran(ran)
+}
+
+/// Joins the parts of an inventory that are about the reserve.
+fn inventory(frames: &[Frame]) -> Inventory {
+    let mut whole = Inventory::default();
+    for frame in frames {
+        if let Frame::Inventory(part) = frame {
+            whole.reserved.extend(&part.reserved);
+            whole.lost.extend(&part.lost);
+        }
+    }
+    whole
+}

@@ -1,0 +1,324 @@
+//! Gives each site a reserve: waiting tasks that it may start while the master is away (F8).
+//!
+//! This module tracks the sites and reconciles their reserves after a reconnect. `plan` decides
+//! which site should hold which task, `deal` records and sends the changes, and `started` turns an
+//! entry into an ordinary attempt once its site has run it. The entries are in `durable::reserves`.
+//!
+//! Correctness does not depend on this table. A result from a reserve is judged like any other late
+//! result, so a master that has forgotten an entry still records exactly one outcome.
+
+mod deal;
+mod plan;
+mod started;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::limits::{RESERVE_LIFETIME, RESERVED_TASKS_MAX};
+use muster_proto::machine::Deadline;
+use muster_proto::wire::{Inventory, ReserveOffer, ReserveState, ReserveStatus};
+use muster_proto::{AttemptNo, LinkId, Peer, Span, TaskId, Time};
+use muster_sched::{ChildId, ReserveHint, Scheduler};
+
+use crate::DurableState;
+use plan::{PlanTimer, SiteSummary};
+
+/// Whether a master gives reserves to the sites that ask for them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReservePolicy {
+    /// The master gives reserves.
+    #[default]
+    Give,
+    /// The project's owner has switched reserves off.
+    SwitchedOff,
+    /// The master may never return for the results, because its state is not durable.
+    NotDurable,
+}
+
+/// The live state of the reserves.
+#[derive(Debug, Default)]
+pub(crate) struct Reserves {
+    pub policy: ReservePolicy,
+    /// Until this time the master gives no reserves, because it is being stopped.
+    suspended_until: Option<Time>,
+    /// The connected foremen, and the disconnected foremen that may hold a reserve.
+    sites: BTreeMap<Peer, ReserveSite>,
+    /// Entries that are removed from the table at the end of this turn.
+    ended: BTreeSet<TaskId>,
+    timer: PlanTimer,
+}
+
+#[derive(Debug, Default)]
+struct ReserveSite {
+    connection: Option<(ChildId, LinkId)>,
+    /// When the link was lost. It is `None` once the reserve is reconciled with a new inventory.
+    absent_since: Option<Time>,
+    offer: Option<ReserveOffer>,
+    /// The entries that the site's inventory has listed so far.
+    listed: BTreeSet<(TaskId, AttemptNo)>,
+    /// Whether the site was last told, on its present link, that its reserve is enabled.
+    told_enabled: Option<bool>,
+    /// Withdrawals that are sent at the end of this turn.
+    withdrawn: Vec<TaskId>,
+    planned: SiteSummary,
+    /// The number of reserved tasks that had their inputs at the site's last status.
+    ready_tasks: u64,
+}
+
+impl ReserveSite {
+    /// Returns the site's connection, if its reserve is reconciled.
+    fn reconciled(&self) -> Option<(ChildId, LinkId)> {
+        self.connection.filter(|_| self.absent_since.is_none())
+    }
+}
+
+impl Reserves {
+    /// Starts with all holders of a recorded reserve as disconnected.
+    pub fn of(now: Time, state: &DurableState) -> Reserves {
+        let holders = BTreeSet::from_iter(state.reserves.iter().map(|(_, entry)| &*entry.holder));
+        let absent = || ReserveSite {
+            absent_since: Some(now),
+            ..ReserveSite::default()
+        };
+        Reserves {
+            sites: holders
+                .into_iter()
+                .map(|holder| (holder.clone(), absent()))
+                .collect(),
+            ..Reserves::default()
+        }
+    }
+
+    /// Notes the new link of a foreman.
+    pub fn connect(&mut self, now: Time, foreman: &Peer, child: ChildId, link: LinkId) {
+        let site = ReserveSite {
+            connection: Some((child, link)),
+            absent_since: Some(now),
+            ..ReserveSite::default()
+        };
+        self.sites.insert(foreman.clone(), site);
+    }
+
+    /// Moves the reserve of a lost foreman to the end of the queue.
+    pub fn disconnect(
+        &mut self,
+        now: Time,
+        state: &DurableState,
+        sched: &mut Scheduler,
+        link: LinkId,
+    ) {
+        let Some((foreman, site)) = self.site_at(link) else {
+            return;
+        };
+        (site.connection, site.absent_since) = (None, Some(now));
+        // The last withdrawals may not have reached the site.
+        let mut may_hold = site.told_enabled == Some(true);
+        let foreman = foreman.clone();
+        for (task, _) in state.reserves.held_by(&foreman) {
+            may_hold = true;
+            sched.set_reserve_hint(state.key(task), Some(ReserveHint::Last));
+        }
+        if !may_hold {
+            self.sites.remove(&foreman);
+        }
+    }
+
+    /// Gives up the reserve of a disconnected site that will not return.
+    pub fn forget_site(&mut self, state: &DurableState, name: &str) {
+        self.forget_absent(state, |foreman, _| foreman.site == name);
+    }
+
+    /// Notes which reserve the foreman at `link` asks for.
+    pub fn set_offer(&mut self, link: LinkId, offer: Option<&ReserveOffer>) {
+        if let Some((_, site)) = self.site_at(link) {
+            site.offer = offer.cloned();
+            self.request_plan();
+        }
+    }
+
+    /// Keeps the entries that both the table and a site's inventory have, and withdraws the others.
+    pub fn reconcile(
+        &mut self,
+        state: &DurableState,
+        sched: &mut Scheduler,
+        link: LinkId,
+        inventory: &Inventory,
+    ) {
+        let Some((foreman, site)) = self
+            .site_at(link)
+            .filter(|(_, site)| site.absent_since.is_some())
+        else {
+            return;
+        };
+        let own = inventory
+            .reserved
+            .iter()
+            .filter(|attempt| attempt.key.master == state.master);
+        let room = (2 * RESERVED_TASKS_MAX).saturating_sub(site.listed.len());
+        site.listed.extend(
+            own.take(room)
+                .map(|attempt| (attempt.key.task, attempt.attempt_no)),
+        );
+        if !(inventory.last && inventory.settled) {
+            return;
+        }
+        let (kept, missing): (Vec<_>, Vec<_>) = state
+            .reserves
+            .held_by(foreman)
+            .partition(|entry| site.listed.remove(entry));
+        site.withdrawn = std::mem::take(&mut site.listed)
+            .into_iter()
+            .map(|(task, _)| task)
+            .collect();
+        site.absent_since = None;
+        self.ended.extend(missing.into_iter().map(|(task, _)| task));
+        for (task, _) in kept {
+            self.mark(state, sched, task);
+        }
+        self.request_plan();
+    }
+
+    /// Tells the scheduler where a queued task is reserved, if it is.
+    pub fn mark(&self, state: &DurableState, sched: &mut Scheduler, task: TaskId) {
+        let Some(entry) = state.reserves.get(task) else {
+            return;
+        };
+        let has_inputs = state
+            .open
+            .get(&task)
+            .is_some_and(|open| open.body.files().next().is_some());
+        let hint = match self
+            .sites
+            .get(&*entry.holder)
+            .and_then(ReserveSite::reconciled)
+        {
+            Some((child, _)) if has_inputs => ReserveHint::InputsAt(child),
+            Some(_) => ReserveHint::Anywhere,
+            None => ReserveHint::Last,
+        };
+        sched.set_reserve_hint(state.key(task), Some(hint));
+    }
+
+    /// Takes a task out of its reserve, if it is in one.
+    pub fn withdraw(&mut self, state: &DurableState, task: TaskId) {
+        if let Some(entry) = state.reserves.get(task)
+            && self.ended.insert(task)
+            && let Some(site) = self.sites.get_mut(&*entry.holder)
+        {
+            site.withdrawn.push(task);
+        }
+    }
+
+    /// Withdraws all reserves, because the master is about to be stopped.
+    pub fn suspend(&mut self, now: Time) {
+        self.suspended_until = Some(now + SUSPENSION);
+    }
+
+    /// Asks for a new plan soon, because tasks, workers or rules have changed.
+    pub fn request_plan(&mut self) {
+        self.timer.request();
+    }
+
+    /// Notes what a foreman's status says about its reserve.
+    pub fn note_status(&mut self, link: LinkId, reported: &[ReserveStatus]) {
+        if let Some((_, site)) = self.site_at(link) {
+            site.ready_tasks = reported
+                .iter()
+                .map(|reserve| reserve.ready_tasks)
+                .max()
+                .unwrap_or(0);
+        }
+    }
+
+    /// Says for each foreman how long it could continue without the master.
+    pub fn statuses(&self, state: &DurableState, sched: &Scheduler) -> Vec<ReserveStatus> {
+        let mut counts: BTreeMap<&Peer, u64> = BTreeMap::new();
+        for (_, entry) in state.reserves.iter() {
+            *counts.entry(&entry.holder).or_default() += 1;
+        }
+        let drained = sched.drained_names();
+        let describe = |(foreman, site): (&Peer, &ReserveSite)| {
+            let tasks = counts.get(foreman).copied().unwrap_or(0);
+            let ready_tasks = site.ready_tasks.min(tasks);
+            let state = match self.obstacle(foreman, site, &drained) {
+                Some(obstacle) => obstacle,
+                None if tasks > 0 => ReserveState::Held,
+                None => site.planned.obstacle.unwrap_or(ReserveState::NoTasks),
+            };
+            let span = site
+                .planned
+                .time_per_task
+                .map(|each| Span(each.0.saturating_mul(ready_tasks)));
+            ReserveStatus {
+                site: foreman.site.clone(),
+                state,
+                tasks,
+                ready_tasks,
+                span,
+            }
+        };
+        self.sites.iter().map(describe).collect()
+    }
+
+    pub fn deadline(&self) -> Option<Deadline> {
+        let at = self
+            .timer
+            .due()
+            .into_iter()
+            .chain(self.suspended_until)
+            .min()?;
+        Some(Deadline {
+            at,
+            why: "the reserves of sites are refilled",
+        })
+    }
+
+    /// Returns why a site gets no reserve, whichever tasks are waiting.
+    fn obstacle(
+        &self,
+        foreman: &Peer,
+        site: &ReserveSite,
+        drained: &[String],
+    ) -> Option<ReserveState> {
+        Some(match self.policy {
+            _ if site.connection.is_none() => ReserveState::Disconnected,
+            ReservePolicy::SwitchedOff => ReserveState::SwitchedOff,
+            ReservePolicy::NotDurable => ReserveState::NotDurable,
+            ReservePolicy::Give if site.offer.is_none() => ReserveState::NoRule,
+            ReservePolicy::Give if self.suspended_until.is_some() => ReserveState::SwitchedOff,
+            ReservePolicy::Give
+                if drained.contains(&foreman.site) || drained.contains(&foreman.name) =>
+            {
+                ReserveState::Drained
+            }
+            ReservePolicy::Give => return None,
+        })
+    }
+
+    fn expire(&mut self, now: Time, state: &DurableState) {
+        self.suspended_until.take_if(|until| *until <= now);
+        self.forget_absent(state, |_, since| now.since(since) >= RESERVE_LIFETIME);
+    }
+
+    fn forget_absent(&mut self, state: &DurableState, is_gone: impl Fn(&Peer, Time) -> bool) {
+        self.sites.retain(|foreman, site| {
+            let is_gone = site.connection.is_none()
+                && site
+                    .absent_since
+                    .is_some_and(|since| is_gone(foreman, since));
+            if is_gone {
+                self.ended
+                    .extend(state.reserves.held_by(foreman).map(|(task, _)| task));
+            }
+            !is_gone
+        });
+    }
+
+    fn site_at(&mut self, link: LinkId) -> Option<(&Peer, &mut ReserveSite)> {
+        self.sites
+            .iter_mut()
+            .find(|(_, site)| site.connection.is_some_and(|(_, own)| own == link))
+    }
+}
+
+/// How long reserves stay withdrawn if the command that stops the master is interrupted.
+const SUSPENSION: Span = Span::secs(10 * 60);

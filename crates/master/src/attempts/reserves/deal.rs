@@ -1,0 +1,217 @@
+//! Records the changes of the reserves at the end of a turn, and sends them to the sites.
+
+use std::sync::Arc;
+
+use muster_proto::limits::BATCH_MAX;
+use muster_proto::wire::{Reserve, ReserveBatch};
+use muster_proto::{LinkId, Peer, TaskId, Time};
+use muster_sched::{PoolTracker, send_after};
+
+use super::plan::Planner;
+use super::{ReserveSite, Reserves};
+use crate::attempts::Attempts;
+use crate::attempts::leases::Leases;
+use crate::journal::MasterJournal;
+use crate::users::drains::all_drains;
+use crate::{Effect, MasterEvent};
+
+impl Attempts {
+    /// Withdraws the entries of tasks that no longer wait, and refills the reserves if that is due.
+    pub fn update_reserves(
+        &mut self,
+        now: Time,
+        journal: &mut MasterJournal,
+        pools: &PoolTracker,
+        out: &mut Vec<Effect>,
+    ) {
+        let Leases {
+            reserves, sched, ..
+        } = &mut self.leases;
+        for key in sched.take_unreserved() {
+            reserves.withdraw(journal.state(), key.task);
+        }
+        reserves.expire(now, journal.state());
+        if reserves
+            .sites
+            .values()
+            .any(|site| site.offer.is_some() || site.told_enabled == Some(true))
+        {
+            reserves.switch_sites(journal, &sched.drained_names(), out);
+        }
+        reserves
+            .timer
+            .note_changes(reserves.ended.len(), sched.counts().ready);
+        self.leases.send_withdrawals(journal, out);
+
+        // During a recovery the queue is incomplete, so a plan would withdraw valid entries.
+        let Reserves { sites, timer, .. } = &mut self.leases.reserves;
+        if self.queues.recovery().is_some() || !sites.values().any(ReserveSite::takes_tasks) {
+            return timer.stop();
+        }
+        if !timer.take_due(now, journal.state().reserves.len()) {
+            return;
+        }
+        let plan = Planner::new(journal.state(), &self.leases, pools).plan();
+        self.leases.reserves.timer.note_plan(now, &plan);
+        for task in plan.withdrawn {
+            self.leases.reserves.withdraw(journal.state(), task);
+        }
+        self.leases.send_withdrawals(journal, out);
+        for (foreman, summary, added) in plan.sites {
+            if let Some(site) = self.leases.reserves.sites.get_mut(&foreman) {
+                site.planned = summary;
+            }
+            self.add_to_reserve(journal, &foreman, &added, out);
+        }
+    }
+
+    fn add_to_reserve(
+        &mut self,
+        journal: &mut MasterJournal,
+        foreman: &Peer,
+        tasks: &[TaskId],
+        out: &mut Vec<Effect>,
+    ) {
+        let (leases, variants) = (&mut self.leases, &self.queues.variants);
+        let Some((child, link)) = leases.children.find(foreman).filter(|_| !tasks.is_empty())
+        else {
+            return;
+        };
+        // A restarted master then waits for the site's inventory before it leases these tasks.
+        leases.record_lessee(journal, child, out);
+        variants.record_numbers(journal, out);
+        let state = journal.state();
+        let entries = tasks.iter().filter_map(|&task| {
+            let attempt = state.attempt(task, leases.number_attempt(state, task));
+            // An unused entry does not count as an attempt.
+            leases.tasks.or_default(task).returned += 1;
+            let assigned = leases.assigned(variants, attempt, state.open.get(&task)?);
+            let submitted = state
+                .templates
+                .get(&assigned.template)
+                .map(|shared| &shared.template);
+            let template = Arc::clone(submitted.or_else(|| variants.get(assigned.template))?);
+            Some((assigned, template))
+        });
+        for added in ReserveBatch::cut(entries) {
+            let attempts = added
+                .tasks
+                .iter()
+                .map(|task| (task.task, task.attempt_no))
+                .collect();
+            journal.record(MasterEvent::Reserved(foreman.clone(), attempts), out);
+            send(
+                journal,
+                link,
+                Reserve {
+                    is_enabled: true,
+                    added,
+                    ..Reserve::default()
+                },
+                out,
+            );
+        }
+        for task in tasks {
+            leases
+                .reserves
+                .mark(journal.state(), &mut leases.sched, *task);
+        }
+    }
+}
+
+impl Leases {
+    fn send_withdrawals(&mut self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
+        let mut ended = Vec::from_iter(std::mem::take(&mut self.reserves.ended));
+        // The record of an outcome has already removed its task from the table.
+        ended.retain(|task| journal.state().reserves.get(*task).is_some());
+        for task in &ended {
+            self.sched
+                .set_reserve_hint(journal.state().key(*task), None);
+        }
+        for tasks in ended.chunks(BATCH_MAX) {
+            journal.record(MasterEvent::Unreserved(tasks.to_vec()), out);
+        }
+        for site in self.reserves.sites.values_mut() {
+            let withdrawn = std::mem::take(&mut site.withdrawn);
+            if let Some((_, link)) = site.connection.filter(|_| site.told_enabled == Some(true)) {
+                for tasks in withdrawn.chunks(BATCH_MAX) {
+                    send(
+                        journal,
+                        link,
+                        Reserve {
+                            is_enabled: true,
+                            withdrawn: tasks.to_vec(),
+                            ..Reserve::default()
+                        },
+                        out,
+                    );
+                }
+            }
+        }
+    }
+}
+
+impl Reserves {
+    /// Tells sites whether they may hold a reserve, on a new link and after each change.
+    fn switch_sites(&mut self, journal: &MasterJournal, drained: &[String], out: &mut Vec<Effect>) {
+        let wanted = Vec::from_iter(
+            self.sites
+                .iter()
+                .map(|(foreman, site)| self.obstacle(foreman, site, drained).is_none()),
+        );
+        for ((foreman, site), is_enabled) in self.sites.iter_mut().zip(wanted) {
+            // A foreman that has never asked for a reserve may not know the frame.
+            if let Some((_, link)) = site.connection
+                && (site.offer.is_some() || site.told_enabled.is_some())
+                && site.told_enabled.replace(is_enabled) != Some(is_enabled)
+            {
+                send(
+                    journal,
+                    link,
+                    Reserve {
+                        is_enabled,
+                        ..Reserve::default()
+                    },
+                    out,
+                );
+                // The site's journal may hold drains that have ended in the meantime.
+                out.push(send_after(
+                    journal.last(),
+                    link,
+                    all_drains(journal.state()),
+                ));
+                if !is_enabled {
+                    self.ended.extend(
+                        journal
+                            .state()
+                            .reserves
+                            .held_by(foreman)
+                            .map(|(task, _)| task),
+                    );
+                }
+                self.timer.request();
+            }
+        }
+    }
+}
+
+impl ReserveSite {
+    /// Whether tasks can be added to the site's reserve now.
+    pub(super) fn takes_tasks(&self) -> bool {
+        self.told_enabled == Some(true) && self.reconciled().is_some()
+    }
+}
+
+/// Sends a change in order with the assignments.
+fn send(journal: &MasterJournal, link: LinkId, change: Reserve, out: &mut Vec<Effect>) {
+    let (master, epoch) = (journal.state().master, journal.state().epoch);
+    out.push(send_after(
+        journal.position().assign_after(),
+        link,
+        Reserve {
+            master,
+            epoch,
+            ..change
+        },
+    ));
+}

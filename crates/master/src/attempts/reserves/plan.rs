@@ -1,0 +1,414 @@
+//! Decides which site should hold which waiting task in its reserve.
+//!
+//! The planner goes through the queue in the order of service, and deals each task to the site that
+//! has the least work so far, measured in time. A task stays with its present holder unless that
+//! site is far ahead of another site, because moving a task sends its inputs again.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use muster_proto::limits::{
+    RESERVE_BYTES_MAX, RESERVED_PER_SLOT_UNMEASURED, RESERVED_TASK_BYTES_MAX, RESERVED_TASKS_MAX,
+};
+use muster_proto::task::{FileRef, Template};
+use muster_proto::wire::{ReserveOffer, ReserveState};
+use muster_proto::{Digest, LinkId, Peer, Role, Span, TaskId, TemplateId, Time};
+use muster_sched::{ChildId, ClassId, PoolTracker, QueueWalk};
+
+use crate::attempts::leases::Leases;
+use crate::{DurableState, OpenTask};
+
+/// The changes that bring the reserves up to date.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub withdrawn: Vec<TaskId>,
+    /// Each foreman with the tasks to add to its reserve.
+    pub sites: Vec<(Peer, SiteSummary, Vec<TaskId>)>,
+    /// The number of tasks that the planner has looked at.
+    steps: usize,
+    is_partial: bool,
+}
+
+/// What the last plan has found out about a site, for the status.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SiteSummary {
+    /// How long an average task of the reserve keeps the whole site busy, if that is known.
+    pub time_per_task: Option<Span>,
+    pub obstacle: Option<ReserveState>,
+}
+
+pub(super) struct Planner<'a> {
+    state: &'a DurableState,
+    leases: &'a Leases,
+    pools: &'a PoolTracker,
+    sites: Vec<SitePlan<'a>>,
+    template_weights: BTreeMap<TemplateId, usize>,
+}
+
+/// The reserve of one site, as far as it is planned.
+struct SitePlan<'a> {
+    foreman: &'a Peer,
+    child: ChildId,
+    link: LinkId,
+    offer: &'a ReserveOffer,
+    /// The planned work without and with GPUs, which run side by side.
+    filled: [Span; 2],
+    /// The planned work of each person.
+    by_person: BTreeMap<Option<&'a str>, Span>,
+    tasks: u64,
+    has_unmeasured: bool,
+    lacks_space: bool,
+    templates: BTreeSet<TemplateId>,
+    /// Templates whose inputs exceed the remaining space.
+    oversized: BTreeSet<TemplateId>,
+    description_bytes: usize,
+    inputs: HashSet<Digest>,
+    input_bytes: u64,
+    added: Vec<TaskId>,
+}
+
+/// What one task of a class means for a site that can run the class.
+#[derive(Clone, Copy)]
+struct Fit {
+    site: usize,
+    /// The index into [`SitePlan::filled`].
+    lane: usize,
+    run_time: Span,
+    is_measured: bool,
+    slots: u64,
+}
+
+impl<'a> Planner<'a> {
+    pub fn new(state: &'a DurableState, leases: &'a Leases, pools: &'a PoolTracker) -> Self {
+        let sites = leases
+            .reserves
+            .sites
+            .iter()
+            .filter(|(_, site)| site.takes_tasks());
+        let sites = sites.filter_map(|(foreman, site)| {
+            let (child, link) = site.connection?;
+            Some(SitePlan {
+                foreman,
+                child,
+                link,
+                offer: site.offer.as_ref()?,
+                filled: [Span::ZERO; 2],
+                by_person: BTreeMap::new(),
+                tasks: 0,
+                has_unmeasured: false,
+                lacks_space: false,
+                templates: BTreeSet::new(),
+                oversized: BTreeSet::new(),
+                description_bytes: 0,
+                inputs: HashSet::new(),
+                input_bytes: 0,
+                added: Vec::new(),
+            })
+        });
+        Planner {
+            state,
+            leases,
+            pools,
+            sites: sites.collect(),
+            template_weights: BTreeMap::new(),
+        }
+    }
+
+    /// Plans all reserves. Costs O(reserved tasks x sites).
+    pub fn plan(mut self) -> Plan {
+        let table = &self.state.reserves;
+        let of_absent = table
+            .iter()
+            .filter(|(_, entry)| self.index_of(&entry.holder).is_none())
+            .count();
+        let (mut plan, mut kept, mut added) = (Plan::default(), HashSet::new(), 0);
+        let mut fits_by_class = BTreeMap::new();
+        let mut walk = QueueWalk::new(&self.leases.sched);
+        while plan.steps < STEPS_MAX
+            && of_absent + kept.len() + added < RESERVED_TASKS_MAX
+            && let Some((key, class)) = walk.next()
+        {
+            // Reserves grow in steps, so that they cost little if tasks end as fast as they are dealt.
+            if added >= ADDED_MIN.max(table.len()) && table.len() + added < RESERVED_TASKS_MAX {
+                plan.is_partial = true;
+                break;
+            }
+            plan.steps += 1;
+            let holder = match table
+                .get(key.task)
+                .map(|entry| self.index_of(&entry.holder))
+            {
+                Some(None) => continue,
+                holder => holder.flatten(),
+            };
+            let fits: &Vec<Fit> = fits_by_class
+                .entry(class)
+                .or_insert_with(|| self.fits_of(class));
+            match self.deal(key.task, holder, fits) {
+                Some(site) if Some(site) == holder => drop(kept.insert(key.task)),
+                Some(site) => {
+                    added += 1;
+                    plan.withdrawn.extend(holder.map(|_| key.task));
+                    self.sites[site].added.push(key.task);
+                }
+                None if holder.is_none()
+                    && fits.iter().all(|fit| self.sites[fit.site].is_full(fit)) =>
+                {
+                    walk.skip_class(class)
+                }
+                None => {}
+            }
+        }
+        if !plan.is_partial {
+            let surplus = table.iter().filter(|(task, entry)| {
+                !kept.contains(task) && self.index_of(&entry.holder).is_some()
+            });
+            plan.withdrawn = surplus.map(|(task, _)| task).collect();
+        }
+        let finish =
+            |site: SitePlan<'_>| (site.foreman.clone(), site.summary(self.leases), site.added);
+        plan.sites = self.sites.into_iter().map(finish).collect();
+        plan
+    }
+
+    fn index_of(&self, foreman: &Peer) -> Option<usize> {
+        self.sites
+            .binary_search_by(|site| site.foreman.cmp(foreman))
+            .ok()
+    }
+
+    /// Returns the sites that may run a class without the master.
+    fn fits_of(&self, class: ClassId) -> Vec<Fit> {
+        let Leases {
+            sched, children, ..
+        } = self.leases;
+        let Some(tasks) = sched.describe_reservable(class) else {
+            return Vec::new();
+        };
+        let fit = |(index, site): (usize, &SitePlan<'_>)| {
+            let has_features = tasks.features.is_empty()
+                || children.featured_workers().any(|(child, worker)| {
+                    child == site.child
+                        && tasks
+                            .features
+                            .split(' ')
+                            .all(|feature| worker.features.contains(feature))
+                });
+            let (of_workers, of_pools) = sched.reserve_slots(class, site.child, site.offer);
+            let slots = u64::max(
+                if has_features { of_workers } else { 0 },
+                if self.pools.refuses(site.link, &tasks) {
+                    0
+                } else {
+                    of_pools
+                },
+            );
+            let (measured, span) = (sched.reserve_run_time(class, site.child), site.offer.span);
+            (slots > 0 && site.offer.people.allow_person(tasks.submitter.as_deref())).then(|| Fit {
+                site: index,
+                lane: (tasks.resources.gpus > 0).into(),
+                // Each slot gets one task, even if that task outlasts the reserve.
+                run_time: measured.map_or(
+                    Span(span.0.div_ceil(RESERVED_PER_SLOT_UNMEASURED)),
+                    |time| time.min(span),
+                ),
+                is_measured: measured.is_some(),
+                slots,
+            })
+        };
+        self.sites.iter().enumerate().filter_map(fit).collect()
+    }
+
+    /// Chooses the site for a task, and counts the task there.
+    fn deal(&mut self, task: TaskId, holder: Option<usize>, fits: &[Fit]) -> Option<usize> {
+        let (template, open) = self.state.described(task)?;
+        let weight = *self
+            .template_weights
+            .entry(open.template)
+            .or_insert_with(|| template.weight());
+        if !template.suits_reserve()
+            || weight + open.body.weight() > RESERVED_TASK_BYTES_MAX
+            || self.needs_master(task, open)
+        {
+            return None;
+        }
+        // Estimates of run times fluctuate, so a reserve shrinks later than it grows. It shrinks
+        // later still if the inputs of a withdrawn task would have to be sent again.
+        let kept_percent = if own_files(open).next().is_some() {
+            300
+        } else {
+            150
+        };
+        let mut candidates = Vec::new();
+        for fit in fits {
+            let site = &mut self.sites[fit.site];
+
+            let may_keep = Some(fit.site) == holder
+                && site.filled[fit.lane].0 < site.offer.span.0 * kept_percent / 100;
+            if (may_keep || !site.is_full(fit))
+                && !reads_other_site(self.state, open, site.foreman)
+                && site.has_space(template, open)
+            {
+                candidates.push((site.filled[fit.lane], fit));
+            }
+        }
+        let least = candidates.iter().map(|(filled, _)| filled.0).min()?;
+        candidates.retain(|(filled, fit)| filled.0 <= least + least / 2 + fit.run_time.0);
+        let (_, fit) = candidates.into_iter().min_by_key(|(filled, fit)| {
+            let site = &self.sites[fit.site];
+            (
+                Some(fit.site) != holder,
+                site.missing_bytes(own_files(open)),
+                filled.0 > least + fit.run_time.0,
+                // Each site serves all people, so it needs a part of each person's tasks.
+                site.by_person.get(&template.submitter.as_deref()),
+                *filled,
+            )
+        })?;
+        self.sites[fit.site].add(fit, template, open);
+        Some(fit.site)
+    }
+
+    /// Whether the master has to prepare or watch the next attempt at a task.
+    fn needs_master(&self, task: TaskId, open: &OpenTask) -> bool {
+        self.leases.tasks.variant_of(task).is_some()
+            || !self.state.recomputed.is_empty()
+                && !self.state.recomputed.updates(&open.body).is_empty()
+    }
+}
+
+impl<'a> SitePlan<'a> {
+    fn is_full(&self, fit: &Fit) -> bool {
+        self.filled[fit.lane] >= self.offer.span || self.description_bytes >= RESERVE_BYTES_MAX
+    }
+
+    fn has_space(&mut self, template: &Template, open: &OpenTask) -> bool {
+        let room = self.offer.input_bytes_max.saturating_sub(self.input_bytes);
+        let mut missing = self.missing_bytes(own_files(open));
+        if self.oversized.contains(&open.template) {
+            return false;
+        }
+        if !self.templates.contains(&open.template) && missing <= room {
+            missing = missing
+                .saturating_add(self.missing_bytes(template.files().map(|input| input.file)));
+            self.oversized
+                .extend((missing > room).then_some(open.template));
+        }
+        self.lacks_space |= missing > room;
+        missing <= room
+    }
+
+    fn missing_bytes(&self, files: impl Iterator<Item = FileRef>) -> u64 {
+        files
+            .filter(|file| !self.inputs.contains(&file.digest))
+            .fold(0, |sum, file| sum.saturating_add(file.bytes))
+    }
+
+    fn add(&mut self, fit: &Fit, template: &'a Template, open: &OpenTask) {
+        let new_template = self.templates.insert(open.template).then_some(template);
+        let shared = new_template
+            .into_iter()
+            .flat_map(Template::files)
+            .map(|input| input.file);
+        for file in shared.chain(own_files(open)) {
+            if self.inputs.insert(file.digest) {
+                self.input_bytes += file.bytes;
+            }
+        }
+        self.description_bytes += open.body.weight() + new_template.map_or(0, Template::weight);
+        let time = Span(fit.run_time.0.div_ceil(fit.slots).max(1));
+        self.filled[fit.lane] += time;
+        *self
+            .by_person
+            .entry(template.submitter.as_deref())
+            .or_default() += time;
+        self.has_unmeasured |= !fit.is_measured;
+        self.tasks += 1;
+    }
+
+    fn summary(&self, leases: &Leases) -> SiteSummary {
+        let time = self.filled[0].max(self.filled[1]);
+        SiteSummary {
+            time_per_task: if self.has_unmeasured {
+                None
+            } else {
+                time.0.checked_div(self.tasks).map(Span)
+            },
+            obstacle: if self.offer.pools.is_empty()
+                && leases.sched.shapes_of(self.child).is_empty()
+            {
+                Some(ReserveState::NoWorkers)
+            } else {
+                self.lacks_space.then_some(ReserveState::NoSpace)
+            },
+        }
+    }
+}
+
+fn own_files(open: &OpenTask) -> impl Iterator<Item = FileRef> {
+    open.body.files().map(|input| input.file)
+}
+
+/// Whether an input of the task alone is kept at another site. The task will probably run there, so
+/// relaying the file for a reserve would be wasted.
+fn reads_other_site(state: &DurableState, open: &OpenTask, foreman: &Peer) -> bool {
+    let mut kept = own_files(open).filter_map(|file| state.site_outputs.get(&file.digest));
+    kept.any(|output| output.holder.role == Role::Foreman && output.holder != *foreman)
+}
+
+/// Decides when to plan, so that planning costs a small and constant time for each task.
+#[derive(Debug, Default)]
+pub(super) struct PlanTimer {
+    /// The number of tasks that have entered or left the queue since the last plan.
+    changes: u64,
+    queue_length: u64,
+    is_requested: bool,
+    not_before: Time,
+    due: Option<Time>,
+}
+
+impl PlanTimer {
+    pub fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    pub fn note_changes(&mut self, ended: usize, queue_length: u64) {
+        self.changes += queue_length.abs_diff(self.queue_length).max(ended as u64);
+        self.queue_length = queue_length;
+    }
+
+    pub fn due(&self) -> Option<Time> {
+        self.due
+    }
+
+    pub fn stop(&mut self) {
+        self.due = None;
+    }
+
+    /// Returns whether to plan now. Otherwise sets the time of the next plan, if one is needed.
+    pub fn take_due(&mut self, now: Time, reserved: usize) -> bool {
+        if self.is_requested || self.changes > 0 {
+            let is_urgent = self.is_requested || self.changes * REFILL_PARTS >= reserved as u64;
+            let due = (now + if is_urgent { DELAY } else { DELAY_MAX }).max(self.not_before);
+            self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+        }
+        self.due.take_if(|due| *due <= now).is_some()
+    }
+
+    pub fn note_plan(&mut self, now: Time, plan: &Plan) {
+        (self.changes, self.is_requested) = (0, plan.is_partial);
+        self.not_before = now + DELAY + Span(PAUSE_PER_STEP.0 * plan.steps as u64);
+        self.due = plan.is_partial.then_some(self.not_before);
+    }
+}
+
+/// The tasks that one plan may add. A larger reserve may double with each plan.
+const ADDED_MIN: usize = 512;
+/// The tasks that one plan looks at, which bounds the time for which it blocks the master.
+const STEPS_MAX: usize = 2 * RESERVED_TASKS_MAX;
+/// The time from a change to the next plan. Changes within this time share one plan.
+const DELAY: Span = Span::millis(500);
+/// The same after a change of less than one in [`REFILL_PARTS`] reserved tasks.
+const DELAY_MAX: Span = Span::secs(5 * 60);
+const REFILL_PARTS: u64 = 32;
+/// The pause after a plan for each task that it has looked at.
+const PAUSE_PER_STEP: Span = Span(50);

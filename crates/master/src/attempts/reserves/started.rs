@@ -1,0 +1,141 @@
+//! Turns an entry of a reserve into an ordinary attempt, and counts the losses that a site has
+//! handled by itself.
+
+use muster_proto::limits::AT_ONCE_MAX;
+use muster_proto::outcome::Loss;
+use muster_proto::wire::HeldAttempt;
+use muster_proto::{AttemptId, AttemptNo, Resources, Span, TaskId, Time};
+use muster_sched::ChildId;
+
+use crate::attempts::Attempts;
+use crate::attempts::leases::Leases;
+use crate::attempts::results::ReportedRun;
+use crate::journal::MasterJournal;
+use crate::views::event_log::log_started;
+use crate::views::history::TaskEvent;
+use crate::{DurableState, Effect, LogEvent};
+
+impl Leases {
+    /// Returns the attempt number for a new lease. A task from the child's own reserve keeps the
+    /// number of its entry, so that it runs only once even if the link has just failed.
+    pub fn number_lease(
+        &mut self,
+        state: &DurableState,
+        task: TaskId,
+        child: ChildId,
+    ) -> AttemptNo {
+        if let Some(entry) = state.reserves.get(task)
+            && let Some(live) = self.tasks.get(task)
+            && entry.attempt_no
+                == (AttemptNo {
+                    epoch: state.epoch,
+                    n: live.attempts,
+                })
+            && self.claim_entry(state, state.attempt(task, entry.attempt_no), child)
+        {
+            return entry.attempt_no;
+        }
+        self.number_attempt(state, task)
+    }
+
+    /// Counts an attempt that `child` has started from its reserve. Returns whether it is one.
+    pub fn note_reserve_start(
+        &mut self,
+        journal: &MasterJournal,
+        attempt: AttemptId,
+        child: ChildId,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let is_reserved = self.claim_entry(journal.state(), attempt, child);
+        if is_reserved {
+            self.counts.add_lease();
+            log_started(journal, &self.children, child, [attempt.key.task], out);
+        }
+        is_reserved
+    }
+
+    /// Counts a run that a site has lost while the master was away.
+    pub fn note_site_loss(
+        &mut self,
+        now: Time,
+        journal: &MasterJournal,
+        attempt: AttemptId,
+        loss: Loss,
+        out: &mut Vec<Effect>,
+    ) {
+        let (state, task) = (journal.state(), attempt.key.task);
+        if attempt.key.master != state.master
+            || !state.open.contains_key(&task)
+            || !self.tasks.may_exist(state, attempt)
+        {
+            return;
+        }
+        let live = self.tasks.or_default(task);
+        live.site_runs = live.site_runs.saturating_add(1);
+        self.counts.add_lease();
+        self.counts.add_loss(loss);
+        self.history
+            .add(now, task, TaskEvent::Lost(attempt.attempt_no, loss));
+        journal.log(
+            LogEvent::Repeated {
+                task,
+                cause: loss.as_str(),
+            },
+            out,
+        );
+    }
+
+    /// Ends the entry of this attempt in the reserve of `child`. Returns whether there was one.
+    fn claim_entry(&mut self, state: &DurableState, attempt: AttemptId, child: ChildId) -> bool {
+        let task = attempt.key.task;
+        let is_reserved = state.reserves.get(task).is_some_and(|entry| {
+            entry.attempt_no == attempt.attempt_no
+                && self.children.peer_of(child) == Some(&entry.holder)
+                && !self.reserves.ended.contains(&task)
+                && self.tasks.may_exist(state, attempt)
+        });
+        if is_reserved {
+            self.reserves.withdraw(state, task);
+            let live = self.tasks.or_default(task);
+            if attempt.attempt_no.epoch == state.epoch {
+                live.returned = live.returned.saturating_sub(1);
+            } else {
+                live.site_runs = live.site_runs.saturating_add(1);
+            }
+        }
+        is_reserved
+    }
+}
+
+impl Attempts {
+    /// Leases a task to the site that reports its result from a reserve, so that the result is judged
+    /// like the result of any other lease.
+    pub fn adopt_reserved_run(
+        &mut self,
+        now: Time,
+        journal: &mut MasterJournal,
+        run: &ReportedRun,
+        out: &mut Vec<Effect>,
+    ) {
+        if !self
+            .leases
+            .note_reserve_start(journal, run.attempt, run.child, out)
+        {
+            return;
+        }
+        // A site that lacks the program fails its whole reserve at once, and may reconnect before
+        // the other sites. Such failures stay late results, so that their tasks run again.
+        let ran = &*run.ran;
+        let may_be_site_fault =
+            ran.result.is_err() && ran.measured.wall < AT_ONCE_MAX && !ran.kind_works_here;
+        if !may_be_site_fault && self.leases.tasks.holder_of(run.task()).is_none() {
+            let held = HeldAttempt {
+                attempt: run.attempt,
+                resources: Resources::default(),
+                run_time: Span::ZERO,
+                basis: ran.basis,
+            };
+            self.reconcile_attempt(now, journal, run.link, run.child, &held, out);
+        }
+    }
+}

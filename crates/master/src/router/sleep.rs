@@ -1,0 +1,39 @@
+//! Notices that the master's own process was suspended, so that this time does not count against
+//! sites that are disconnected.
+
+use muster_proto::machine::Deadline;
+use muster_proto::{Span, Time};
+
+use super::Master;
+
+impl Master {
+    /// Extends the waits for sites by the time that the master has slept, if it has.
+    pub(super) fn discount_sleep(&mut self, now: Time) {
+        let Some(due) = self.heartbeat.take_if(|due| *due <= now) else {
+            return;
+        };
+        let slept = now.since(due);
+        if slept > HEARTBEAT {
+            self.attempts.leases.children.extend_graces(slept);
+            self.attempts.queues.extend_recovery(slept);
+            self.chains.awaited_outputs.extend_waits(slept);
+        }
+    }
+
+    /// Asks for regular ticks while the master waits for a site. A late tick then reveals a sleep.
+    pub(super) fn schedule_heartbeat(&mut self, now: Time) {
+        let is_waiting = self.attempts.leases.children.deadline().is_some()
+            || self.attempts.queues.recovery().is_some()
+            || self.chains.awaited_outputs.deadline().is_some();
+        self.heartbeat = is_waiting.then_some(now + HEARTBEAT);
+    }
+
+    pub(super) fn heartbeat_deadline(&self) -> Option<Deadline> {
+        self.heartbeat.map(|at| Deadline {
+            at,
+            why: "the master checks whether it has slept",
+        })
+    }
+}
+
+const HEARTBEAT: Span = Span::secs(5);

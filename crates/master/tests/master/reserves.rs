@@ -1,0 +1,316 @@
+//! A master deals reserves to its sites, and reconciles them after a disconnection (F8).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_master::ReservePolicy;
+use muster_proto::limits::FOREMAN_GRACE;
+use muster_proto::outcome::{AttemptEnd, Failure, Loss};
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::wire::{
+    Frame, Inventory, Offer, ReserveOffer, ReserveState, Submit, WithdrawReserves,
+};
+use muster_proto::{AttemptNo, Epoch, LinkId, Role, Span, TaskId};
+use muster_testkit::samples::{self, attempt, first, input};
+
+use crate::harness::{Harness, TaskAttempt, peer, ran, template};
+
+#[test]
+fn reserves_are_dealt_in_turn_and_a_site_takes_its_own_tasks_up_to_one_round_early() {
+    let (mut harness, mut north, south) = two_sites();
+    assert_eq!(
+        (north.tasks(), south.tasks()),
+        (vec![3, 5, 7, 9], vec![4, 6, 8, 10])
+    );
+    assert_eq!(harness.counts().attempts, 2);
+
+    let order = Vec::from_iter((0..5).map(|_| north.finish_task(&mut harness)));
+
+    assert_eq!(order, [3, 5, 7, 4, 9]);
+    assert!(
+        harness
+            .outcomes()
+            .iter()
+            .all(|outcome| outcome.attempts == 1)
+    );
+}
+
+#[test]
+fn the_reserve_of_a_lost_site_goes_last_and_in_reverse_order_even_after_a_restart() {
+    for restarts in [false, true] {
+        let (mut harness, mut north, south) = two_sites();
+        harness.disconnect(south.link);
+        if restarts {
+            harness = harness.restart();
+            north.connect(&mut harness, "north");
+        }
+        harness.advance(FOREMAN_GRACE);
+
+        let order = Vec::from_iter((0..9).map(|_| north.finish_task(&mut harness)));
+
+        assert!(order.ends_with(&[10, 8, 6, 4]), "{order:?}");
+    }
+}
+
+#[test]
+fn results_and_losses_of_a_reserve_are_counted_and_only_an_immediate_failure_runs_again() {
+    let (mut harness, _, south) = two_sites();
+    harness.disconnect(south.link);
+    let link = harness.connect(&peer(Role::Foreman, "south"));
+
+    let lost = vec![(attempt(first(4)), Loss::Evicted); 2];
+    harness.receive(
+        link,
+        Inventory {
+            lost,
+            ..Inventory::default()
+        },
+    );
+    harness.succeed(link, first(4));
+    let mut late_failure = ran(Err(Failure::Exit(1)), &[]);
+    Arc::make_mut(&mut late_failure).measured.wall = Span::secs(600);
+    harness.end(link, first(6), AttemptEnd::Ran(late_failure));
+    harness.fail(link, first(8));
+
+    let outcomes = harness
+        .outcomes()
+        .into_iter()
+        .map(|outcome| (outcome.task.0, outcome.attempts));
+    assert_eq!(Vec::from_iter(outcomes), [(4, 3), (6, 1)]);
+    assert!(harness.status().losses.contains(&("evicted".to_owned(), 2)));
+}
+
+#[test]
+fn a_backup_from_before_the_deal_accepts_each_result_of_a_reserve_once() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 4);
+    let backup = harness.journal.clone();
+    let mut site = Site::new(&mut harness, "north");
+
+    let mut restored = Harness::with(&backup, |config| {
+        (config.take_over, config.location) = (Some(Epoch(1)), 2)
+    });
+    site.reserve.remove(&TaskId(2));
+    site.connect(&mut restored, "north");
+    restored.succeed(site.link, first(2));
+    restored.succeed(site.link, first(2));
+    site.update(&mut restored);
+
+    assert_eq!(restored.outcomes().len(), 1);
+    assert_eq!(site.tasks(), [3, 4]);
+    assert!(site.reserve.values().all(|number| number.epoch > Epoch(1)));
+}
+
+#[test]
+fn unsuitable_tasks_are_never_in_a_reserve() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 2);
+    for unsuitable in [
+        Template {
+            side_effects: true,
+            ..template(0)
+        },
+        Template {
+            running_max: Some(5),
+            ..template(0)
+        },
+        Template {
+            start_interval: Some(Span::secs(1)),
+            ..template(0)
+        },
+        Template {
+            excluded: vec!["campus".to_owned()],
+            ..template(0)
+        },
+        Template {
+            features: vec!["matlab".to_owned()],
+            ..template(0)
+        },
+        Template {
+            inputs: (0..=100).map(input).collect(),
+            ..template(0)
+        },
+    ] {
+        harness.submit_tasks(unsuitable, 1);
+    }
+    harness.submit_tasks(template(0), 1);
+
+    assert_eq!(Site::new(&mut harness, "north").tasks(), [2, 9]);
+}
+
+#[test]
+fn a_higher_priority_replaces_a_full_reserve() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 100);
+    let mut site = Site::new(&mut harness, "north");
+    assert_eq!(site.tasks(), Vec::from_iter(2..34));
+
+    let mut urgent = template(0);
+    urgent.policy.priority = 1;
+    harness.submit_tasks(urgent, 100);
+    site.update(&mut harness);
+
+    assert!(site.tasks().ends_with(&Vec::from_iter(101..133)) && site.tasks().len() <= 48);
+}
+
+#[test]
+fn cancelling_and_stopping_withdraw_the_reserve_and_the_status_names_a_lost_site() {
+    let (mut harness, mut north, mut south) = two_sites();
+    harness.disconnect(south.link);
+    let user = harness.add_user();
+
+    harness.cancel(user, &[(3, 6)]);
+    north.update(&mut harness);
+    assert_eq!(north.tasks(), [7, 9]);
+    assert_eq!(
+        states(&mut harness),
+        [ReserveState::Held, ReserveState::Disconnected]
+    );
+    south.connect(&mut harness, "south");
+    assert_eq!(south.tasks(), [8, 10]);
+
+    harness.receive(user, WithdrawReserves {});
+    north.update(&mut harness);
+    assert!(north.reserve.is_empty());
+}
+
+#[test]
+fn a_master_may_give_no_reserves() {
+    for (policy, state) in [
+        (ReservePolicy::SwitchedOff, ReserveState::SwitchedOff),
+        (ReservePolicy::NotDurable, ReserveState::NotDurable),
+    ] {
+        let mut harness = Harness::new();
+        harness.master = harness.master.with_reserves(policy);
+        harness.submit_tasks(template(0), 5);
+
+        assert!(Site::new(&mut harness, "north").reserve.is_empty());
+        assert_eq!(states(&mut harness), [state]);
+    }
+}
+
+#[test]
+fn a_masters_own_sleep_does_not_use_up_the_grace_of_a_site() {
+    let (mut harness, _, south) = two_sites();
+    harness.disconnect(south.link);
+
+    harness.now = harness.now + Span::secs(8 * 3_600);
+    harness.tick();
+    assert_eq!(harness.counts().leased, 2);
+
+    harness.advance(FOREMAN_GRACE);
+    assert_eq!(harness.counts().leased, 1);
+}
+
+/// A foreman with one slot, as the master's frames describe it.
+#[derive(Default)]
+struct Site {
+    link: LinkId,
+    leases: Vec<TaskAttempt>,
+    reserve: BTreeMap<TaskId, AttemptNo>,
+}
+
+impl Site {
+    fn new(harness: &mut Harness, name: &str) -> Site {
+        let mut site = Site::default();
+        site.connect(harness, name);
+        site
+    }
+
+    fn connect(&mut self, harness: &mut Harness, name: &str) {
+        self.link = harness.connect(&peer(Role::Foreman, name));
+        let reserve = ReserveOffer {
+            span: Span::secs(12 * 3_600),
+            input_bytes_max: 1_000,
+            ..ReserveOffer::default()
+        };
+        harness.receive(
+            self.link,
+            Offer {
+                reserve: Some(Box::new(reserve)),
+                ..samples::offer(1)
+            },
+        );
+        let reserved = self.reserve.clone().into_iter().map(attempt).collect();
+        harness.receive(
+            self.link,
+            Inventory {
+                reserved,
+                ..samples::inventory(&self.leases, true)
+            },
+        );
+        self.update(harness);
+    }
+
+    /// Lets the master plan, and then reads its frames.
+    fn update(&mut self, harness: &mut Harness) {
+        harness.tick();
+        harness.advance(Span::secs(1));
+        self.read_frames(harness);
+    }
+
+    fn read_frames(&mut self, harness: &mut Harness) {
+        for frame in harness.take_frames(self.link) {
+            if let Frame::Reserve(change) = frame {
+                self.reserve
+                    .retain(|task, _| change.is_enabled && !change.withdrawn.contains(task));
+                self.reserve.extend(
+                    change
+                        .added
+                        .tasks
+                        .iter()
+                        .map(|task| (task.task, task.attempt_no)),
+                );
+            } else if let Frame::Assign(assign) = frame {
+                self.leases
+                    .extend(assign.tasks.iter().map(|task| (task.task, task.attempt_no)));
+            }
+        }
+    }
+
+    /// Finishes the running task after a minute, and returns the number of the next task.
+    fn finish_task(&mut self, harness: &mut Harness) -> u64 {
+        let mut result = ran(Ok(()), &[]);
+        Arc::make_mut(&mut result).measured.wall = Span::secs(60);
+        harness.end(self.link, self.leases.remove(0), AttemptEnd::Ran(result));
+        self.read_frames(harness);
+        self.leases[0].0.0
+    }
+
+    fn tasks(&self) -> Vec<u64> {
+        self.reserve.keys().map(|task| task.0).collect()
+    }
+}
+
+/// Returns two sites that share ten tasks, each with an input of its own.
+fn two_sites() -> (Harness, Site, Site) {
+    let mut harness = Harness::new();
+    let [mut north, mut south] = ["north", "south"].map(|name| Site::new(&mut harness, name));
+    let tasks = (1..=10).map(|file| TaskBody {
+        inputs: [input(file)].into_iter().collect(),
+        ..TaskBody::default()
+    });
+    let user = harness.add_user();
+    harness.receive(
+        user,
+        Submit {
+            session: 1,
+            sequence: 1,
+            template: Arc::new(template(0)),
+            tasks: tasks.collect(),
+            ..Submit::default()
+        },
+    );
+    north.update(&mut harness);
+    south.update(&mut harness);
+    (harness, north, south)
+}
+
+fn states(harness: &mut Harness) -> Vec<ReserveState> {
+    harness
+        .status()
+        .reserves
+        .iter()
+        .map(|reserve| reserve.state)
+        .collect()
+}

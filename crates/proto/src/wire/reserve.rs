@@ -1,0 +1,222 @@
+//! Reserves: waiting tasks that a site may start while its master does not answer (F8).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::Assigned;
+use super::bounds::Bounded;
+use crate::fit::Request;
+use crate::limits::{BATCH_MAX, BODY_BYTES_MAX, POOLS_MAX, RESERVE_LIFETIME};
+use crate::served_people::ServedPeople;
+use crate::task::Template;
+use crate::text::quantity::counted;
+use crate::{Epoch, MasterId, Resources, Span, TaskId, TemplateId};
+
+/// The reserve that a foreman would hold for each of its masters.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReserveOffer {
+    /// How long the reserve should keep the site busy.
+    pub span: Span,
+    /// The cache space for the reserve's inputs.
+    pub input_bytes_max: u64,
+    /// The site's limit on cores, in thousandths.
+    pub cores_milli_max: Option<u64>,
+    /// The people whose tasks the site runs.
+    pub people: ServedPeople,
+    /// The size that each pool of the site may reach.
+    pub pools: Vec<PoolLimit>,
+}
+
+/// The most workers that a pool may have. A resource is `None` if the pool does not fix it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolLimit {
+    /// The number of workers, including connected workers.
+    pub workers: u32,
+    /// The cores of each worker, in thousandths.
+    pub cores_milli: Option<u32>,
+    /// The memory of each worker.
+    pub memory_bytes: Option<u64>,
+    /// The GPUs of each worker.
+    pub gpus: Option<u32>,
+}
+
+/// Changes a site's reserve. A master sends it only to a foreman whose offer asks for a reserve.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reserve {
+    /// The master that owns the tasks.
+    pub master: MasterId,
+    /// The master's epoch, which fences the frame like an assignment.
+    pub epoch: Epoch,
+    /// If false, the site drops the whole reserve, and restarts no task by itself.
+    pub is_enabled: bool,
+    /// Tasks that leave the reserve.
+    pub withdrawn: Vec<TaskId>,
+    /// Tasks that enter the reserve.
+    pub added: ReserveBatch,
+}
+
+/// Tasks for a reserve, with all their templates. Also a part of the foreman's journal format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReserveBatch {
+    /// The templates that the tasks refer to.
+    pub templates: BTreeMap<TemplateId, Arc<Template>>,
+    /// The tasks, in the order of service.
+    pub tasks: Vec<Assigned>,
+}
+
+/// Tells a master that is about to be stopped to withdraw all reserves. The frame has no reply; the
+/// next status shows the result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WithdrawReserves {}
+
+/// How long a site could continue without its master.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReserveStatus {
+    /// The name of the site.
+    pub site: String,
+    /// Whether the site has a reserve, or why not.
+    pub state: ReserveState,
+    /// The number of tasks in the reserve.
+    pub tasks: u64,
+    /// How many of these tasks have all their inputs at the site.
+    pub ready_tasks: u64,
+    /// How long the ready tasks would keep the site busy, if their run times are known.
+    pub span: Option<Span>,
+}
+
+/// Whether a site has a reserve, or why not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReserveState {
+    /// The site holds a reserve, and is connected.
+    Held,
+    /// The site is disconnected, and may be running its reserve.
+    Disconnected,
+    /// The site's rules allow no reserve, or its foreman is of an earlier release.
+    #[default]
+    NoRule,
+    /// The project's owner has switched reserves off, or is stopping the project.
+    SwitchedOff,
+    /// The master has no durable state, or ends with the command that started it.
+    NotDurable,
+    /// The project has drained the site.
+    Drained,
+    /// The site has neither workers nor a running pool.
+    NoWorkers,
+    /// The inputs of the waiting tasks exceed the site's cache.
+    NoSpace,
+    /// No task is left that may enter this site's reserve.
+    NoTasks,
+    /// The site is below another foreman, which holds the reserve for both sites.
+    Nested,
+}
+
+impl PoolLimit {
+    /// Returns how many tasks with this request the full pool runs at once. `usual` is the number for
+    /// each worker if the pool does not fix its workers' cores.
+    pub fn slots(&self, request: &Request, usual: u32) -> u64 {
+        let task = request.resources;
+        let shape = Resources {
+            cores_milli: self
+                .cores_milli
+                .unwrap_or(task.cores_milli.saturating_mul(usual)),
+            memory_bytes: self.memory_bytes.unwrap_or(u64::MAX),
+            gpus: self.gpus.unwrap_or(task.gpus.saturating_mul(usual)),
+            disk_bytes: u64::MAX,
+        };
+        u64::from(request.times_in(&shape, &request.counted)) * u64::from(self.workers)
+    }
+}
+
+impl ReserveBatch {
+    /// Splits tasks into batches that each fit a frame or a journal record.
+    pub fn cut(tasks: impl IntoIterator<Item = (Assigned, Arc<Template>)>) -> Vec<ReserveBatch> {
+        let (mut batches, mut batch, mut bytes) = (Vec::new(), ReserveBatch::default(), 0);
+        for (task, template) in tasks {
+            batch.templates.entry(task.template).or_insert_with(|| {
+                bytes += template.weight();
+                template
+            });
+            bytes += task.body.weight() + ENTRY_BYTES;
+            batch.tasks.push(task);
+            // The other half has room for the largest task that a reserve takes.
+            if bytes > BODY_BYTES_MAX / 2 || batch.tasks.len() == BATCH_MAX {
+                batches.push(std::mem::take(&mut batch));
+                bytes = 0;
+            }
+        }
+        batches.extend((!batch.tasks.is_empty()).then_some(batch));
+        batches
+    }
+}
+
+impl fmt::Display for ReserveStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reason = match self.state {
+            ReserveState::Held => return self.describe_held(f),
+            ReserveState::Disconnected => {
+                return write!(
+                    f,
+                    "not connected to the master; it may be running its reserve of {}",
+                    counted(self.tasks, "task")
+                );
+            }
+            ReserveState::Nested => return f.write_str("shares the reserve of the site above it"),
+            ReserveState::NoRule => "the site's rules allow no reserve (reserve_hours)",
+            ReserveState::SwitchedOff => "the project's owner has switched reserves off",
+            ReserveState::NotDurable => "a temporary master gives no reserves",
+            ReserveState::Drained => "the site is drained",
+            ReserveState::NoWorkers => "the site has no workers and no running pool",
+            ReserveState::NoSpace => "the inputs of the waiting tasks do not fit the site's cache",
+            ReserveState::NoTasks => {
+                "no waiting task may go into its reserve (tasks that run in place, have side effects, or are limited by -j, --delay or a project's resource never do)"
+            }
+        };
+        write!(f, "needs the master, because {reason}")
+    }
+}
+
+impl ReserveStatus {
+    fn describe_held(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "can run {} without the master",
+            counted(self.ready_tasks, "more task")
+        )?;
+        match self.span.map(Span::as_secs_f64) {
+            None => f.write_str(", of unknown run time")?,
+            Some(seconds @ ..120.0) => write!(f, ", about {seconds:.0} s")?,
+            Some(seconds @ ..7_200.0) => write!(f, ", about {:.0} min", seconds / 60.0)?,
+            Some(seconds) => write!(f, ", about {:.1} h", seconds / 3_600.0)?,
+        }
+        match self.tasks.saturating_sub(self.ready_tasks) {
+            0 => Ok(()),
+            lacking => write!(f, "; the inputs of {lacking} more have not arrived yet"),
+        }
+    }
+}
+
+impl Bounded for ReserveOffer {
+    fn within(&self) -> bool {
+        self.span <= RESERVE_LIFETIME && self.pools.len() <= POOLS_MAX
+    }
+}
+
+impl Bounded for Reserve {
+    fn within(&self) -> bool {
+        let ReserveBatch { templates, tasks } = &self.added;
+        self.withdrawn.len().max(tasks.len()).max(templates.len()) <= BATCH_MAX
+            && templates.values().all(|template| template.within())
+            && tasks.iter().all(|task| {
+                task.body.within()
+                    && task.body.dependencies.is_empty()
+                    && templates.contains_key(&task.template)
+            })
+    }
+}
+
+/// The most bytes that a task takes in a batch besides its body and its template.
+const ENTRY_BYTES: usize = 50;

@@ -1,0 +1,41 @@
+//! The space and the link capacity that a cache can spare for the inputs of reserves.
+
+use muster_proto::Digest;
+
+use super::{Cache, OBSOLETE};
+
+impl Cache {
+    /// Returns the size up to which reserves may fill the cache. The rest is left for results and
+    /// for files that were used recently.
+    pub fn reserve_bytes_max(&self) -> u64 {
+        self.limit.bytes_max() / 4 * 3
+    }
+
+    /// Whether a reserve may pin another file of this size.
+    pub fn can_spare(&self, bytes: u64) -> bool {
+        self.bytes_needed + self.retained_bytes + bytes <= self.reserve_bytes_max()
+    }
+
+    /// Whether the cache exceeds its limit although it has no idle file left.
+    pub fn is_overfull(&self) -> bool {
+        self.idle.is_empty() && self.stored.disk_bytes > self.limit.bytes_max()
+    }
+
+    /// Whether an input of a leased task is being downloaded.
+    pub fn is_fetching_for_tasks(&self) -> bool {
+        self.awaited
+            .iter()
+            .any(|digest| self.is_being_fetched(*digest))
+    }
+
+    /// Removes one pin. If the file becomes idle, it is evicted before the other idle files.
+    pub fn unpin_as_oldest(&mut self, digest: Digest) {
+        self.unpin(digest);
+        if let Some(entry) = self.files.get_mut(&digest)
+            && self.idle.remove(&(entry.last_used, digest))
+        {
+            entry.last_used = entry.last_used.min(OBSOLETE + 1);
+            self.idle.insert((entry.last_used, digest));
+        }
+    }
+}

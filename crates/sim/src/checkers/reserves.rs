@@ -1,0 +1,120 @@
+//! Checks that reserves hold only suitable tasks, and that a site starts them only while its master
+//! is away (F8).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::wire::{Frame, Reserve};
+use muster_proto::{AttemptId, Time};
+
+use super::{Facts, Findings};
+use crate::actor::{ActorId, Observation};
+use crate::chaos_task::SEATS;
+
+#[derive(Debug, Default)]
+pub struct ReserveChecker {
+    /// The attempts that each foreman has only as unused entries, with the master's actor.
+    unused: BTreeMap<(ActorId, AttemptId), ActorId>,
+    /// Since when the link from an actor to a peer is up.
+    linked_since: BTreeMap<(ActorId, ActorId), Time>,
+    /// Foremen that have lost a child's link. An assignment may have been dropped unseen.
+    interrupted: BTreeSet<ActorId>,
+}
+
+impl ReserveChecker {
+    pub(super) fn observe(
+        &mut self,
+        facts: Facts<'_>,
+        observation: &Observation<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        match *observation {
+            Observation::LinkUp { actor, peer } => {
+                self.linked_since.insert((actor, peer), findings.now);
+            }
+            Observation::LinkDown { actor, peer } => {
+                self.linked_since.remove(&(actor, peer));
+                if facts.actors.queue_of(peer).is_none() {
+                    self.interrupted.insert(actor);
+                }
+            }
+            Observation::ProcessKilled { actor } => {
+                self.linked_since.retain(|(own, _), _| *own != actor)
+            }
+            Observation::FrameReceived {
+                from,
+                to,
+                frame: Frame::Reserve(change),
+                ..
+            } => self.check_added(facts, from, to, change, findings),
+            Observation::FrameReceived {
+                to,
+                frame: Frame::Assign(assign),
+                ..
+            } => {
+                for task in &assign.tasks {
+                    self.unused.remove(&(
+                        to,
+                        AttemptId::new(assign.master, task.task, task.attempt_no),
+                    ));
+                }
+            }
+            Observation::FrameSent {
+                from,
+                frame: Frame::Assign(assign),
+                queued_at,
+                ..
+            } => {
+                for task in &assign.tasks {
+                    let attempt = AttemptId::new(assign.master, task.task, task.attempt_no);
+                    if let Some(master) = self.unused.remove(&(from, attempt))
+                        && self
+                            .linked_since
+                            .get(&(from, master))
+                            .is_some_and(|since| *since < queued_at)
+                        && !self.interrupted.contains(&from)
+                    {
+                        findings.add(
+                            "reserves",
+                            format!(
+                                "{attempt} starts from a reserve while its master is connected"
+                            ),
+                            vec![attempt.key],
+                        );
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn check_added(
+        &mut self,
+        facts: Facts<'_>,
+        master: ActorId,
+        foreman: ActorId,
+        change: &Reserve,
+        findings: &mut Findings<'_>,
+    ) {
+        for task in &change.added.tasks {
+            let attempt = AttemptId::new(change.master, task.task, task.attempt_no);
+            self.unused.insert((foreman, attempt), master);
+            let Some(entry) = facts.book.get(attempt.key) else {
+                continue;
+            };
+            let sent = &entry.description.template;
+            let is_limited = sent.running_max.is_some()
+                || sent.start_interval.is_some()
+                || sent.counted.get(SEATS.0) > 0;
+            if is_limited
+                || sent.has_side_effects()
+                || sent.excluded.contains(&facts.actors.peers[foreman.0].site)
+            {
+                findings.add(
+                    "reserves",
+                    format!("{attempt} must not be in the reserve of {}", foreman.0),
+                    vec![attempt.key],
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Campaigns in which the master sleeps or crashes, or one site is cut off, for hours (F8).
+//!
+//! The reference is the same campaign without the absence. Each campaign also runs without reserves,
+//! which must fail the comparison.
+
+use std::fmt::Write;
+
+use muster_proto::rng::Rng;
+
+use super::play;
+use crate::run::RunReport;
+
+#[test]
+fn f8_three_sites_keep_working_through_a_night_without_the_master() {
+    let campaign = Campaign {
+        workers: vec![2, 2, 2],
+        run_minutes: 20,
+        work_keys: "own_input = '20MB',shared_inputs = ['1GB'],output = '1MB'",
+        ..Campaign::default()
+    };
+    campaign.check();
+}
+
+#[test]
+fn f8_seeded_absences_cost_few_slots_and_little_duplicate_work() {
+    for seed in 1..=8 {
+        let mut rng = Rng::new(seed);
+        let campaign = Campaign {
+            seed,
+            workers: (0..rng.between(2, 4)).map(|_| rng.between(1, 3)).collect(),
+            run_minutes: rng.between(10, 45),
+            spread_percent: rng.between(0, 50),
+            has_colleague: rng.permille(500),
+            crashes: rng.permille(500),
+            work_keys: rng.pick::<&str>(&[
+                "own_input = '50MB'",
+                "own_input = '1MB',output = '20MB'",
+                "own_input = '5MB',checkpoint = '1MB'",
+            ]),
+        };
+        campaign.check();
+    }
+}
+
+#[test]
+fn f8_a_site_whose_jobs_are_still_queued_gets_a_reserve_and_releases_its_jobs_after_it() {
+    let campaign = Campaign {
+        workers: vec![2],
+        run_minutes: 10,
+        work_keys: "own_input = '1MB'",
+        ..Campaign::default()
+    };
+    let report = campaign.play(
+        12,
+        "[[event]],at = '2min',do = 'suspend',name = 'm',lasts = '1437min'",
+    );
+
+    // Nothing was measured, so each of the 8 slots has 32 tasks.
+    assert_eq!(report.received, 8 * 32);
+    let idle_hours: f64 = report.pool_times.iter().map(|time| time.idle_h).sum();
+    assert!(idle_hours < 1.0, "{idle_hours}");
+}
+
+/// Sites with pools of 4-hour jobs, and about 24 hours of tasks.
+#[derive(Debug, Default)]
+struct Campaign {
+    seed: u64,
+    /// The number of four-core workers at each site.
+    workers: Vec<u64>,
+    run_minutes: u64,
+    spread_percent: u64,
+    has_colleague: bool,
+    /// Whether the master crashes instead of sleeping, and a foreman restarts in its absence.
+    crashes: bool,
+    work_keys: &'static str,
+}
+
+impl Campaign {
+    fn check(&self) {
+        let away = if self.crashes {
+            "[[event]],at = '3h',do = 'crash',name = 'm',lasts = '8h',[[event]],at = '5h',do = 'crash',name = 's0',lasts = '1min'"
+        } else {
+            "[[event]],at = '3h',do = 'suspend',name = 'm',lasts = '8h'"
+        };
+        let reference = self.play(0, "");
+        let finished = |report: &RunReport| report.received as f64 / reference.received as f64;
+        assert!(finished(&self.play(0, away)) < 0.8, "{self:?}");
+
+        for (events, least) in [
+            ("", 0.98),
+            (away, 0.95),
+            (
+                "[[event]],at = '3h',do = 'cut',site = 's0',lasts = '8h'",
+                0.95,
+            ),
+        ] {
+            let report = self.play(12, events);
+            let days = &report.core_days;
+            let wasted = (days.lost - reference.core_days.lost) / days.busy;
+            let idle = (days.idle - reference.core_days.idle) / days.busy;
+            let bytes = sent_bytes(&report) / sent_bytes(&reference);
+            let figures = format!(
+                "finished {:.3}, wasted {wasted:.3}, idle {idle:.3}, bytes {bytes:.3}",
+                finished(&report)
+            );
+            println!("{figures} with {events:?}");
+            assert!(
+                finished(&report) >= least && wasted <= 0.05 && idle <= 0.05 && bytes <= 1.2,
+                "{figures} with {events:?} in {self:?}"
+            );
+            assert_eq!(report.failed, 0);
+        }
+    }
+
+    /// Runs the campaign for 24 hours. Commas separate the lines of the scenario.
+    fn play(&self, reserve_hours: u32, events: &str) -> RunReport {
+        let mut text = "span = '24h',[[master]],name = 'm',".to_owned();
+        for (site, workers) in self.workers.iter().enumerate() {
+            write!(
+                text,
+                "[[site]],name = 's{site}',reserve_hours = {reserve_hours},link.bandwidth = '100Mbit/s',cache = '100GB',\
+                 [[pool]],name = 'p{site}',site = 's{site}',machines = 8,cores = 4,disk = '1TB',\
+                 max_workers = {workers},queue = '5min',walltime = '4h',"
+            ).unwrap();
+        }
+        let people = &["", "submitter = 'colleague'"][..=usize::from(self.has_colleague)];
+        let tasks =
+            4 * self.workers.iter().sum::<u64>() * 23 * 60 / self.run_minutes / people.len() as u64;
+        let (mean, keys) = (self.run_minutes * 60, self.work_keys);
+        let deviation = mean * self.spread_percent / 100;
+        for person in people {
+            write!(text, "[[work]],category = 'c',tasks = {tasks},run.lognormal.mean = '{mean}s',run.lognormal.sd = '{deviation}s',{keys},{person},").unwrap();
+        }
+        play(&(text + events).replace(',', "\n"), self.seed)
+    }
+}
+
+/// Returns the bytes that the master has sent to its sites.
+fn sent_bytes(report: &RunReport) -> f64 {
+    let to_sites = report
+        .links
+        .iter()
+        .filter(|link| link.upper == "m" && link.lower != "users");
+    to_sites
+        .map(|link| (link.bytes_down + link.files_down) as f64)
+        .sum()
+}

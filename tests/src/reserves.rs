@@ -1,0 +1,135 @@
+//! Real sites keep working while their master is away (F8), and workers keep their results while
+//! their foreman is away.
+
+use std::fs;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, sh};
+use crate::ledger::Ledger;
+use crate::wait::{LONG, SOON, pass, until_true};
+
+#[test]
+fn f8_a_site_finishes_its_reserve_across_a_restart_while_the_master_sleeps() {
+    let fixture = Fixture::with_idle_timeout(Duration::from_secs(4));
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = foreman_with_reserve(&fixture, &mut master);
+    let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 2);
+    let ledger = submit_gated_tasks(&fixture);
+    fixture.run("cancel --project p 12", SOON).ended_with(0);
+
+    master.signal(Signal::STOP);
+    (1..=4).for_each(|task| open_gate(&fixture, task));
+    until_true("the reserve has started", LONG, || {
+        ledger.starts().len() == 6
+    });
+    foreman.kill_and_start();
+    (5..=12).for_each(|task| open_gate(&fixture, task));
+    until_true("the whole reserve has run", LONG, || {
+        ledger.starts().len() == 11
+    });
+    master.signal(Signal::CONT);
+
+    fixture.run("wait --project p 1-11", LONG).ended_with(0);
+    ledger.assert_each_once(11);
+    for task in 1..=11 {
+        assert_eq!(
+            fixture.read(&format!("out.{task}")),
+            format!("INPUT {task}")
+        );
+    }
+}
+
+#[test]
+fn cancel_and_drain_name_a_site_that_they_cannot_reach() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = foreman_with_reserve(&fixture, &mut master);
+    let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 2);
+    submit_gated_tasks(&fixture);
+
+    foreman.signal(Signal::STOP);
+
+    for command in ["cancel --project p 12", "drain --project p campus"] {
+        let ran = fixture.run(command, SOON).ended_with(0);
+        assert!(
+            ran.stderr.contains("the site campus could not be reached"),
+            "{ran:#?}"
+        );
+    }
+    foreman.signal(Signal::CONT);
+    until_true("the reserve is withdrawn", SOON, || {
+        let reserve = &fixture.status("--project p")["reserves"][0];
+        reserve["state"] == "drained" && reserve["tasks"] == 0
+    });
+}
+
+#[test]
+fn a_pools_worker_with_undelivered_results_outlasts_its_idle_timeout() {
+    let fixture = Fixture::with_idle_timeout(Duration::from_secs(4));
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "campus", &[master.address()]);
+    let ledger = Ledger::new(&fixture);
+    let script = ledger.script(&wait_for_gate(&fixture));
+    fixture
+        .run(
+            format!("submit --project p --array 1-1 -- {}", sh(&script)),
+            SOON,
+        )
+        .ended_with(0);
+    let line = format!(
+        "worker {} --cores 1 --idle-timeout 10s --result-timeout 1h",
+        foreman.address()
+    );
+    let _worker = Daemon::mute(&fixture, "worker", line);
+    until_true("the task runs", SOON, || ledger.starts().len() == 1);
+
+    foreman.kill();
+    open_gate(&fixture, 1);
+    // The idle timeout, and the time for which a leaving worker tries to deliver.
+    pass(Duration::from_secs(23));
+    foreman.start();
+
+    fixture.run("wait --project p", LONG).ended_with(0);
+    ledger.assert_each_once(1);
+}
+
+fn foreman_with_reserve<'a>(fixture: &'a Fixture, master: &mut Daemon) -> Daemon<'a> {
+    let foreman = Daemon::foreman(fixture, "campus", &[master.address()]);
+    fs::write(
+        foreman.state_dir().join("site.toml"),
+        "reserve_hours = 12\n",
+    )
+    .expect("the rules are written");
+    foreman
+}
+
+/// Submits twelve tasks that each wait for a file, and returns when ten of them are in the reserve.
+fn submit_gated_tasks(fixture: &Fixture) -> Ledger {
+    let ledger = Ledger::new(fixture);
+    (1..=12).for_each(|task| fixture.write(&format!("in.{task}"), format!("input {task}")));
+    let script = ledger.script(&(wait_for_gate(fixture) + "; tr a-z A-Z < in.{} > out.{}"));
+    let line = format!(
+        "submit --project p --array 1-12 --input in.{{}} --output out.{{}} -- {}",
+        sh(&script)
+    );
+    fixture.run(line, SOON).ended_with(0);
+    until_true("the site has the inputs of its reserve", SOON, || {
+        ledger.starts().len() == 2
+            && fixture.status("--project p")["reserves"][0]["ready_tasks"] == 10
+    });
+    ledger
+}
+
+fn wait_for_gate(fixture: &Fixture) -> String {
+    format!(
+        "until [ -e {}.{{}} ]; do sleep 0.1; done",
+        fixture.path("gate").display()
+    )
+}
+
+fn open_gate(fixture: &Fixture, task: u32) {
+    fs::write(fixture.path(&format!("gate.{task}")), "").expect("the file is written");
+}
