@@ -123,6 +123,7 @@ impl Foreman {
         if !self.accept_master(link, master, epoch, out) {
             return;
         }
+        self.confirm_losses(master);
         if !is_enabled || !self.allows_reserves() {
             return self.drop_reserve(master, out);
         }

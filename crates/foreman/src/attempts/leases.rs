@@ -40,8 +40,9 @@ pub(crate) struct SiteLeases {
     /// Leases that were too large for a child, with the bytes that they need at least.
     pub too_large: BTreeMap<TaskKey, u64>,
     pub counts: AttemptCounts,
-    /// The runs that were lost in this turn while their master is away.
-    pub unreported_losses: Vec<(TaskKey, Lease, Loss)>,
+    /// Runs that have ended early, and whose master may not know that. A link can be dead for
+    /// several seconds before the foreman notices.
+    pub unconfirmed: Vec<(TaskKey, Lease, EarlyEnd)>,
     /// Whether a lease may have lost its last child that could run it, or has become ready.
     pub may_have_stranded: bool,
     /// Whether a lease may be of a project that was replaced.
@@ -53,6 +54,14 @@ pub(crate) struct SiteLeases {
 /// The leases by task. A hash table, because each task causes several look-ups, far apart in memory; code that iterates
 /// over it sorts what it finds.
 pub(crate) type LeaseMap = FxHashMap<TaskKey, Lease>;
+
+/// How a run has ended before its task was finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EarlyEnd {
+    Lost(Loss),
+    /// The spool has the run's result, which may include a checkpoint.
+    Interrupted,
+}
 
 /// The right to run an attempt.
 #[derive(Debug)]
@@ -232,7 +241,7 @@ impl SiteLeases {
             classes: BTreeMap::new(),
             too_large: BTreeMap::new(),
             counts: AttemptCounts::default(),
-            unreported_losses: Vec::new(),
+            unconfirmed: Vec::new(),
             may_have_stranded: false,
             // The spool may name a replaced project whose attempts are adopted.
             may_have_replaced: true,
@@ -428,8 +437,8 @@ impl SiteLeases {
             self.counts.add_loss(loss);
         }
         links.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
-        if has_begun && links.parents.link_to(key.master).is_none() {
-            self.unreported_losses.push((key, lease, loss));
+        if has_begun && (loss != Loss::Returned || links.parents.link_to(key.master).is_none()) {
+            self.unconfirmed.push((key, lease, EarlyEnd::Lost(loss)));
         }
     }
 

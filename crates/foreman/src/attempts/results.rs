@@ -16,7 +16,7 @@ use muster_sched::{ArrivingResult, Cache, ChildId, Outbox, Scheduler};
 
 use crate::attempts::arrivals::SPOOL_BATCH;
 use crate::attempts::host_faults::LeasedRun;
-use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
+use crate::attempts::leases::{EarlyEnd, Lease, LeaseStage, SiteLeases};
 use crate::attempts::leases_ahead::PredecessorResult;
 use crate::attempts::{arrivals, host_faults, leases_ahead, losses, placement, stragglers};
 use crate::durable::event::SpooledResult;
@@ -100,7 +100,8 @@ impl Foreman {
     }
 
     /// Acknowledges a report ahead of the assignments of this turn, which may repeat its attempt.
-    fn acknowledge_at_once(&self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
+    fn acknowledge_at_once(&mut self, link: LinkId, attempt: AttemptId, out: &mut Vec<Effect>) {
+        self.journal.hold_assignments();
         let (master, attempts) = (
             attempt.key.master,
             vec![(attempt.key.task, attempt.attempt_no)],
@@ -346,7 +347,14 @@ impl Foreman {
     pub(crate) fn record_results(&mut self, results: Vec<SpooledResult>, out: &mut Vec<Effect>) {
         for results in cut(results, SpooledResult::weight) {
             for SpooledResult { attempt, ran } in &results {
-                self.end_finished_lease(*attempt, ran, out);
+                let lease = self.end_finished_lease(*attempt, ran, out);
+                if ran.interruption.is_some()
+                    && let Some(lease) = lease
+                {
+                    self.leases
+                        .unconfirmed
+                        .push((attempt.key, lease, EarlyEnd::Interrupted));
+                }
                 let end = AttemptEnd::Ran(Arc::clone(ran));
                 self.links.report(attempt.key, attempt.attempt_no, end);
             }
@@ -354,26 +362,27 @@ impl Foreman {
         }
     }
 
-    /// Logs a run and ends its lease, if it has one.
+    /// Logs a run, and ends and returns its lease if it has one.
     pub(crate) fn end_finished_lease(
         &mut self,
         attempt: AttemptId,
         ran: &RunResult,
         out: &mut Vec<Effect>,
-    ) {
-        if self.leases.has_lease(attempt) {
-            if self.config.has_task_log {
-                task_log::log_task(
-                    &self.leases.by_task,
-                    self.journal.spool(),
-                    attempt,
-                    ran,
-                    out,
-                );
-            }
-            self.leases
-                .end(&mut self.cache, &mut self.links, attempt.key);
+    ) -> Option<Lease> {
+        if !self.leases.has_lease(attempt) {
+            return None;
         }
+        if self.config.has_task_log {
+            task_log::log_task(
+                &self.leases.by_task,
+                self.journal.spool(),
+                attempt,
+                ran,
+                out,
+            );
+        }
+        self.leases
+            .end(&mut self.cache, &mut self.links, attempt.key)
     }
 }
 

@@ -19,6 +19,9 @@ impl Foreman {
             .filter(|(_, route)| *route == link);
         for master in Vec::from_iter(routes.map(|(master, _)| master)) {
             self.deactivate(master);
+            self.leases
+                .unconfirmed
+                .retain(|(key, ..)| key.master != master);
             if let Some(reserve) = self.reserves.by_master.get_mut(&master) {
                 reserve.inputs.resume();
             }

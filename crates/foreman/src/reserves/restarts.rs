@@ -12,7 +12,8 @@ use muster_proto::task::EXIT_CODE_RESTART;
 use muster_proto::wire::{Assigned, ReserveBatch};
 use muster_proto::{AttemptId, MasterId, Span, TaskKey};
 
-use crate::attempts::leases::Lease;
+use crate::SpoolEvent;
+use crate::attempts::leases::{EarlyEnd, Lease};
 use crate::durable::reserves::{ReserveEntry, ReserveEvent, SavedRun};
 use crate::links::parent_links::ParentLinks;
 use crate::{Effect, Foreman, Spool, SpooledResult};
@@ -42,17 +43,47 @@ pub(crate) fn is_kept_at_site(
 }
 
 impl Foreman {
-    /// Records the runs that were lost while their master is away, and queues their tasks again.
+    /// Queues the tasks again whose runs have ended early, if their master has gone away without
+    /// confirming that it knows.
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
-        for (key, lease, loss) in std::mem::take(&mut self.leases.unreported_losses) {
+        for (key, lease, end) in std::mem::take(&mut self.leases.unconfirmed) {
             let attempt = AttemptId {
                 key,
                 attempt_no: lease.attempt_no,
             };
-            if let Some(entry) = self.entry_to_restart(attempt, Some(&lease)) {
-                self.restart(key.master, entry, Some(loss), out);
+            let spooled = self.journal.spool().results.get(&attempt).cloned();
+            let is_confirmed = end == EarlyEnd::Interrupted && spooled.is_none();
+            let has_later_entry = self
+                .stored_reserves()
+                .entry(key)
+                .is_some_and(|entry| entry.assigned.attempt_no > attempt.attempt_no);
+            if is_confirmed
+                || has_later_entry
+                || self.leases.by_task.contains_key(&key)
+                || !self.reserves.by_master.contains_key(&key.master)
+            {
+                continue;
+            }
+            if self.links.parents.link_to(key.master).is_some() {
+                self.leases.unconfirmed.push((key, lease, end));
+            } else if let Some(entry) = self.entry_to_restart(attempt, Some(&lease)) {
+                if let EarlyEnd::Lost(loss) = end {
+                    self.restart(key.master, entry, Some(loss), out);
+                } else if let Some(ran) = spooled
+                    && self.continue_interrupted(&SpooledResult { attempt, ran }, entry, out)
+                {
+                    self.journal
+                        .record(SpoolEvent::Released(vec![attempt]), out);
+                }
             }
         }
+    }
+
+    /// Notes that a master has received the losses so far. It answers each loss with a `Reserve` frame.
+    pub(super) fn confirm_losses(&mut self, master: MasterId) {
+        self.leases
+            .unconfirmed
+            .retain(|(key, _, end)| key.master != master || *end == EarlyEnd::Interrupted);
     }
 
     /// Continues the interrupted tasks of absent masters. Returns the results to spool.
@@ -62,7 +93,11 @@ impl Foreman {
         out: &mut Vec<Effect>,
     ) -> Vec<SpooledResult> {
         if !self.reserves.is_empty() || !self.stored_reserves().saved.is_empty() {
-            results.retain(|result| !self.continue_interrupted(result, out));
+            results.retain(|result| {
+                let entry = self
+                    .entry_to_restart(result.attempt, self.leases.by_task.get(&result.attempt.key));
+                !entry.is_some_and(|entry| self.continue_interrupted(result, entry, out))
+            });
             results
                 .iter_mut()
                 .for_each(|result| self.merge_saved(result));
@@ -128,15 +163,16 @@ impl Foreman {
     }
 
     /// Queues an interrupted task again with its new checkpoint. Returns whether it has.
-    fn continue_interrupted(&mut self, result: &SpooledResult, out: &mut Vec<Effect>) -> bool {
+    fn continue_interrupted(
+        &mut self,
+        result: &SpooledResult,
+        mut entry: ReserveEntry,
+        out: &mut Vec<Effect>,
+    ) -> bool {
         let (attempt, key, ran) = (result.attempt, result.attempt.key, &result.ran);
-        if !ran.is_interrupted() || ran.interruption.is_none() {
+        if !ran.is_interrupted() || ran.interruption.is_none() || !entry.template.checkpoint {
             return false;
         }
-        let entry = self.entry_to_restart(attempt, self.leases.by_task.get(&key));
-        let Some(mut entry) = entry.filter(|entry| entry.template.checkpoint) else {
-            return false;
-        };
         let previous = entry
             .assigned
             .body

@@ -129,6 +129,35 @@ fn an_interrupted_task_continues_from_its_checkpoint_and_the_master_gets_one_res
 }
 
 #[test]
+fn a_run_that_ends_before_the_absence_is_noticed_is_restarted_unless_the_master_has_answered() {
+    for end in [AttemptEnd::Lost(Loss::Evicted), interrupted(30)] {
+        for has_answered in [false, true] {
+            let (mut harness, master, worker) = site();
+            harness.template.checkpoint = true;
+            harness.assign(master, MASTER, 1, &[first(1)], &[]);
+            harness.receive(worker, reports(first(1), end.clone()));
+            harness.advance(Span::secs(10));
+            harness.take_frames(worker);
+            if has_answered {
+                harness.receive(master, enabled());
+                harness.receive(
+                    master,
+                    muster_proto::wire::Ack {
+                        master: MASTER,
+                        attempts: vec![first(1)],
+                    },
+                );
+            }
+            harness.disconnect(master);
+            assert_eq!(
+                harness.take_summary(worker).assigned.is_empty(),
+                has_answered
+            );
+        }
+    }
+}
+
+#[test]
 fn a_restarted_foreman_waits_for_its_workers_and_keeps_the_drains() {
     let (mut harness, master, _) = site();
     reserve(&mut harness, master, &[1, 2, 3], &[]);

@@ -59,6 +59,8 @@ struct ReserveSite {
     told_enabled: Option<bool>,
     /// Withdrawals that are sent at the end of this turn.
     withdrawn: Vec<TaskId>,
+    /// Whether the site has reported a loss in this turn.
+    has_loss: bool,
     planned: SiteSummary,
     /// The number of reserved tasks that had their inputs at the site's last status.
     ready_tasks: u64,
@@ -208,6 +210,14 @@ impl Reserves {
         }
     }
 
+    /// Answers a site's report of a loss. Without an answer, the site restarts the task by itself
+    /// when its link fails.
+    pub fn confirm_loss(&mut self, link: LinkId) {
+        if let Some((_, site)) = self.site_at(link) {
+            site.has_loss = true;
+        }
+    }
+
     /// Withdraws all reserves, because the master is about to be stopped.
     pub fn suspend(&mut self, now: Time) {
         self.suspended_until = Some(now + SUSPENSION);
@@ -242,6 +252,8 @@ impl Reserves {
             let state = match self.obstacle(foreman, site, &drained) {
                 Some(obstacle) => obstacle,
                 None if tasks > 0 => ReserveState::Held,
+                None if sched.counts().ready == 0 => ReserveState::EmptyQueue,
+                None if self.timer.is_reacting() => ReserveState::Planning,
                 None => site.planned.obstacle.unwrap_or(ReserveState::NoTasks),
             };
             let span = site

@@ -66,6 +66,9 @@ impl Master {
                     Loss::DiskFull
                 }
             };
+            if loss != Loss::Returned {
+                self.attempts.leases.reserves.confirm_loss(link);
+            }
             let given_up = self
                 .attempts
                 .accept_loss(now, &self.journal, child, attempt, loss, out);

@@ -101,12 +101,18 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     let parsed = parsed.unwrap_or_else(|error| error.exit());
     let name = name_of(&parsed).ok_or(NoDaemon)?;
     let manager = Manager::find();
-    if manager == Manager::None {
+    // `muster up` installs services without a manager too, and their options can be changed.
+    if manager == Manager::None && definition::open(&name, None).is_err() {
         return Err(NoManager.into());
     }
     let definition = ServiceDefinition::new(&name, &args.words)?;
     let address = converge(manager, &definition)?;
-    let mut text = if manager == Manager::Cron {
+    let mut text = if manager == Manager::None {
+        format!(
+            "{name} is running, but nothing restarts it on this host; its log is {}\n",
+            definition.log().display()
+        )
+    } else if manager == Manager::Cron {
         let log = definition.log();
         format!(
             "{name} is running, and your crontab restarts it if it stops; its log is {}\n",

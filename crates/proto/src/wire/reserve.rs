@@ -44,6 +44,7 @@ pub struct PoolLimit {
 }
 
 /// Changes a site's reserve. A master sends it only to a foreman whose offer asks for a reserve.
+/// The frame also confirms the losses that the site has reported, and may be empty for that purpose.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reserve {
     /// The master that owns the tasks.
@@ -112,6 +113,10 @@ pub enum ReserveState {
     NoTasks,
     /// The site is below another foreman, which holds the reserve for both sites.
     Nested,
+    /// No task is waiting for a slot.
+    EmptyQueue,
+    /// The master is about to deal new tasks to the reserves.
+    Planning,
 }
 
 impl PoolLimit {
@@ -165,14 +170,18 @@ impl fmt::Display for ReserveStatus {
                 );
             }
             ReserveState::Nested => return f.write_str("shares the reserve of the site above it"),
-            ReserveState::NoRule => "the site's rules allow no reserve (reserve_hours)",
+            ReserveState::EmptyQueue => {
+                return f.write_str("empty, because no task is waiting for a slot");
+            }
+            ReserveState::Planning => return f.write_str("being chosen; check again in a moment"),
+            ReserveState::NoRule => "the site has no rule reserve_hours or is stopped",
             ReserveState::SwitchedOff => "the project's owner has switched reserves off",
             ReserveState::NotDurable => "a temporary master gives no reserves",
             ReserveState::Drained => "the site is drained",
             ReserveState::NoWorkers => "the site has no workers and no running pool",
             ReserveState::NoSpace => "the inputs of the waiting tasks do not fit the site's cache",
             ReserveState::NoTasks => {
-                "no waiting task may go into its reserve (tasks that run in place, have side effects, or are limited by -j, --delay or a project's resource never do)"
+                "the waiting tasks are in other reserves, cannot run there, or may not be in a reserve (in place, side effects, -j, --delay, a project's resource)"
             }
         };
         write!(f, "needs the master, because {reason}")

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_foreman::{SiteRules, SpoolEvent};
+use muster_foreman::{ReserveEvent, SiteRules, SpoolEvent};
 use muster_proto::features::suffice;
 use muster_proto::machine::{FetchResult, Record};
 use muster_proto::outcome::{AttemptEnd, Loss, RunResult};
@@ -37,6 +37,10 @@ pub struct CacheChecker {
     replaced: BTreeMap<(ActorId, TaskKey), Lease>,
     /// The tasks that children have listed for foremen, which may have adopted them.
     listed: BTreeSet<(ActorId, TaskKey)>,
+    /// The attempts that each foreman was assigned. It may restart them without its master.
+    assigned: BTreeSet<(ActorId, AttemptId)>,
+    /// The inputs and checkpoints of such restarts.
+    restarted: BTreeMap<(ActorId, TaskKey), Vec<Digest>>,
     features: BTreeMap<ActorId, BTreeSet<String>>,
     /// Files of results that no parent has acknowledged.
     results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
@@ -80,6 +84,8 @@ impl CacheChecker {
             leaving: BTreeSet::new(),
             replaced: BTreeMap::new(),
             listed: BTreeSet::new(),
+            assigned: BTreeSet::new(),
+            restarted: BTreeMap::new(),
             features: actors.features.clone(),
             results: BTreeMap::new(),
             outputs: BTreeMap::new(),
@@ -117,6 +123,8 @@ impl CacheChecker {
         let staying = staying.filter_map(|(at, _, digest)| (*at == actor).then_some(digest));
         let written = self.writes.iter().filter(|(key, _)| key.0 == actor);
         let outputs = outputs.chain(written.flat_map(|(_, files)| files));
+        let restarted = self.restarted.iter().filter(|(key, _)| key.0 == actor);
+        let inputs = inputs.chain(restarted.flat_map(|(_, files)| files));
         let needed: BTreeSet<&Digest> = inputs.chain(outputs).chain(staying).collect();
         held.iter()
             .filter(|(digest, _)| !needed.contains(digest))
@@ -278,17 +286,39 @@ impl CacheChecker {
             Ok(SpoolEvent::Spooled(results)) => {
                 for result in results {
                     self.result_held(actor, result.attempt, &result.ran);
+                    self.restarted.remove(&(actor, result.attempt.key));
                 }
             }
+            Ok(SpoolEvent::Reserve(master, event)) => self.note_restart(actor, master, event),
             Ok(
                 SpoolEvent::Met(..)
-                | SpoolEvent::Reserve(..)
                 | SpoolEvent::Process(..)
                 | SpoolEvent::Project(_)
                 | SpoolEvent::Leased(_)
                 | SpoolEvent::Cleared(_),
             )
             | Err(_) => {}
+        }
+    }
+
+    fn note_restart(&mut self, actor: ActorId, master: MasterId, event: ReserveEvent) {
+        if let ReserveEvent::Added(batch) = event {
+            for task in &batch.tasks {
+                let attempt = AttemptId::new(master, task.task, task.attempt_no);
+                if self.assigned.contains(&(actor, attempt)) {
+                    let inputs = batch.templates[&task.template]
+                        .files()
+                        .chain(task.body.files());
+                    self.restarted
+                        .entry((actor, attempt.key))
+                        .or_default()
+                        .extend(inputs.map(|input| input.file.digest));
+                }
+            }
+        } else if let ReserveEvent::Saved(task, _, saved) = event
+            && let Some(files) = self.restarted.get_mut(&(actor, TaskKey { master, task }))
+        {
+            files.extend(saved.ran.files().map(|file| file.digest));
         }
     }
 
@@ -376,6 +406,15 @@ impl CacheChecker {
                 master: assign.master,
                 task: task.task,
             };
+            if self.foremen.contains(&to) {
+                self.assigned.insert((
+                    to,
+                    AttemptId {
+                        key,
+                        attempt_no: task.attempt_no,
+                    },
+                ));
+            }
             let known = self.leases.get(&(to, key));
             if known.is_some_and(|known| known.attempt_no >= task.attempt_no) {
                 continue;

@@ -133,8 +133,12 @@ impl Leases {
         }
         for site in self.reserves.sites.values_mut() {
             let withdrawn = std::mem::take(&mut site.withdrawn);
+            let needs_empty_frame = std::mem::take(&mut site.has_loss) && withdrawn.is_empty();
             if let Some((_, link)) = site.connection.filter(|_| site.told_enabled == Some(true)) {
-                for tasks in withdrawn.chunks(BATCH_MAX) {
+                for tasks in withdrawn
+                    .chunks(BATCH_MAX)
+                    .chain(needs_empty_frame.then_some(&[][..]))
+                {
                     send(
                         journal,
                         link,

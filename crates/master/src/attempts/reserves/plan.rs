@@ -361,6 +361,8 @@ pub(super) struct PlanTimer {
     /// The number of tasks that have entered or left the queue since the last plan.
     changes: u64,
     queue_length: u64,
+    /// Whether the queue has grown since the last plan.
+    has_grown: bool,
     is_requested: bool,
     not_before: Time,
     due: Option<Time>,
@@ -373,7 +375,13 @@ impl PlanTimer {
 
     pub fn note_changes(&mut self, ended: usize, queue_length: u64) {
         self.changes += queue_length.abs_diff(self.queue_length).max(ended as u64);
+        self.has_grown |= queue_length > self.queue_length;
         self.queue_length = queue_length;
+    }
+
+    /// Whether a plan is pending for new tasks, workers or rules.
+    pub fn is_reacting(&self) -> bool {
+        self.due.is_some() && (self.is_requested || self.has_grown)
     }
 
     pub fn due(&self) -> Option<Time> {
@@ -396,6 +404,7 @@ impl PlanTimer {
 
     pub fn note_plan(&mut self, now: Time, plan: &Plan) {
         (self.changes, self.is_requested) = (0, plan.is_partial);
+        self.has_grown = false;
         self.not_before = now + DELAY + Span(PAUSE_PER_STEP.0 * plan.steps as u64);
         self.due = plan.is_partial.then_some(self.not_before);
     }
