@@ -315,9 +315,11 @@ impl CacheChecker {
                         .extend(inputs.map(|input| input.file.digest));
                 }
             }
-        } else if let ReserveEvent::Saved(task, _, saved) = event
-            && let Some(files) = self.restarted.get_mut(&(actor, TaskKey { master, task }))
-        {
+        } else if let ReserveEvent::Saved(task, _, saved) = event {
+            let files = self
+                .restarted
+                .entry((actor, TaskKey { master, task }))
+                .or_default();
             files.extend(saved.ran.files().map(|file| file.digest));
         }
     }
