@@ -31,7 +31,7 @@
 //! - What a checkpoint contains: `checkpoint.rs` and `slot_supervisor/interruption.rs`. See
 //!   `docs/decisions/0015-checkpoints.md`.
 //! - Which files a task may access: `file_access.rs`. The options are in
-//!   `crates/muster/src/task_protection.rs`.
+//!   `crates/deploy/src/task_protection.rs`.
 
 mod checkpoint;
 mod clean_mark;

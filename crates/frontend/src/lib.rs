@@ -41,8 +41,8 @@
 //!   `crates/muster/src/output/run_printer.rs` prints the output of tasks.
 //! - `muster status` prints its summary in `crates/muster/src/commands/status/text.rs`, and its
 //!   task list in `crates/muster/src/task_list.rs`.
-//! - `muster up` and `down` use `crates/muster/src/cluster.rs`. `muster site add`, `site remove`
-//!   and ssh tunnels use `crates/muster/src/remote_site.rs`.
+//! - `muster up` and `down` use `crates/deploy/src/cluster.rs`. `muster site add`, `site remove`
+//!   and ssh tunnels use `crates/deploy/src/remote_site.rs`.
 //! - The Rust library wraps `queue.rs` in `crates/client/src/library/` and
 //!   `crates/client/src/blocking.rs`.
 //! - The Python package in `crates/python/python/muster/` also wraps `queue.rs`. It serializes

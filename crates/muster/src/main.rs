@@ -6,39 +6,27 @@
 
 mod allocation;
 mod args;
-mod cluster;
 mod commands;
-mod defaults;
 mod error;
 mod examples;
-mod foreman_dir;
 mod help;
 mod host_capacity;
-mod joining;
-mod key_spread;
 mod log_repeats;
 mod logging;
 mod old_names;
 mod output;
-mod pool_link;
-mod pool_site;
-mod private_file;
 mod receive;
-mod remote_site;
-mod replace_keys;
-mod services;
 mod simulation;
 mod site_probe;
 mod task_list;
-mod task_protection;
 mod unknown_option;
 mod worker_dir;
 
-use std::env;
-use std::process;
+use std::{env, process};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use muster_deploy::remote_site;
 use muster_node::runtime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
@@ -318,6 +306,7 @@ fn main() -> process::ExitCode {
         })
     });
     logging::init(muster.command.log_format());
+    muster_deploy::notice::set_listener(output::print_notice);
     remote_site::tunnel::use_if_present();
     let exit = muster.command.run().unwrap_or_else(|error| {
         output::print_error(&*error);

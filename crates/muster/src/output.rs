@@ -2,6 +2,7 @@
 
 mod catalog_item;
 mod confirm;
+mod deployment;
 mod dry_run;
 mod duration;
 mod excluded_names;
@@ -20,14 +21,15 @@ mod tally;
 mod terminal_reporter;
 mod unmatched_patterns;
 mod unoptimised;
-mod waiting;
 
 pub use catalog_item::item_json;
 pub use confirm::confirm;
+pub use deployment::{describe_steps, print_notice, print_steps};
 pub use dry_run::dry_run;
 pub use duration::{format_minutes, local_time};
 pub use excluded_names::{warn_of_excluded, warn_of_excluded_here};
 pub use kept_tasks::{report_kept, report_nothing_to_run};
+pub use muster_deploy::waiting::{Waiting, wait_for};
 pub use muster_proto::text::shell::quote_line as shell_quote;
 pub use on_done::run_on_done;
 pub use print::{print, print_error, stdout_error};
@@ -42,4 +44,3 @@ pub use streams::Streams;
 pub use tally::Tally;
 pub use terminal_reporter::TerminalReporter;
 pub use unoptimised::warn_if_unoptimised;
-pub use waiting::{Waiting, wait_for};

@@ -16,7 +16,7 @@ pub fn probe_site(
 ) -> Result<Result<String, String>, CommandError> {
     let failed = |source| FileError::new("muster submit", source);
     let mut submit = Command::new(env::current_exe().map_err(failed)?);
-    submit.arg("submit").args(master.words()?);
+    submit.arg("submit").args(master.location().words()?);
     submit.args([
         "--algorithm",
         "hosts",

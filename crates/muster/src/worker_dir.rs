@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use muster_deploy::task_protection::jobs_below;
 use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_frontend::records::dirs;
 use muster_node::{daemon, host};
@@ -80,11 +81,6 @@ impl Drop for SharedParent {
         // This fails while other workers have directories there.
         fs::remove_dir(&self.0).ok();
     }
-}
-
-/// Returns the directory below `base` in which the workers of this user's jobs on this host have theirs.
-pub fn jobs_below(base: &Path) -> PathBuf {
-    dirs::own_below(base).with_extension(format!("jobs-{}", daemon::host_name()))
 }
 
 /// Locks the first state directory of this user and host that no running worker uses. Its cache is used again.

@@ -1,11 +1,10 @@
 //! Finds the master of a project: by its address, by the catalog, or among those of this host.
 
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, io};
 
 use muster_node::catalog::{self, CatalogError, addresses};
 use muster_node::daemon::{StoppedMaster, host_name};
@@ -57,6 +56,24 @@ impl MasterLocation {
             .into()),
             (None, None) => self.only_project(),
         }
+    }
+
+    /// Returns the options that name the same master to another command of this program.
+    ///
+    /// # Errors
+    /// No project was given, and this host has none or several.
+    pub fn words(&self) -> Result<Vec<String>, CommandError> {
+        let mut words = match &self.address {
+            Some(address) => vec!["--master".to_owned(), address.clone()],
+            None => vec!["--project".to_owned(), self.name()?],
+        };
+        if let Some(keys) = &self.keys {
+            words.extend(["--keys".to_owned(), keys.display().to_string()]);
+        }
+        if let Some(catalog) = &self.catalog {
+            words.extend(["--catalog".to_owned(), catalog.join(",")]);
+        }
+        Ok(words)
     }
 
     /// Returns the only project of this host's masters. Without any, a running `muster run` may do, or

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use muster_frontend::connect::find_master;
 use muster_frontend::connect::joined;
 use muster_frontend::user_credentials;
 use muster_node::catalog::CatalogClient;
@@ -13,9 +12,6 @@ use muster_proto::catalog::{Filter, Freshness, KeyKind, NamedItem, Pattern};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 
 use crate::runtime::runtime;
-
-/// The time that a new token waits for the list of replicas.
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The addresses of the catalog.
 #[derive(Args, Clone, Debug)]
@@ -37,47 +33,6 @@ impl CatalogAddressArgs {
         let named = self.catalog.iter().filter(|address| !address.is_empty());
         let named: Vec<String> = named.cloned().collect();
         (!named.is_empty()).then_some(named)
-    }
-
-    /// Returns the replicas of the catalog and the other addresses for a token. `muster join`
-    /// detects what kind of daemon answers at each `given` address.
-    ///
-    /// # Errors
-    /// Fails if the state of this host's masters cannot be read.
-    pub fn token_addresses(
-        &self,
-        given: &[String],
-        keys: Option<&Path>,
-    ) -> Result<(Vec<String>, Vec<String>), CommandError> {
-        match given {
-            [] => Ok((
-                self.replicas_for_others(keys)?,
-                find_master::advertised_by_masters_here()?,
-            )),
-            given => Ok((Vec::new(), given.to_vec())),
-        }
-    }
-
-    /// Returns the addresses at which other hosts reach the catalog: first the given addresses that
-    /// are valid on every host, then the addresses that its members have registered.
-    fn replicas_for_others(&self, keys: Option<&Path>) -> Result<Vec<String>, CommandError> {
-        let Some(mut replicas) = self.replicas_or_joined(keys) else {
-            return Ok(Vec::new());
-        };
-        let credentials = Arc::new(user_credentials(keys.map(Path::to_owned))?);
-        let members = runtime()?.block_on(async {
-            let client = CatalogClient::new(replicas.clone(), credentials);
-            let members = client.members(MEMBERS_TIMEOUT).await;
-            client.close().await;
-            // A token may be made before its catalog runs.
-            members.unwrap_or_default()
-        });
-        for address in members.into_iter().flat_map(|it| it.addresses) {
-            replicas.extend((!replicas.contains(&address)).then_some(address));
-        }
-        replicas = muster_node::catalog::addresses::for_other_hosts(replicas);
-        replicas.truncate(muster_proto::limits::ADDRESSES_MAX);
-        Ok(replicas)
     }
 
     /// Returns the replicas given as options, or else the replicas from the token with which the

@@ -77,7 +77,7 @@ impl DaemonArgs {
         };
         scratch_dir
             .iter()
-            .for_each(|dir| crate::task_protection::register_hidden_dir(dir));
+            .for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
         Ok(DaemonOptions {
             scratch_dir,
             ..self.options(state_dir, Some(listen))?
@@ -124,7 +124,7 @@ impl DaemonArgs {
                 .state_dir
                 .iter()
                 .chain([&keys_dir].into_iter().filter(is_named));
-            named.for_each(|dir| crate::task_protection::register_hidden_dir(dir));
+            named.for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
         }
         Ok(DaemonOptions {
             state_dir,

@@ -47,24 +47,6 @@ impl MasterAddressArgs {
         }
     }
 
-    /// Returns the options that name the same master to another command of this program.
-    ///
-    /// # Errors
-    /// No project was given, and this host has none or several.
-    pub fn words(&self) -> Result<Vec<String>, CommandError> {
-        let mut words = match &self.master {
-            Some(address) => vec!["--master".to_owned(), address.clone()],
-            None => vec!["--project".to_owned(), self.location().name()?],
-        };
-        if let Some(keys) = &self.keys {
-            words.extend(["--keys".to_owned(), keys.display().to_string()]);
-        }
-        if let Some(catalog) = self.catalog.replicas() {
-            words.extend(["--catalog".to_owned(), catalog.join(",")]);
-        }
-        Ok(words)
-    }
-
     /// Returns what the options say of the master.
     pub fn location(&self) -> MasterLocation {
         MasterLocation {

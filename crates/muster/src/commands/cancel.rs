@@ -1,6 +1,7 @@
 //! `muster cancel`: cancels tasks.
 
 use clap::Args;
+use muster_deploy::cluster::reserves::warn_of_unreached;
 use muster_frontend::{Client, TaskRange};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -10,7 +11,6 @@ use muster_proto::wire::KnownState;
 use muster_transport::tasks::spawn_blocking;
 
 use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, describe_tasks};
-use crate::cluster::reserves::warn_of_unreached;
 use crate::output::{confirm, print};
 use crate::task_list::TaskFilter;
 

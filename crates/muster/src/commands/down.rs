@@ -1,6 +1,14 @@
 //! `muster down`: stops what `muster up` has started.
 
 use clap::Args;
+use muster_deploy::cluster::batch_system::PoolChoice;
+use muster_deploy::cluster::daemon::{Daemon, on_any_port};
+use muster_deploy::cluster::site_plan::{SiteKind, has_own_options};
+use muster_deploy::cluster::{account, joined_site, primary, reserves};
+use muster_deploy::options::offered_data::OfferedDataArgs;
+use muster_deploy::options::pool_words::{pool_add_words, pool_words};
+use muster_deploy::pool_site::{Site, remove_pools};
+use muster_deploy::services::{self, Manager, own_catalog};
 use muster_frontend::connect::find_master::projects_here;
 use muster_frontend::connect::joined;
 use muster_node::daemon::{StoppedMaster, read_spool};
@@ -11,17 +19,8 @@ use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Role, Span};
 
 use crate::args::KeysArgs;
-use crate::args::offered_data::OfferedDataArgs;
-use crate::args::pool_words::{pool_add_words, pool_words};
 use crate::args::values::parse_name;
-use crate::cluster::batch_system::PoolChoice;
-use crate::cluster::daemon::{Daemon, on_any_port};
-use crate::cluster::reserves;
-use crate::cluster::site_plan::{SiteKind, has_own_options};
-use crate::cluster::{account, joined_site, primary};
 use crate::output::{Waiting, print, shell_quote, wait_for};
-use crate::pool_site::{Site, remove_pools};
-use crate::services::{self, Manager, own_catalog};
 
 /// Stop a project that `muster up` has started, and cancel the jobs of its pools
 ///

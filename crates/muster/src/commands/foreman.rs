@@ -1,6 +1,7 @@
 //! `muster foreman`: runs the foreman of a site.
 
 use clap::Args;
+use muster_deploy::defaults::{FOREMAN_PORT, cache_bytes};
 use muster_frontend::connect::address::given_address;
 use muster_frontend::records::dirs;
 use muster_node::catalog::NamePattern;
@@ -13,7 +14,6 @@ use muster_proto::diagnostic::CommandError;
 
 use crate::args::values::{parse_name, parse_size};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, NoCatalog, NoParent};
-use crate::defaults::{FOREMAN_PORT, cache_bytes};
 
 /// Run a foreman, which schedules the workers of a site
 #[derive(Args, Debug)]
@@ -37,7 +37,7 @@ pub struct ForemanArgs {
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
     #[command(flatten)]
-    data: crate::args::offered_data::OfferedDataArgs,
+    data: muster_deploy::options::offered_data::OfferedDataArgs,
     #[command(flatten)]
     site_grace: crate::args::SiteGraceArgs,
     /// Set a project's share of the site relative to other projects, for example --weight genome=3

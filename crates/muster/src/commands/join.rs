@@ -5,6 +5,8 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_deploy::joining::{join_as, join_with_free_name};
+use muster_deploy::replace_keys::check_replaceable;
 use muster_frontend::FileError;
 use muster_frontend::connect::joined;
 use muster_frontend::describe::arguments::plain_text;
@@ -16,9 +18,7 @@ use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::KeysArgs;
 use crate::args::values::parse_name;
-use crate::joining::{join_as, join_with_free_name};
 use crate::output::print;
-use crate::replace_keys::check_replaceable;
 
 /// Join a federation using a token from `muster key invite`
 ///

@@ -6,6 +6,8 @@ mod revoke;
 mod rotate;
 
 use clap::{Args, Subcommand};
+use muster_deploy::cluster::catalog_addresses::token_addresses;
+use muster_frontend::connect::find_master::MasterLocation;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
@@ -74,9 +76,12 @@ pub fn run(command: &KeyCommand) -> Result<ExitCode, CommandError> {
 }
 
 fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
-    let (replicas, others) = args
-        .catalog
-        .token_addresses(&args.addresses, args.keys.keys.as_deref())?;
+    let location = MasterLocation {
+        catalog: args.catalog.replicas(),
+        keys: args.keys.keys.clone(),
+        ..MasterLocation::default()
+    };
+    let (replicas, others) = token_addresses(&location, &args.addresses)?;
     let addresses = [&replicas[..], &others].concat();
     if addresses.is_empty() {
         eprintln!(

@@ -3,15 +3,14 @@
 mod backup;
 mod standby;
 
-use std::env;
-use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
-use std::thread;
 use std::time::Duration;
+use std::{env, fs, thread};
 
 use clap::{Args, Subcommand};
+use muster_deploy::defaults::MASTER_PORT;
 use muster_frontend::FileError;
 use muster_frontend::describe::task_options::values::parse_resource;
 use muster_frontend::records::dirs;
@@ -23,7 +22,6 @@ use muster_proto::wire::QueueSize;
 
 use crate::args::values::{parse_memory, parse_name};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, counted_resources, default_state_dir};
-use crate::defaults::MASTER_PORT;
 
 /// Run a master, which owns a project's queue; back it up, restore it, or hand over to its standby
 #[derive(Args, Debug)]

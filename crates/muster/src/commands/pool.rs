@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::thread;
 
 use clap::{Args, Subcommand};
+use muster_deploy::pool_site::{INTERVAL, PoolError, Site, ask_for_job, wait_for_removal};
 use muster_frontend::FileError;
 use muster_frontend::records::dirs;
 use muster_node::pools::{PoolDir, describe};
@@ -20,7 +21,6 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::sort::IndexSort as _;
 
 use crate::output::print;
-use crate::pool_site::{INTERVAL, PoolError, Site, ask_for_job, wait_for_removal};
 
 /// Manage pools, which start workers on demand on Slurm, PBS, Grid Engine, HTCondor, EC2, ssh hosts
 /// or this host

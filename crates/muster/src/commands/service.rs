@@ -1,24 +1,23 @@
 //! `muster service`: keeps a master, foreman, catalog replica or web server running on this host.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{ArgMatches, Args, Subcommand};
-use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_report::text_table::Align::Left;
-use muster_report::text_table::TextTable;
-
+use muster_deploy::pool_link::connect;
+use muster_deploy::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
+use muster_deploy::services::own_catalog::{self, CATALOG_SERVICE};
+use muster_deploy::services::{self, Manager, converge};
 use muster_frontend::records::dirs;
 use muster_node::catalog::addresses::near_address;
 use muster_proto::Role;
-use std::time::Duration;
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_report::text_table::Align::Left;
+use muster_report::text_table::TextTable;
 use tokio::time::{sleep, timeout};
 
-use crate::output::{print, shell_quote};
-use crate::pool_link::connect;
+use crate::output::{describe_steps, print, shell_quote};
 use crate::runtime::runtime;
-use crate::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
-use crate::services::own_catalog::{self, CATALOG_SERVICE};
-use crate::services::{self, Manager, converge};
 
 /// Keep a master, foreman, catalog replica or web server running on this host
 #[derive(Subcommand, Debug)]
@@ -130,7 +129,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     match parsed.subcommand_name() {
         Some("web") => text += &format!("{address}\n"),
         Some("catalog") if !args.words.iter().any(|it| it.starts_with("--keys")) => {
-            text += &own_catalog::adopt(manager, &address)?
+            text += &describe_steps(own_catalog::adopt(manager, &address)?)
         }
         Some(_) | None => warn_of_missing_link(&definition, &address),
     }

@@ -1,21 +1,20 @@
 //! `muster shell`: opens a shell in the directory of a task.
 
-use std::env;
 use std::ffi::{OsStr, OsString};
-use std::fs;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::{env, fs};
 
 use clap::Args;
+use muster_deploy::defaults::KEPT_SANDBOXES;
 use muster_executor::{find_kept_sandbox, kept_variables, remove_expired};
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::{MasterId, TaskId};
 
 use crate::args::{BadSelector, MasterAddressArgs, TaskSelector};
-use crate::defaults::KEPT_SANDBOXES;
 
 /// Open a shell in the directory of a running or failed task
 ///

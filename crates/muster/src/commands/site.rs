@@ -2,21 +2,21 @@
 
 mod add;
 mod forget;
-mod redundancy;
+
 mod remove;
 
 use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use muster_deploy::foreman_dir::{NoSite, foreman_dir};
+use muster_deploy::remote_site::{SiteError, SiteRecord};
 use muster_node::daemon::SiteState;
 use muster_node::site_rules::{RulesFile, StopOrder, rules_path};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::args::values::parse_name;
-use crate::foreman_dir::{NoSite, foreman_dir};
 use crate::output::print;
-use crate::remote_site::{SiteError, SiteRecord};
 
 /// Add, remove or forget a site, or control a site from its foreman's host
 #[derive(Subcommand, Debug)]

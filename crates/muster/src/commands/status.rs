@@ -77,7 +77,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
         loop {
             let mut status = client.status().await?;
             status.notes.extend(
-                crate::remote_site::tunnel::notes()
+                muster_deploy::remote_site::tunnel::notes()
                     .into_iter()
                     .map(Into::into),
             );

@@ -5,6 +5,15 @@ use std::fs::File;
 use std::net::SocketAddr;
 
 use clap::Args;
+use muster_deploy::cluster::batch_system::PoolChoice;
+use muster_deploy::cluster::daemon::{Daemon, start_catalog};
+use muster_deploy::cluster::site_plan::{SiteKind, SitePlan};
+use muster_deploy::cluster::{ClusterError, account, joined_site, primary};
+use muster_deploy::options::site_options::{AsGiven, SiteOptions};
+use muster_deploy::pool_site::Site;
+use muster_deploy::remote_site::tunnel;
+use muster_deploy::services::{self, Manager};
+use muster_deploy::step::Step;
 use muster_frontend::connect::joined;
 use muster_node::catalog::addresses::near_address;
 use muster_pool::{BatchSystem, Definition};
@@ -12,17 +21,8 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
 use muster_store::FileSystem;
 
-use crate::args::site_options::{AsGiven, SiteOptions};
 use crate::args::values::parse_name;
-use crate::cluster::batch_system::PoolChoice;
-use crate::cluster::daemon::{Daemon, start_catalog};
-use crate::cluster::joined_site;
-use crate::cluster::site_plan::{SiteKind, SitePlan};
-use crate::cluster::{ClusterError, account, primary};
-use crate::output::{print, wait_for};
-use crate::pool_site::Site;
-use crate::remote_site::tunnel;
-use crate::services::{self, Manager};
+use crate::output::{print, print_steps, wait_for};
 
 /// Start a project on this cluster: a master, a foreman, and a pool of workers
 ///
@@ -64,7 +64,7 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     let manager = Manager::lasting();
     prepare_catalog(name, manager)?;
     let started = master.start(manager, &["master", "--project", name])?;
-    print(&started.to_string())?;
+    print_steps([Step::Daemon(started.clone())])?;
     let location = primary::of_project(name);
     let event = format!(
         "the primary master of {name} to answer; after a take-over, it is on the standby's host"
@@ -76,12 +76,12 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     }
     if let Some(site) = &site {
         let parent = started.address.parse::<SocketAddr>().ok().map(near_address);
-        print(&site.apply(manager, Some(name), parent)?)?;
+        print_steps(site.apply(manager, Some(name), parent)?)?;
         primary::wait_for_site(&location, name)?;
     } else {
         note_missing_site(name)?;
     }
-    print(&tunnel::start_all(manager)?)?;
+    print_steps(tunnel::start_all(manager)?)?;
     print(&describe_use(name, site.as_ref().and_then(SitePlan::pool)))
 }
 
@@ -89,9 +89,9 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
 fn up_without_master(site: &SitePlan) -> Result<ExitCode, CommandError> {
     let manager = Manager::lasting();
     for daemon in [Daemon::catalog()?].into_iter().chain(Daemon::standbys()?) {
-        print(&daemon.start_if_installed(manager)?)?;
+        print_steps(daemon.start_if_installed(manager)?)?;
     }
-    print(&site.apply(manager, None, None)?)
+    print_steps(site.apply(manager, None, None)?)
 }
 
 /// Starts the account's replica if it has one. A second project gets a new catalog, because sites
@@ -105,10 +105,10 @@ fn prepare_catalog(name: &str, manager: Manager) -> Result<ExitCode, CommandErro
                 primary::status(&primary::of_project(&project));
             }
         } else if is_second && !names_catalog() {
-            return print(&start_catalog(manager)?);
+            return print_steps(start_catalog(manager)?);
         }
     }
-    print(&Daemon::catalog()?.start_if_installed(manager)?)
+    print_steps(Daemon::catalog()?.start_if_installed(manager)?)
 }
 
 fn names_catalog() -> bool {

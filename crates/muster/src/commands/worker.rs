@@ -5,7 +5,7 @@ mod timed_exit;
 
 use std::collections::BTreeSet;
 use std::env;
-use std::fs::{self};
+use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -15,6 +15,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use clap::Args;
+use muster_deploy::defaults::KEPT_SANDBOXES;
+use muster_deploy::task_protection::ProtectionArgs;
 use muster_frontend::FileError;
 use muster_frontend::connect::address::{BadAddress, given_address};
 use muster_frontend::connect::joined;
@@ -26,8 +28,7 @@ use muster_node::daemon::{
     WorkerOptions,
 };
 use muster_node::host::{self, gpu_features, host_features};
-use muster_node::task_runner::TaskProtection;
-use muster_node::task_runner::{EnvSource, Gpus};
+use muster_node::task_runner::{EnvSource, Gpus, TaskProtection};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::fit::usable_time;
 use muster_proto::limits::WORKER_DISK_BYTES;
@@ -42,8 +43,6 @@ use crate::args::values::{parse_cores, parse_memory, parse_name, parse_size, par
 use crate::args::{
     CatalogAddressArgs, DaemonArgs, LinkArgs, NoParent, OverlayName, PersonArgs, counted_resources,
 };
-use crate::defaults::KEPT_SANDBOXES;
-use crate::task_protection::ProtectionArgs;
 use crate::worker_dir;
 
 /// Run a worker, which runs tasks on this host
@@ -176,7 +175,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     };
     let cache_bytes_max = args
         .cache
-        .unwrap_or_else(|| crate::defaults::cache_bytes(&state_dir));
+        .unwrap_or_else(|| muster_deploy::defaults::cache_bytes(&state_dir));
     muster_executor::save_address_space();
     let ends = args.time_left().map(|left| clock.now() + left);
     let parent = args.parent()?;

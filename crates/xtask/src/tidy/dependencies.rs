@@ -27,7 +27,8 @@ pub const PURE: [&str; 12] = [
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Crates of the workspace that do IO; no pure crate may depend on them.
-const IMPURE: [&str; 13] = [
+const IMPURE: [&str; 14] = [
+    "muster-deploy",
     "muster-engine",
     "muster-monitor",
     "muster-slurm",
@@ -48,7 +49,8 @@ const WORLDLY: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
 
 /// Asynchronous crates, and the packages that may name them.
 const ASYNC: [&str; 2] = ["tokio", "quinn"];
-const ASYNC_ALLOWED: [&str; 12] = [
+const ASYNC_ALLOWED: [&str; 13] = [
+    "muster-deploy",
     "muster-monitor",
     "muster-slurm",
     "muster-transport",

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use muster_deploy::defaults::KEPT_SANDBOXES;
+use muster_deploy::task_protection::jobs_below;
 use muster_frontend::records::dirs;
 use muster_node::daemon::{OWNER_LINK, STORE_DIR, STORES_DIR};
 use muster_node::host;
@@ -11,9 +13,6 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::peer::Role;
 use muster_transport::identity::Credentials;
 use serde::Serialize;
-
-use crate::defaults::KEPT_SANDBOXES;
-use crate::worker_dir::jobs_below;
 
 /// A directory with files of one purpose. Places may be inside others.
 #[derive(Debug)]

@@ -6,6 +6,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_deploy::cluster::reserves::warn_of_unreached;
+use muster_deploy::foreman_dir::foreman_dir;
+use muster_deploy::pool_link::connect;
 use muster_frontend::connect::joined;
 use muster_frontend::records::dirs;
 use muster_frontend::{Client, FileError};
@@ -18,9 +21,6 @@ use muster_transport::clock::wall_ms;
 
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
-use crate::cluster::reserves::warn_of_unreached;
-use crate::foreman_dir::foreman_dir;
-use crate::pool_link::connect;
 use crate::runtime::runtime;
 
 /// The master or foreman that has the drains.

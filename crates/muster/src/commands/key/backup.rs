@@ -5,6 +5,7 @@ use std::io::Read as _;
 use std::path::PathBuf;
 
 use clap::Args;
+use muster_deploy::replace_keys::{check_replaceable, set_aside};
 use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
@@ -12,7 +13,6 @@ use muster_transport::identity::{BackupSummary, IdentityError, restore_backup};
 
 use crate::args::KeysArgs;
 use crate::output::print;
-use crate::replace_keys::{check_replaceable, set_aside};
 
 /// Back up the federation's signing key, members and revocations to a file
 ///

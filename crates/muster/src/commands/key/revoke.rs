@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use clap::Args;
+use muster_deploy::key_spread::{Spread, location_at};
 use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::TaskId;
@@ -17,9 +18,7 @@ use muster_transport::identity::{IdentityError, JoinedMember};
 
 use super::KEY_DIGITS;
 use crate::args::{KeysArgs, MasterAddressArgs};
-use crate::key_spread::{Spread, location_at};
-use crate::output::confirm;
-use crate::output::print;
+use crate::output::{confirm, print};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
@@ -48,8 +47,8 @@ pub struct RevokeArgs {
 fn is_meant(name: &str, member: &JoinedMember) -> bool {
     let peer = &member.peer;
     let is_key = name.len() >= KEY_DIGITS / 2 && member.key.to_string().starts_with(name);
-    let is_its_standby =
-        peer.role == muster_proto::Role::Master && peer.name == crate::defaults::standby_name(name);
+    let is_its_standby = peer.role == muster_proto::Role::Master
+        && peer.name == muster_deploy::defaults::standby_name(name);
     is_key
         || is_its_standby
         || [&peer.to_string(), &peer.site, &peer.name].contains(&&name.to_owned())
@@ -90,7 +89,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
         .filter_map(|member| person_of(&member.peer))
         .collect();
     runtime()?.block_on(async {
-        let spread = Spread::run(&authority, &args.master).await?;
+        let spread = Spread::run(&authority, &args.master.location()).await?;
         let mut code = code;
         for host in spread.unknown_masters.iter().filter(|_| !people.is_empty()) {
             eprintln!(
@@ -125,7 +124,7 @@ async fn offer_to_cancel(
     people: &[&str],
     args: &RevokeArgs,
 ) -> Result<(), CommandError> {
-    let location = location_at(address, &args.master);
+    let location = location_at(address, &args.master.location());
     let client = location.connect(CONNECT_TIMEOUT).await?;
     let tasks = open_tasks_of(&client, people).await?;
     // Nothing keeps a link alive while the question is open.

@@ -1,13 +1,12 @@
 //! `muster key rotate`: replaces the key that signs all certificates.
 
 use clap::Args;
+use muster_deploy::key_spread::Spread;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::identity::Authority;
 
 use crate::args::{KeysArgs, MasterAddressArgs};
-use crate::key_spread::Spread;
-use crate::output::confirm;
-use crate::output::print;
+use crate::output::{confirm, print};
 use crate::runtime::runtime;
 
 /// Replace the key that signs all certificates, without stopping work
@@ -43,7 +42,7 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
         );
         return Ok(ExitCode::Failed);
     }
-    runtime()?.block_on(Spread::run(&authority, &args.master))?;
+    runtime()?.block_on(Spread::run(&authority, &args.master.location()))?;
     print(if args.finish {
         "Only certificates of the new key are trusted.\n"
     } else {

@@ -1,6 +1,7 @@
 //! `muster master hand-over`, `allow-standby` and `deny-standby`: the owner's commands about a standby.
 
 use clap::Args;
+use muster_deploy::cluster::primary;
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::wire::copies::{CopyRequest, Reply};
@@ -10,7 +11,6 @@ use muster_transport::identity::JoinedMember;
 use muster_transport::keys::Keys;
 
 use crate::args::MasterAddressArgs;
-use crate::cluster::primary;
 use crate::output::print;
 
 /// Swap the roles of the primary master and its standby

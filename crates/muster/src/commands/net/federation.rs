@@ -1,6 +1,7 @@
 //! `muster net check --all`: compares what the catalog, the masters and this host know of a federation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,6 @@ use muster_proto::wire::copies::{CopyRequest, Reply};
 use muster_proto::wire::{CloseCode, PoolSummary, StandbyState, StatusReply};
 use muster_report::escape::escape_control;
 use muster_transport::identity::Credentials;
-use std::net::SocketAddr;
 
 use super::Steps;
 use super::probe::{Probe, ProbeFailure};
@@ -76,7 +76,7 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
         check_pools(&status, steps);
         check_notes(name, &status, steps);
     }
-    for note in crate::remote_site::tunnel::notes() {
+    for note in muster_deploy::remote_site::tunnel::notes() {
         steps.add("tunnel", false, note.to_string());
     }
     check_foremen(&listed.unwrap_or_default().foremen, &credentials, steps).await;

@@ -1,6 +1,10 @@
 //! `muster pool add`: defines a pool.
 
 use clap::Args;
+use muster_deploy::cluster::daemon::Daemon;
+use muster_deploy::cluster::project_rule;
+use muster_deploy::cluster::site_plan::{SiteKind, has_own_options};
+use muster_deploy::pool_site::{PoolError, Site, check_with_batch_system, note_loopback};
 use muster_node::pools::PoolDir;
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -10,11 +14,7 @@ use super::ec2::Ec2Args;
 use super::{SiteArgs, note_missing_foreman};
 use crate::args::PoolOptions;
 use crate::args::values::parse_name;
-use crate::cluster::daemon::Daemon;
-use crate::cluster::project_rule;
-use crate::cluster::site_plan::{SiteKind, has_own_options};
-use crate::output::print;
-use crate::pool_site::{PoolError, Site, check_with_batch_system, note_loopback};
+use crate::output::{describe_steps, print};
 
 /// Add a pool, which starts workers automatically while tasks are waiting
 #[derive(Args, Debug)]
@@ -66,7 +66,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     {
         // The foreman of `muster up` would spend this allocation on any project.
         project_rule::restrict(&site, &site.name)?;
-        eprint!("{}", project_rule::describe(&site)?);
+        eprint!("{}", describe_steps(project_rule::describe(&site)?));
     }
     dir.define(&definition)?;
     dir.mark_tried();

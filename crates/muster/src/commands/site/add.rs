@@ -1,6 +1,21 @@
 //! `muster site add`: sets up a site over ssh, with the code of `muster up`.
 
 use clap::Args;
+use muster_deploy::cluster::batch_system::PoolChoice;
+use muster_deploy::cluster::catalog_addresses::token_addresses;
+use muster_deploy::cluster::daemon::start_catalog;
+use muster_deploy::cluster::primary;
+use muster_deploy::defaults::standby_name;
+use muster_deploy::options::site_options::GivenOptions;
+use muster_deploy::private_file;
+use muster_deploy::remote_site::protocol::{Request, Wanted};
+use muster_deploy::remote_site::reach::Listening;
+use muster_deploy::remote_site::redundancy::{Replicas, allow_standby, warn_of_other_standbys};
+use muster_deploy::remote_site::session::Session;
+use muster_deploy::remote_site::ssh::Ssh;
+use muster_deploy::remote_site::{SiteError, SiteRecord, tunnel};
+use muster_deploy::services::Manager;
+use muster_deploy::step::Step;
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
@@ -8,22 +23,9 @@ use muster_proto::{Role, Span};
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, Invitation};
 
-use super::redundancy::{Replicas, allow_standby, warn_of_other_standbys};
-use crate::args::site_options::GivenOptions;
 use crate::args::values::parse_name;
 use crate::args::{KeysArgs, MasterAddressArgs};
-use crate::cluster::batch_system::PoolChoice;
-use crate::cluster::daemon::start_catalog;
-use crate::cluster::primary;
-use crate::defaults::standby_name;
-use crate::output::{print, wait_for};
-use crate::private_file;
-use crate::remote_site::protocol::{Request, Wanted};
-use crate::remote_site::reach::Listening;
-use crate::remote_site::session::Session;
-use crate::remote_site::ssh::Ssh;
-use crate::remote_site::{SiteError, SiteRecord, tunnel};
-use crate::services::Manager;
+use crate::output::{describe_steps, print, print_steps, wait_for};
 
 /// Set up a site on another cluster: copy muster there, join the federation, and start a foreman
 /// and a pool
@@ -114,9 +116,9 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     if has_tunnel {
         // The tunnel admits the addresses of the record.
         private_file::write(&SiteRecord::path(site)?, &record)?;
-        print(&tunnel::open(site, &host, &master)?)?;
+        print_steps(tunnel::open(site, &host, &master.location())?)?;
     }
-    print(&set_up(
+    print_steps(set_up(
         args,
         &mut session,
         wanted,
@@ -165,26 +167,26 @@ fn start_first_replica(master: &MasterAddressArgs) -> Result<(), CommandError> {
         )
         .into());
     }
-    let started = start_catalog(Manager::lasting())?;
+    let started = describe_steps(start_catalog(Manager::lasting())?);
     print(&format!(
         "started the first replica of the catalog on this host\n{started}"
     ))
     .map(drop)
 }
 
-/// Invites the site for each of its roles, and lets it start. Returns lines for the user.
+/// Invites the site for each of its roles, and lets it start.
 fn set_up(
     args: &AddArgs,
     session: &mut Session,
     wanted: Wanted,
     authority: &Authority,
     addresses: &[String],
-) -> Result<String, CommandError> {
-    let (catalog, keys) = (&args.master.catalog, args.master.keys.as_deref());
-    let (mut replicas, others) = catalog.token_addresses(addresses, keys)?;
+) -> Result<Vec<Step>, CommandError> {
+    let location = args.master.location();
+    let (mut replicas, others) = token_addresses(&location, addresses)?;
     if replicas.is_empty() && (args.replica || args.standby) {
         // Otherwise the new replica would found a second catalog.
-        replicas = catalog.token_addresses(&[], keys)?.0;
+        replicas = token_addresses(&location, &[])?.0;
     }
     if replicas.is_empty() && others.is_empty() {
         return Err(SiteError::Usage(
@@ -229,7 +231,7 @@ None => format!("the project {} does not answer: start it with `muster up`, or c
     })?;
     if args.replica {
         let has_voter = || {
-            Replicas::read(master)
+            Replicas::read(&master.location())
                 .ok()?
                 .has_voter_at(site)
                 .then_some(())

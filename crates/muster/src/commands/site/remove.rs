@@ -7,6 +7,16 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use muster_deploy::cluster::account::belongs_to_site;
+use muster_deploy::cluster::primary;
+use muster_deploy::key_spread::Spread;
+use muster_deploy::private_file;
+use muster_deploy::remote_site::protocol::{Request, Standby};
+use muster_deploy::remote_site::redundancy::{Replicas, standby_keys};
+use muster_deploy::remote_site::session::Session;
+use muster_deploy::remote_site::ssh::Ssh;
+use muster_deploy::remote_site::{SiteError, SiteRecord, tunnel};
+use muster_deploy::step::Step;
 use muster_frontend::connect::find_master::projects_here;
 use muster_frontend::connect::joined;
 use muster_proto::Span;
@@ -14,18 +24,9 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
 use muster_transport::identity::Authority;
 
-use super::redundancy::{Replicas, standby_keys};
 use crate::args::values::parse_name;
 use crate::args::{KeysArgs, MasterAddressArgs};
-use crate::cluster::account::belongs_to_site;
-use crate::cluster::primary;
-use crate::key_spread::Spread;
-use crate::output::{Waiting, print, wait_for};
-use crate::private_file;
-use crate::remote_site::protocol::{Request, Standby};
-use crate::remote_site::session::Session;
-use crate::remote_site::ssh::Ssh;
-use crate::remote_site::{SiteError, SiteRecord, tunnel};
+use crate::output::{Waiting, print, print_steps, wait_for};
 use crate::runtime::runtime;
 
 /// Remove a site: let its tasks finish, collect their results, remove its pools and services, and revoke its key
@@ -64,7 +65,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     if members.is_empty() && record.ssh.is_none() {
         return Err(SiteError::Usage(format!("no site {site} is a member; `muster key list` lists the members. `muster down` stops the site of `muster up`")).into());
     }
-    let replicas = Replicas::read(master)?;
+    let replicas = Replicas::read(&master.location())?;
     let voters_left = replicas.check_removal(site)?;
     let mut session = match log_in(args, &record) {
         Err(error) if args.force => {
@@ -92,7 +93,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let projects = running_projects(master)?;
     deny_standbys(&authority, site, &projects)?;
     run_there(session.as_mut(), &Request::RemoveServices)?;
-    Replicas::read(master)?.remove(site, master)?;
+    Replicas::read(&master.location())?.remove(site, &master.location())?;
     run_there(session.as_mut(), &Request::RemoveRest)?;
     drop(session);
     if let (Some(service), Some(host)) = (tunnel::find(site), &record.ssh) {
@@ -102,7 +103,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     }
     if !members.is_empty() {
         authority.revoke(&members, "the site was removed")?;
-        runtime()?.block_on(Spread::run(&authority, master))?;
+        runtime()?.block_on(Spread::run(&authority, &master.location()))?;
     }
     forget(site, &projects);
     private_file::remove(&SiteRecord::path(site)?)?;
@@ -128,7 +129,8 @@ fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandErro
             &MasterAddressArgs {
                 project: record.project.clone(),
                 ..args.master.clone()
-            },
+            }
+            .location(),
         )?;
     }
     Ok(session)
@@ -136,7 +138,7 @@ fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandErro
 
 fn run_there(session: Option<&mut Session>, request: &Request) -> Result<(), CommandError> {
     session.map_or(Ok(()), |session| {
-        print(&session.ask::<String>(request)?).map(drop)
+        print_steps(session.ask::<Vec<Step>>(request)?).map(drop)
     })
 }
 

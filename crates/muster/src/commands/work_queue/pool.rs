@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use muster_deploy::pool_link::{ClientLink, connect};
 use muster_engine::OPTIONS_RESOURCE;
 use muster_frontend::FileError;
 use muster_frontend::local::scratch::{Cleanup, Scratch};
@@ -19,11 +20,9 @@ use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;
-
 use muster_transport::clock::wall_ms;
 
 use super::WorkQueueFactoryArgs;
-use crate::pool_link::{ClientLink, connect};
 
 /// A pool, and the thread that keeps it.
 pub(super) struct FactoryPool {

@@ -1,0 +1,286 @@
+//! Installs a master, foreman or replica as a service with the requested arguments.
+
+use std::fs;
+use std::path::PathBuf;
+
+use muster_frontend::connect::find_master::state_dir_here;
+use muster_frontend::records::dirs;
+use muster_node::catalog::addresses::any_address;
+use muster_node::daemon::CATALOG_PORT;
+use muster_proto::Span;
+use muster_proto::diagnostic::CommandError;
+use muster_store::{DirLock, LockError, LockHolder};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::ClusterError;
+use crate::defaults::{FOREMAN_PORT, MASTER_PORT};
+use crate::pool_site::Site;
+use crate::private_file;
+use crate::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
+use crate::services::own_catalog::{self, CATALOG_SERVICE};
+use crate::services::{self, Manager};
+use crate::step::{ServiceChange, Started, Step};
+use crate::waiting::wait_for;
+
+/// A daemon that may or may not be installed.
+pub struct Daemon {
+    role: &'static str,
+    /// Its project or site.
+    pub name: String,
+    service: String,
+    pub state_dir: PathBuf,
+    default_port: u16,
+    /// The existing service, which the user may have installed with other options.
+    pub installed: Option<ServiceDefinition>,
+}
+
+impl Daemon {
+    /// Finds the master of a project, which may be its standby.
+    pub fn master(project: &str) -> Result<Daemon, CommandError> {
+        let state_dir =
+            state_dir_here(project).unwrap_or(dirs::state()?.join("masters").join(project));
+        Daemon::find(
+            "master",
+            project,
+            services::master_name(project),
+            state_dir,
+            MASTER_PORT,
+        )
+    }
+
+    /// Finds the masters that were installed with `--standby`.
+    pub fn standbys() -> Result<Vec<Daemon>, CommandError> {
+        let masters = services::projects()?
+            .into_iter()
+            .map(|project| Daemon::master(&project));
+        let mut masters: Vec<Daemon> = masters.collect::<Result<_, _>>()?;
+        masters.retain(|master| master.has_argument("--standby"));
+        Ok(masters)
+    }
+
+    /// Finds the foreman of a site.
+    pub fn foreman(site: &Site) -> Result<Daemon, CommandError> {
+        Daemon::find(
+            "foreman",
+            &site.name,
+            services::foreman_name(&site.name),
+            site.state_dir.clone(),
+            FOREMAN_PORT,
+        )
+    }
+
+    /// Finds the account's replica of the catalog.
+    pub fn catalog() -> Result<Daemon, CommandError> {
+        let state_dir = dirs::state()?.join("catalogs/default");
+        Daemon::find(
+            "catalog",
+            "this account",
+            CATALOG_SERVICE.to_owned(),
+            state_dir,
+            CATALOG_PORT,
+        )
+    }
+
+    fn find(
+        role: &'static str,
+        name: &str,
+        service: String,
+        state_dir: PathBuf,
+        default_port: u16,
+    ) -> Result<Daemon, CommandError> {
+        let installed = definition::all(None)?
+            .into_iter()
+            .find(|known| known.name() == service);
+        Ok(Daemon {
+            role,
+            name: name.to_owned(),
+            service,
+            state_dir,
+            default_port,
+            installed,
+        })
+    }
+
+    /// Fails if the daemon belongs to another host, or runs without a service.
+    pub fn on_this_host(self) -> Result<Daemon, CommandError> {
+        services::find_here(&self.service)?;
+        self.refuse_manual_start()?;
+        Ok(self)
+    }
+
+    /// Fails if a process that is no service has the state directory.
+    pub fn refuse_manual_start(&self) -> Result<(), CommandError> {
+        if self.whereabouts()? == Whereabouts::Stopped
+            && let Some(holder) = self.holder()
+        {
+            let (role, name, holder) = (self.role, self.name.clone(), holder.to_string());
+            return Err(ClusterError::StartedByHand { role, name, holder }.into());
+        }
+        Ok(())
+    }
+
+    /// Turns a process with exactly these arguments into a service. Earlier releases of `site add`
+    /// started plain processes on hosts without cron and systemd.
+    pub fn adopt_process(&self, manager: Manager, words: &[&str]) -> Result<(), CommandError> {
+        let line = format!("/.local/bin/muster\0{}\0", words.join("\0"));
+        if self.installed.is_none()
+            && let Some(LockError::Held {
+                by: Some(LockHolder {
+                    pid, host: None, ..
+                }),
+            }) = self.holder()
+            && fs::read(format!("/proc/{pid}/cmdline"))
+                .is_ok_and(|found| found.ends_with(line.as_bytes()))
+            && let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw)
+        {
+            // It may have ended just now.
+            kill_process(pid, Signal::TERM).ok();
+            wait_for(
+                &format!("the earlier {} to stop", self.role),
+                Span::secs(15),
+                || self.holder().is_none().then_some(()),
+            );
+            self.start(manager, words)?;
+        }
+        Ok(())
+    }
+
+    fn holder(&self) -> Option<LockError> {
+        DirLock::acquire(&self.state_dir.join("journal"))
+            .err()
+            .filter(|error| matches!(error, LockError::Held { .. }))
+    }
+
+    /// Returns where its service runs.
+    pub fn whereabouts(&self) -> Result<Whereabouts, CommandError> {
+        self.installed
+            .as_ref()
+            .map_or(Ok(Whereabouts::Stopped), ServiceDefinition::whereabouts)
+    }
+
+    /// Returns the arguments of its service, if it is installed.
+    pub fn words(&self) -> &[String] {
+        self.installed
+            .as_ref()
+            .map_or(&[], ServiceDefinition::words)
+    }
+
+    /// Returns whether its service has this argument.
+    pub fn has_argument(&self, argument: &str) -> bool {
+        self.words().iter().any(|word| word == argument)
+    }
+
+    /// Starts it with this program. A new service gets `command`; an existing one keeps its arguments.
+    pub fn start(&self, manager: Manager, command: &[&str]) -> Result<Started, CommandError> {
+        let words = if self.installed.is_some() {
+            self.words().to_vec()
+        } else {
+            on_any_port(command)
+        };
+        self.converge(manager, &self.definition(&words)?)
+    }
+
+    /// Starts an existing service with this program.
+    pub fn start_if_installed(&self, manager: Manager) -> Result<Vec<Step>, CommandError> {
+        if self.installed.is_none() {
+            return Ok(Vec::new());
+        }
+        Ok(vec![Step::Daemon(self.start(manager, &[])?)])
+    }
+
+    /// Returns its service with this program and these arguments.
+    pub fn definition(&self, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+        match &self.installed {
+            Some(installed) => installed.with_command(words),
+            None => Ok(ServiceDefinition::new(&self.service, words)?.without_directory()),
+        }
+    }
+
+    /// Starts or restarts the service unless it runs as `wanted`. A service of another login node
+    /// is left alone if its arguments are right.
+    pub fn converge(
+        &self,
+        manager: Manager,
+        wanted: &ServiceDefinition,
+    ) -> Result<Started, CommandError> {
+        let role = self.role.to_owned();
+        let change = match self.whereabouts()? {
+            Whereabouts::Elsewhere(host) if self.words() == wanted.words() => {
+                let (address, change) = (
+                    wanted.last_address().unwrap_or_default(),
+                    ServiceChange::LeftOn(host),
+                );
+                return Ok(Started {
+                    role,
+                    address,
+                    change,
+                });
+            }
+            Whereabouts::Elsewhere(host) => {
+                return Err(OtherHost {
+                    name: self.service.clone(),
+                    host,
+                }
+                .into());
+            }
+            Whereabouts::Stopped => ServiceChange::Started,
+            Whereabouts::Process(_)
+                if self
+                    .installed
+                    .as_ref()
+                    .is_some_and(|known| known.runs_as(wanted)) =>
+            {
+                ServiceChange::WasRunning
+            }
+            Whereabouts::Process(_) => ServiceChange::Restarted,
+        };
+        if self.installed.is_none() {
+            self.prefer_port(self.port())?;
+        }
+        Ok(Started {
+            role,
+            address: services::converge(manager, wanted)?,
+            change,
+        })
+    }
+
+    /// Stops the service and removes it, if it is installed.
+    pub fn uninstall(&self) -> Result<(), CommandError> {
+        services::find_here(&self.service)?
+            .iter()
+            .try_for_each(services::remove)
+    }
+
+    /// Returns the port that it tries first: its last port, or else the default.
+    pub fn port(&self) -> u16 {
+        private_file::read(&self.state_dir.join(PORT_FILE))
+            .ok()
+            .flatten()
+            .unwrap_or(self.default_port)
+    }
+
+    /// Makes it try this port first.
+    pub fn prefer_port(&self, port: u16) -> Result<(), CommandError> {
+        Ok(private_file::write(&self.state_dir.join(PORT_FILE), &port)?)
+    }
+}
+
+/// Adds the option with which a daemon keeps its last port, or else takes a free one.
+pub fn on_any_port(command: &[&str]) -> Vec<String> {
+    let command = command.iter().map(|word| (*word).to_owned());
+    command
+        .chain(["--listen".to_owned(), any_address(0).to_string()])
+        .collect()
+}
+
+/// Starts the first replica of a catalog for this account.
+pub fn start_catalog(manager: Manager) -> Result<Vec<Step>, CommandError> {
+    let started = Daemon::catalog()?
+        .on_this_host()?
+        .start(manager, &["catalog", "start"])?;
+    let adopted = own_catalog::adopt(manager, &started.address)?;
+    Ok([vec![Step::Daemon(started)], adopted].concat())
+}
+
+/// The file of a state directory in which a daemon keeps its port.
+const PORT_FILE: &str = "port";

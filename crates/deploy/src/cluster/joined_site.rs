@@ -1,0 +1,87 @@
+//! Saved options of a site that has no master. `site add` and `up` reuse the saved value of any
+//! omitted option, even after `down` has removed the site's foreman and pool.
+
+use clap::ValueEnum as _;
+use muster_proto::diagnostic::CommandError;
+
+use super::batch_system::PoolChoice;
+use super::daemon::Daemon;
+use super::site_plan::{SiteKind, SitePlan};
+use crate::options::offered_data::OfferedDataArgs;
+use crate::options::pool_words::pool_words;
+use crate::options::site_options::GivenOptions;
+use crate::pool_site::Site;
+use crate::private_file;
+use crate::remote_site::SiteError;
+
+/// Plans the site with the `given` options, and with the earlier ones that are not given.
+pub fn plan(
+    site: &Site,
+    mut choice: PoolChoice,
+    given: &GivenOptions,
+) -> Result<SitePlan, CommandError> {
+    let stopped: Option<(PoolChoice, Vec<String>)> =
+        private_file::read(&site.state_dir.join(STOPPED_FILE))?;
+    let (system, mut words) = stopped.map_or_else(|| present_options(site, choice), Ok)?;
+    if choice == PoolChoice::Auto
+        && (system != PoolChoice::Local
+            || !given
+                .parse()
+                .is_ok_and(|options| options.pool.has_batch_options()))
+    {
+        choice = system;
+    } else if ![PoolChoice::Auto, system].contains(&choice) {
+        words.retain(|word| OfferedDataArgs::is_word(word));
+    }
+    let (kind, earlier) = (SiteKind::Joined, GivenOptions::from_words(words));
+    let options = given.clone().or(earlier).parse().map_err(|error| {
+        let text = error.to_string();
+        SiteError::Usage(
+            text.lines()
+                .next()
+                .unwrap_or_default()
+                .trim_start_matches("error: ")
+                .to_owned(),
+        )
+    })?;
+    let plan = SitePlan::new(&site.name, kind, choice, &options)?;
+    if plan.pool().is_none() && given.has_pool_options() {
+        let text = "the options describe a pool, but the site would get none: name its batch system, or `local`, with --pool";
+        return Err(SiteError::Usage(text.to_owned()).into());
+    }
+    Ok(plan)
+}
+
+/// Remembers the options of a site that `down` is about to stop.
+pub fn remember(site: &Site) -> Result<(), CommandError> {
+    let path = site.state_dir.join(STOPPED_FILE);
+    if !path.exists() {
+        private_file::write(&path, &present_options(site, PoolChoice::Auto)?)?;
+    }
+    Ok(())
+}
+
+/// Forgets them, because the site runs again or is removed.
+pub fn forget(site: &Site) -> Result<(), CommandError> {
+    Ok(private_file::remove(&site.state_dir.join(STOPPED_FILE))?)
+}
+
+fn present_options(
+    site: &Site,
+    choice: PoolChoice,
+) -> Result<(PoolChoice, Vec<String>), CommandError> {
+    let (kind, mut words) = (
+        SiteKind::Joined,
+        OfferedDataArgs::words_among(Daemon::foreman(site)?.words()),
+    );
+    let pool = kind.main_pool(site, choice)?;
+    words.extend(
+        pool.iter()
+            .flat_map(|pool| pool_words(pool, kind.overlay())),
+    );
+    let system = pool.and_then(|pool| PoolChoice::from_str(pool.system.name(), true).ok());
+    Ok((system.unwrap_or(PoolChoice::Auto), words))
+}
+
+/// The file in a foreman's state directory that has the options of a stopped site.
+const STOPPED_FILE: &str = "stopped-options";

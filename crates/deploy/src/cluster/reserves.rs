@@ -1,0 +1,121 @@
+//! The reserves of sites, as the commands that add sites and stop work see them.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+
+use muster_frontend::FileError;
+use muster_node::daemon::{SiteState, StoppedMaster, read_spool};
+use muster_node::runtime::runtime;
+use muster_node::site_rules::{StopOrder, rules_path};
+use muster_proto::Span;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::reason::NoteKind;
+use muster_proto::wire::{ReserveState, StatusReply};
+
+use super::daemon::Daemon;
+use super::primary;
+use crate::notice::{Notice, notify};
+use crate::pool_site::Site;
+use crate::step::Step;
+use crate::waiting::wait_for;
+
+/// Gives a site that has never been set up the default reserve.
+pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
+    let path = rules_path(&site.state_dir);
+    let rules = fs::read_to_string(&path).unwrap_or_default();
+    if site.state_dir.join("journal").exists() || rules.contains("reserve_hours") {
+        return Ok(Vec::new());
+    }
+    // The rule goes first, because the operator's rules may end with a table.
+    let rules = format!("reserve_hours = {DEFAULT_HOURS}\n{rules}");
+    let create_dir = fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&site.state_dir);
+    create_dir
+        .and_then(|()| fs::write(&path, rules))
+        .map_err(|source| FileError::new(&path, source))?;
+    Ok(vec![Step::ReserveSet {
+        hours: DEFAULT_HOURS,
+        rules: path.display().to_string(),
+    }])
+}
+
+/// Warns about each site that may not have received the master's latest withdrawals. The status must
+/// have been requested after the change. `tasks` names what the site may still start.
+pub fn warn_of_unreached(status: &StatusReply, tasks: &str) {
+    for reserve in &status.reserves {
+        let is_silent = status.notes.iter().filter_map(|note| note.typed()).any(|note| {
+matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.site)
+});
+        let may_have_reserve = !matches!(
+            reserve.state,
+            ReserveState::NoRule | ReserveState::NotDurable | ReserveState::Nested
+        );
+        if reserve.state == ReserveState::Disconnected || is_silent && may_have_reserve {
+            warn_of_site(&reserve.site, tasks);
+        }
+    }
+}
+
+/// Says that a site may still start `tasks`, and how to stop it.
+fn warn_of_site(site: &str, tasks: &str) {
+    notify(&Notice::ReserveNotWithdrawn {
+        site: site.to_owned(),
+        tasks: tasks.to_owned(),
+    });
+}
+
+/// Makes the master of a project on this host withdraw all reserves, before it is stopped.
+pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
+    let withdraw = async {
+        let client = primary::of_project(&master.name)
+            .connect(std::time::Duration::ZERO)
+            .await?;
+        client.withdraw_reserves().await?;
+        let status = client.status().await?;
+        client.close().await;
+        Ok::<_, CommandError>(status)
+    };
+    let tasks = format!("tasks of {}", master.name);
+    let answer =
+        runtime()?.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, withdraw).await });
+    if let Ok(Ok(status)) = answer {
+        warn_of_unreached(&status, &tasks);
+    } else if let Some(stopped) = StoppedMaster::read(&master.state_dir) {
+        stopped
+            .sites_with_reserve
+            .iter()
+            .for_each(|site| warn_of_site(site, &tasks));
+    }
+    Ok(())
+}
+
+/// Makes this host's foreman drop its reserves, so that it does not start them when it runs again.
+pub fn drop_at_site(site: &Site) -> Result<(), FileError> {
+    let dir = &site.state_dir;
+    let is_empty = || read_spool(dir).is_none_or(|spool| spool.reserved_count() == 0);
+    if is_empty() || StopOrder::read(dir).is_some() {
+        return Ok(());
+    }
+    let write = |order| StopOrder::write(order, dir).map_err(|source| FileError::new(dir, source));
+    let order = StopOrder {
+        state: SiteState::Closed,
+        reason: "it is being stopped by `muster down`".to_owned(),
+    };
+    write(Some(&order))?;
+    if wait_for("the foreman to drop its reserve", Span::secs(5), || {
+        is_empty().then_some(())
+    })
+    .is_none()
+    {
+        notify(&Notice::ReserveKept {
+            site: site.name.clone(),
+        });
+    }
+    write(None)
+}
+
+/// The reserve of a site that `site add` creates: one night.
+const DEFAULT_HOURS: u32 = 12;
+const ANSWER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);

@@ -1,0 +1,117 @@
+//! Progress and problems that the user should see while an operation is still running.
+
+use std::sync::OnceLock;
+
+/// Something that does not stop an operation. It displays as a line for standard error.
+#[derive(Debug, thiserror::Error)]
+pub enum Notice {
+    /// A service is about to run this executable for a long time.
+    #[error("muster: installing a service")]
+    Installing,
+    #[error("muster: your services now keep running after you log out (loginctl enable-linger)")]
+    LingerEnabled,
+    #[error("muster: the earlier command of {service} runs again")]
+    ServiceRestored { service: String },
+    #[error("muster: the previous service is not restored: {error}")]
+    ServiceNotRestored { error: String },
+    #[error(
+        " note: the service {service} runs another build of Muster, {program}; to switch it to this build, \
+         repeat `muster up` or `muster service install`"
+    )]
+    OtherBuild { service: String, program: String },
+    #[error(
+        "muster: warning: the {name} limit is lower than in the shell that set up this service"
+    )]
+    LowerLimit { name: &'static str },
+    #[error("muster: waiting for {event}")]
+    Waiting { event: String },
+    #[error("muster: warning: jobs with the earlier options are still in the batch queue")]
+    EarlierJobsQueued,
+    #[error("muster: warning: {note}")]
+    ProjectExcluded { note: String },
+    #[error("muster: {note}")]
+    StandbyUnreachable { note: String },
+    #[error(
+        "muster: warning: the site {site} could not be reached, and may still start {tasks} from its reserve, for up to 24 hours. To prevent that, run `muster site stop` on its login node"
+    )]
+    ReserveNotWithdrawn { site: String, tasks: String },
+    #[error(
+        "muster: warning: the foreman of {site} does not answer, and keeps its reserve for its next start"
+    )]
+    ReserveKept { site: String },
+    #[error(
+        " note: these variables look like secrets and are not stored: {names}. The foreman and its tasks \
+         lack them whenever systemd or cron has started it; --env NAME passes one to a task"
+    )]
+    SecretsNotStored { names: String },
+    #[error(
+        "muster: the master and the foreman stop when this batch job ends; run `muster down` before then"
+    )]
+    EndsWithBatchJob,
+    #[error(
+        "muster: neither systemd nor cron restarts the services on this host; repeat this command after a reboot"
+    )]
+    NoServiceManager,
+    #[error(
+        "muster: warning: the services of {site} run on {host}, and ssh from {here} to there fails. To \
+         restart or upgrade them, name that login node with --ssh"
+    )]
+    OtherLoginNode {
+        site: String,
+        here: String,
+        host: String,
+    },
+    #[error("muster: warning: the site's login shell runs no command, so its profile is not used")]
+    NoLoginShell,
+    #[error("muster: {message}")]
+    Draining { message: String },
+    #[error("muster: logging in at {host} and copying Muster there")]
+    LoggingIn { host: String },
+    #[error(
+        "muster: warning: {name} is the project's standby already, and only one standby follows \
+         the master at a time. To move it to {site}, run `muster master deny-standby {name}`"
+    )]
+    OtherStandby { name: String, site: String },
+    #[error("No process has confirmed the change: no master, foreman or replica was reached.")]
+    NoKeyConfirmation,
+    #[error("Confirmed: {peers}.")]
+    KeysConfirmed { peers: String },
+    #[error(
+        "Not confirmed: {peers}. They learn of the change when they next reach a process that \
+         has it."
+    )]
+    KeysUnconfirmed { peers: String },
+    #[error("The keys that this host had are in {dir}.")]
+    KeysSetAside { dir: String },
+    #[error("muster: warning: no worker can start on {count} of the hosts at present:\n{answers}")]
+    HostsRefuse { count: usize, answers: String },
+    #[error(
+        "muster: warning: the foreman's only known address is {parent}, which other hosts \
+         cannot reach; give a reachable one with --address"
+    )]
+    OnlyLoopback { parent: String },
+    #[error(
+        "muster: warning: `pbsnodes -a` does not report node sizes, so jobs may get one core of each \
+         node; give --cores and --memory"
+    )]
+    NoNodeSizes,
+    #[error("muster: warning: cannot read the data {name} at {remote}: {error}")]
+    DataUnreadable {
+        name: String,
+        remote: String,
+        error: String,
+    },
+}
+
+/// Sets the function that receives the notices of this process. Only the first call has an effect.
+pub fn set_listener(listener: fn(&Notice)) {
+    LISTENER.get_or_init(|| listener);
+}
+
+pub(crate) fn notify(notice: &Notice) {
+    if let Some(listener) = LISTENER.get() {
+        listener(notice);
+    }
+}
+
+static LISTENER: OnceLock<fn(&Notice)> = OnceLock::new();

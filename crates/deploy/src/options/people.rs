@@ -1,0 +1,53 @@
+//! The person whose tasks a worker runs.
+
+use std::path::Path;
+
+use clap::Args;
+use muster_frontend::describe::task_options::values::parse_name;
+use muster_proto::Role;
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_proto::served_people::OWNER;
+use muster_transport::keys::JoinedHost;
+
+/// Options that name the person whose tasks a worker runs.
+#[derive(Args, Clone, Debug)]
+pub struct PersonArgs {
+    /// Run only your own tasks, identified by the name under which you joined the federation
+    #[arg(long)]
+    for_me: bool,
+    /// Run only this person's tasks; `owner` means the holder of the federation's key
+    #[arg(long = "for", value_name = "PERSON", conflicts_with = "for_me", value_parser = parse_name)]
+    person: Option<String>,
+}
+
+impl PersonArgs {
+    /// Returns the person, if there is one.
+    ///
+    /// # Errors
+    /// The keys of this host cannot be read, or do not say who its user is.
+    pub fn person(&self, keys: &Path) -> Result<Option<String>, CommandError> {
+        if !self.for_me {
+            return Ok(self.person.clone());
+        }
+        let Some(joined) = JoinedHost::open(keys)? else {
+            return Ok(Some(OWNER.to_owned()));
+        };
+        let who = joined.credentials.peer();
+        if who.role.is_person() || who.role == Role::Master {
+            Ok(Some(who.name.clone()))
+        } else {
+            Err(UnknownUser(who.role).into())
+        }
+    }
+}
+
+/// This host has joined as a computer, and not for a person.
+#[derive(Debug, thiserror::Error)]
+#[error("this host has joined as a {0}, which does not say who you are; name yourself with --for")]
+struct UnknownUser(Role);
+
+impl Diagnostic for UnknownUser {
+    fn code(&self) -> &'static str {
+        "MU0206"
+    }
+}

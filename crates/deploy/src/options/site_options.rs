@@ -1,0 +1,237 @@
+//! The pool and data options that `muster up` and `muster site add` share.
+
+use std::collections::BTreeMap;
+
+use clap::parser::ValueSource;
+use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
+use serde::{Deserialize, Serialize};
+
+use super::offered_data::OfferedDataArgs;
+use crate::options::pool::PoolOptions;
+
+// No doc comment: clap would use it as the description of each command.
+#[derive(Args, Debug)]
+pub struct SiteOptions {
+    #[command(flatten)]
+    pub data: OfferedDataArgs,
+    #[command(flatten)]
+    pub pool: PoolOptions,
+}
+
+/// [`SiteOptions`] as text, because their paths can only be checked at the site. It holds the
+/// arguments of each option that was given, such as `--cores=4` under `--cores`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct GivenOptions {
+    named: BTreeMap<String, Vec<String>>,
+    /// The options for the batch system.
+    batch: Vec<String>,
+}
+
+impl GivenOptions {
+    /// Groups arguments that have their values after `=`.
+    pub fn from_words(words: impl IntoIterator<Item = String>) -> GivenOptions {
+        let (mut words, mut given) = (words.into_iter(), GivenOptions::default());
+        for word in words.by_ref().take_while(|word| word != "--") {
+            let option = word.split('=').next().unwrap_or_default().to_owned();
+            given.named.entry(option).or_default().push(word);
+        }
+        given.batch.extend(words);
+        given
+    }
+
+    /// Returns whether any option describes a pool.
+    pub fn has_pool_options(&self) -> bool {
+        !self.batch.is_empty()
+            || self
+                .named
+                .values()
+                .flatten()
+                .any(|word| !OfferedDataArgs::is_word(word))
+    }
+
+    /// Adds the `earlier` options that are neither given again nor contradicted.
+    #[must_use]
+    pub fn or(mut self, mut earlier: GivenOptions) -> GivenOptions {
+        let command = parser();
+        for first in command.get_arguments() {
+            for second in command.get_arg_conflicts_with(first) {
+                for (given, other) in [(first, second), (second, first)] {
+                    if self.named.contains_key(&spelling(given)) {
+                        earlier.named.remove(&spelling(other));
+                    }
+                }
+            }
+        }
+        earlier.named.append(&mut self.named);
+        if !self.batch.is_empty() {
+            earlier.batch = self.batch;
+        }
+        earlier
+    }
+
+    /// Parses the options on this host.
+    pub fn parse(&self) -> Result<SiteOptions, clap::Error> {
+        let separator = "--".to_owned();
+        let words = self
+            .named
+            .values()
+            .flatten()
+            .chain([&separator])
+            .chain(&self.batch);
+        SiteOptions::from_arg_matches(&parser().try_get_matches_from(words)?)
+    }
+}
+
+impl Args for GivenOptions {
+    fn augment_args(command: Command) -> Command {
+        // `--address` of `site add` is the master's.
+        let options = parser().mut_arg("address", |option| option.long("pool-address"));
+        command.args(options.get_arguments().cloned().map(|option| {
+            if ["data", "writable_data", "allow_read", "allow_write"]
+                .contains(&option.get_id().as_str())
+            {
+                option.value_parser(clap::value_parser!(String))
+            } else {
+                option
+            }
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        GivenOptions::augment_args(command)
+    }
+}
+
+impl FromArgMatches for GivenOptions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<GivenOptions, clap::Error> {
+        let mut given = GivenOptions::default();
+        for option in parser().get_arguments() {
+            let (id, name) = (option.get_id().as_str(), spelling(option));
+            if matches.value_source(id) != Some(ValueSource::CommandLine) {
+                continue;
+            }
+            let values = matches
+                .get_raw(id)
+                .into_iter()
+                .flatten()
+                .map(|value| value.to_string_lossy().into_owned());
+            if option.is_positional() {
+                given.batch.extend(values);
+            } else if option.get_action().takes_values() {
+                given.named.insert(
+                    name.clone(),
+                    values.map(|value| format!("{name}={value}")).collect(),
+                );
+            } else {
+                given.named.insert(name.clone(), vec![name]);
+            }
+        }
+        Ok(given)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = GivenOptions::from_arg_matches(matches)?.or(self.clone());
+        Ok(())
+    }
+}
+
+/// The [`GivenOptions`] of a command that declares [`SiteOptions`] itself.
+#[derive(Debug)]
+pub struct AsGiven(pub GivenOptions);
+
+impl Args for AsGiven {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+impl FromArgMatches for AsGiven {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<AsGiven, clap::Error> {
+        GivenOptions::from_arg_matches(matches).map(AsGiven)
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        self.0.update_from_arg_matches(matches)
+    }
+}
+
+fn parser() -> Command {
+    SiteOptions::augment_args(Command::new("muster site add").no_binary_name(true))
+}
+
+fn spelling(option: &Arg) -> String {
+    format!("--{}", option.get_long().unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use muster_pool::{BatchSystem, Definition};
+
+    use super::*;
+    use crate::options::overlay::OverlayName;
+    use crate::options::pool_words::pool_words;
+
+    fn given(line: &str) -> GivenOptions {
+        GivenOptions::from_words(line.split_whitespace().map(str::to_owned))
+    }
+
+    fn define(options: &GivenOptions) -> Definition {
+        let pool =
+            options
+                .parse()
+                .unwrap()
+                .pool
+                .definition("p", BatchSystem::Slurm, Path::new("/"));
+        Definition {
+            id: String::new(),
+            ..pool.unwrap()
+        }
+    }
+
+    #[test]
+    fn every_option_of_a_pool_is_restored_from_its_definition() {
+        let lines = [
+            "--max-workers=8 --nodes=2 --min-workers=2 --backlog=3 --max-queue-time=90m --time-limit=1.5s \
+             --idle-timeout=2d --cores=4 --memory=1500M --gpus=1 --feature=a --feature=b --resource=r=2 \
+             --disk=3G --prolog=a --epilog=b --wrap=c --job-dir=/ --scratch=$S --address=h \
+             --overlay=never --for=carol --hide=/a --confine --allow-read=/ --allow-write=/ -- -p x",
+            "--no-memory --hide-keys=never --max-workers=10 -- -N 2",
+            "",
+        ];
+        for line in lines {
+            let pool = define(&given(line));
+            assert_eq!(
+                define(&GivenOptions::from_words(pool_words(
+                    &pool,
+                    OverlayName::Auto
+                ))),
+                pool
+            );
+        }
+        for option in PoolOptions::augment_args(Command::new(""))
+            .get_arguments()
+            .map(spelling)
+        {
+            assert!(
+                option == "--for-me" || lines.concat().contains(&option),
+                "{option} is not tried"
+            );
+        }
+    }
+
+    #[test]
+    fn a_repeat_keeps_the_options_that_it_does_not_give_or_contradict() {
+        let merged =
+            given("--cores=2 --memory=1G").or(given("--cores=8 --no-memory --gpus=1 -- -A bio"));
+        assert_eq!(
+            define(&merged),
+            define(&given("--cores=2 --memory=1G --gpus=1 -- -A bio"))
+        );
+    }
+}

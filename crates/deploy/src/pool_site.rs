@@ -1,0 +1,200 @@
+//! Lets commands on a foreman's host test, change and remove the site's pools.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
+
+use muster_frontend::records::dirs;
+use muster_node::catalog::addresses::any_address;
+use muster_node::pools::{
+    PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
+};
+use muster_pool::{BatchSystem, Definition, Desired, Job, JobRequest};
+use muster_proto::Role;
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_store::DirLock;
+
+use crate::defaults::FOREMAN_PORT;
+use crate::notice::{Notice, notify};
+use crate::waiting::Waiting;
+
+/// The foreman of a site, and the directory of its pools.
+pub struct Site {
+    /// The name of the site.
+    pub name: String,
+    /// The state directory of its foreman.
+    pub state_dir: PathBuf,
+}
+
+impl Site {
+    /// The site whose foreman has the default state directory.
+    pub fn named(name: &str) -> Result<Site, CommandError> {
+        Ok(Site {
+            name: name.to_owned(),
+            state_dir: dirs::state()?.join("foremen").join(name),
+        })
+    }
+
+    /// Returns the directory of its pools.
+    pub fn pools(&self) -> PathBuf {
+        pools_of(&self.state_dir)
+    }
+
+    /// Returns the right to keep its pools; none if its foreman runs, which does so.
+    pub fn lock(&self) -> Option<DirLock> {
+        DirLock::acquire(&self.pools()).ok()
+    }
+
+    /// Returns what is needed to submit and cancel jobs without the foreman.
+    pub fn parent(&self) -> Result<PoolParent, CommandError> {
+        Ok(PoolParent {
+            pools: self.pools(),
+            site: self.name.clone(),
+            role: Role::Foreman,
+            keys: match std::env::var_os("MUSTER_KEYS").filter(|keys| !keys.is_empty()) {
+                Some(keys) => keys.into(),
+                None => dirs::keys()?,
+            },
+            listen: any_address(FOREMAN_PORT),
+            port_file: self.state_dir.join("port"),
+        })
+    }
+}
+
+/// Fails if the batch system, or every host, would refuse the jobs of a pool.
+pub fn check_with_batch_system(
+    site: &Site,
+    dir: &PoolDir,
+    definition: &Definition,
+) -> Result<(), CommandError> {
+    let answers = ask_for_job(site, dir, definition)?;
+    let refusals: Vec<String> = answers
+        .iter()
+        .filter(|ran| ran.code != Some(0))
+        .map(describe)
+        .collect();
+    if !answers.is_empty() && refusals.len() == answers.len() {
+        if !dir.exists() {
+            dir.discard(definition)?;
+        }
+        return Err(PoolError::Refused(refusals.concat().trim_end().to_owned()).into());
+    }
+    if !refusals.is_empty() {
+        notify(&Notice::HostsRefuse {
+            count: refusals.len(),
+            answers: refusals.concat().trim_end().to_owned(),
+        });
+    }
+    Ok(())
+}
+
+/// Asks the batch system, or each host, whether it would take a job. Returns no answer if it has no such command.
+pub fn ask_for_job(
+    site: &Site,
+    dir: &PoolDir,
+    definition: &Definition,
+) -> Result<Vec<Ran>, CommandError> {
+    let parent = site.parent()?;
+    let submitter = Submitter {
+        parent: &parent,
+        dir,
+        definition,
+        excluded: Vec::new(),
+    };
+    let hosts = definition.system.hosts().unwrap_or_default().into_iter();
+    let hosts: Vec<Option<String>> = hosts.map(|host| Some(host.to_owned())).collect();
+    let hosts = if hosts.is_empty() { vec![None] } else { hosts };
+    let answers = hosts.into_iter().filter_map(|host| {
+        let job = Job::new(0, JobRequest::smallest(definition), host);
+        trial(&submitter, &job).transpose()
+    });
+    answers.collect()
+}
+
+/// Warns if workers on other hosts will be told an address that leads to their own host.
+pub fn note_loopback(site: &Site, definition: &Definition) -> Result<(), CommandError> {
+    let parent = site.parent()?.parent_for(definition);
+    let is_loopback = parent
+        .parse()
+        .is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+    if is_loopback && definition.parent.is_none() && definition.system != BatchSystem::Local {
+        notify(&Notice::OnlyLoopback { parent });
+    }
+    Ok(())
+}
+
+/// Cancels the jobs of these pools, and waits until the pools are gone. Returns their names.
+pub fn remove_pools(site: &Site, pools: &[PoolDir]) -> Result<Vec<String>, CommandError> {
+    let mut names = Vec::new();
+    for dir in pools {
+        let definition = Definition {
+            desired: Desired::Removed,
+            ..dir.definition()?
+        };
+        dir.define(&definition)?;
+        names.push(definition.name);
+    }
+    pools
+        .iter()
+        .try_for_each(|dir| wait_for_removal(site, dir))?;
+    Ok(names)
+}
+
+/// Waits until a pool that is marked as removed is gone. Without a foreman, cancels its jobs itself.
+pub fn wait_for_removal(site: &Site, dir: &PoolDir) -> Result<(), CommandError> {
+    let _waiting =
+        Waiting::for_event("the pool's jobs to end; the foreman continues if you interrupt this");
+    while dir.exists() {
+        match site.lock() {
+            None => thread::park_timeout(INTERVAL),
+            Some(_lock) => finish_removal(&site.parent()?, dir)?,
+        }
+    }
+    Ok(())
+}
+
+/// A pool cannot be added or found.
+#[derive(Debug, thiserror::Error)]
+pub enum PoolError {
+    #[error("there is no pool {0}; `muster pool list` lists the pools")]
+    Unknown(String),
+    #[error("several sites have a pool {0}: choose one with --site")]
+    Ambiguous(String),
+    #[error("there is a pool {0} already; choose another name with --name, or remove that pool")]
+    Exists(String),
+    #[error("no site is specified: give --site NAME; the sites are {0}")]
+    NoSite(String),
+    #[error(
+        "no foreman has run on this host that could manage the pool: start it with `muster foreman --site {0}`, or `muster service install foreman --site {0}`"
+    )]
+    NoForeman(String),
+    #[error("{0}")]
+    BadOption(String),
+    #[error("the pool is not added, because the batch system would refuse its jobs:\n{0}")]
+    Refused(String),
+    #[error("pool {pool} has no job {job}; `muster pool log {pool}` lists the last ones")]
+    NoJob { pool: String, job: String },
+}
+
+impl Diagnostic for PoolError {
+    fn code(&self) -> &'static str {
+        "MU0205"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            PoolError::Refused(_) => ExitCode::Failed,
+            PoolError::Unknown(_)
+            | PoolError::Ambiguous(_)
+            | PoolError::Exists(_)
+            | PoolError::NoSite(_)
+            | PoolError::NoForeman(_)
+            | PoolError::BadOption(_)
+            | PoolError::NoJob { .. } => ExitCode::Usage,
+        }
+    }
+}
+
+/// The time between two looks at a pool.
+pub const INTERVAL: Duration = Duration::from_millis(200);

@@ -1,0 +1,251 @@
+//! The remote side of an ssh session: joins the federation, and runs the code of `muster up`
+//! without a master.
+
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::{env, io};
+
+use clap::{Args, ValueEnum};
+use muster_frontend::FileError;
+use muster_frontend::connect::joined;
+use muster_frontend::records::dirs;
+use muster_node::daemon::DaemonError;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_transport::identity::{IdentityError, Token};
+use muster_transport::keys::confirm_role;
+use serde::Serialize;
+
+use super::protocol::{self, Failure, Hello, Request, Wanted};
+use super::reach::{Listening, Responder};
+use super::ssh::Ssh;
+use super::{login, removal, tunnel};
+use crate::cluster::daemon::Daemon;
+use crate::cluster::joined_site;
+use crate::joining::{JoinError, join_with_free_name};
+use crate::notice::{Notice, notify};
+use crate::pool_site::Site;
+use crate::private_file;
+use crate::replace_keys::check_replaceable;
+use crate::services::definition::{Whereabouts, this_host};
+use crate::services::{self, Manager};
+use crate::step::Step;
+use crate::waiting::Waiting;
+
+/// Answer the requests of `muster site add` and `muster site remove` on standard input
+#[derive(Args, Debug)]
+pub struct AgentArgs {
+    site: String,
+    /// Only announce this loopback port as the ssh tunnel, until standard input ends
+    #[arg(long)]
+    tunnel_port: Option<u16>,
+    /// The steps that earlier agents have taken
+    #[arg(long, value_enum)]
+    after: Vec<Stage>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Stage {
+    Login,
+    Hop,
+}
+
+/// Runs the agent in a login environment, on the login node of the site's foreman.
+pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
+    if !args.after.contains(&Stage::Login) {
+        let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
+        login::apply_to(command.args(env::args_os().skip(1)).arg("--after=login"));
+        return Err(DaemonError::System(command.exec()).into());
+    }
+    let site = Site::named(&args.site)?;
+    if let Whereabouts::Elsewhere(host) = Daemon::foreman(&site)?.whereabouts()? {
+        if !args.after.contains(&Stage::Hop)
+            && hop(args, &host).is_ok_and(|status| status.success())
+        {
+            return Ok(ExitCode::Success);
+        }
+        notify(&Notice::OtherLoginNode {
+            site: site.name.clone(),
+            here: this_host(),
+            host,
+        });
+        if args.tunnel_port.is_some() {
+            return Ok(ExitCode::Failed);
+        }
+    }
+    match args.tunnel_port {
+        Some(port) => hold_tunnel(port)?,
+        None => serve(&site)?,
+    }
+    Ok(ExitCode::Success)
+}
+
+/// Hands the session to an agent on another login node with the same home directory.
+fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
+    let program = env::current_exe()?.display().to_string();
+    let mut words =
+        Vec::from([&program, "__site", "agent", &args.site, "--after=hop"].map(str::to_owned));
+    words.extend(args.tunnel_port.map(|port| format!("--tunnel-port={port}")));
+    let forward = args.tunnel_port.map(|port| tunnel::forward(port, port));
+    let _waiting = Waiting::for_event(&format!(
+        "the login node {host}, which has the site's services"
+    ));
+    Ssh::plain(host)
+        .unattended(forward.as_deref(), &words)
+        .status()
+}
+
+fn hold_tunnel(port: u16) -> Result<(), CommandError> {
+    let path = tunnel::port_file()?;
+    private_file::write(&path, &port)?;
+    send(&Hello { host: this_host() })?;
+    // An error ends the tunnel, too.
+    io::copy(&mut io::stdin(), &mut io::sink()).ok();
+    // A newer tunnel may have replaced this one long ago.
+    if private_file::read(&path)? == Some(port) {
+        private_file::remove(&path)?;
+    }
+    Ok(())
+}
+
+fn serve(site: &Site) -> Result<(), FileError> {
+    send(&Hello { host: this_host() })?;
+    let mut responders = Vec::new();
+    while let Some(request) = protocol::receive(&mut io::stdin().lock()) {
+        responders.drain(..).for_each(Responder::stop);
+        match request {
+            Request::Check(wanted) => answer(check(site, &wanted, &mut responders)),
+            Request::SetUp(wanted, tokens) => send(
+                &join(site, &tokens)
+                    .and_then(|joined| Ok([joined, set_up(site, &wanted)?].concat())),
+            ),
+            Request::ListStandbys => {
+                answer(adopt_processes(site).and_then(|()| removal::list_standbys(site)))
+            }
+            Request::Drain => answer(removal::drain(site)),
+            Request::RemoveServices => answer(removal::remove_services(site)),
+            Request::RemoveRest => answer(removal::remove_rest(site)),
+        }?;
+    }
+    Ok(())
+}
+
+fn answer(result: Result<impl Serialize, CommandError>) -> Result<(), FileError> {
+    send(&result.map_err(Failure::from))
+}
+
+fn send(message: &impl Serialize) -> Result<(), FileError> {
+    protocol::send(&mut io::stdout(), message).map_err(super::stdout_error)
+}
+
+fn check(
+    site: &Site,
+    wanted: &Wanted,
+    responders: &mut Vec<Responder>,
+) -> Result<Vec<Listening>, CommandError> {
+    check_replaceable(&dirs::keys()?, false)?;
+    adopt_processes(site)?;
+    joined_site::plan(site, wanted.pool, &wanted.options)?;
+    let mut ports = Vec::new();
+    for (option, is_wanted, daemon) in [
+        ("--replica", wanted.has_replica, Daemon::catalog()?),
+        (
+            "--standby",
+            wanted.has_standby,
+            Daemon::master(&wanted.project)?,
+        ),
+    ] {
+        if is_wanted && daemon.installed.is_none() {
+            daemon.refuse_manual_start()?;
+            let (responder, listening) =
+                Responder::start(option, daemon.port()).map_err(DaemonError::System)?;
+            if listening.port != daemon.port() {
+                daemon.prefer_port(listening.port)?;
+            }
+            responders.push(responder);
+            ports.push(listening);
+        }
+    }
+    Ok(ports)
+}
+
+/// See [`Daemon::adopt_process`].
+fn adopt_processes(site: &Site) -> Result<(), CommandError> {
+    let manager = Manager::lasting();
+    Daemon::foreman(site)?.adopt_process(manager, &["foreman", "--site", &site.name])?;
+    Daemon::catalog()?.adopt_process(manager, &["catalog", "start", "--site", &site.name])?;
+    for entry in std::fs::read_dir(dirs::state()?.join("masters"))
+        .into_iter()
+        .flatten()
+        .flatten()
+    {
+        let project = entry.file_name().to_string_lossy().into_owned();
+        Daemon::master(&project)?
+            .adopt_process(manager, &["master", "--project", &project, "--standby"])?;
+    }
+    Ok(())
+}
+
+/// Redeems the tokens for the roles that the account lacks.
+fn join(site: &Site, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
+    let _waiting = Waiting::for_event("the site to connect to the federation");
+    let (dir, mut steps) = (dirs::keys().map_err(CommandError::from)?, Vec::new());
+    let parents =
+        || joined::host(None).map(|host| std::collections::BTreeSet::from_iter(host.parents()));
+    let earlier_parents = parents();
+    for (role, token) in tokens {
+        let token = token
+            .parse::<Token>()
+            .map_err(|error| Failure::Other(error.to_string()))?;
+        if confirm_role(&dir, &token, role).is_none() {
+            match join_with_free_name(&dir, &token, false) {
+                Ok(host) => steps.push(Step::Joined(host.credentials.peer().clone())),
+                Err(JoinError::Identity(IdentityError::Unreachable(why))) => {
+                    return Err(Failure::NoRoute(why));
+                }
+                Err(error) => return Err(CommandError::from(error).into()),
+            }
+        }
+    }
+    // Daemons read the account's keys and addresses when they start.
+    let mut outdated = Vec::new();
+    if !steps.is_empty() || parents() != earlier_parents {
+        outdated.push(Daemon::foreman(site)?);
+    }
+    if !steps.is_empty() {
+        outdated.extend([Daemon::catalog()?].into_iter().chain(Daemon::standbys()?));
+    }
+    outdated
+        .iter()
+        .flat_map(|daemon| &daemon.installed)
+        .try_for_each(services::end_process)?;
+    Ok(steps)
+}
+
+fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
+    let (manager, project, catalog) = (Manager::lasting(), &wanted.project, Daemon::catalog()?);
+    let mut steps = Vec::new();
+    if wanted.has_replica || catalog.installed.is_some() {
+        steps.push(Step::Daemon(
+            catalog.start(manager, &["catalog", "start", "--site", &site.name])?,
+        ));
+    }
+    for standby in Daemon::standbys()? {
+        steps.extend(standby.start_if_installed(manager)?);
+    }
+    let master = Daemon::master(project)?;
+    if wanted.has_standby && !master.has_argument("--standby") {
+        steps.push(Step::Daemon(
+            master.start(manager, &["master", "--project", project, "--standby"])?,
+        ));
+    }
+    removal::cancel_drain(site)?;
+    steps.extend(crate::cluster::reserves::set_default_rule(site)?);
+    steps.extend(
+        joined_site::plan(site, wanted.pool, &wanted.options)?.apply(
+            manager,
+            Some(project),
+            None,
+        )?,
+    );
+    Ok(steps)
+}

@@ -1,0 +1,195 @@
+//! Manages a site's catalog replica and standby master from the federation's first host.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_frontend::connect::find_master::MasterLocation;
+use muster_frontend::user_credentials;
+use muster_node::catalog::CatalogClient;
+use muster_node::runtime::runtime;
+use muster_proto::catalog::{Member, MembershipChange};
+use muster_proto::diagnostic::CommandError;
+use muster_proto::wire::copies::{CopyRequest, Reply};
+use muster_proto::{Digest, Role, Span};
+use muster_transport::identity::Authority;
+
+use crate::cluster::catalog_addresses::replicas_of;
+use crate::cluster::primary;
+use crate::defaults::standby_name;
+use crate::notice::{Notice, notify};
+use crate::remote_site::SiteError;
+use crate::waiting::wait_for;
+
+/// Returns the valid keys with which a site may run a standby.
+pub fn standby_keys(authority: &Authority, site: &str) -> Result<Vec<Digest>, CommandError> {
+    let mut hosts = authority.members()?;
+    hosts.retain(|host| {
+        host.peer.role == Role::Master
+            && host.peer.name == standby_name(site)
+            && host.revoked.is_none()
+    });
+    Ok(hosts.iter().map(|host| host.key).collect())
+}
+
+/// Allows the host of a site as the project's standby.
+pub fn allow_standby(
+    authority: &Authority,
+    site: &str,
+    master: &MasterLocation,
+) -> Result<(), CommandError> {
+    let mut keys = standby_keys(authority, site)?.into_iter();
+    keys.try_for_each(|key| primary::request(master, &CopyRequest::AllowStandby(key)).map(drop))
+}
+
+/// Warns if the project allows the host of another site as its standby.
+pub fn warn_of_other_standbys(
+    authority: &Authority,
+    site: &str,
+    master: &MasterLocation,
+) -> Result<(), CommandError> {
+    let (_, Reply::StandbyHosts(allowed)) =
+        primary::request(master, &CopyRequest::ListStandbyHosts)?
+    else {
+        return Ok(());
+    };
+    for host in authority.members()? {
+        let name = &host.peer.name;
+        if allowed.contains(&host.key) && host.revoked.is_none() && *name != standby_name(site) {
+            notify(&Notice::OtherStandby {
+                name: name.clone(),
+                site: site.to_owned(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// The replicas of the catalog. It is empty without a catalog.
+pub struct Replicas(Vec<Replica>);
+
+struct Replica {
+    member: Member,
+    is_voter: bool,
+    answers: bool,
+}
+
+impl Replicas {
+    /// Lists the replicas, and asks each whether it runs.
+    pub fn read(master: &MasterLocation) -> Result<Replicas, CommandError> {
+        let Some(addresses) = replicas_of(master) else {
+            return Ok(Replicas(Vec::new()));
+        };
+        let credentials = Arc::new(user_credentials(master.keys.clone())?);
+        runtime()?.block_on(async {
+            let client = CatalogClient::new(addresses, Arc::clone(&credentials));
+            let (members, voters) = (
+                client.members(ANSWER_TIMEOUT).await?,
+                client.status(ANSWER_TIMEOUT).await?.voters,
+            );
+            client.close().await;
+            let replicas = members.into_iter().map(async |member| {
+                let client =
+                    CatalogClient::of_replica(member.addresses.clone(), Arc::clone(&credentials));
+                let answers = client
+                    .status(ANSWER_TIMEOUT)
+                    .await
+                    .is_ok_and(|status| status.node == member.node);
+                client.close().await;
+                Replica {
+                    is_voter: voters.contains(&member.node),
+                    answers,
+                    member,
+                }
+            });
+            Ok(Replicas(join_all(replicas).await))
+        })
+    }
+
+    /// Returns whether a replica of the site has a vote.
+    pub fn has_voter_at(&self, site: &str) -> bool {
+        self.0
+            .iter()
+            .any(|replica| replica.is_voter && replica.member.peer.site == site)
+    }
+
+    /// Fails unless a majority of the voters answers, both with and without the site. Returns the
+    /// number of voters that would remain.
+    pub fn check_removal(&self, site: &str) -> Result<usize, SiteError> {
+        let voters = Vec::from_iter(self.0.iter().filter(|replica| replica.is_voter));
+        let others = Vec::from_iter(
+            voters
+                .iter()
+                .copied()
+                .filter(|replica| replica.member.peer.site != site),
+        );
+        let has_majority = |group: &[&Replica]| {
+            2 * group.iter().filter(|replica| replica.answers).count() > group.len()
+        };
+        if !self.has_voter_at(site) || has_majority(&voters) && has_majority(&others) {
+            return Ok(others.len());
+        }
+        let silent = Vec::from_iter(
+            voters
+                .iter()
+                .filter(|replica| !replica.answers)
+                .map(|replica| replica.member.peer.to_string()),
+        );
+        let remedy = if silent.is_empty() {
+            "add another replica first".to_owned()
+        } else {
+            format!("start {} first", silent.join(" and "))
+        };
+        Err(SiteError::Failed(format!(
+            "{site} is not removed, because the catalog would have no quorum: {remedy}"
+        )))
+    }
+
+    /// Takes the replicas of a site out of the catalog.
+    pub fn remove(&self, site: &str, master: &MasterLocation) -> Result<(), CommandError> {
+        self.check_removal(site)?;
+        let credentials = Arc::new(user_credentials(master.keys.clone())?);
+        let (leaving, others): (Vec<_>, Vec<_>) = self
+            .0
+            .iter()
+            .map(|replica| &replica.member)
+            .partition(|member| member.peer.site == site);
+        let (runtime, addresses) = (
+            runtime()?,
+            Vec::from_iter(others.iter().flat_map(|member| member.addresses.clone())),
+        );
+        for member in leaving {
+            let try_once = || {
+                runtime.block_on(async {
+                    let client = CatalogClient::new(addresses.clone(), Arc::clone(&credentials));
+                    // A leader that removes itself may not answer, so the list of members decides.
+                    client
+                        .change_membership(MembershipChange::Remove(member.node), ANSWER_TIMEOUT)
+                        .await
+                        .ok();
+                    let members = client.members(ANSWER_TIMEOUT).await;
+                    client.close().await;
+                    members
+                        .ok()?
+                        .iter()
+                        .all(|known| known.node != member.node)
+                        .then_some(())
+                })
+            };
+            wait_for(
+                "the catalog to remove the replica",
+                Span::secs(60),
+                try_once,
+            )
+            .ok_or_else(|| {
+                SiteError::Failed(format!(
+                    "the catalog has not removed {}; repeat this command",
+                    member.peer
+                ))
+            })?;
+        }
+        Ok(())
+    }
+}
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,0 +1,288 @@
+//! The remote side of `muster site remove`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+use std::{fs, thread};
+
+use muster_frontend::FileError;
+use muster_frontend::records::dirs;
+use muster_node::catalog::addresses::near_address;
+use muster_node::daemon::{SiteState, read_spool};
+use muster_node::pools::PoolDir;
+use muster_node::runtime::runtime;
+use muster_node::site_rules::StopOrder;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::reason::NoteKind;
+use muster_proto::text::quantity::counted;
+use muster_proto::wire::StatusReply;
+use muster_proto::{Role, Span};
+use muster_transport::clock::Clock;
+
+use super::SiteError;
+use super::protocol::Standby;
+use crate::cluster::daemon::Daemon;
+use crate::cluster::{account, primary};
+use crate::notice::{Notice, notify};
+use crate::options::offered_data::OfferedDataArgs;
+use crate::pool_link::connect;
+use crate::pool_site::{Site, remove_pools};
+use crate::private_file;
+use crate::replace_keys::set_aside_within;
+use crate::services::{self, Manager};
+use crate::step::Step;
+
+/// Starts the site's services, which may hold the only copy of something, and lists its standbys.
+pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
+    if !site.state_dir.exists()
+        && !account::roles()
+            .iter()
+            .any(|own| account::belongs_to_site(own, &site.name))
+    {
+        return Err(SiteError::Failed(format!(
+            "this account has no site {}; check --ssh",
+            site.name
+        ))
+        .into());
+    }
+    let (manager, mut listed) = (Manager::lasting(), Vec::new());
+    Daemon::foreman(site)?
+        .on_this_host()?
+        .start_if_installed(manager)?;
+    for master in masters_of(site)? {
+        let project = master.name.clone();
+        if !master.has_argument("--standby") {
+            return Err(SiteError::Failed(format!(
+                "the master of {project} runs here with the site's key; move that project first"
+            ))
+            .into());
+        }
+        // A restart would make a primary unregister for a moment.
+        if master.whereabouts()? == services::definition::Whereabouts::Stopped {
+            master.start_if_installed(manager)?;
+        }
+        listed.push(Standby {
+            is_primary: primary::is_here(&project),
+            project,
+        });
+    }
+    Ok(listed)
+}
+
+/// Returns the masters that run with the key of the site's standby.
+fn masters_of(site: &Site) -> Result<Vec<Daemon>, CommandError> {
+    if !has_role(site, Role::Master) {
+        return Ok(Vec::new());
+    }
+    services::projects()?
+        .iter()
+        .map(|project| Daemon::master(project))
+        .collect()
+}
+
+fn has_role(site: &Site, role: Role) -> bool {
+    account::roles()
+        .iter()
+        .any(|own| own.role == role && account::belongs_to_site(own, &site.name))
+}
+
+/// Closes the site, and waits until it holds no task and no file of any project. After a refusal,
+/// the site works as before.
+pub fn drain(site: &Site) -> Result<(), CommandError> {
+    if !site.state_dir.join("journal").exists() && Daemon::foreman(site)?.installed.is_none() {
+        return Ok(());
+    }
+    if Daemon::foreman(site)?.installed.is_none() {
+        if read_spool(&site.state_dir).is_some_and(|spool| spool.projects_with_files().is_empty()) {
+            return Ok(());
+        }
+        Daemon::foreman(site)?.start(Manager::lasting(), &["foreman", "--site", &site.name])?;
+    }
+    let earlier =
+        StopOrder::read(&site.state_dir).filter(|order| order.state != SiteState::Leaving);
+    set_order(
+        site,
+        Some(&StopOrder {
+            state: SiteState::Leaving,
+            reason: "it is being removed".to_owned(),
+        }),
+    )?;
+    let drained = wait_until_empty(site);
+    if drained.is_err() {
+        set_order(site, earlier.as_ref())?;
+    }
+    drained
+}
+
+/// Opens a site again whose removal was interrupted.
+pub fn cancel_drain(site: &Site) -> Result<(), FileError> {
+    match StopOrder::read(&site.state_dir) {
+        Some(order) if order.state == SiteState::Leaving => set_order(site, None),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn set_order(site: &Site, order: Option<&StopOrder>) -> Result<(), FileError> {
+    StopOrder::write(order, &site.state_dir)
+        .map_err(|source| FileError::new(&site.state_dir, source))
+}
+
+/// How far a drain has come.
+enum Progress {
+    Empty,
+    /// It is waiting for this, which takes as long as it takes.
+    Waiting(String),
+    /// It cannot end for this reason, unless that goes away soon.
+    Blocked(String),
+}
+
+fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
+    let clock = Clock::start();
+    let (mut unblocked_at, mut next_message) = (clock.now(), clock.now());
+    loop {
+        thread::park_timeout(INTERVAL);
+        let message = match progress(site) {
+            Some(Progress::Empty) => return Ok(()),
+            Some(Progress::Waiting(event)) => {
+                unblocked_at = clock.now();
+                format!("waiting for {event}")
+            }
+            Some(Progress::Blocked(reason)) => reason,
+            None => "the site's foreman does not answer".to_owned(),
+        };
+        if clock.now().since(unblocked_at) > BLOCKED_MAX {
+            return Err(SiteError::Failed(format!(
+                "the site is not removed, because {message}. --force removes it anyway"
+            ))
+            .into());
+        }
+        // This fails once the user has interrupted the command.
+        super::protocol::keep_alive().map_err(super::stdout_error)?;
+        if clock.now() >= next_message {
+            notify(&Notice::Draining { message });
+            next_message = clock.now() + MESSAGE_INTERVAL;
+        }
+    }
+}
+
+fn progress(site: &Site) -> Option<Progress> {
+    // In this order, because a task that ends moves from the status to the spool.
+    let (status, spool) = (foreman_status(site)?, read_spool(&site.state_dir)?);
+    let kinds = || {
+        status
+            .notes
+            .iter()
+            .filter_map(|note| Some(&note.typed()?.kind))
+    };
+    let parents = Vec::from_iter(
+        status
+            .links
+            .iter()
+            .filter(|link| !link.is_below)
+            .map(|link| &link.peer),
+    );
+    let is_linked = |project: &str| {
+        parents
+            .iter()
+            .any(|peer| peer.role == Role::Foreman || peer.name == project)
+    };
+    let (projects, tasks): (BTreeSet<&str>, _) = (
+        spool.projects_with_files(),
+        status.tasks.waiting + status.tasks.leased,
+    );
+    Some(if let Some(below) = status.sites.first() {
+        Progress::Blocked(format!(
+            "the site {} is connected through it",
+            below.peer.site
+        ))
+    } else if let Some(project) = projects.iter().find(|project| !is_linked(project)) {
+        Progress::Blocked(format!(
+            "it has results of the project {project}, whose master is not connected: start that master"
+        ))
+    } else if !kinds().any(|kind| matches!(kind, NoteKind::SiteStopped { .. })) {
+        Progress::Blocked("its foreman has not closed it yet".to_owned())
+    } else if kinds().any(|kind| matches!(kind, NoteKind::Restarted(_))) {
+        Progress::Waiting("the site's workers to reconnect".to_owned())
+    } else if tasks > 0 {
+        Progress::Waiting(format!("{} at the site to end", counted(tasks, "task")))
+    } else if !projects.is_empty() {
+        Progress::Waiting(format!(
+            "the masters to download {}",
+            counted(spool.files().len(), "file")
+        ))
+    } else {
+        Progress::Empty
+    })
+}
+
+fn foreman_status(site: &Site) -> Option<StatusReply> {
+    let address = Daemon::foreman(site)
+        .ok()?
+        .installed?
+        .ready_address()?
+        .parse()
+        .ok()?;
+    runtime().ok()?.block_on(async {
+        let client = connect(near_address(address), Role::Foreman, &dirs::keys().ok()?)
+            .await
+            .ok()?;
+        let status = client.status().await.ok();
+        client.close().await;
+        status
+    })
+}
+
+/// Removes the pools, the foreman and the standbys.
+pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
+    let pools = remove_pools(site, &PoolDir::all(&site.pools()))?;
+    let mut steps = Vec::from_iter(pools.into_iter().map(Step::PoolRemoved));
+    let foreman = Daemon::foreman(site)?;
+    let data = OfferedDataArgs::words_among(foreman.words());
+    if !data.is_empty() {
+        steps.push(Step::DataLeft(data));
+    }
+    for daemon in [foreman].into_iter().chain(masters_of(site)?) {
+        daemon.uninstall()?;
+        // If the site is added again, it needs certificates under its new key.
+        private_file::remove(&daemon.state_dir.join("identity.pem"))?;
+        steps.extend(
+            daemon
+                .installed
+                .map(|service| Step::ServiceRemoved(service.name().to_owned())),
+        );
+    }
+    cancel_drain(site)?;
+    Ok(steps)
+}
+
+/// Removes the replica, and moves the keys aside if only this site uses them.
+pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
+    crate::cluster::joined_site::forget(site)?;
+    let (catalog, mut steps) = (Daemon::catalog()?, Vec::new());
+    if has_role(site, Role::Catalog) && catalog.installed.is_some() {
+        catalog.uninstall()?;
+        // A removed replica cannot start again.
+        if catalog.state_dir.exists() {
+            fs::remove_dir_all(&catalog.state_dir)
+                .map_err(|source| FileError::new(&catalog.state_dir, source))?;
+        }
+        steps.push(Step::ReplicaRemoved);
+    }
+    let roles = account::roles();
+    if !roles.is_empty()
+        && roles
+            .iter()
+            .all(|own| account::belongs_to_site(own, &site.name))
+    {
+        set_aside_within(&dirs::keys()?)?;
+    }
+    steps.push(Step::StateLeft {
+        dir: dirs::state()?.display().to_string(),
+    });
+    Ok(steps)
+}
+
+/// A foreman reads its stop order every second.
+const INTERVAL: Duration = Duration::from_millis(1_500);
+const MESSAGE_INTERVAL: Span = Span::secs(30);
+/// The time in which a foreman that has just started reaches its masters.
+const BLOCKED_MAX: Span = Span::secs(20);

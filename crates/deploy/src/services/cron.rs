@@ -1,0 +1,84 @@
+//! Services as lines of the user's crontab.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use muster_node::daemon::DaemonError;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::text::shell::quote_line;
+
+use super::definition::ServiceDefinition;
+
+/// Whether this user has a crontab here, or may have one.
+pub fn is_available() -> bool {
+    let mut command = Command::new("crontab");
+    command.arg("-l").stdin(Stdio::null());
+    // Without a crontab it fails, too, and says so.
+    command.output().is_ok_and(|output| {
+        output.status.success() || String::from_utf8_lossy(&output.stderr).contains("no crontab")
+    })
+}
+
+/// Adds a service's lines to the crontab, replacing its previous lines.
+pub fn install(definition: &ServiceDefinition) -> Result<(), CommandError> {
+    write(&(without(&read()?, definition) + &lines(definition)))
+}
+
+/// Removes the lines of a service, if there are any.
+pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
+    if !is_available() {
+        return Ok(());
+    }
+    let before = read()?;
+    let after = without(&before, definition);
+    if after == before {
+        Ok(())
+    } else {
+        write(&after)
+    }
+}
+
+/// The lines that start a service at boot, and again if it has ended.
+fn lines(definition: &ServiceDefinition) -> String {
+    let program = definition.program().to_string_lossy().into_owned();
+    let words = Vec::from_iter([program].into_iter().chain(definition.start_words()));
+    let log = [definition.log().to_string_lossy().into_owned()];
+    let command = format!("{} >> {} 2>&1", quote_line(&words), quote_line(&log));
+    // cron ends a command at a percent sign.
+    let command = command.replace('%', "\\%");
+    let mark = mark(definition);
+    format!("@reboot {command}{mark}\n*/5 * * * * {command}{mark}\n")
+}
+
+/// The end of a service's lines: a comment of the shell.
+fn mark(definition: &ServiceDefinition) -> String {
+    format!(" # {}", definition.name())
+}
+
+fn without(table: &str, definition: &ServiceDefinition) -> String {
+    let mark = mark(definition);
+    let others = table.lines().filter(|line| !line.ends_with(&mark));
+    others.map(|line| format!("{line}\n")).collect()
+}
+
+fn read() -> Result<String, CommandError> {
+    let output = Command::new("crontab").arg("-l").output();
+    let output = output.map_err(DaemonError::System)?;
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Ok(String::new())
+    }
+}
+
+fn write(table: &str) -> Result<(), CommandError> {
+    let mut command = Command::new("crontab");
+    command.arg("-").stdin(Stdio::piped());
+    let mut process = command.spawn().map_err(DaemonError::System)?;
+    let written = process
+        .stdin
+        .take()
+        .map(|mut input| input.write_all(table.as_bytes()));
+    written.transpose().map_err(DaemonError::System)?;
+    super::check(process.wait(), &command)
+}

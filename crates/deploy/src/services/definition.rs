@@ -1,0 +1,393 @@
+//! The file that says what a service runs.
+
+use std::io::ErrorKind;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+use std::{env, fs, thread};
+
+use muster_frontend::FileError;
+use muster_frontend::records::dirs;
+use muster_node::daemon::DaemonError;
+use muster_node::daemon::service_dir::{self, DEFINITION_FILE as FILE};
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::sort::IndexSort as _;
+use muster_store::{DirLock, LockError, LockHolder};
+use serde::{Deserialize, Serialize};
+
+use super::environment::{self, ProcessSettings, Variables};
+use crate::private_file;
+
+/// A service.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ServiceDefinition {
+    name: String,
+    /// This program, and its arguments.
+    program: PathBuf,
+    words: Vec<String>,
+    directory: PathBuf,
+    environment: Variables,
+    /// Earlier releases stored no settings and only a few variables. Their services inherit the rest.
+    #[serde(default)]
+    settings: Option<ProcessSettings>,
+    /// The host on which it was installed. Others may share the home directory.
+    #[serde(default)]
+    host: Option<String>,
+    #[serde(skip)]
+    place: PathBuf,
+}
+
+impl ServiceDefinition {
+    /// A service that runs `muster` with `words` here.
+    pub fn new(name: &str, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+        Ok(ServiceDefinition {
+            name: name.to_owned(),
+            program: env::current_exe().map_err(DaemonError::System)?,
+            words: words.to_vec(),
+            directory: env::current_dir().map_err(DaemonError::System)?,
+            environment: environment::stored_variables(),
+            settings: Some(ProcessSettings::current()),
+            host: Some(this_host()),
+            place: services()?.join(name),
+        })
+    }
+
+    /// Makes it independent of the present directory, which the user may delete.
+    pub fn without_directory(mut self) -> ServiceDefinition {
+        for name in ["MUSTER_STATE", "MUSTER_KEYS", "MUSTER_SCRATCH"] {
+            if let Some(path) = self.environment.get_mut(name).filter(|it| !it.is_empty()) {
+                *path = self.directory.join(&*path).to_string_lossy().into_owned();
+            }
+        }
+        self.directory = PathBuf::from("/");
+        self
+    }
+
+    /// Returns the same service with this program and these arguments.
+    pub fn with_command(&self, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+        let program = env::current_exe().map_err(DaemonError::System)?;
+        Ok(ServiceDefinition {
+            program,
+            words: words.to_vec(),
+            ..self.clone()
+        })
+    }
+
+    /// Gives the service the environment of this process. It keeps the variables of Muster and of
+    /// proxies that this process lacks, because the daemon may not work without them.
+    pub fn renew_environment(&mut self) -> Result<(), CommandError> {
+        let current = ServiceDefinition::new(&self.name, &self.words)?.without_directory();
+        self.environment.retain(|name, _| {
+            name.starts_with("MUSTER_") || name.to_ascii_lowercase().ends_with("_proxy")
+        });
+        self.environment.extend(current.environment);
+        self.settings = current.settings;
+        Ok(())
+    }
+
+    /// Its name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The program that it runs.
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
+    /// The arguments of the program.
+    pub fn words(&self) -> &[String] {
+        &self.words
+    }
+
+    /// The arguments of the program that start it. They name its directory, because cron and
+    /// systemd lack the variables that say where the state is.
+    pub fn start_words(&self) -> [String; 5] {
+        let dir = self.place.parent().unwrap_or(&self.place).to_string_lossy();
+        ["service", "start", &self.name, "--dir", &dir].map(str::to_owned)
+    }
+
+    /// Returns the path of its log file.
+    pub fn log(&self) -> PathBuf {
+        self.place.join("log")
+    }
+
+    /// Writes the file.
+    pub fn save(&self) -> Result<(), FileError> {
+        private_file::write(&self.place.join(FILE), self)
+    }
+
+    /// Removes the file. From now on the service cannot start.
+    pub fn disable(&self) -> Result<(), FileError> {
+        let path = self.place.join(FILE);
+        fs::remove_file(&path).map_err(|source| FileError::new(&path, source))
+    }
+
+    /// Removes the log and what else remains.
+    pub fn delete(&self) -> Result<(), FileError> {
+        let mut attempts = 0;
+        loop {
+            match fs::remove_dir_all(&self.place) {
+                // Cron may start it at this moment, which opens its log.
+                Err(error)
+                    if error.kind() == ErrorKind::DirectoryNotEmpty && attempts < LOCK_ATTEMPTS =>
+                {
+                    attempts += 1;
+                    thread::park_timeout(LOCK_INTERVAL);
+                }
+                ended => return ended.map_err(|source| FileError::new(&self.place, source)),
+            }
+        }
+    }
+
+    /// Waits until its process `pid` has ended, for as long as a daemon may take. Returns whether it has.
+    pub fn wait_for_end(&self, pid: u32) -> Result<bool, CommandError> {
+        let mut waited = Duration::ZERO;
+        while self.whereabouts()? == Whereabouts::Process(pid) {
+            if waited >= END_TIMEOUT {
+                return Ok(false);
+            }
+            thread::park_timeout(LOCK_INTERVAL);
+            waited += LOCK_INTERVAL;
+        }
+        Ok(true)
+    }
+
+    /// Returns its address if it runs and has said that it is ready.
+    pub fn ready_address(&self) -> Option<String> {
+        let (pid, address) = service_dir::last_ready(&self.place)?;
+        (self.whereabouts().ok()? == Whereabouts::Process(pid)).then_some(address)
+    }
+
+    /// Returns the address at which it was ready last.
+    pub fn last_address(&self) -> Option<String> {
+        Some(service_dir::last_ready(&self.place)?.1)
+    }
+
+    /// Whether it runs as `wanted` would, with the program that is at its path now.
+    pub fn runs_as(&self, wanted: &ServiceDefinition) -> bool {
+        let Ok(Whereabouts::Process(pid)) = self.whereabouts() else {
+            return false;
+        };
+        // The link of a program that was replaced ends in "(deleted)".
+        fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|it| it == wanted.program)
+            && (&self.words, &self.directory) == (&wanted.words, &wanted.directory)
+            && self.settings == wanted.settings
+            && environment::are_alike(&self.environment, &wanted.environment)
+    }
+
+    /// Whether its command or environment names a catalog.
+    pub fn names_catalog(&self) -> bool {
+        self.environment
+            .get("MUSTER_CATALOG")
+            .is_some_and(|it| !it.is_empty())
+            || self.words.iter().any(|word| word.starts_with("--catalog"))
+    }
+
+    /// Finds out where the service runs.
+    pub fn whereabouts(&self) -> Result<Whereabouts, CommandError> {
+        if let Some(host) = self.other_host() {
+            return Ok(Whereabouts::Elsewhere(host.to_owned()));
+        }
+        match DirLock::acquire(&self.place) {
+            Ok(_) | Err(LockError::Held { by: None }) => Ok(Whereabouts::Stopped),
+            Err(LockError::Held {
+                by: Some(LockHolder {
+                    host: Some(host), ..
+                }),
+            }) => Ok(Whereabouts::Elsewhere(host)),
+            Err(LockError::Held {
+                by: Some(LockHolder { pid, .. }),
+            }) if self.may_be_run_by(pid) => Ok(Whereabouts::Process(pid)),
+            Err(LockError::Held { .. }) => Ok(Whereabouts::Elsewhere(
+                "another host or container of this name".to_owned(),
+            )),
+            Err(source) => Err(self.locked(source)),
+        }
+    }
+
+    fn other_host(&self) -> Option<&str> {
+        self.host.as_deref().filter(|host| *host != this_host())
+    }
+
+    /// Whether a process of this host is the service, or is becoming it or ending. In a container,
+    /// the PID in the lock may be that of another process.
+    fn may_be_run_by(&self, pid: u32) -> bool {
+        let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else {
+            return false;
+        };
+        let line = String::from_utf8_lossy(&line);
+        line.is_empty()
+            || line.ends_with(&format!("\0{}\0", self.words.join("\0")))
+            || line.contains("\0service\0")
+    }
+
+    /// Becomes the service. If it runs already, ends this process. Returns only if that fails.
+    pub fn start(&self) -> CommandError {
+        if let Some(host) = self.other_host() {
+            return OtherHost {
+                name: self.name.clone(),
+                host: host.to_owned(),
+            }
+            .into();
+        }
+        let mut attempts = 0;
+        let lock = loop {
+            match DirLock::acquire(&self.place) {
+                Ok(lock) => break lock,
+                // `service list` holds the lock for a moment.
+                Err(LockError::Held { .. }) if attempts < LOCK_ATTEMPTS => {
+                    attempts += 1;
+                    thread::park_timeout(LOCK_INTERVAL);
+                }
+                Err(LockError::Held { .. }) => std::process::exit(0),
+                Err(source) => return self.locked(source),
+            }
+        };
+        // It may have been removed while this process waited.
+        if !self.place.join(FILE).exists() {
+            std::process::exit(0);
+        }
+        // The service keeps the lock as its standard input. Any other descriptor would pass on to the
+        // workers of its pools, which outlive it.
+        let input = match lock.duplicate() {
+            Ok(file) => file,
+            Err(error) => return DaemonError::System(error).into(),
+        };
+        // This fails for the leader of a session, which has what it needs.
+        let _ = rustix::process::setsid();
+        // With a full disk, the service still starts, and logs where its starter does.
+        if let Ok(log) = fs::File::options()
+            .create(true)
+            .append(true)
+            .open(self.log())
+        {
+            rustix::stdio::dup2_stdout(&log)
+                .and_then(|()| rustix::stdio::dup2_stderr(&log))
+                .ok();
+        }
+        self.settings.iter().for_each(ProcessSettings::apply);
+        DaemonError::System(self.command().stdin(input).exec()).into()
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        if self.settings.is_some() {
+            command.env_clear().envs(environment::unstored_variables());
+        }
+        command
+            .args(&self.words)
+            .envs(&self.environment)
+            .current_dir(&self.directory);
+        // Some hosts give each login a directory that a reboot removes.
+        if self
+            .environment
+            .get("TMPDIR")
+            .is_some_and(|dir| !self.directory.join(dir).is_dir())
+        {
+            command.env_remove("TMPDIR");
+        }
+        command
+    }
+
+    fn locked(&self, source: LockError) -> CommandError {
+        let path = self.place.clone();
+        DaemonError::Locked { path, source }.into()
+    }
+}
+
+/// Where a service runs.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Whereabouts {
+    /// It belongs to this host, and does not run.
+    Stopped,
+    /// It is this process of this host.
+    Process(u32),
+    /// It belongs to this other host.
+    Elsewhere(String),
+}
+
+/// Returns the name of this host, as systemd compares it.
+pub fn this_host() -> String {
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
+}
+
+/// Reads the definition of a service in `dir`, or else in the state directory.
+pub fn open(name: &str, dir: Option<&Path>) -> Result<ServiceDefinition, CommandError> {
+    let known = all(dir)?;
+    let found = known.into_iter().find(|definition| definition.name == name);
+    Ok(found.ok_or_else(|| UnknownService(name.to_owned()))?)
+}
+
+/// Reads the definitions of all services, in the order of their names.
+pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
+    let entries = fs::read_dir(dir.map_or_else(services, |dir| Ok(dir.to_owned()))?);
+    let mut places: Vec<PathBuf> = entries
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|place| place.join(FILE).exists())
+        .collect();
+    places.index_sort();
+    let read = |place: PathBuf| {
+        let path = place.join(FILE);
+        let text = fs::read(&path);
+        let definition =
+            text.and_then(|text| Ok(serde_json::from_slice::<ServiceDefinition>(&text)?));
+        let definition = definition.map_err(|source| FileError::new(&path, source))?;
+        Ok(ServiceDefinition {
+            place,
+            ..definition
+        })
+    };
+    places.into_iter().map(read).collect()
+}
+
+fn services() -> Result<PathBuf, dirs::NoHome> {
+    let services = dirs::state()?.join("services");
+    Ok(std::path::absolute(&services).unwrap_or(services))
+}
+
+/// There is no service of this name.
+#[derive(Debug, thiserror::Error)]
+#[error("there is no service {0}; `muster service list` lists the services")]
+struct UnknownService(String);
+
+impl Diagnostic for UnknownService {
+    fn code(&self) -> &'static str {
+        "MU0204"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
+/// A service belongs to another host that shares the home directory.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the service {name} belongs to {host}: run this command on that host; if that host is gone, use `muster service remove --force`"
+)]
+pub struct OtherHost {
+    /// The service.
+    pub name: String,
+    /// Its host.
+    pub host: String,
+}
+
+impl Diagnostic for OtherHost {
+    fn code(&self) -> &'static str {
+        "MU0204"
+    }
+}
+
+/// Attempts to lock a service before it counts as running.
+const LOCK_ATTEMPTS: u32 = 10;
+const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+/// SIGTERM ends a daemon within ten seconds.
+const END_TIMEOUT: Duration = Duration::from_secs(11);

@@ -1,0 +1,154 @@
+//! Starts the process of a service, and waits until it is ready.
+
+use std::fs::{self, File};
+use std::process::{Child, Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use muster_frontend::FileError;
+use muster_node::daemon::DaemonError;
+use muster_proto::Span;
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_transport::clock::Clock;
+
+use super::definition::{ServiceDefinition, Whereabouts};
+use crate::notice::{Notice, notify};
+
+/// A service that runs, or is starting.
+pub struct Launch {
+    definition: ServiceDefinition,
+    /// Its process, if this one has started it.
+    process: Option<Child>,
+    /// The length of its log before this start.
+    log_bytes: u64,
+}
+
+impl Launch {
+    /// Starts a service in a session of its own, which the end of this terminal does not touch.
+    pub(super) fn detached(definition: &ServiceDefinition) -> Result<Launch, CommandError> {
+        let path = definition.log();
+        let log = File::options().create(true).append(true).open(&path);
+        let log = log.map_err(|source| FileError::new(&path, source))?;
+        let log_bytes = log.metadata().map_or(0, |log| log.len());
+        let errors = log.try_clone().map_err(DaemonError::System)?;
+        let mut command = Command::new(definition.program());
+        command.args(definition.start_words());
+        command.stdin(Stdio::null()).stdout(log).stderr(errors);
+        Ok(Launch {
+            process: Some(command.spawn().map_err(DaemonError::System)?),
+            log_bytes,
+            ..Launch::earlier(definition)
+        })
+    }
+
+    /// Lets systemd start a service.
+    pub(super) fn by_systemd(definition: &ServiceDefinition) -> Result<Launch, CommandError> {
+        let log_bytes = fs::metadata(definition.log()).map_or(0, |log| log.len());
+        super::systemd::restart(definition)?;
+        Ok(Launch {
+            log_bytes,
+            ..Launch::earlier(definition)
+        })
+    }
+
+    /// Returns that of a service that was running before.
+    pub fn earlier(definition: &ServiceDefinition) -> Launch {
+        Launch {
+            definition: definition.clone(),
+            process: None,
+            log_bytes: 0,
+        }
+    }
+
+    fn is_other_program(&self) -> bool {
+        std::env::current_exe().is_ok_and(|own| own != self.definition.program())
+    }
+
+    /// Waits until the service has said that it is ready, and has not ended right after that. Returns
+    /// its address.
+    pub fn wait_until_ready(&mut self) -> Result<String, CommandError> {
+        let (definition, clock) = (self.definition.clone(), Clock::start());
+        let is_other_program = self.is_other_program();
+        let started = clock.now();
+        self.wait(|| {
+            let Some(address) = definition.ready_address() else {
+                // An earlier release does not say it.
+                let runs = matches!(definition.whereabouts(), Ok(Whereabouts::Process(_)));
+                return (is_other_program && runs && clock.now().since(started) > SPAWN_TIMEOUT)
+                    .then(String::new);
+            };
+            thread::park_timeout(SETTLE);
+            definition.ready_address().filter(|it| *it == address)
+        })
+    }
+
+    /// Waits until `look` finds something. Fails if the service ends, or takes too long.
+    fn wait<T>(&mut self, look: impl Fn() -> Option<T>) -> Result<T, CommandError> {
+        if self.is_other_program() {
+            notify(&Notice::OtherBuild {
+                service: self.definition.name().to_owned(),
+                program: self.definition.program().display().to_string(),
+            });
+        }
+        let clock = Clock::start();
+        let (started, mut seen) = (clock.now(), clock.now());
+        loop {
+            if let Some(found) = look() {
+                return Ok(found);
+            }
+            if self.definition.whereabouts()? != Whereabouts::Stopped {
+                seen = clock.now();
+            }
+            let status = self.process.as_mut().and_then(|it| it.try_wait().ok()?);
+            let now = clock.now();
+            if status.is_some_and(|it| !it.success())
+                || now.since(seen) > SPAWN_TIMEOUT
+                || now.since(started) > READY_TIMEOUT
+            {
+                let (service, log) = (self.definition.name().to_owned(), self.describe_log());
+                return Err(NotReady { service, log }.into());
+            }
+            thread::park_timeout(INTERVAL);
+        }
+    }
+
+    fn describe_log(&self) -> String {
+        let (path, name) = (self.definition.log(), self.definition.name());
+        let log = fs::read(&path).unwrap_or_default();
+        let Some(log) = log
+            .get(self.log_bytes as usize..)
+            .filter(|new| !new.is_empty())
+        else {
+            return format!(
+                "it has logged nothing; under systemd, see `journalctl --user --unit {name}`"
+            );
+        };
+        let log = String::from_utf8_lossy(log);
+        let lines = Vec::from_iter(log.lines());
+        let end = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+        format!("its log {} ends with:\n{end}", path.display())
+    }
+}
+
+/// A service has ended, or takes too long to start.
+#[derive(Debug, thiserror::Error)]
+#[error("the service {service} has not become ready: {log}")]
+struct NotReady {
+    service: String,
+    log: String,
+}
+
+impl Diagnostic for NotReady {
+    fn code(&self) -> &'static str {
+        "MU0204"
+    }
+}
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The time in which a daemon that is ready may still be refused by the catalog nearby.
+const SETTLE: Duration = Duration::from_millis(300);
+/// The time without a process after which a service counts as ended.
+const SPAWN_TIMEOUT: Span = Span::secs(10);
+/// A master may have a long journal to read.
+const READY_TIMEOUT: Span = Span::secs(180);
+const LOG_LINES: usize = 5;

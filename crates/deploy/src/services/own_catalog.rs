@@ -1,0 +1,63 @@
+//! Tracks the catalog that an account created as a service, so that the account's commands and
+//! daemons find it without `MUSTER_CATALOG`.
+
+use std::net::SocketAddr;
+
+use muster_frontend::connect::joined;
+use muster_frontend::records::dirs;
+use muster_node::catalog::addresses::{is_own_address, near_address};
+use muster_proto::diagnostic::CommandError;
+use muster_transport::keys::KnownReplicas;
+
+use super::definition::{self, Whereabouts};
+use super::{MASTER_PREFIX, Manager};
+use crate::step::Step;
+
+/// The name of the service of a replica.
+pub const CATALOG_SERVICE: &str = "muster-catalog";
+
+/// Makes the replica at `address` the account's catalog, unless it has one. Masters that are
+/// services and have none start again, and register.
+pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError> {
+    let (Ok(address), None) = (address.parse(), joined::catalog(None)) else {
+        return Ok(Vec::new());
+    };
+    KnownReplicas::write(&dirs::keys()?, &[near_address(address).to_string()])?;
+    let mut steps = Vec::new();
+    for master in definition::all(None)? {
+        let runs_here = matches!(master.whereabouts()?, Whereabouts::Process(_));
+        if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
+            let address = master.last_address();
+            manager.replace(&master, &master)?.wait_until_ready()?;
+            // Another program has taken its port, so its foreman cannot learn of the catalog from it.
+            if master.last_address() != address
+                && let Some(foreman) =
+                    super::find_here(&super::foreman_name(&master.name()[MASTER_PREFIX.len()..]))?
+            {
+                manager.replace(&foreman, &foreman)?.wait_until_ready()?;
+            }
+            steps.push(Step::CatalogAdopted {
+                service: master.name().to_owned(),
+            });
+        }
+    }
+    Ok(steps)
+}
+
+/// Forgets the account's catalog if its only replica was the one at `address`.
+pub fn forget(address: &str) -> Result<(), CommandError> {
+    let (dir, Ok(address)) = (dirs::keys()?, address.parse::<SocketAddr>()) else {
+        return Ok(());
+    };
+    let is_own = |text: &String| {
+        text.parse().map_or_else(
+            |_| text.starts_with(&definition::this_host()),
+            |it| is_own_address(it, address.port()),
+        )
+    };
+    let known = KnownReplicas::read(&dir);
+    if !known.is_empty() && known.iter().all(is_own) {
+        KnownReplicas::write(&dir, &[])?;
+    }
+    Ok(())
+}

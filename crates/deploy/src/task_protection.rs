@@ -1,0 +1,245 @@
+//! Chooses how a worker keeps tasks away from keys and from Muster's state (P8).
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use clap::{Args, ValueEnum};
+use muster_frontend::connect::joined;
+use muster_frontend::records::dirs;
+use muster_node::daemon::DaemonOptions;
+use muster_node::task_runner::TaskProtection;
+use muster_node::task_runner::file_access::{FileAccess, is_available};
+use muster_proto::certificates::person_of;
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_proto::protection::Protection;
+
+/// Options that limit the files which tasks can reach.
+#[derive(Args, Clone, Debug)]
+pub struct ProtectionArgs {
+    /// How to hide Muster's keys and state from tasks submitted by invited people
+    #[arg(long, value_enum, value_name = "HOW", default_value_t = HideKeys::Auto)]
+    hide_keys: HideKeys,
+    /// Hide this file or directory in the same way as the keys, for example a key backup; may be
+    /// repeated
+    #[arg(long, value_name = "PATH")]
+    hide: Vec<PathBuf>,
+    /// Restrict all tasks to their sandbox, system directories and the paths given to --allow-read
+    /// and --allow-write. The worker refuses to start if the kernel lacks Landlock
+    #[arg(long, conflicts_with = "hide_keys")]
+    confine: bool,
+    /// Let confined tasks read this file or directory, and run programs there; may be repeated
+    #[arg(long, value_name = "PATH", requires = "confine", value_parser = parse_path)]
+    allow_read: Vec<PathBuf>,
+    /// Like --allow-read, but also allow writing; may be repeated
+    #[arg(long, value_name = "PATH", requires = "confine", value_parser = parse_path)]
+    allow_write: Vec<PathBuf>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum HideKeys {
+    /// Use a mount namespace if possible, otherwise Landlock; hide nothing if neither is available
+    Auto,
+    /// Use a mount namespace
+    Namespace,
+    /// Use Landlock
+    Landlock,
+    /// Do not hide them
+    Never,
+}
+
+/// The kernel does not offer what was asked for.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this worker cannot start: {option} needs {means}, which this kernel does not offer to you"
+)]
+struct Unavailable {
+    option: &'static str,
+    means: &'static str,
+}
+
+impl Diagnostic for Unavailable {
+    fn code(&self) -> &'static str {
+        "MU0207"
+    }
+}
+
+impl ProtectionArgs {
+    /// Returns the limits of a worker's tasks. `identity` is the file of its certificate, if it was given one.
+    ///
+    /// # Errors
+    /// The kernel lacks the means that were asked for.
+    pub fn protection(
+        &self,
+        worker: &DaemonOptions,
+        identity: Option<&Path>,
+    ) -> Result<TaskProtection, CommandError> {
+        let keys = [
+            Some(worker.keys_dir.clone()),
+            dirs::keys().ok(),
+            dirs::default_keys().ok(),
+        ];
+        let keys: Vec<PathBuf> = keys
+            .into_iter()
+            .flatten()
+            .filter(|dir| !dir.as_os_str().is_empty())
+            .collect();
+        let state = [
+            Some(worker.state_dir.clone()),
+            dirs::state().ok(),
+            identity.map(Path::to_owned),
+            ssh_pools_dir(),
+            dirs::named_scratch().map(|base| dirs::own_below(&base)),
+            // The workers of other jobs on this node.
+            worker
+                .state_dir
+                .ancestors()
+                .find(|dir| dir.parent().is_some_and(|base| jobs_below(base) == *dir))
+                .map(Path::to_owned),
+        ];
+        let hidden = keys
+            .iter()
+            .flat_map(|dir| with_former_keys(dir))
+            .chain(state.into_iter().flatten())
+            .chain(self.hide.iter().flat_map(|path| with_former_keys(path)));
+        let texts = |paths: &[PathBuf]| paths.iter().map(Into::into).collect();
+        let access = FileAccess {
+            protection: self.choose()?,
+            hidden: hidden
+                .filter_map(|path| std::path::absolute(path).ok())
+                .map(Into::into)
+                .collect(),
+            state_links: links_dir().map(Into::into),
+            readable: texts(&self.allow_read),
+            writable: texts(&self.allow_write),
+        };
+        let host = joined::host(Some(&worker.keys_dir));
+        let own_person =
+            host.and_then(|host| person_of(host.credentials.peer()).map(str::to_owned));
+        Ok(TaskProtection {
+            access: Arc::new(access),
+            own_person,
+        })
+    }
+
+    /// Returns the options that give a worker the same limits.
+    pub fn to_options(&self) -> Vec<String> {
+        let means = self
+            .hide_keys
+            .to_possible_value()
+            .filter(|_| self.hide_keys != HideKeys::Auto);
+        let mut options = Vec::from_iter(means.map(|it| format!("--hide-keys={}", it.get_name())));
+        let hidden = self
+            .hide
+            .iter()
+            .filter_map(|path| std::path::absolute(path).ok());
+        options.extend(hidden.map(|path| format!("--hide={}", path.display())));
+        options.extend(self.confine.then(|| "--confine".to_owned()));
+        for (option, paths) in [("read", &self.allow_read), ("write", &self.allow_write)] {
+            options.extend(
+                paths
+                    .iter()
+                    .map(|path| format!("--allow-{option}={}", path.display())),
+            );
+        }
+        options
+    }
+
+    fn choose(&self) -> Result<Protection, Unavailable> {
+        let required = |protection, option, means| {
+            is_available(protection)
+                .then_some(protection)
+                .ok_or(Unavailable { option, means })
+        };
+        match self.hide_keys {
+            _ if self.confine => required(Protection::Confined, "--confine", "Landlock"),
+            HideKeys::Namespace => {
+                required(Protection::Namespace, "--hide-keys", "mount namespaces")
+            }
+            HideKeys::Landlock => required(Protection::Landlock, "--hide-keys", "Landlock"),
+            HideKeys::Never => Ok(Protection::None),
+            HideKeys::Auto => Ok([Protection::Namespace, Protection::Landlock]
+                .into_iter()
+                .find(|it| is_available(*it))
+                .unwrap_or(Protection::None)),
+        }
+    }
+}
+
+/// Returns a key directory, and the former key directories that `muster join` moved aside.
+fn with_former_keys(dir: &Path) -> Vec<PathBuf> {
+    let siblings = dir
+        .parent()
+        .and_then(|parent| fs::read_dir(parent).ok())
+        .into_iter()
+        .flatten()
+        .flatten();
+    let is_former = |path: &PathBuf| {
+        path.file_stem() == dir.file_stem()
+            && path
+                .extension()
+                .is_some_and(|it| it.as_encoded_bytes().starts_with(b"until-"))
+    };
+    siblings
+        .map(|entry| entry.path())
+        .filter(is_former)
+        .chain([dir.to_owned()])
+        .collect()
+}
+
+/// Lets this user's workers hide a directory of state or keys that an option has named. Without a usable home
+/// directory, only the worker that has it hides it.
+pub fn register_hidden_dir(dir: &Path) {
+    if dirs::create_private(dir).is_ok() {
+        register_hidden(dir);
+    }
+}
+
+/// Does the same for a file of credentials, or a directory that exists.
+pub fn register_hidden(path: &Path) {
+    let (Some(links), Ok(dir)) = (links_dir(), std::path::absolute(path)) else {
+        return;
+    };
+    if dirs::create_private(&links).is_err() {
+        return;
+    }
+    // Hosts may share a home directory, and do not see each other's disks.
+    let host = format!("{}-", muster_node::daemon::host_name());
+    for link in fs::read_dir(&links).into_iter().flatten().flatten() {
+        if link
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(host.as_bytes())
+            && !link.path().exists()
+        {
+            fs::remove_file(link.path()).ok();
+        }
+    }
+    let hash = blake3::hash(dir.as_os_str().as_encoded_bytes()).to_hex();
+    symlink(&dir, links.join(format!("{host}{}", &hash[..16]))).ok();
+}
+
+/// Returns the directory in which the workers of ssh pools have their keys. Hosts may share it.
+fn ssh_pools_dir() -> Option<PathBuf> {
+    let named = |name| {
+        std::env::var_os(name)
+            .filter(|it| !it.is_empty())
+            .map(PathBuf::from)
+    };
+    let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")));
+    Some(cache?.join("muster/pools"))
+}
+
+/// Returns the directory below `base` that holds the workers of this user's jobs on this host.
+pub fn jobs_below(base: &Path) -> PathBuf {
+    dirs::own_below(base).with_extension(format!("jobs-{}", muster_node::daemon::host_name()))
+}
+
+fn links_dir() -> Option<PathBuf> {
+    Some(dirs::state().ok()?.join("state-dirs"))
+}
+
+fn parse_path(text: &str) -> Result<PathBuf, String> {
+    fs::canonicalize(text).map_err(|error| error.to_string())
+}

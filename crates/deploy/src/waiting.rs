@@ -1,0 +1,45 @@
+//! Tells the user what a slow step is waiting for.
+
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use muster_proto::Span;
+use muster_transport::clock::Clock;
+
+use crate::notice::{Notice, notify};
+
+/// Prints "waiting for ..." to standard error, unless it is dropped within three seconds.
+#[must_use]
+pub struct Waiting {
+    _cancel: mpsc::Sender<()>,
+}
+
+impl Waiting {
+    /// Starts the timer.
+    pub fn for_event(event: &str) -> Waiting {
+        let ((cancel, cancelled), event) = (mpsc::channel(), event.to_owned());
+        thread::spawn(move || {
+            if cancelled.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
+                notify(&Notice::Waiting { event });
+            }
+        });
+        Waiting { _cancel: cancel }
+    }
+}
+
+/// Calls `check` until it returns a value. Returns `None` after `timeout`.
+pub fn wait_for<T>(event: &str, timeout: Span, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+    let (_waiting, clock) = (Waiting::for_event(event), Clock::start());
+    let deadline = clock.now() + timeout;
+    loop {
+        let found = check();
+        if found.is_some() || clock.now() > deadline {
+            return found;
+        }
+        thread::park_timeout(INTERVAL);
+    }
+}
+
+const PATIENCE: Duration = Duration::from_secs(3);
+const INTERVAL: Duration = Duration::from_millis(250);

@@ -1,0 +1,94 @@
+//! Prints the steps and notices of the commands that set up and remove sites.
+
+use muster_deploy::notice::Notice;
+use muster_deploy::step::{PoolChangeKind, ServiceChange, Started, Step};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+
+use super::{print, shell_quote, warn_if_unoptimised};
+
+/// Prints a line for each step to standard output.
+pub fn print_steps(steps: impl IntoIterator<Item = Step>) -> Result<ExitCode, CommandError> {
+    print(&describe_steps(steps))
+}
+
+pub fn describe_steps(steps: impl IntoIterator<Item = Step>) -> String {
+    steps
+        .into_iter()
+        .map(|step| describe(step) + "\n")
+        .collect()
+}
+
+pub fn print_notice(notice: &Notice) {
+    if matches!(notice, Notice::Installing) {
+        warn_if_unoptimised();
+    } else {
+        eprintln!("{notice}");
+    }
+}
+
+fn describe(step: Step) -> String {
+    match step {
+        Step::Joined(peer) => format!("joined   as {peer}"),
+        Step::Daemon(started) => describe_daemon(&started),
+        Step::CatalogAdopted { service } => {
+            format!("{service} has started again, and uses this catalog")
+        }
+        Step::ReserveSet { hours, rules } => format!(
+            "reserve  {hours} hours of tasks, which the site runs while the master is away (reserve_hours in {rules})"
+        ),
+        Step::DataOffered(options) => format!("data     {}", shell_quote(&options)),
+        Step::DataWithdrawn(options) => format!(
+            "data     no longer offered: {}; to keep it, give it together with the new options",
+            shell_quote(&options)
+        ),
+        Step::Pool {
+            change,
+            description,
+            before,
+        } => {
+            let state = match change {
+                PoolChangeKind::New => "added",
+                PoolChangeKind::Same => "unchanged",
+                PoolChangeKind::Limits => "changed",
+                PoolChangeKind::Jobs => "changed for new workers",
+            };
+            let before = before.map_or_else(String::new, |before| format!("; before: {before}"));
+            format!("pool     {description} ({state}{before})")
+        }
+        Step::NoPool { is_requested } => format!(
+            "pool     none added{}; `muster pool add` or `muster worker` adds workers to the site",
+            if is_requested {
+                ""
+            } else {
+                " (found no batch system)"
+            }
+        ),
+        Step::OtherPoolKept(name) => format!(
+            "pool     {name} is unchanged; `muster pool remove {name}` at the site removes it"
+        ),
+        Step::ProjectsRestricted { pattern, rules } => format!(
+            "projects only {pattern}; to allow another project, set projects = \"{pattern}|NAME\" (or \".*\" for all) in\n         {rules}"
+        ),
+        Step::TunnelOpen { host } => format!("tunnel   to {host} (open)"),
+        Step::TunnelDown(note) => format!("tunnel   {note}"),
+        Step::PoolRemoved(pool) => format!("removed the pool {pool} and its jobs"),
+        Step::ServiceRemoved(service) => format!("removed the service {service}"),
+        Step::ReplicaRemoved => "removed the replica of the catalog".to_owned(),
+        Step::DataLeft(options) => format!(
+            "these data stay where they are, and tasks can no longer use them: {}",
+            shell_quote(&options)
+        ),
+        Step::StateLeft { dir } => format!("the site's rules, cache and usage log stay in {dir}"),
+    }
+}
+
+fn describe_daemon(started: &Started) -> String {
+    let port = started.address.rsplit(':').next().unwrap_or_default();
+    let state = match &started.change {
+        ServiceChange::Started => "started",
+        ServiceChange::Restarted => "restarted",
+        ServiceChange::WasRunning => "was running",
+        ServiceChange::LeftOn(host) => &format!("left as it is on {host}"),
+    };
+    format!("{:<8} port {port} ({state})", started.role)
+}
