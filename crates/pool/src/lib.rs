@@ -40,6 +40,7 @@ mod prolog;
 mod refusal;
 mod retirement;
 mod script;
+pub mod ssh;
 mod submit_backoff;
 pub mod systems;
 

@@ -9,6 +9,7 @@ use muster_proto::text::shell::quote;
 
 use super::handler::{FixedLimits, Handler};
 use super::{CommandInput, CommandLine, JobSubmission, ListCommand};
+use crate::ssh::SshLine;
 use crate::{BatchSystem, Definition, ENDED_MAX, Job, ListedJob, ListedState};
 
 pub(super) struct Hosts {
@@ -174,10 +175,8 @@ fn on_host(definition: &Definition, host: &str, words: &[&str]) -> CommandLine {
         return CommandLine::new(words.iter().copied());
     }
     let mut line = CommandLine::new(["ssh"]);
-    // The first value of an option counts.
-    line.words.extend(definition.options.iter().cloned());
-    line.words
-        .extend(["-o", "BatchMode=yes", "-o", "ConnectTimeout=10", host].map(str::to_owned));
+    let ssh = SshLine::default().args(definition.options.iter().map(String::as_str));
+    line.words.extend(ssh.unattended().to(host));
     line.words.extend(words.iter().map(|word| quote(word)));
     line
 }
