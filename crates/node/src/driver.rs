@@ -26,13 +26,13 @@ use std::time::Duration;
 use muster_foreman::ServedProjects;
 use muster_proto::machine::{Input, Machine, Never, Output, Record, Relation};
 use muster_proto::{Lsn, Peer, Role};
-use tokio::sync::{mpsc, watch};
-
-use crate::catalog::NamePattern;
 use muster_transfer::StoreHandle;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkRate, Listener};
 use muster_transport::identity::Credentials;
+use tokio::sync::{mpsc, watch};
+
+use crate::catalog::NamePattern;
 
 mod address_book;
 mod child_links;
@@ -91,7 +91,7 @@ pub struct DriverConfig<M, L, H> {
 }
 
 /// The state that a master's driver shares with the async tasks that mirror and back up the master.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Copies {
     /// Gets the records, and limits the acknowledgements.
     pub feed: Arc<MirrorFeed>,

@@ -22,6 +22,8 @@ pub const REVOCATIONS_MAX: usize = 4_096;
 pub const REASON_BYTES_MAX: usize = 200;
 /// The site of people that were invited.
 pub const PEOPLE: &str = "people";
+/// The site under which a master knows a deputy: the account of a standby with an owner's rights.
+pub const DEPUTIES: &str = "deputies";
 
 /// The name in the certificate that the workers of a site share while the authority is not reached.
 /// Each of them states a name of its own.

@@ -168,9 +168,27 @@ impl Master {
             Frame::Watch(watch) => users.watchers.watch(state, link, watch, out),
             Frame::Follow(follow) => users.watchers.follow(state, link, follow.task),
             Frame::DescribeQueue(_) => {
-                describe_queue(self.state(), self.config.open_max, self.owner(), link, out)
+                let person = self
+                    .users
+                    .watchers
+                    .person(link)
+                    .filter(|person| !person.is_limited);
+                let owner = person
+                    .and_then(|person| person.name.as_deref())
+                    .or(self.owner());
+                describe_queue(self.state(), self.config.open_max, owner, link, out)
             }
-            Frame::QueryStates(query) => send_states(journal, link, name, query.range, out),
+            Frame::QueryStates(query) => {
+                let watchers = &self.users.watchers;
+                let mut own_names = vec![watchers.name(link)];
+                if watchers.person(link).is_some_and(|person| person.is_deputy) {
+                    own_names.push(
+                        self.owner()
+                            .filter(|owner| *owner != muster_proto::served_people::OWNER),
+                    );
+                }
+                send_states(&self.journal, link, &own_names, query.range, out)
+            }
             Frame::QuerySubmit(query) => send_submit(journal, link, name, query, out),
             Frame::RaiseEpoch(raise) => {
                 self.start

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::certificates::PEOPLE;
+use muster_proto::certificates::{DEPUTIES, PEOPLE};
 use muster_proto::task::DependencyKind;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::{Frame, Submit, SubmitRefusal};
@@ -101,14 +101,19 @@ pub(crate) struct Person {
     pub name: Option<String>,
     /// Whether only tasks of this name may be touched.
     pub is_limited: bool,
+    /// Whether the results of the project's owner count as this person's own too.
+    pub is_deputy: bool,
 }
 
 impl Person {
     /// Returns who a peer is that uses the master.
     pub(crate) fn of(peer: &Peer) -> Person {
+        let is_deputy = peer.role == Role::User && peer.site == DEPUTIES;
         Person {
-            name: (peer.site == PEOPLE || peer.role != Role::User).then(|| peer.name.clone()),
+            name: (peer.site == PEOPLE || is_deputy || peer.role != Role::User)
+                .then(|| peer.name.clone()),
             is_limited: peer.role != Role::User,
+            is_deputy,
         }
     }
 }
@@ -158,6 +163,7 @@ pub(crate) fn limit_to_own(
     let Some(Person {
         name: Some(name),
         is_limited: true,
+        ..
     }) = person
     else {
         return frame;

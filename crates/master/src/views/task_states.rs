@@ -28,16 +28,17 @@ pub(crate) fn describe_queue(
     out.push(send_now(link, info));
 }
 
-/// Sends a user the states of the first tasks of a range.
+/// Sends a user the states of the first tasks of a range. `own_names` are the submitters whose
+/// tasks count as the user's own.
 pub(crate) fn send_states(
     journal: &MasterJournal,
     link: LinkId,
-    person: Option<&str>,
+    own_names: &[Option<&str>],
     range: TaskRange,
     out: &mut Vec<Effect>,
 ) {
     let issued = journal.state().numbering.issued_in(range);
-    let parts = issued.flat_map(|issued| journal.state().states(issued.range(), person));
+    let parts = issued.flat_map(|issued| journal.state().states(issued.range(), own_names));
     let mut ranges = Vec::new();
     for part in parts.take(PARTS_PER_REPLY_MAX) {
         part.append_to(&mut ranges);
@@ -50,7 +51,11 @@ pub(crate) fn send_states(
 
 impl DurableState {
     /// Returns the states of issued tasks: open and undelivered ones singly, the others in ranges.
-    fn states(&self, range: TaskRange, person: Option<&str>) -> impl Iterator<Item = StateRange> {
+    fn states(
+        &self,
+        range: TaskRange,
+        own_names: &[Option<&str>],
+    ) -> impl Iterator<Item = StateRange> {
         let (first, last) = range;
         let mut open = self.open.range(first..=last).peekable();
         let mut undelivered = self.undelivered.range(first..=last).peekable();
@@ -78,7 +83,7 @@ impl DurableState {
                 range: (task, end),
                 state,
                 is_undelivered: outcome.is_some(),
-                is_own: submitter == person,
+                is_own: own_names.contains(&submitter),
                 changed,
             })
         })

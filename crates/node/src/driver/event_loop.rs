@@ -18,11 +18,21 @@ use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use muster_proto::limits::{CHILDREN_MAX, INPUTS_PER_TURN_MAX};
-use muster_proto::machine::StoreEvent;
-use muster_proto::machine::{FetchResult, Gate, Input, Machine, Output, Record, Relation, Urgency};
+use muster_proto::machine::{
+    FetchResult, Gate, Input, Machine, Output, Record, Relation, StoreEvent, Urgency,
+};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{LinkId, Lsn, Role, Time};
+use muster_transfer::fetch::fetch;
+use muster_transfer::fetch_queue::{FetchBatch, FetchQueue};
+use muster_transfer::store_handle::WaitingPeer;
+use muster_transfer::{ConnectionPool, StoreHandle};
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::trust_exchange::keep_exchanging;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::keep_renewed;
+use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -37,15 +47,6 @@ use super::pushed_files::{may_name_files, push_files};
 use super::store_tasks::{self, SpaceNote};
 use super::submit_guard::SubmitGuard;
 use super::{DriverConfig, DriverError, JournalLost, LocalEffects, Observer, reconnect, status};
-use muster_transfer::fetch::fetch;
-use muster_transfer::fetch_queue::{FetchBatch, FetchQueue};
-use muster_transfer::store_handle::WaitingPeer;
-use muster_transfer::{ConnectionPool, StoreHandle};
-use muster_transport::clock::Clock;
-use muster_transport::endpoint::trust_exchange::keep_exchanging;
-use muster_transport::identity::Credentials;
-use muster_transport::keys::keep_renewed;
-use muster_transport::tasks::Tasks;
 
 /// A state machine with everything that it is connected to.
 pub(super) struct Driver<M, L, E, C, H> {
@@ -134,7 +135,7 @@ where
             children: ChildLinks::default(),
             masters: LinkedMasters::new(setup.clock),
             addresses: setup.parents.addresses.clone(),
-            copy_links: setup.copies.as_ref().map(|copies| copies.links.clone()),
+            copies: setup.copies.clone(),
             store: setup.store.clone(),
             credentials: setup.credentials,
             next_link_id: Arc::new(AtomicU32::new(1)),

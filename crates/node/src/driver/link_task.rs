@@ -9,13 +9,6 @@ use muster_proto::certificates::as_project_owner;
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Digest, LinkId, Peer, Role};
-use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
-
-use super::child_links::ChildLinks;
-use super::link_table::NewLink;
-use super::linked_masters::LinkedMasters;
-use super::{Acceptor, AddressBook, Parent};
 use muster_transfer::fetch_queue::FetchBatch;
 use muster_transfer::serve::serve;
 use muster_transfer::{ConnectionPool, StoreHandle, parallel};
@@ -25,6 +18,13 @@ use muster_transport::frames::{FrameError, FrameReader, HelloError, LinkSide, ex
 use muster_transport::identity::Credentials;
 use muster_transport::outbox::{self, LinkOutbox};
 use muster_transport::tasks::Tasks;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use super::child_links::ChildLinks;
+use super::link_table::NewLink;
+use super::linked_masters::LinkedMasters;
+use super::{Acceptor, AddressBook, Parent};
 
 /// An event that a link or a transfer reports to the event loop.
 #[derive(Debug)]
@@ -72,7 +72,7 @@ pub(super) struct LinkContext {
     pub(super) masters: LinkedMasters,
     pub(super) addresses: AddressBook,
     /// Gets the connections that ask about copies of a master's state.
-    pub(super) copy_links: Option<mpsc::Sender<Link>>,
+    pub(super) copies: Option<super::Copies>,
     pub(super) store: StoreHandle,
     pub(super) credentials: Arc<Credentials>,
     pub(super) next_link_id: Arc<AtomicU32>,
@@ -93,7 +93,7 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             _ = context.shutting_down.wait_for(|is_set| *is_set) => None,
         };
         let Some(link) = link else { break };
-        let link = with_rights(link, acceptor.owner.as_deref());
+        let link = with_rights(link, &context, acceptor.owner.as_deref());
         let role = link.peer().role;
         let relation = acceptor
             .relations
@@ -158,8 +158,22 @@ async fn write_until_exit(
     }
 }
 
-/// Gives a submitter the rights of an owner in a project of their own.
-fn with_rights(link: Link, owner: Option<&str>) -> Link {
+/// Gives a submitter the rights of an owner in a project of their own, or as its deputy.
+fn with_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
+    // A deputy may not choose standbys or further deputies, so copy requests have their own check.
+    let is_deputy = link.kind() != LinkKind::Copies
+        && context
+            .copies
+            .as_ref()
+            .is_some_and(|copies| copies.feed.is_deputy(&link));
+    if is_deputy {
+        let deputy = Peer {
+            role: Role::User,
+            site: muster_proto::certificates::DEPUTIES.to_owned(),
+            name: link.peer().name.clone(),
+        };
+        return link.with_peer(deputy);
+    }
     match as_project_owner(link.peer(), owner) {
         Some(peer) => link.with_peer(peer),
         None => link,
@@ -168,7 +182,11 @@ fn with_rights(link: Link, owner: Option<&str>) -> Link {
 
 impl LinkContext {
     fn pass_on_copy_link(&self, link: Link) {
-        match self.copy_links.as_ref().map(mpsc::Sender::try_reserve) {
+        match self
+            .copies
+            .as_ref()
+            .map(|copies| copies.links.try_reserve())
+        {
             Some(Ok(permit)) => permit.send(link),
             Some(Err(_)) => link.close(CloseCode::Full),
             None => link.close(CloseCode::WrongRole),

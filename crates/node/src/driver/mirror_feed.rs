@@ -9,8 +9,9 @@ use std::time::Duration;
 use muster_proto::machine::Record;
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{StandbyState, StandbyStatus, StatusReply};
-use muster_proto::{Digest, Epoch, Lsn, Peer, Span, Time};
+use muster_proto::{Digest, Epoch, Lsn, Peer, Role, Span, Time};
 use muster_standby::Backlog;
+use muster_transport::endpoint::Link;
 use tokio::sync::Notify;
 
 /// The event loop adds records and deletions, and acknowledges no record beyond the limit.
@@ -42,6 +43,8 @@ pub(crate) struct FeedState {
     pub refused: Option<(Time, String, Digest)>,
     /// Whether the owner has denied the last standby, which is therefore not shown as lost.
     pub is_standby_denied: bool,
+    /// The keys of the standby hosts whose accounts have an owner's rights.
+    pub deputies: Vec<Digest>,
     /// The addresses of each standby's host to which the primary could not connect.
     pub unreachable: BTreeMap<String, Vec<String>>,
     /// The sites whose rules exclude the project, each with the time at which it has last said so.
@@ -99,6 +102,14 @@ impl fmt::Display for SuccessorNotice {
 }
 
 impl MirrorFeed {
+    /// Returns whether the peer is a command of an account that has an owner's rights in this project.
+    pub(crate) fn is_deputy(&self, link: &Link) -> bool {
+        link.peer().role == Role::Submitter
+            && link
+                .host_key()
+                .is_some_and(|key| self.lock().deputies.contains(&key))
+    }
+
     /// Creates the feed of a journal whose records up to `last` are durable.
     pub(crate) fn new(last: Lsn) -> MirrorFeed {
         let state = FeedState {
@@ -110,6 +121,7 @@ impl MirrorFeed {
             standby: None,
             refused: None,
             is_standby_denied: false,
+            deputies: Vec::new(),
             unreachable: BTreeMap::new(),
             excluding_sites: BTreeMap::new(),
             redirects_users: false,

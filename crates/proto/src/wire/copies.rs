@@ -70,6 +70,9 @@ pub enum CopyRequest {
     PrepareStop,
     /// A foreman opens no link, because the rules of its site exclude the project.
     ExcludedBySite,
+    /// The owner gives an owner's rights in this project to the account of an allowed standby.
+    /// [`CopyRequest::DenyStandby`] takes them back.
+    AddDeputy(Digest),
 }
 
 /// The end of a mirror on a standby's disk.
@@ -212,6 +215,9 @@ pub enum CopyItem {
     Record(Lsn),
     /// The last item of a backup, with the BLAKE3 digest of all items before it.
     End(Digest),
+    /// The keys of the deputies. It follows each [`CopyItem::Settings`], unless there are none, because
+    /// earlier releases do not know this item.
+    Deputies(Vec<Digest>),
 }
 
 /// The settings of a project that are not in its journal.
@@ -221,4 +227,7 @@ pub struct ProjectSettings {
     pub owner: String,
     /// The keys of the hosts that may be its standby.
     pub standby_hosts: Vec<Digest>,
+    /// The standby hosts whose accounts have an owner's rights. See [`CopyItem::Deputies`].
+    #[serde(skip)]
+    pub deputies: Vec<Digest>,
 }

@@ -21,7 +21,7 @@ pub struct QueueInfo {
     pub open: QueueSize,
     /// The limit of these.
     pub open_max: QueueSize,
-    /// The owner of its project, who may do everything there.
+    /// The person who asked, if that person has an owner's rights here. Otherwise the project's owner.
     pub owner: Option<String>,
 }
 

@@ -147,13 +147,13 @@ impl PrimaryTasks {
     ) -> Result<(PrimaryTasks, Copies), DaemonError> {
         let (common, clock, config) = (setup.common, setup.clock, setup.config);
         let dir = common.state_dir.clone();
-        let standby_hosts =
-            settings::load_standby_hosts(&dir).map_err(|source| DaemonError::State {
-                path: dir.clone(),
-                source,
-            })?;
+        let settings = settings::load(&dir, setup.owner).map_err(|source| DaemonError::State {
+            path: dir.clone(),
+            source,
+        })?;
         let (events, received) = mpsc::channel(EVENTS_MAX);
         let feed = Arc::new(MirrorFeed::new(setup.last));
+        feed.lock().deputies.clone_from(&settings.deputies);
         let context = Arc::new(PrimaryContext {
             feed: Arc::clone(&feed),
             clock,
@@ -170,10 +170,7 @@ impl PrimaryTasks {
             start_record: Lsn(setup.last.0 + 2),
             own_key: setup.credentials.keys().last().copied(),
             events,
-            settings: Mutex::new(ProjectSettings {
-                owner: setup.owner.to_owned(),
-                standby_hosts,
-            }),
+            settings: Mutex::new(settings),
             role: Mutex::new(setup.role),
             is_handing_over: AtomicBool::new(false),
         });

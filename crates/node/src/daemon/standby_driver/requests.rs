@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_proto::limits::{ADDRESSES_MAX, STANDBY_HOSTS_MAX};
 use muster_proto::peer::is_name;
 use muster_proto::wire::copies::{
-    CopyRefusal, CopyRequest, MirrorPosition, MirrorStart, Reply, Signal,
+    CopyRefusal, CopyRequest, MirrorPosition, MirrorStart, ProjectSettings, Reply, Signal,
 };
 use muster_proto::wire::{CloseCode, MasterProcess, RunningMaster};
 use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, Role};
@@ -126,18 +126,27 @@ impl Connection {
                 return self.identify(sending, receiving).await;
             }
             (CopyRequest::Backup, Role::User) => return self.backup(sending).await,
+            (CopyRequest::Backup, Role::Submitter) if self.context.feed.is_deputy(&self.link) => {
+                return self.backup(sending).await;
+            }
+            (CopyRequest::AddDeputy(key), Role::User) => {
+                self.change_settings(move |settings| add_key(&mut settings.deputies, key))
+                    .await
+            }
             (CopyRequest::HandOver, Role::User) => self.hand_over().await,
-            (CopyRequest::ListStandbyHosts, Role::User) => self.change_hosts(|_| {}).await,
+            (CopyRequest::ListStandbyHosts, Role::User) => self.change_settings(|_| {}).await,
             (CopyRequest::AllowStandby(key), Role::User) => {
-                self.change_hosts(move |hosts| hosts.extend((!hosts.contains(&key)).then_some(key)))
+                self.change_settings(move |settings| add_key(&mut settings.standby_hosts, key))
                     .await
             }
             (CopyRequest::DenyStandby(key), Role::User) if self.context.own_key == Some(key) => {
                 Err(CopyRefusal::OwnHost)
             }
             (CopyRequest::DenyStandby(key), Role::User) => {
-                self.change_hosts(move |hosts| hosts.retain(|host| *host != key))
-                    .await
+                self.change_settings(move |settings| {
+                    settings.standby_hosts.retain(|host| *host != key)
+                })
+                .await
             }
             _ => Err(CopyRefusal::NotOwner),
         };
@@ -263,20 +272,24 @@ impl Connection {
         Err(CopyRefusal::Unreachable)
     }
 
-    async fn change_hosts(
+    async fn change_settings(
         &self,
-        change: impl FnOnce(&mut Vec<Digest>) + Send + 'static,
+        change: impl FnOnce(&mut ProjectSettings) + Send + 'static,
     ) -> Result<Reply, CopyRefusal> {
         let context = Arc::clone(&self.context);
         let changed = blocking(move || {
             let mut current = context.settings();
             let mut new = current.clone();
-            change(&mut new.standby_hosts);
+            change(&mut new);
+            new.deputies.retain(|key| new.standby_hosts.contains(key));
             if new.standby_hosts.len() > STANDBY_HOSTS_MAX {
                 return Ok(Err(CopyRefusal::TooManyHosts));
             }
             if new != *current {
                 settings::save(&context.dir, &new)?;
+                context
+                    .feed
+                    .change(|feed| feed.deputies.clone_from(&new.deputies));
                 *current = new;
             }
             Ok(Ok(Reply::StandbyHosts(current.standby_hosts.clone())))
@@ -430,6 +443,12 @@ impl Connection {
 
     fn epoch(&self) -> Epoch {
         Epoch(self.context.epoch.load(Ordering::Relaxed))
+    }
+}
+
+fn add_key(keys: &mut Vec<Digest>, key: Digest) {
+    if !keys.contains(&key) {
+        keys.push(key);
     }
 }
 

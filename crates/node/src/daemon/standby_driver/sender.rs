@@ -161,6 +161,10 @@ impl Sender<'_> {
         if self.settings.as_ref() != Some(&settings) {
             self.items
                 .write(&CopyItem::Settings(settings.clone()), &[])?;
+            if !settings.deputies.is_empty() {
+                self.items
+                    .write(&CopyItem::Deputies(settings.deputies.clone()), &[])?;
+            }
             self.settings = Some(settings);
         }
         Ok(())

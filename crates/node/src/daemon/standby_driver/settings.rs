@@ -1,8 +1,7 @@
 //! The files that record a project's owner and the hosts that may run its standby.
 
-use std::fs;
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
 use muster_proto::Digest;
 use muster_proto::limits::STANDBY_HOSTS_MAX;
@@ -11,9 +10,17 @@ use muster_proto::wire::copies::ProjectSettings;
 
 use crate::daemon::state;
 
-/// Reads the keys of the hosts that may be the standby, one on each line.
-pub(super) fn load_standby_hosts(dir: &Path) -> io::Result<Vec<Digest>> {
-    let text = match fs::read_to_string(dir.join(HOSTS_FILE)) {
+/// Reads the settings from a state directory.
+pub(super) fn load(dir: &Path, owner: &str) -> io::Result<ProjectSettings> {
+    Ok(ProjectSettings {
+        owner: owner.to_owned(),
+        standby_hosts: read_keys(&dir.join(HOSTS_FILE))?,
+        deputies: read_keys(&dir.join(DEPUTIES_FILE))?,
+    })
+}
+
+fn read_keys(path: &Path) -> io::Result<Vec<Digest>> {
+    let text = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read?,
     };
@@ -31,13 +38,25 @@ pub(super) fn save(dir: &Path, settings: &ProjectSettings) -> io::Result<()> {
             "the settings of the project are malformed",
         ));
     }
-    let hosts: String = settings
-        .standby_hosts
-        .iter()
-        .map(|key| format!("{key}\n"))
-        .collect();
-    state::write_durably(dir, HOSTS_FILE, &hosts)?;
+    save_deputies(dir, &settings.deputies)?;
+    write_keys(dir, HOSTS_FILE, &settings.standby_hosts)?;
     state::write_durably(dir, state::OWNER_FILE, &format!("{}\n", settings.owner))
 }
 
+pub(super) fn save_deputies(dir: &Path, keys: &[Digest]) -> io::Result<()> {
+    if keys.is_empty() && !dir.join(DEPUTIES_FILE).exists() {
+        return Ok(());
+    }
+    write_keys(dir, DEPUTIES_FILE, keys)
+}
+
+fn write_keys(dir: &Path, name: &str, keys: &[Digest]) -> io::Result<()> {
+    state::write_durably(
+        dir,
+        name,
+        &String::from_iter(keys.iter().map(|key| format!("{key}\n"))),
+    )
+}
+
+const DEPUTIES_FILE: &str = "deputies";
 const HOSTS_FILE: &str = "standby-hosts";

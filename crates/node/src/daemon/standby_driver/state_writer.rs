@@ -63,6 +63,7 @@ impl StateWriter {
         on_part: &dyn Fn(),
     ) -> io::Result<()> {
         match item {
+            CopyItem::Deputies(keys) => settings::save_deputies(&self.dir, &keys),
             CopyItem::Settings(settings) => settings::save(&self.dir, &settings),
             CopyItem::File { digest, bytes } => self.store_file(digest, bytes, items, on_part),
             CopyItem::Forget(digest) => self
