@@ -66,6 +66,10 @@ pub enum ClusterError {
         "the foreman of {0} runs, but has not connected to the master; `muster net check --all` names the step that fails"
     )]
     NotLinked(String),
+    #[error(
+        "a site in this account runs the standby of {0}: choose another name for your own project"
+    )]
+    StandbyOfSite(String),
 }
 
 impl Diagnostic for ClusterError {
@@ -78,7 +82,8 @@ impl Diagnostic for ClusterError {
             ClusterError::NoBatchSystem
             | ClusterError::MayNotRunMaster(_)
             | ClusterError::StartedByHand { .. }
-            | ClusterError::OwnService(_) => ExitCode::Usage,
+            | ClusterError::OwnService(_)
+            | ClusterError::StandbyOfSite(_) => ExitCode::Usage,
             ClusterError::NoPrimary(_)
             | ClusterError::NotLinked(_)
             | ClusterError::SilentBatchSystem { .. } => ExitCode::Unreachable,

@@ -3,6 +3,7 @@
 //! - [`services`] runs a daemon under systemd or cron.
 //! - [`cluster`] brings this host's master, foreman and pool to the state that `muster up` asks for.
 //! - [`remote_site`] does the same on another host, over ssh.
+//! - [`tunnel`] connects sites and people that have only ssh.
 //! - [`joining`], [`replace_keys`] and [`key_spread`] obtain and distribute keys.
 //!
 //! Operations return the [`step::Step`]s that they have taken. Problems that do not stop an
@@ -21,8 +22,10 @@ pub mod pool_link;
 pub mod pool_site;
 pub mod private_file;
 pub mod remote_site;
+pub mod replace_host;
 pub mod replace_keys;
 pub mod services;
 pub mod step;
 pub mod task_protection;
+pub mod tunnel;
 pub mod waiting;

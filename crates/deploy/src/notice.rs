@@ -65,8 +65,16 @@ pub enum Notice {
     NoLoginShell,
     #[error("muster: {message}")]
     Draining { message: String },
-    #[error("muster: logging in at {host} and copying Muster there")]
+    #[error("muster: logging in at {host}")]
     LoggingIn { host: String },
+    #[error("muster: copying Muster to {host}")]
+    Uploading { host: String },
+    #[error("muster: warning: the site's services cannot be started: {error}")]
+    RepairFailed { error: String },
+    #[error(
+        "muster: warning: the backup lacks the addresses of the catalog, which does not answer"
+    )]
+    CatalogNotSaved,
     #[error(
         "muster: warning: {name} is the project's standby already, and only one standby follows \
          the master at a time. To move it to {site}, run `muster master deny-standby {name}`"

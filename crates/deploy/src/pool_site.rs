@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use muster_frontend::records::dirs;
+use muster_frontend::records::site_keys::SiteKeys;
 use muster_node::catalog::addresses::any_address;
 use muster_node::pools::{
     PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
@@ -52,10 +53,7 @@ impl Site {
             pools: self.pools(),
             site: self.name.clone(),
             role: Role::Foreman,
-            keys: match std::env::var_os("MUSTER_KEYS").filter(|keys| !keys.is_empty()) {
-                Some(keys) => keys.into(),
-                None => dirs::keys()?,
-            },
+            keys: SiteKeys::find(&self.name).map_or_else(dirs::keys, |site| Ok(site.dir()))?,
             listen: any_address(FOREMAN_PORT),
             port_file: self.state_dir.join("port"),
         })

@@ -1,41 +1,51 @@
-//! Sets up and removes sites over ssh, and keeps ssh tunnels to them.
+//! Sets up and removes sites over ssh.
 //!
 //! ```text
 //! muster site add ──session──> ssh ──> agent ──(login shell, right login node)──> cluster
 //!                 <── protocol: one JSON line for each request and reply ──
-//! foreman ──> loopback port ──ssh -R──> tunnel_proxy ──> masters and replicas
 //! ```
 //!
-//! A session first copies the `muster` executable to the site, so both ends are always the same
-//! build.
+//! A session first makes sure that both ends run the same release; see `install`.
 
 mod agent;
+pub(crate) mod install;
+mod keys;
 mod login;
 pub mod protocol;
 pub mod reach;
 pub mod redundancy;
 mod removal;
+pub mod repair;
 pub mod session;
 pub mod ssh;
-pub mod tunnel;
-mod tunnel_proxy;
 
-use std::io;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::{fs, io};
 
 use clap::Subcommand;
 use muster_frontend::FileError;
 use muster_frontend::records::dirs;
+use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_report::escape::escape_control;
 use serde::{Deserialize, Serialize};
 
-use crate::private_file;
+use crate::{private_file, tunnel};
 
 /// The internal commands behind `muster site add` and `muster site remove`.
 #[derive(Subcommand, Debug)]
 pub enum HelperCommand {
     Agent(agent::AgentArgs),
-    Tunnel(tunnel::TunnelArgs),
+    Tunnel(tunnel::keeper::TunnelArgs),
+    /// Open the connections of a person's tunnel
+    Relay,
+    /// Open the tunnel of a person who has joined with --ssh
+    Login {
+        keys: PathBuf,
+    },
+    /// Print the release, as `muster site add` compares it
+    Release,
     /// Print the variables, umask and limits of this process
     Environment,
 }
@@ -45,7 +55,18 @@ impl HelperCommand {
     pub fn run(&self) -> Result<ExitCode, CommandError> {
         match self {
             HelperCommand::Agent(args) => agent::run(args),
-            HelperCommand::Tunnel(args) => tunnel::run(args),
+            HelperCommand::Tunnel(args) => tunnel::keeper::run(args),
+            HelperCommand::Relay => {
+                tunnel::far_end::run_relay().map_err(DaemonError::System)?;
+                Ok(ExitCode::Success)
+            }
+            HelperCommand::Login { keys } => {
+                tunnel::person::open_for_command(keys).map(|()| ExitCode::Success)
+            }
+            HelperCommand::Release => {
+                println!("{}", install::RELEASE);
+                Ok(ExitCode::Success)
+            }
             HelperCommand::Environment => login::print_environment(),
         }
     }
@@ -61,6 +82,8 @@ pub struct SiteRecord {
     pub addresses: Vec<String>,
     /// The project for which it was added.
     pub project: Option<String>,
+    /// Whether `muster up` could not log in. It does not try again until `site add` has succeeded.
+    pub needs_login: bool,
 }
 
 impl SiteRecord {
@@ -69,10 +92,30 @@ impl SiteRecord {
         Ok(private_file::read(&SiteRecord::path(site)?)?.unwrap_or_default())
     }
 
+    /// Reads the records of all sites, by name.
+    pub fn all() -> Result<BTreeMap<String, SiteRecord>, CommandError> {
+        let entries = fs::read_dir(dirs::state()?.join(RECORDS_DIR))
+            .into_iter()
+            .flatten()
+            .flatten();
+        let names = entries.filter_map(|entry| {
+            Some(
+                entry
+                    .file_name()
+                    .to_str()?
+                    .strip_suffix(".json")?
+                    .to_owned(),
+            )
+        });
+        names
+            .map(|name| SiteRecord::read(&name).map(|record| (name, record)))
+            .collect()
+    }
+
     /// Returns the path of a site's record.
     pub fn path(site: &str) -> Result<PathBuf, CommandError> {
         Ok(dirs::state()?
-            .join("added-sites")
+            .join(RECORDS_DIR)
             .join(format!("{site}.json")))
     }
 }
@@ -86,6 +129,30 @@ pub enum SiteError {
     /// A step has failed or would do harm. The text says what to do.
     #[error("{0}")]
     Failed(String),
+    #[error("{0}")]
+    LoginRejected(String),
+    #[error(
+        "the ssh session with {0} has ended early; see the messages above. It is safe to repeat this command"
+    )]
+    SessionEnded(String),
+    #[error("this executable cannot run at {0}, so nothing was changed there. Install the portable build of Muster {version} for that host as ~/.local/bin/muster (`cargo xtask release` builds it), and repeat this command", version = env!("CARGO_PKG_VERSION"))]
+    CannotRun(String),
+}
+
+impl SiteError {
+    /// Describes a failure of `ssh` by its messages.
+    fn of_ssh(host: &str, messages: &str) -> SiteError {
+        let (failure, reason) = ssh::SshFailure::of(messages);
+        let text = format!(
+            "ssh to {host} has failed: {}",
+            escape_control(reason.trim().trim_end_matches('.'))
+        );
+        if failure == ssh::SshFailure::Login {
+            SiteError::LoginRejected(text)
+        } else {
+            SiteError::Failed(text)
+        }
+    }
 }
 
 impl Diagnostic for SiteError {
@@ -96,7 +163,10 @@ impl Diagnostic for SiteError {
     fn exit_code(&self) -> ExitCode {
         match self {
             SiteError::Usage(_) => ExitCode::Usage,
-            SiteError::Failed(_) => ExitCode::Failed,
+            SiteError::Failed(_)
+            | SiteError::LoginRejected(_)
+            | SiteError::SessionEnded(_)
+            | SiteError::CannotRun(_) => ExitCode::Failed,
         }
     }
 }
@@ -111,3 +181,5 @@ fn random() -> u64 {
 fn stdout_error(source: io::Error) -> FileError {
     FileError::new("standard output", source)
 }
+
+const RECORDS_DIR: &str = "added-sites";

@@ -15,8 +15,7 @@ use crate::notice::{Notice, notify};
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this host has keys of its own in {}, and processes that use them. Add --replace to move the \
-     old keys aside and install the new ones, or choose another directory with --keys. \
-     For `muster site add`, stop those processes and move that directory aside by hand",
+     old keys aside and install the new ones, or choose another directory with --keys",
     .0.display()
 )]
 struct HasKeys(PathBuf);

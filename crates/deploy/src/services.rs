@@ -149,8 +149,20 @@ pub fn foreman_name(site: &str) -> String {
 
 /// Returns the projects whose masters are services, in the order of their names.
 pub fn projects() -> Result<Vec<String>, CommandError> {
-    let project = |it: &ServiceDefinition| Some(it.name().strip_prefix(MASTER_PREFIX)?.to_owned());
-    Ok(definition::all(None)?.iter().filter_map(project).collect())
+    let project = |service: &ServiceDefinition| {
+        Some(
+            service
+                .name()
+                .strip_prefix(MASTER_PREFIX)?
+                .split(OWNER_SEPARATOR)
+                .next()?
+                .to_owned(),
+        )
+    };
+    Ok(definition::of_current_keys()?
+        .iter()
+        .filter_map(project)
+        .collect())
 }
 
 /// Returns the service of this name, if there is one. Fails if it belongs to another host.
@@ -215,3 +227,5 @@ fn program_of(command: &Command) -> String {
 }
 
 const MASTER_PREFIX: &str = "muster-master-";
+/// Precedes the owner in the name of a service whose usual name was taken. No project name has it.
+pub const OWNER_SEPARATOR: char = ':';

@@ -1,7 +1,6 @@
 //! The steps that setting up or removing a site has taken. An agent returns them over ssh.
 
 use muster_proto::Peer;
-use muster_proto::reason::NoteKind;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +37,15 @@ pub enum Step {
     TunnelOpen {
         host: String,
     },
-    TunnelDown(NoteKind),
+    SiteStarted(String),
+    SiteNotReady {
+        site: String,
+        problem: SiteProblem,
+    },
+    /// The account of this site's standby has an owner's rights in the project.
+    DeputyAdded {
+        site: String,
+    },
     PoolRemoved(String),
     ServiceRemoved(String),
     ReplicaRemoved,
@@ -76,4 +83,16 @@ pub enum PoolChangeKind {
     Limits,
     /// The jobs have changed, so pending jobs are resubmitted.
     Jobs,
+}
+
+/// Why a recorded site does not run tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SiteProblem {
+    /// `muster down` has stopped the site.
+    Down,
+    /// `muster site stop` has stopped the site.
+    Stopped,
+    /// The foreman runs, but has not reached the master.
+    NotConnected,
+    NotRepaired(String),
 }

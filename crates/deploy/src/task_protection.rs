@@ -87,6 +87,7 @@ impl ProtectionArgs {
             .collect();
         let state = [
             Some(worker.state_dir.clone()),
+            dirs::default_state().ok(),
             dirs::state().ok(),
             identity.map(Path::to_owned),
             ssh_pools_dir(),

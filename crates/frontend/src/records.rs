@@ -27,6 +27,7 @@ pub mod run_index;
 pub mod run_record;
 pub mod running_runs;
 pub mod signer;
+pub mod site_keys;
 pub mod snapshots;
 pub mod stream_store;
 pub mod submitted_tasks;

@@ -11,6 +11,7 @@ mod error;
 mod examples;
 mod help;
 mod host_capacity;
+mod key_choice;
 mod log_repeats;
 mod logging;
 mod old_names;
@@ -269,7 +270,9 @@ fn command_line() -> clap::Command {
 fn parse_arguments() -> Result<Muster, clap::Error> {
     let arguments = old_names::arguments(env::args_os().collect());
     let command = help::shorten(command_line(), &arguments);
-    Muster::from_arg_matches(&command.try_get_matches_from(arguments)?)
+    let matches = command.try_get_matches_from(arguments)?;
+    key_choice::select(&matches);
+    Muster::from_arg_matches(&matches)
 }
 
 fn main() -> process::ExitCode {
@@ -307,7 +310,7 @@ fn main() -> process::ExitCode {
     });
     logging::init(muster.command.log_format());
     muster_deploy::notice::set_listener(output::print_notice);
-    remote_site::tunnel::use_if_present();
+    muster_deploy::tunnel::use_port_forward();
     let exit = muster.command.run().unwrap_or_else(|error| {
         output::print_error(&*error);
         error.exit_code()

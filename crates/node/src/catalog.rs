@@ -20,6 +20,7 @@ pub mod own_addresses;
 pub mod register;
 pub mod replica;
 mod seen_members;
+mod tunnelled;
 pub mod watch;
 
 pub use client::{CatalogClient, CatalogError};

@@ -16,6 +16,7 @@ use muster_proto::{Peer, Role};
 
 use crate::identity::{Authority, Credentials, IdentityError};
 
+pub(crate) use joined_host::account_dir;
 pub use joined_host::{JoinedHost, KnownReplicas, confirm_role, join_host, joined_by};
 pub use renewal::{keep_renewed, recover};
 

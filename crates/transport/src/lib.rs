@@ -26,6 +26,7 @@ pub mod identity;
 pub mod keys;
 pub mod memory;
 pub mod outbox;
+pub mod route;
 pub mod tasks;
 
 pub use backoff::Backoff;

@@ -1,7 +1,7 @@
 //! Determines which daemons this account's roles allow it to run.
 
 use muster_frontend::connect::joined;
-use muster_frontend::records::dirs;
+use muster_frontend::records::{dirs, site_keys};
 use muster_proto::certificates::life_of_derived;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role};
@@ -43,6 +43,9 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
 
 /// Returns whether `name` is a site for which this account has joined, and not a project of its own.
 pub fn is_only_site(name: &str) -> Result<bool, CommandError> {
+    if site_keys::selected().is_some_and(|site| site.name == name) {
+        return Ok(true);
+    }
     let roles = roles();
     let has_own_projects =
         |own: &Peer| matches!(own.role, Role::User | Role::Master) && !belongs_to_site(own, name);

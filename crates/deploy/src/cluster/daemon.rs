@@ -1,15 +1,17 @@
 //! Installs a master, foreman or replica as a service with the requested arguments.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use muster_frontend::connect::find_master::state_dir_here;
-use muster_frontend::records::dirs;
+use muster_frontend::connect::joined;
+use muster_frontend::records::{dirs, site_keys};
 use muster_node::catalog::addresses::any_address;
 use muster_node::daemon::CATALOG_PORT;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_store::{DirLock, LockError, LockHolder};
+use muster_transport::identity::Credentials;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::ClusterError;
@@ -30,6 +32,8 @@ pub struct Daemon {
     service: String,
     pub state_dir: PathBuf,
     default_port: u16,
+    /// The daemon's `MUSTER_STATE`, if another site or the account has its usual name and directory.
+    separate_state: Option<PathBuf>,
     /// The existing service, which the user may have installed with other options.
     pub installed: Option<ServiceDefinition>,
 }
@@ -45,7 +49,8 @@ impl Daemon {
             services::master_name(project),
             state_dir,
             MASTER_PORT,
-        )
+        )?
+        .beside_others(&format!("masters/{project}"))
     }
 
     /// Finds the masters that were installed with `--standby`.
@@ -78,7 +83,8 @@ impl Daemon {
             CATALOG_SERVICE.to_owned(),
             state_dir,
             CATALOG_PORT,
-        )
+        )?
+        .beside_others("catalogs/default")
     }
 
     fn find(
@@ -98,7 +104,70 @@ impl Daemon {
             state_dir,
             default_port,
             installed,
+            separate_state: None,
         })
+    }
+
+    /// Chooses another service name and state directory if the usual ones belong to other keys.
+    /// `relative_dir` is the daemon's place within a state directory.
+    fn beside_others(self, relative_dir: &str) -> Result<Daemon, CommandError> {
+        let site = site_keys::selected();
+        let (owner, root) = match site {
+            Some(site) => (site.name.as_str(), site.root.clone()),
+            None => ("", dirs::state()?.join("own")),
+        };
+        let service = format!("{}{}{owner}", self.service, services::OWNER_SEPARATOR);
+        let separate = Daemon::find(
+            self.role,
+            &self.name,
+            service,
+            root.join(relative_dir),
+            self.default_port,
+        )?;
+        let is_taken = match &self.installed {
+            Some(service) => !service.has_current_keys(),
+            None => {
+                site.is_some()
+                    && self.state_dir.join("identity.pem").exists()
+                    && !is_certified_by_site(&self.state_dir)
+            }
+        };
+        // The account's commands only look for masters in the usual place.
+        if is_taken && site.is_none() && self.role == "master" {
+            return Err(ClusterError::StandbyOfSite(self.name).into());
+        }
+        let is_separate = is_taken
+            || separate.installed.is_some()
+            || self.installed.is_none() && separate.state_dir.join("identity.pem").exists();
+        Ok(if is_separate {
+            Daemon {
+                separate_state: Some(root),
+                ..separate
+            }
+        } else {
+            self
+        })
+    }
+
+    /// Returns whether this master has registered as its project's primary.
+    pub fn is_primary(&self) -> bool {
+        self.separate_state.as_ref().map_or_else(
+            || super::primary::is_here(&self.name),
+            |state| state.join("projects").join(&self.name).exists(),
+        )
+    }
+
+    /// Returns the name of the daemon's service, whether it is installed or not.
+    pub fn service_name(&self) -> &str {
+        &self.service
+    }
+
+    /// Gives a new definition of the service the daemon's state directory.
+    pub fn place(&self, service: ServiceDefinition) -> ServiceDefinition {
+        match &self.separate_state {
+            Some(state) => service.with_state(state),
+            None => service,
+        }
     }
 
     /// Fails if the daemon belongs to another host, or runs without a service.
@@ -192,7 +261,9 @@ impl Daemon {
     pub fn definition(&self, words: &[String]) -> Result<ServiceDefinition, CommandError> {
         match &self.installed {
             Some(installed) => installed.with_command(words),
-            None => Ok(ServiceDefinition::new(&self.service, words)?.without_directory()),
+            None => Ok(self
+                .place(ServiceDefinition::new(&self.service, words)?)
+                .without_directory()),
         }
     }
 
@@ -263,6 +334,19 @@ impl Daemon {
     pub fn prefer_port(&self, port: u16) -> Result<(), CommandError> {
         Ok(private_file::write(&self.state_dir.join(PORT_FILE), &port)?)
     }
+}
+
+/// Returns whether the selected site has requested the certificate in a daemon's state directory.
+fn is_certified_by_site(state_dir: &Path) -> bool {
+    let holder = Credentials::load(state_dir)
+        .ok()
+        .flatten()
+        .and_then(|daemon| daemon.keys().last().copied());
+    joined::host(None).is_some_and(|host| {
+        host.roles()
+            .iter()
+            .any(|role| role.credentials.keys().first().copied() == holder)
+    })
 }
 
 /// Adds the option with which a daemon keeps its last port, or else takes a free one.

@@ -8,7 +8,7 @@ use std::{env, io};
 use clap::{Args, ValueEnum};
 use muster_frontend::FileError;
 use muster_frontend::connect::joined;
-use muster_frontend::records::dirs;
+use muster_frontend::records::{dirs, site_keys};
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::identity::{IdentityError, Token};
@@ -17,25 +17,27 @@ use serde::Serialize;
 
 use super::protocol::{self, Failure, Hello, Request, Wanted};
 use super::reach::{Listening, Responder};
-use super::ssh::Ssh;
-use super::{login, removal, tunnel};
+use super::ssh::{Forward, Ssh};
+use super::{keys, login, removal, repair};
 use crate::cluster::daemon::Daemon;
 use crate::cluster::joined_site;
 use crate::joining::{JoinError, join_with_free_name};
 use crate::notice::{Notice, notify};
 use crate::pool_site::Site;
-use crate::private_file;
-use crate::replace_keys::check_replaceable;
 use crate::services::definition::{Whereabouts, this_host};
 use crate::services::{self, Manager};
 use crate::step::Step;
+use crate::tunnel::far_end;
 use crate::waiting::Waiting;
 
 /// Answer the requests of `muster site add` and `muster site remove` on standard input
 #[derive(Args, Debug)]
 pub struct AgentArgs {
     site: String,
-    /// Only announce this loopback port as the ssh tunnel, until standard input ends
+    /// Carry a tunnel over standard input and output
+    #[arg(long)]
+    tunnel: bool,
+    /// Only announce this forwarded port, for a tunnel of release 0.5
     #[arg(long)]
     tunnel_port: Option<u16>,
     /// The steps that earlier agents have taken
@@ -68,12 +70,23 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
             here: this_host(),
             host,
         });
-        if args.tunnel_port.is_some() {
+        if args.tunnel || args.tunnel_port.is_some() {
             return Ok(ExitCode::Failed);
         }
     }
+    keys::select(&site)?;
+    let repair = || {
+        if let Err(error) = repair::start_services(&site) {
+            notify(&Notice::RepairFailed {
+                error: error.to_string(),
+            });
+        }
+    };
     match args.tunnel_port {
-        Some(port) => hold_tunnel(port)?,
+        Some(port) => far_end::hold_port_forward(port)?,
+        None if args.tunnel => {
+            far_end::run_at_site(&dirs::keys()?, repair).map_err(DaemonError::System)?
+        }
         None => serve(&site)?,
     }
     Ok(ExitCode::Success)
@@ -85,37 +98,36 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
     let mut words =
         Vec::from([&program, "__site", "agent", &args.site, "--after=hop"].map(str::to_owned));
     words.extend(args.tunnel_port.map(|port| format!("--tunnel-port={port}")));
-    let forward = args.tunnel_port.map(|port| tunnel::forward(port, port));
+    words.extend(args.tunnel.then(|| "--tunnel".to_owned()));
+    let forward = args.tunnel_port.map(|port| {
+        Forward {
+            far_port: port,
+            near_port: port,
+        }
+        .to_string()
+    });
     let _waiting = Waiting::for_event(&format!(
         "the login node {host}, which has the site's services"
     ));
     Ssh::plain(host)
-        .unattended(forward.as_deref(), &words)
+        .unattended(forward.as_deref(), &words)?
         .status()
 }
 
-fn hold_tunnel(port: u16) -> Result<(), CommandError> {
-    let path = tunnel::port_file()?;
-    private_file::write(&path, &port)?;
-    send(&Hello { host: this_host() })?;
-    // An error ends the tunnel, too.
-    io::copy(&mut io::stdin(), &mut io::sink()).ok();
-    // A newer tunnel may have replaced this one long ago.
-    if private_file::read(&path)? == Some(port) {
-        private_file::remove(&path)?;
-    }
-    Ok(())
-}
-
 fn serve(site: &Site) -> Result<(), FileError> {
-    send(&Hello { host: this_host() })?;
+    send(&Hello::new(0))?;
     let mut responders = Vec::new();
     while let Some(request) = protocol::receive(&mut io::stdin().lock()) {
         responders.drain(..).for_each(Responder::stop);
+        if let Err(error) = keys::check_name(site) {
+            answer(Err::<(), _>(error))?;
+            continue;
+        }
         match request {
+            Request::Repair(addresses) => answer(repair::at_site(site, &addresses)),
             Request::Check(wanted) => answer(check(site, &wanted, &mut responders)),
             Request::SetUp(wanted, tokens) => send(
-                &join(site, &tokens)
+                &join(site, &wanted, &tokens)
                     .and_then(|joined| Ok([joined, set_up(site, &wanted)?].concat())),
             ),
             Request::ListStandbys => {
@@ -142,7 +154,7 @@ fn check(
     wanted: &Wanted,
     responders: &mut Vec<Responder>,
 ) -> Result<Vec<Listening>, CommandError> {
-    check_replaceable(&dirs::keys()?, false)?;
+    keys::check_federation(site, &wanted.federation)?;
     adopt_processes(site)?;
     joined_site::plan(site, wanted.pool, &wanted.options)?;
     let mut ports = Vec::new();
@@ -170,6 +182,9 @@ fn check(
 
 /// See [`Daemon::adopt_process`].
 fn adopt_processes(site: &Site) -> Result<(), CommandError> {
+    if site_keys::selected().is_some() {
+        return Ok(());
+    }
     let manager = Manager::lasting();
     Daemon::foreman(site)?.adopt_process(manager, &["foreman", "--site", &site.name])?;
     Daemon::catalog()?.adopt_process(manager, &["catalog", "start", "--site", &site.name])?;
@@ -186,12 +201,13 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
 }
 
 /// Redeems the tokens for the roles that the account lacks.
-fn join(site: &Site, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
+fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
     let _waiting = Waiting::for_event("the site to connect to the federation");
     let (dir, mut steps) = (dirs::keys().map_err(CommandError::from)?, Vec::new());
     let parents =
         || joined::host(None).map(|host| std::collections::BTreeSet::from_iter(host.parents()));
     let earlier_parents = parents();
+    keys::describe(wanted)?;
     for (role, token) in tokens {
         let token = token
             .parse::<Token>()

@@ -1,13 +1,15 @@
 //! The messages between a session and its agent. Each is a line of JSON after a marker, because
 //! login scripts print to the same stream.
 
-use std::io::{self, BufRead, Write};
+use std::io::{self, BufRead, BufReader, Write};
 
+use muster_transport::route::RouteSettings;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::batch_system::PoolChoice;
 use crate::options::site_options::GivenOptions;
+use crate::services::definition::this_host;
 
 /// A request to the agent. The answer is a `Result<T, Failure>`; each variant names its `T`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -24,6 +26,27 @@ pub enum Request {
     RemoveServices,
     /// Remove the replica, which has left the catalog, and the keys: `Vec<Step>`.
     RemoveRest,
+    /// Start the installed services that do not run: `Repaired`.
+    Repair(CurrentAddresses),
+}
+
+/// The addresses at which a site without a tunnel can reach the federation now.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct CurrentAddresses {
+    pub federation: String,
+    pub replicas: Vec<String>,
+    pub masters: Vec<String>,
+}
+
+/// The state of a site after a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Repaired {
+    WasRunning,
+    Started,
+    /// `muster down` has stopped the site.
+    Down,
+    /// `muster site stop` has stopped the site.
+    Stopped,
 }
 
 /// The site that `muster site add` wants.
@@ -34,6 +57,9 @@ pub struct Wanted {
     pub options: GivenOptions,
     pub has_replica: bool,
     pub has_standby: bool,
+    pub federation: String,
+    /// The route of a site with a tunnel.
+    pub route: Option<RouteSettings>,
 }
 
 /// A master that was installed as a standby.
@@ -63,6 +89,22 @@ impl From<muster_proto::diagnostic::CommandError> for Failure {
 pub struct Hello {
     /// The login node on which it runs.
     pub host: String,
+    /// Empty for release 0.5.
+    #[serde(default)]
+    pub release: String,
+    /// A loopback port at which a relay accepts one connection, to test the forwarding policy.
+    #[serde(default)]
+    pub probe_port: u16,
+}
+
+impl Hello {
+    pub fn new(probe_port: u16) -> Hello {
+        Hello {
+            host: this_host(),
+            release: super::install::RELEASE.to_owned(),
+            probe_port,
+        }
+    }
 }
 
 /// Writes a message.
@@ -83,6 +125,11 @@ pub fn receive<T: DeserializeOwned>(input: &mut dyn BufRead) -> Option<T> {
         .map_while(Result::ok)
         .find(|line| line.starts_with(MARKER.as_bytes()))?;
     serde_json::from_slice(&line[MARKER.len()..]).ok()
+}
+
+/// Reads the next message, and no byte beyond it.
+pub fn receive_unbuffered<T: DeserializeOwned>(input: &mut dyn io::Read) -> Option<T> {
+    receive(&mut BufReader::with_capacity(1, input))
 }
 
 const MARKER: &str = "muster-site-message ";

@@ -11,7 +11,7 @@ use muster_node::runtime::runtime;
 use muster_proto::catalog::{Member, MembershipChange};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::copies::{CopyRequest, Reply};
-use muster_proto::{Digest, Role, Span};
+use muster_proto::{Digest, Peer, Role, Span};
 use muster_transport::identity::Authority;
 
 use crate::cluster::catalog_addresses::replicas_of;
@@ -19,6 +19,7 @@ use crate::cluster::primary;
 use crate::defaults::standby_name;
 use crate::notice::{Notice, notify};
 use crate::remote_site::SiteError;
+use crate::step::Step;
 use crate::waiting::wait_for;
 
 /// Returns the valid keys with which a site may run a standby.
@@ -40,6 +41,20 @@ pub fn allow_standby(
 ) -> Result<(), CommandError> {
     let mut keys = standby_keys(authority, site)?.into_iter();
     keys.try_for_each(|key| primary::request(master, &CopyRequest::AllowStandby(key)).map(drop))
+}
+
+/// Gives the account of a site's standby an owner's rights in the project.
+pub fn add_deputy(
+    authority: &Authority,
+    site: &str,
+    master: &MasterLocation,
+) -> Result<Step, CommandError> {
+    for key in standby_keys(authority, site)? {
+        primary::request(master, &CopyRequest::AddDeputy(key))?;
+    }
+    Ok(Step::DeputyAdded {
+        site: site.to_owned(),
+    })
 }
 
 /// Warns if the project allows the host of another site as its standby.
@@ -106,6 +121,14 @@ impl Replicas {
         })
     }
 
+    /// Returns each replica with a vote, and whether it answers.
+    pub fn voters(&self) -> impl Iterator<Item = (&Member, bool)> {
+        self.0
+            .iter()
+            .filter(|replica| replica.is_voter)
+            .map(|replica| (&replica.member, replica.answers))
+    }
+
     /// Returns whether a replica of the site has a vote.
     pub fn has_voter_at(&self, site: &str) -> bool {
         self.0
@@ -148,12 +171,21 @@ impl Replicas {
     /// Takes the replicas of a site out of the catalog.
     pub fn remove(&self, site: &str, master: &MasterLocation) -> Result<(), CommandError> {
         self.check_removal(site)?;
+        self.remove_where(|peer| peer.site == site, master)
+    }
+
+    /// Takes the chosen replicas out of the catalog.
+    pub fn remove_where(
+        &self,
+        is_leaving: impl Fn(&Peer) -> bool,
+        master: &MasterLocation,
+    ) -> Result<(), CommandError> {
         let credentials = Arc::new(user_credentials(master.keys.clone())?);
         let (leaving, others): (Vec<_>, Vec<_>) = self
             .0
             .iter()
             .map(|replica| &replica.member)
-            .partition(|member| member.peer.site == site);
+            .partition(|member| is_leaving(&member.peer));
         let (runtime, addresses) = (
             runtime()?,
             Vec::from_iter(others.iter().flat_map(|member| member.addresses.clone())),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use muster_frontend::FileError;
-use muster_frontend::records::dirs;
+use muster_frontend::records::{dirs, site_keys};
 use muster_node::catalog::addresses::near_address;
 use muster_node::daemon::{SiteState, read_spool};
 use muster_node::pools::PoolDir;
@@ -20,8 +20,8 @@ use muster_transport::clock::Clock;
 
 use super::SiteError;
 use super::protocol::Standby;
+use crate::cluster::account;
 use crate::cluster::daemon::Daemon;
-use crate::cluster::{account, primary};
 use crate::notice::{Notice, notify};
 use crate::options::offered_data::OfferedDataArgs;
 use crate::pool_link::connect;
@@ -61,7 +61,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
             master.start_if_installed(manager)?;
         }
         listed.push(Standby {
-            is_primary: primary::is_here(&project),
+            is_primary: master.is_primary(),
             project,
         });
     }
@@ -254,7 +254,7 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
     Ok(steps)
 }
 
-/// Removes the replica, and moves the keys aside if only this site uses them.
+/// Removes the replica, and the keys if only this site uses them.
 pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
     crate::cluster::joined_site::forget(site)?;
     let (catalog, mut steps) = (Daemon::catalog()?, Vec::new());
@@ -268,7 +268,12 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
         steps.push(Step::ReplicaRemoved);
     }
     let roles = account::roles();
-    if !roles.is_empty()
+    if let Some(own) = site_keys::selected() {
+        if own.dir().exists() {
+            fs::remove_dir_all(own.dir()).map_err(|source| FileError::new(own.dir(), source))?;
+        }
+        private_file::remove(&own.description_file())?;
+    } else if !roles.is_empty()
         && roles
             .iter()
             .all(|own| account::belongs_to_site(own, &site.name))

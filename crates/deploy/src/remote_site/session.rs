@@ -1,17 +1,15 @@
-//! An ssh session with a site: uploads the `muster` executable and exchanges messages with it.
+//! An ssh session with a site: exchanges messages with its agent.
 
-use std::fs::File;
-use std::io::{self, BufReader};
+use std::fs;
+use std::io::BufReader;
 use std::process::{Child, ChildStdout, Stdio};
 
-use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use serde::de::DeserializeOwned;
 
-use super::SiteError;
 use super::protocol::{self, Failure, Hello, Request};
 use super::ssh::Ssh;
-use crate::notice::{Notice, notify};
+use super::{SiteError, install};
 
 /// A running agent. It exits when the session is dropped.
 pub struct Session {
@@ -23,33 +21,46 @@ pub struct Session {
 impl Session {
     /// Logs in, installs this program in `~/.local/bin`, and starts its agent for a site.
     pub fn open(ssh: &Ssh, site: &str) -> Result<Session, CommandError> {
-        let failed = |source| FileError::new("ssh", source);
-        let mut program = File::open("/proc/self/exe").map_err(failed)?;
-        let bytes = program.metadata().map_err(failed)?.len().to_string();
-        let words = ["sh", "-c", INSTALL, site, std::env::consts::ARCH, &bytes].map(str::to_owned);
-        notify(&Notice::LoggingIn {
+        let (child, replies) = install::agent(ssh, site)?;
+        let mut session = Session {
             host: ssh.host.clone(),
-        });
-        let mut child = ssh
-            .interactive(&words)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .map_err(failed)?;
+            ssh: child,
+            replies,
+        };
+        protocol::receive::<Hello>(&mut session.replies).ok_or_else(|| session.ended())?;
+        Ok(session)
+    }
+
+    /// Starts the installed agent of a site, if that is possible without asking the user anything.
+    pub fn open_unattended(ssh: &Ssh, site: &str) -> Result<Session, SiteError> {
+        let messages = tempfile::NamedTempFile::new().map_err(install::ssh_error)?;
+        let spawn = || {
+            ssh.unattended(None, &install::agent_command(&[site]))?
+                .stdin(Stdio::piped())
+                .stdout(Stdio::piped())
+                .stderr(messages.reopen()?)
+                .spawn()
+        };
+        let mut child = spawn().map_err(install::ssh_error)?;
         let replies = BufReader::new(child.stdout.take().expect("it is piped"));
         let mut session = Session {
             host: ssh.host.clone(),
             ssh: child,
             replies,
         };
-        // The host may refuse before it has read everything. It says why.
-        io::copy(
-            &mut program,
-            session.ssh.stdin.as_mut().expect("it is piped"),
-        )
-        .ok();
-        protocol::receive::<Hello>(&mut session.replies).ok_or_else(|| session.ended())?;
-        Ok(session)
+        match protocol::receive::<Hello>(&mut session.replies) {
+            Some(hello) if hello.release == install::RELEASE => Ok(session),
+            Some(_) => Err(SiteError::Failed(
+                "it runs another release of Muster".to_owned(),
+            )),
+            None => {
+                drop(session);
+                Err(SiteError::of_ssh(
+                    &ssh.host,
+                    &String::from_utf8_lossy(&fs::read(&messages).unwrap_or_default()),
+                ))
+            }
+        }
     }
 
     /// Sends a request, and returns the agent's answer.
@@ -69,10 +80,7 @@ impl Session {
     }
 
     fn ended(&self) -> SiteError {
-        SiteError::Failed(format!(
-            "the ssh session with {} has ended early; see the messages above. It is safe to repeat this command",
-            self.host
-        ))
+        SiteError::SessionEnded(self.host.clone())
     }
 }
 
@@ -82,14 +90,3 @@ impl Drop for Session {
         self.ssh.wait().ok();
     }
 }
-
-/// Gets the site, the CPU architecture and the program's length. It is one line, because login
-/// shells have no common way to quote a line break. The old program stays unless the new one runs.
-const INSTALL: &str = concat!(
-    r#"set -e; [ "$(uname -sm)" = "Linux $1" ] || { echo "this host runs $(uname -sm), and the "#,
-    r#"program is for Linux $1: install Muster there, and use muster join" >&2; exit 1; }; "#,
-    r#"mkdir -p "$HOME/.local/bin"; old=$HOME/.local/bin/muster; new=$old.new; "#,
-    r#"head -c "$2" > "$new"; [ "$(wc -c < "$new")" -eq "$2" ]; chmod 755 "$new"; "#,
-    r#"if cmp -s "$new" "$old"; then rm "$new"; else version=$("$new" version); mv "$new" "$old"; "#,
-    r#"echo "installed $version in $HOME/.local/bin" >&2; fi; exec "$old" __site agent "$0""#,
-);

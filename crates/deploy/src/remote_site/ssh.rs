@@ -1,20 +1,60 @@
-//! Builds command lines for the system's `ssh`. The user's ssh configuration still applies.
+//! Runs the system's `ssh` for sites and tunnels. The user's ssh configuration still applies.
 
-use std::path::Path;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::{fs, io};
+use std::{fmt, fs, io};
 
 use muster_frontend::records::dirs;
+use muster_node::daemon::DaemonError;
+use muster_pool::ssh::SshLine;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote_line;
+
+use crate::private_file;
+use crate::services::environment::Variables;
 
 /// A host, and how connections to it are shared.
 #[derive(Clone, Debug)]
 pub struct Ssh {
     pub host: String,
-    /// The socket of a connection that only Muster shares.
-    own_socket: Option<String>,
-    is_shared: bool,
+    /// Variables that replace those of this process, such as the socket of a newer ssh agent.
+    pub variables: Variables,
+    sharing: Sharing,
+}
+
+#[derive(Clone, Debug)]
+enum Sharing {
+    AsConfigured,
+    /// The `ControlPath` of the user's configuration.
+    UsersSocket(String),
+    OwnSocket(String),
+}
+
+/// The argument of `ssh -R` for two loopback ports.
+pub struct Forward {
+    pub far_port: u16,
+    pub near_port: u16,
+}
+
+impl Forward {
+    /// Chooses a random port at the far end, below the range of outgoing connections.
+    pub fn from_any_port(near_port: u16) -> Forward {
+        Forward {
+            far_port: 20_000 + (super::random() % 12_000) as u16,
+            near_port,
+        }
+    }
+}
+
+impl fmt::Display for Forward {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "127.0.0.1:{}:127.0.0.1:{}",
+            self.far_port, self.near_port
+        )
+    }
 }
 
 impl Ssh {
@@ -22,8 +62,8 @@ impl Ssh {
     pub fn plain(host: &str) -> Ssh {
         Ssh {
             host: host.to_owned(),
-            own_socket: None,
-            is_shared: false,
+            variables: Variables::new(),
+            sharing: Sharing::AsConfigured,
         }
     }
 
@@ -34,107 +74,168 @@ impl Ssh {
             .args(["-G", host])
             .stdin(Stdio::null())
             .output();
-        let settings = settings.map(|output| output.stdout).unwrap_or_default();
-        let has_socket = String::from_utf8_lossy(&settings)
-            .lines()
-            .any(|line| line.starts_with("controlpath "));
-        // Tasks of invited people cannot reach the state directory.
-        let dir = std::path::absolute(dirs::state()?.join("ssh")).unwrap_or_default();
+        let settings =
+            String::from_utf8_lossy(&settings.map(|output| output.stdout).unwrap_or_default())
+                .into_owned();
+        let dir = private_dir().map_err(DaemonError::System)?;
         let path = format!(
             "{}/{:.8}",
             dir.display(),
             blake3::hash(host.as_bytes()).to_hex()
         );
-        let is_usable =
-            !has_socket && path.len() <= SOCKET_PATH_MAX && dirs::create_private(&dir).is_ok();
+        let sharing = match settings
+            .lines()
+            .find_map(|line| line.strip_prefix("controlpath "))
+        {
+            Some(path) => Sharing::UsersSocket(path.to_owned()),
+            None if path.len() <= SOCKET_PATH_MAX => Sharing::OwnSocket(path.replace('%', "%%")),
+            None => Sharing::AsConfigured,
+        };
         Ok(Ssh {
-            host: host.to_owned(),
-            own_socket: is_usable.then_some(path),
-            is_shared: true,
+            sharing,
+            ..Ssh::plain(host)
         })
     }
 
     /// Returns the command that runs `words` there, and may ask the user for a password.
     pub fn interactive(&self, words: &[String]) -> Command {
-        let mut command = self.command();
-        if self.is_shared {
-            command
-                .args(["-o", "ControlMaster=auto", "-o", "ControlPersist=10m"])
-                .args(KEEP_ALIVE);
+        let mut line = self.line();
+        if !matches!(self.sharing, Sharing::AsConfigured) {
+            line = line
+                .options(&["ControlMaster=auto", "ControlPersist=10m"])
+                .options(&KEEP_ALIVE);
         }
-        command.args([&self.host, "--", &quote_line(words)]);
-        command
+        self.command(line, words)
     }
 
     /// Returns the command that runs `words` there without asking anything, with a `-R` forward.
-    pub fn unattended(&self, forward: Option<&str>, words: &[String]) -> Command {
-        let mut command = self.command();
-        for option in [
-            "BatchMode=yes",
-            "ControlMaster=no",
-            "ConnectTimeout=20",
-            "ConnectionAttempts=1",
-            "LogLevel=INFO",
-        ] {
-            command.args(["-o", option]);
+    pub fn unattended(&self, forward: Option<&str>, words: &[String]) -> io::Result<Command> {
+        let line = forward.into_iter().fold(self.line(), |line, forward| {
+            line.options(&["ExitOnForwardFailure=yes"])
+                .args(["-R", forward])
+        });
+        self.without_prompts(line, words)
+    }
+
+    /// Returns whether the host's sshd refuses `ssh -R`. Call it only after a successful login.
+    pub fn forbids_remote_forwarding(&self) -> io::Result<bool> {
+        // A second port is tried, because the first may be in use.
+        for _ in 0..2 {
+            let forward = Forward::from_any_port(1);
+            let argument = forward.to_string();
+            let is_refused = if self.control(&["check"]) {
+                let is_open = self.control(&["forward", "-R", &argument]);
+                self.control(&["cancel", "-R", &argument]);
+                !is_open && self.control(&["check"])
+            } else {
+                let line = self
+                    .line()
+                    .options(&["ExitOnForwardFailure=no"])
+                    .args(["-R", &argument]);
+                self.messages_of(line)?.contains(&format!(
+                    "forwarding failed for listen port {}",
+                    forward.far_port
+                ))
+            };
+            if !is_refused {
+                return Ok(false);
+            }
         }
-        if let Some(forward) = forward {
-            command.args(["-o", "ExitOnForwardFailure=yes", "-R", forward]);
-        }
-        command
-            .args(KEEP_ALIVE)
-            .args([&self.host, "--", &quote_line(words)]);
-        command
+        Ok(true)
+    }
+
+    /// Returns whether the host's sshd refuses to forward a connection to an open loopback port.
+    pub fn forbids_local_forwarding(&self, port: u16) -> io::Result<bool> {
+        let messages = self.messages_of(self.line().args(["-W", &format!("127.0.0.1:{port}")]))?;
+        Ok(messages.contains("administratively prohibited")
+            || messages.contains("Stdio forwarding request failed"))
+    }
+
+    /// Returns whether a shared connection is open, so that no login is needed.
+    pub fn is_logged_in(&self) -> bool {
+        self.succeeds(self.line().args(["-O", "check"]))
     }
 
     /// Sends a `-O` command to the shared connection, which never logs in. Returns whether it worked.
     pub fn control(&self, words: &[&str]) -> bool {
-        let output = self
-            .command()
-            .arg("-O")
-            .args(words)
-            .arg(&self.host)
-            .stdin(Stdio::null())
-            .output();
-        output.is_ok_and(|output| output.status.success())
+        let (Sharing::UsersSocket(path) | Sharing::OwnSocket(path)) = &self.sharing else {
+            return false;
+        };
+        // With the user's configuration, the command would also open or cancel the user's forwards.
+        self.succeeds(
+            SshLine::default()
+                .args(["-F", "/dev/null", "-S", path, "-O"])
+                .args(words.iter().copied()),
+        )
     }
 
-    /// Closes the shared connection, unless it is the user's.
+    /// Closes the shared connection when its last session ends, unless it is the user's.
     pub fn close(&self) {
-        if self.own_socket.is_some() {
-            self.control(&["exit"]);
+        if matches!(self.sharing, Sharing::OwnSocket(_)) {
+            self.control(&["stop"]);
         }
     }
 
-    fn command(&self) -> Command {
+    fn succeeds(&self, line: SshLine) -> bool {
+        self.command(line, &[])
+            .stdin(Stdio::null())
+            .output()
+            .is_ok_and(|output| output.status.success())
+    }
+
+    fn messages_of(&self, line: SshLine) -> io::Result<String> {
+        let output = self
+            .without_prompts(line, &["true".to_owned()])?
+            .stdin(Stdio::null())
+            .output()?;
+        Ok(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
+
+    /// Makes `ssh` give up if it wants a password. `BatchMode` does not reach the `ssh` of a jump host,
+    /// which would send empty passwords.
+    fn without_prompts(&self, line: SshLine, words: &[String]) -> io::Result<Command> {
+        let script = private_dir()?.join("askpass");
+        if !script.exists() {
+            private_file::write_text(&script, ASKPASS_SCRIPT)?;
+        }
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o700))?;
+        let line = line
+            .unattended()
+            .options(&["ControlMaster=no", "ConnectionAttempts=1", "LogLevel=INFO"])
+            .options(&KEEP_ALIVE);
+        let mut command = self.command(line, words);
+        // Before OpenSSH 8.4, the script is only used with a display.
+        command
+            .env("SSH_ASKPASS", script)
+            .env("SSH_ASKPASS_REQUIRE", "force")
+            .env("DISPLAY", "none");
+        Ok(command)
+    }
+
+    fn line(&self) -> SshLine {
+        match &self.sharing {
+            Sharing::OwnSocket(path) => {
+                SshLine::default().options(&[&format!("ControlPath=\"{path}\"")])
+            }
+            Sharing::AsConfigured | Sharing::UsersSocket(_) => SshLine::default(),
+        }
+    }
+
+    fn command(&self, line: SshLine, words: &[String]) -> Command {
         let mut command = Command::new("ssh");
-        if let Some(path) = &self.own_socket {
-            command.args([
-                "-o",
-                &format!("ControlPath=\"{}\"", path.replace('%', "%%")),
-            ]);
+        command.args(line.to(&self.host)).envs(&self.variables);
+        if !words.is_empty() {
+            command.args(["--", &quote_line(words)]);
         }
         command
     }
 }
 
-/// Makes `ssh` give up if it wants a password. `BatchMode` does not reach the `ssh` of a jump host,
-/// which would send empty passwords. The helper script is written to `dir`.
-pub fn forbid_prompts(command: &mut Command, dir: &Path) -> io::Result<()> {
-    use std::os::unix::fs::PermissionsExt as _;
-
-    let script = dir.join("askpass");
-    fs::write(
-        &script,
-        "#!/bin/sh\necho 'Permission denied: ssh asks for a password' >&2\nkill $PPID\n",
-    )?;
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o700))?;
-    // Before OpenSSH 8.4, the script is only used with a display.
-    command
-        .env("SSH_ASKPASS", script)
-        .env("SSH_ASKPASS_REQUIRE", "force")
-        .env("DISPLAY", "none");
-    Ok(())
+/// Returns a directory for sockets that the tasks of invited people cannot reach.
+fn private_dir() -> io::Result<PathBuf> {
+    let dir = std::path::absolute(dirs::state().map_err(io::Error::other)?.join("ssh"))?;
+    dirs::create_private(&dir)?;
+    Ok(dir)
 }
 
 /// Why `ssh` has failed, as far as its messages tell. Its exit status is always 255.
@@ -154,7 +255,10 @@ impl SshFailure {
                 .lines()
                 .rfind(|line| texts.split('|').any(|text| line.contains(text)))
         };
-        let login = find(LOGIN_TEXTS).map(|line| (SshFailure::Login, line));
+        let session_limit = find("Session open refused by peer")
+            .map(|_| "its sshd allows no second session for one login (MaxSessions)");
+        let login =
+            find(LOGIN_TEXTS).map(|line| (SshFailure::Login, session_limit.unwrap_or(line)));
         let network = find(NETWORK_TEXTS).map(|line| (SshFailure::Network, line));
         login.or(network).unwrap_or((
             SshFailure::Unknown,
@@ -167,14 +271,11 @@ const LOGIN_TEXTS: &str = "Permission denied (|Permission denied, |Permission de
 const NETWORK_TEXTS: &str = "connect to host|Could not resolve hostname|exchange_identification|banner exchange|\
     open failed: connect failed|System is booting up";
 /// A dead connection is noticed within 30 seconds.
-const KEEP_ALIVE: [&str; 4] = [
-    "-o",
-    "ServerAliveInterval=10",
-    "-o",
-    "ServerAliveCountMax=3",
-];
+const KEEP_ALIVE: [&str; 2] = ["ServerAliveInterval=10", "ServerAliveCountMax=3"];
 /// A socket's path has at most 107 bytes, and `ssh` first appends 17.
 const SOCKET_PATH_MAX: usize = 90;
+const ASKPASS_SCRIPT: &str =
+    "#!/bin/sh\necho 'Permission denied: ssh asks for a password' >&2\nkill $PPID\n";
 
 #[cfg(test)]
 mod tests {

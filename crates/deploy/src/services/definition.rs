@@ -8,7 +8,8 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use muster_frontend::FileError;
-use muster_frontend::records::dirs;
+use muster_frontend::records::site_keys::SiteKeys;
+use muster_frontend::records::{dirs, site_keys};
 use muster_node::daemon::DaemonError;
 use muster_node::daemon::service_dir::{self, DEFINITION_FILE as FILE};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
@@ -41,12 +42,17 @@ pub struct ServiceDefinition {
 impl ServiceDefinition {
     /// A service that runs `muster` with `words` here.
     pub fn new(name: &str, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+        let mut environment = environment::stored_variables();
+        environment.extend(
+            site_keys::selected()
+                .map(|site| ("MUSTER_KEYS".to_owned(), site.dir().display().to_string())),
+        );
         Ok(ServiceDefinition {
             name: name.to_owned(),
             program: env::current_exe().map_err(DaemonError::System)?,
             words: words.to_vec(),
             directory: env::current_dir().map_err(DaemonError::System)?,
-            environment: environment::stored_variables(),
+            environment,
             settings: Some(ProcessSettings::current()),
             host: Some(this_host()),
             place: services()?.join(name),
@@ -86,7 +92,35 @@ impl ServiceDefinition {
         Ok(())
     }
 
-    /// Its name.
+    /// Gives the service the ssh agent and the Kerberos tickets of this login, if it has any.
+    #[must_use]
+    pub fn with_current_login(mut self) -> ServiceDefinition {
+        self.environment
+            .extend(environment::of_login(&environment::all_variables()));
+        self
+    }
+
+    pub fn login_variables(&self) -> Variables {
+        environment::of_login(&self.environment)
+    }
+
+    /// Gives the service another state directory than the account's.
+    #[must_use]
+    pub fn with_state(mut self, dir: &Path) -> ServiceDefinition {
+        self.environment
+            .insert("MUSTER_STATE".to_owned(), dir.display().to_string());
+        self
+    }
+
+    /// Returns whether the service and this process belong to the same site, or both to the account.
+    pub fn has_current_keys(&self) -> bool {
+        self.environment
+            .get("MUSTER_KEYS")
+            .and_then(|keys| SiteKeys::owning(Path::new(keys)))
+            .as_ref()
+            == site_keys::selected()
+    }
+
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -346,6 +380,14 @@ pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
         })
     };
     places.into_iter().map(read).collect()
+}
+
+/// Reads the services of the selected site, or else the account's own services.
+pub fn of_current_keys() -> Result<Vec<ServiceDefinition>, CommandError> {
+    Ok(all(None)?
+        .into_iter()
+        .filter(ServiceDefinition::has_current_keys)
+        .collect())
 }
 
 fn services() -> Result<PathBuf, dirs::NoHome> {

@@ -101,6 +101,13 @@ pub fn lacks_secrets(pid: u32) -> bool {
     })
 }
 
+/// Returns the variables that change with each login.
+pub fn of_login(variables: &Variables) -> Variables {
+    let mut variables = variables.clone();
+    variables.retain(|name, _| OF_EACH_LOGIN.contains(&name.as_str()));
+    variables
+}
+
 /// Returns whether two environments are equal, ignoring variables that change with each login.
 pub fn are_alike(first: &Variables, second: &Variables) -> bool {
     let is_compared = |variable: &(&String, &String)| !OF_EACH_LOGIN.contains(&variable.0.as_str());

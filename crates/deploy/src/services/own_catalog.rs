@@ -24,7 +24,7 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
     };
     KnownReplicas::write(&dirs::keys()?, &[near_address(address).to_string()])?;
     let mut steps = Vec::new();
-    for master in definition::all(None)? {
+    for master in definition::of_current_keys()? {
         let runs_here = matches!(master.whereabouts()?, Whereabouts::Process(_));
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
             let address = master.last_address();

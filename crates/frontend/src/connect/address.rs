@@ -5,6 +5,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use muster_node::daemon::GivenAddress;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_transport::endpoint::remember_host_name;
+use muster_transport::route;
 
 /// Resolves `HOST:PORT`. Prefers the first IPv4 address, because all releases listen on IPv4, and
 /// falls back to IPv6.
@@ -12,6 +13,9 @@ use muster_transport::endpoint::remember_host_name;
 /// # Errors
 /// Fails if the text is not an address, or the host is unknown.
 pub fn resolve_address(text: &str) -> Result<SocketAddr, BadAddress> {
+    if let Some(address) = route::resolve(text) {
+        return Ok(address);
+    }
     let resolved = text
         .to_socket_addrs()
         .ok()

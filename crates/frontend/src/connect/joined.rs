@@ -4,14 +4,21 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use muster_node::catalog::{self, CatalogError, addresses};
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::certificates::life_of_derived;
 use muster_proto::sort::IndexSort as _;
+use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Peer, Role};
+use muster_transport::certificates::peer_at;
+use muster_transport::endpoint::{LinkKind, dial};
+use muster_transport::frames::{LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{JoinedHost, KnownReplicas, block_on};
+use muster_transport::route::{Destination, RouteRequest, SshRoute};
+use tokio::time::sleep;
 
 use crate::connect::find_master::{CONNECT_TIMEOUT, ELECTION_TIMEOUT, find_in_catalog_within};
 use crate::records::dirs;
@@ -53,6 +60,12 @@ pub fn projects(keys: Option<&Path>) -> Vec<String> {
 }
 
 fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
+    if let Some(route) = host(keys).and_then(|host| host.route()) {
+        super::ssh_login::ensure_open(&keys.map(Path::to_owned).or_else(|| dirs::keys().ok())?);
+        if let Some(names) = block_on(tunnelled_projects(&route)).ok()? {
+            return Some(names);
+        }
+    }
     let replicas = catalog(keys)?;
     let credentials = Arc::new(user_credentials(keys.map(Path::to_owned)).ok()?);
     let listed = block_on(async {
@@ -78,6 +91,13 @@ fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
     )
 }
 
+/// Asks a tunnel for the projects. Returns `None` if the tunnel of a site is down, because the site
+/// may still reach a replica directly.
+async fn tunnelled_projects(route: &SshRoute) -> Option<Vec<String>> {
+    let names = route.ask(&RouteRequest::Projects).await.ok();
+    names.or_else(|| route.settings.login.is_some().then(Vec::new))
+}
+
 /// Finds a project in the token's catalog, or among its masters.
 ///
 /// # Errors
@@ -87,11 +107,30 @@ pub(crate) async fn find(
     project: &str,
     credentials: &Arc<Credentials>,
 ) -> Result<Option<SocketAddr>, CatalogError> {
+    if let Some(route) = host.route()
+        && let Some(mut names) = tunnelled_projects(&route).await
+    {
+        if let Some(other) = names
+            .first()
+            .filter(|_| !names.iter().any(|name| name == project) && host.replicas().is_empty())
+        {
+            let master = route.address(Destination::Project(other.clone()));
+            tokio::time::timeout(CONNECT_TIMEOUT, learn_catalog(master, credentials))
+                .await
+                .ok();
+            names = tunnelled_projects(&route).await.unwrap_or_default();
+        }
+        let is_known = names.iter().any(|name| name == project);
+        return Ok(is_known.then(|| route.address(Destination::Project(project.to_owned()))));
+    }
     let replicas = host.replicas();
     let registered = if replicas.is_empty() {
         Ok(None)
     } else {
-        find_in_catalog_within(replicas.clone(), project, credentials, CONNECT_TIMEOUT).await
+        tokio::select! {
+            found = find_in_catalog_within(replicas.clone(), project, credentials, CONNECT_TIMEOUT) => found,
+            Some(found) = find_without_catalog(host, project, credentials) => return Ok(Some(found)),
+        }
     };
     if let Ok(None) | Err(_) = registered
         && let Some((text, _)) = masters(host).into_iter().find(|(_, name)| name == project)
@@ -105,6 +144,40 @@ pub(crate) async fn find(
         return find_in_catalog_within(replicas, project, credentials, rest).await;
     }
     registered
+}
+
+/// Asks a master for a catalog that is newer than this host's invitation.
+async fn learn_catalog(master: SocketAddr, credentials: &Credentials) -> Option<()> {
+    let link = dial(master, credentials, LinkKind::Control, &[Role::Master])
+        .await
+        .ok()?;
+    let (_sending, mut frames) = exchange_hello(&link, LinkSide::Dialer).await.ok()?;
+    loop {
+        if let Frame::Addresses(told) = frames.next(Role::Master).await.ok()? {
+            KnownReplicas::learn(credentials, &told.catalog);
+            link.close(CloseCode::Done);
+            return Some(());
+        }
+    }
+}
+
+/// Returns the first master of the token that has the project, if the catalog is slow to answer. If
+/// that master is only the standby now, the client asks the catalog again.
+async fn find_without_catalog(
+    host: &JoinedHost,
+    project: &str,
+    credentials: &Credentials,
+) -> Option<SocketAddr> {
+    sleep(CATALOG_HEAD_START).await;
+    for address in addresses::resolve(&host.parents()).await {
+        if peer_at(credentials, address)
+            .await
+            .is_ok_and(|peer| peer.role == Role::Master && peer.name == project)
+        {
+            return Some(address);
+        }
+    }
+    None
 }
 
 /// Returns the addresses of the token at which masters answer, with their projects.
@@ -155,4 +228,5 @@ pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf>
         .filter(|_| may_run_none && addresses::is_own_address(parent, parent.port()))
 }
 
+const CATALOG_HEAD_START: Duration = Duration::from_millis(500);
 const LOCAL: &str = "local";

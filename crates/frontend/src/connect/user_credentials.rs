@@ -24,6 +24,7 @@ pub fn user_credentials(keys: Option<PathBuf>) -> Result<Credentials, CommandErr
 /// # Errors
 /// Fails if the keys cannot be used.
 pub fn issue_user_credentials(keys: &Path, program: &str) -> Result<Credentials, IdentityError> {
+    super::ssh_login::ensure_open(keys);
     // Earlier releases closed the connection of a peer with the same name.
     let name = format!("{program}-{}-{}", std::process::id(), wall_ms());
     Keys::open(keys)?.issue_to_command(name)

@@ -13,7 +13,7 @@ use crate::connect::find_master::{
 };
 use crate::connect::joined;
 use crate::local::scratch::{Cleanup, Scratch};
-use crate::records::dirs;
+use crate::records::{dirs, site_keys};
 
 /// The settings of a connection to a master in another process.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +32,10 @@ pub struct RemoteMaster {
 impl RemoteMaster {
     /// Finds the master of a project, which may be given as `HOST:PORT`.
     pub(super) fn find(self, project: &str) -> Result<QueueParts, CallError> {
-        let keys = self.keys.map_or_else(dirs::keys, Ok)?;
+        let keys = self
+            .keys
+            .or_else(|| site_keys::for_project(Some(project)).map(|site| site.dir()))
+            .map_or_else(dirs::keys, Ok)?;
         let name = (!project.contains(':')).then(|| project.to_owned());
         let catalog = catalog_addresses(self.catalog);
         let address = if name.is_some() {

@@ -1,21 +1,23 @@
 //! The user's directories, by the XDG rules.
 
-use std::env;
-use std::fs;
 use std::path::PathBuf;
+use std::{env, fs};
 
-use muster_proto::diagnostic::CommandError;
-use muster_proto::diagnostic::Diagnostic;
-use muster_store::DiskHashCache;
-use muster_store::FileError;
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_store::{DiskHashCache, FileError};
+
 pub use muster_store::create_private;
 
-/// Returns the directory of the user's personal authority: `MUSTER_KEYS`, or `muster` in the configuration directory.
+/// Returns the key directory: that of the selected site, or `MUSTER_KEYS`, or
+/// `muster` in the configuration directory.
 ///
 /// # Errors
 /// Fails if there is no home directory.
 pub fn keys() -> Result<PathBuf, NoHome> {
-    match directory("MUSTER_KEYS") {
+    match super::site_keys::selected()
+        .map(|site| site.dir())
+        .or_else(|| directory("MUSTER_KEYS"))
+    {
         Some(keys) => Ok(keys),
         None => default_keys(),
     }
@@ -36,8 +38,16 @@ pub fn default_keys() -> Result<PathBuf, NoHome> {
 pub fn state() -> Result<PathBuf, NoHome> {
     match directory("MUSTER_STATE") {
         Some(state) => Ok(state),
-        None => Ok(base("XDG_STATE_HOME", ".local/state")?.join("muster")),
+        None => default_state(),
     }
+}
+
+/// Returns the state directory without `MUSTER_STATE`.
+///
+/// # Errors
+/// Fails if there is no home directory.
+pub fn default_state() -> Result<PathBuf, NoHome> {
+    Ok(base("XDG_STATE_HOME", ".local/state")?.join("muster"))
 }
 
 /// Returns the directory that `MUSTER_SCRATCH` names.

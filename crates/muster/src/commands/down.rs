@@ -193,7 +193,7 @@ fn restoring_commands(
 /// Stops the catalog that a second `muster up` started, once nothing else can need it.
 fn remove_unused_catalog() -> Result<(), CommandError> {
     let catalog = Daemon::catalog()?;
-    if let [only] = &services::definition::all(None)?[..]
+    if let [only] = &services::definition::of_current_keys()?[..]
         && catalog.words() == on_any_port(&["catalog", "start"])
         && joined::host(None).is_none()
         && (KeysArgs { keys: None })

@@ -5,19 +5,20 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_deploy::joining::{join_as, join_with_free_name};
+use muster_deploy::joining::{JoinError, join_as, join_with_free_name};
 use muster_deploy::replace_keys::check_replaceable;
+use muster_deploy::tunnel::person::join_through;
 use muster_frontend::FileError;
 use muster_frontend::connect::joined;
 use muster_frontend::describe::arguments::plain_text;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_transport::identity::{InvalidToken, Token};
+use muster_transport::identity::{IdentityError, InvalidToken, Token};
 use muster_transport::keys::{JoinedHost, confirm_role, joined_by};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::KeysArgs;
-use crate::args::values::parse_name;
+use crate::args::values::{parse_host, parse_name};
 use crate::output::print;
 
 /// Join a federation using a token from `muster key invite`
@@ -34,6 +35,10 @@ pub struct JoinArgs {
     /// or your login name]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
+    /// Reach the federation through an ssh login at this host, now and in later commands. If you
+    /// have already joined, give an empty token
+    #[arg(long, value_name = "USER@HOST", value_parser = parse_host)]
+    ssh: Option<String>,
     /// Move the existing keys of this host aside, with all their roles, even if they are in use
     #[arg(long)]
     replace: bool,
@@ -75,21 +80,38 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
     if args.visible_token.is_some() {
         return Err(CannotJoin::Visible.into());
     }
-    let token: Token = read_token(args.token_file.as_deref())?
-        .parse()
-        .map_err(CannotJoin::Token)?;
-    let dir = args.keys.dir()?;
+    let (text, dir, ssh) = (
+        read_token(args.token_file.as_deref())?,
+        args.keys.dir()?,
+        args.ssh.as_deref(),
+    );
+    if let (Some(login), Some(host), "") = (ssh, joined::host(Some(&dir)), text.trim()) {
+        join_through(&dir, ssh, &[], || Ok(host))?;
+        return print(&format!("Commands reach the federation through {login}.\n"));
+    }
+    let token: Token = text.parse().map_err(CannotJoin::Token)?;
     check_replaceable(&dir, args.replace)?;
     if (args.unless_joined.as_ref()).is_some_and(|role| confirm_role(&dir, &token, role).is_some())
     {
         return Ok(ExitCode::Success);
     }
     let earlier = joined_by(&dir, &token).filter(|_| !args.replace);
-    let joined = match (earlier, &args.name) {
-        (Some(joined), _) => joined,
-        (None, Some(name)) => join_as(&dir, &token, name, args.replace)?,
-        (None, None) => join_with_free_name(&dir, &token, args.replace)?,
-    };
+    let joined = join_through(&dir, ssh, &token.addresses, || {
+        let joined = match (earlier, &args.name) {
+            (Some(joined), _) => Ok(joined),
+            (None, Some(name)) => join_as(&dir, &token, name, args.replace),
+            (None, None) => join_with_free_name(&dir, &token, args.replace),
+        };
+        Ok(joined.map_err(|error| match error {
+            JoinError::Identity(IdentityError::Unreachable(why)) if ssh.is_none() => {
+                IdentityError::Unreachable(format!(
+                    "{why} (if you can reach that host only by ssh, add --ssh USER@HOST)"
+                ))
+                .into()
+            }
+            error @ (JoinError::Identity(_) | JoinError::Other(_)) => error,
+        })?)
+    })?;
     let peer = joined.credentials.peer();
     let mut text = format!("This host has joined as {peer}.\n");
     for other in joined.roles().iter().map(|it| it.credentials.peer()) {

@@ -21,6 +21,7 @@ use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Carrier, DialError, Link, LinkKind, Proxy, ProxyError, dial};
 use muster_transport::frames::{HelloError, LinkSide, exchange_hello};
 use muster_transport::keys::JoinedHost;
+use muster_transport::route;
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -152,8 +153,24 @@ async fn check_steps(args: &CheckArgs, steps: &mut Steps) -> Result<(), CommandE
         None => args.master.location().address().await?,
     };
     let named = args.address.as_deref().unwrap_or("the master");
-    steps.add("name", true, format!("{named} is {address}"));
+    steps.add(
+        "name",
+        true,
+        format!("{named} is {}", route::describe(address)),
+    );
     let keys = args.master.keys.clone().map_or_else(dirs::keys, Ok)?;
+    if route::is_tunnelled(address) {
+        let credentials = issue_user_credentials(&keys, "net")?;
+        match dial(address, &credentials, LinkKind::Control, &[Role::Master]).await {
+            Ok(link) => steps.add(
+                "tunnel",
+                true,
+                format!("{} answers through ssh", link.peer()),
+            ),
+            Err(error) => steps.add("tunnel", false, error.to_string()),
+        }
+        return Ok(());
+    }
     check_way(address, &keys, steps).await
 }
 

@@ -4,11 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{ArgMatches, Args, Subcommand};
+use muster_deploy::cluster::daemon::Daemon;
 use muster_deploy::pool_link::connect;
 use muster_deploy::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
 use muster_deploy::services::own_catalog::{self, CATALOG_SERVICE};
 use muster_deploy::services::{self, Manager, converge};
 use muster_frontend::records::dirs;
+use muster_frontend::records::site_keys::SiteKeys;
 use muster_node::catalog::addresses::near_address;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
@@ -98,13 +100,25 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     let words = ["muster".to_owned()].into_iter().chain(args.words.clone());
     let parsed = command_line.try_get_matches_from(words);
     let parsed = parsed.unwrap_or_else(|error| error.exit());
-    let name = name_of(&parsed).ok_or(NoDaemon)?;
+    crate::key_choice::select(&parsed);
+    let mut name = name_of(&parsed).ok_or(NoDaemon)?;
+    let daemon = match name.strip_prefix(&services::master_name("")) {
+        Some(project) => Some(Daemon::master(project)?),
+        None if name == CATALOG_SERVICE => Some(Daemon::catalog()?),
+        None => None,
+    };
+    if let Some(daemon) = &daemon {
+        daemon.service_name().clone_into(&mut name);
+    }
     let manager = Manager::find();
     // `muster up` installs services without a manager too, and their options can be changed.
     if manager == Manager::None && definition::open(&name, None).is_err() {
         return Err(NoManager.into());
     }
-    let definition = ServiceDefinition::new(&name, &args.words)?;
+    let mut definition = ServiceDefinition::new(&name, &args.words)?;
+    if let Some(daemon) = &daemon {
+        definition = daemon.place(definition);
+    }
     let address = converge(manager, &definition)?;
     let mut text = if manager == Manager::None {
         format!(
@@ -139,6 +153,12 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
 fn restart(name: &str) -> Result<ExitCode, CommandError> {
     let definition = definition::open(name, None)?;
     services::find_here(name)?;
+    if let Some(site) = name
+        .strip_prefix(&services::foreman_name(""))
+        .and_then(SiteKeys::find)
+    {
+        site.select();
+    }
     let mut launch = Manager::find().replace(&definition, &definition)?;
     warn_of_missing_link(&definition, &launch.wait_until_ready()?);
     print(&format!("{name} runs again\n"))
@@ -220,7 +240,10 @@ fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     }
     let address = definition.last_address();
     services::remove(&definition)?;
-    if let Some(address) = address.filter(|_| args.name == CATALOG_SERVICE) {
+    if let Some(address) = address.filter(|_| {
+        args.name.trim_end_matches(services::OWNER_SEPARATOR) == CATALOG_SERVICE
+            && definition.has_current_keys()
+    }) {
         own_catalog::forget(&address)?;
     }
     Ok(ExitCode::Success)

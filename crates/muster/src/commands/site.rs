@@ -108,15 +108,6 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
     }
 }
 
-/// Refuses a host that `ssh` would read as an option.
-fn parse_host(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() || text.starts_with('-') {
-        Err("write it as HOST or USER@HOST")
-    } else {
-        Ok(text.to_owned())
-    }
-}
-
 /// Returns the given login node of a site, or else the recorded one.
 fn ssh_host(given: Option<&String>, record: &SiteRecord) -> Result<String, SiteError> {
     let host = given.or(record.ssh.as_ref()).cloned();

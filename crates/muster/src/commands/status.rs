@@ -76,11 +76,9 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
         let clock = Clock::start();
         loop {
             let mut status = client.status().await?;
-            status.notes.extend(
-                muster_deploy::remote_site::tunnel::notes()
-                    .into_iter()
-                    .map(Into::into),
-            );
+            status
+                .notes
+                .extend(muster_deploy::tunnel::notes().into_iter().map(Into::into));
             live.add(clock.now().0 / 1_000, status);
             add_reasons(client, &mut live).await?;
             let text = if args.json {

@@ -11,9 +11,9 @@ use muster_deploy::cluster::site_plan::{SiteKind, SitePlan};
 use muster_deploy::cluster::{ClusterError, account, joined_site, primary};
 use muster_deploy::options::site_options::{AsGiven, SiteOptions};
 use muster_deploy::pool_site::Site;
-use muster_deploy::remote_site::tunnel;
 use muster_deploy::services::{self, Manager};
 use muster_deploy::step::Step;
+use muster_deploy::{replace_host, tunnel};
 use muster_frontend::connect::joined;
 use muster_node::catalog::addresses::near_address;
 use muster_pool::{BatchSystem, Definition};
@@ -29,6 +29,7 @@ use crate::output::{print, print_steps, wait_for};
 /// The master and foreman run as services, so they keep running after you log out. While tasks are
 /// waiting, the pool submits workers to this host's batch system. If there is no batch system, a
 /// worker runs on this host. Repeat the command to change the pool, or after a reboot or upgrade.
+/// It also restarts the sites of `muster site add` that ssh reaches without a prompt.
 /// `muster down` stops everything.
 #[derive(Args, Debug)]
 pub struct UpArgs {
@@ -56,14 +57,15 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
         )?);
     }
     account::may_run(Role::Master, "home").map_err(ClusterError::MayNotRunMaster)?;
-    let master = Daemon::master(name)?.on_this_host()?;
+    Daemon::master(name)?.on_this_host()?;
     let has_site = account::may_run(Role::Foreman, name).is_ok();
     let site = has_site
         .then(|| SitePlan::new(name, SiteKind::OfProject, choice, &args.options))
         .transpose()?;
     let manager = Manager::lasting();
     prepare_catalog(name, manager)?;
-    let started = master.start(manager, &["master", "--project", name])?;
+    print_steps(replace_host::finish(manager, name)?)?;
+    let started = Daemon::master(name)?.start(manager, &["master", "--project", name])?;
     print_steps([Step::Daemon(started.clone())])?;
     let location = primary::of_project(name);
     let event = format!(
@@ -81,8 +83,21 @@ pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     } else {
         note_missing_site(name)?;
     }
-    print_steps(tunnel::start_all(manager)?)?;
-    print(&describe_use(name, site.as_ref().and_then(SitePlan::pool)))
+    tunnel::start_all(manager)?;
+    let repairs = muster_deploy::remote_site::repair::repair_all(&location)?;
+    let not_ready = Vec::from_iter(repairs.iter().filter_map(|step| {
+        if let Step::SiteNotReady { site, .. } = step {
+            Some(site.clone())
+        } else {
+            None
+        }
+    }));
+    print_steps(repairs)?;
+    print(&describe_use(
+        name,
+        &not_ready,
+        site.as_ref().and_then(SitePlan::pool),
+    ))
 }
 
 /// Starts the services of a site that `muster site add` has set up.
@@ -128,9 +143,14 @@ fn note_missing_site(name: &str) -> Result<ExitCode, CommandError> {
 }
 
 /// Returns the commands to try next.
-fn describe_use(name: &str, pool: Option<&Definition>) -> String {
+fn describe_use(name: &str, not_ready: &[String], pool: Option<&Definition>) -> String {
+    let state = if not_ready.is_empty() {
+        "is ready".to_owned()
+    } else {
+        format!("is running, but without {}", not_ready.join(", "))
+    };
     let mut text = format!(
-        "\n{name} is ready.\n  try it:   muster run --on {name} echo hello {{}} ::: world\n  \
+        "\n{name} {state}.\n  try it:   muster run --on {name} echo hello {{}} ::: world\n  \
          stop it:  muster down {name}\n"
     );
     let file_system = File::open(".").and_then(FileSystem::of);

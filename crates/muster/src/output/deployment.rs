@@ -1,7 +1,7 @@
 //! Prints the steps and notices of the commands that set up and remove sites.
 
 use muster_deploy::notice::Notice;
-use muster_deploy::step::{PoolChangeKind, ServiceChange, Started, Step};
+use muster_deploy::step::{PoolChangeKind, ServiceChange, SiteProblem, Started, Step};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use super::{print, shell_quote, warn_if_unoptimised};
@@ -70,7 +70,14 @@ fn describe(step: Step) -> String {
             "projects only {pattern}; to allow another project, set projects = \"{pattern}|NAME\" (or \".*\" for all) in\n         {rules}"
         ),
         Step::TunnelOpen { host } => format!("tunnel   to {host} (open)"),
-        Step::TunnelDown(note) => format!("tunnel   {note}"),
+        Step::SiteStarted(site) => format!("site     {site} (started)"),
+        Step::SiteNotReady { site, problem } => format!(
+            "site     {site} is not ready: {}",
+            describe_problem(&site, &problem)
+        ),
+        Step::DeputyAdded { site } => format!(
+            "deputy   your account at {site} may fetch results, cancel, drain and back up this project"
+        ),
         Step::PoolRemoved(pool) => format!("removed the pool {pool} and its jobs"),
         Step::ServiceRemoved(service) => format!("removed the service {service}"),
         Step::ReplicaRemoved => "removed the replica of the catalog".to_owned(),
@@ -91,4 +98,21 @@ fn describe_daemon(started: &Started) -> String {
         ServiceChange::LeftOn(host) => &format!("left as it is on {host}"),
     };
     format!("{:<8} port {port} ({state})", started.role)
+}
+
+fn describe_problem(site: &str, problem: &SiteProblem) -> String {
+    match problem {
+        SiteProblem::Down => {
+            format!("`muster down` has stopped it; `muster site add {site}` starts it")
+        }
+        SiteProblem::Stopped => {
+            "its operator has stopped it; `muster site start` at the site starts it".to_owned()
+        }
+        SiteProblem::NotConnected => {
+            "its foreman runs, but has not connected; `muster net check --all` says why".to_owned()
+        }
+        SiteProblem::NotRepaired(reason) => {
+            format!("{reason}; `muster site add {site}` logs in again and repairs it")
+        }
+    }
 }

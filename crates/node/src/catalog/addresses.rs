@@ -9,6 +9,7 @@ use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::CloseCode;
 use muster_transport::endpoint::{LinkKind, dial, remember_host_name};
 use muster_transport::identity::Credentials;
+use muster_transport::route;
 use muster_transport::tasks::Tasks;
 use tokio::net::lookup_host;
 use tokio::sync::mpsc;
@@ -18,7 +19,7 @@ use tokio::time::{sleep, timeout};
 pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
     let mut addresses = Vec::new();
     for text in texts.iter().take(ADDRESSES_MAX) {
-        if let Ok(address) = text.parse() {
+        if let Some(address) = text.parse().ok().or_else(|| route::resolve(text)) {
             addresses.push(address);
         } else if let Ok(found) = lookup_host(text.as_str()).await {
             addresses.extend(found.inspect(|address| remember_host_name(text, *address)));

@@ -15,7 +15,6 @@ use muster_proto::wire::CloseCode;
 use muster_transport::identity::Credentials;
 use tokio::time::{sleep, timeout};
 
-use super::addresses::resolve;
 use super::connection::connect_to;
 use super::{CatalogClient, CatalogError};
 
@@ -87,7 +86,7 @@ async fn try_to_raise(
 
 /// Returns the wire version of a replica; none if it does not answer.
 pub(super) async fn wire_version_of(member: &Member, credentials: &Credentials) -> Option<u16> {
-    for address in resolve(&member.addresses).await {
+    for address in super::tunnelled::resolve_member(member, credentials).await {
         if let Ok(Ok((link, (_, frames)))) =
             timeout(DIAL_TIMEOUT, connect_to(address, credentials)).await
         {

@@ -18,19 +18,20 @@ use muster_proto::wire::{
     Addresses, CatalogCancel, CatalogOperation, CatalogRequest, CloseCode, Frame,
 };
 use muster_proto::{Peer, Role, Span, Time};
-use quinn::SendStream;
-use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-
-use super::addresses::resolve;
-use super::seen_members;
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkKind, dial};
 use muster_transport::frames::{FrameReader, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::KnownReplicas;
+use muster_transport::route::{Destination, SshRoute};
 use muster_transport::tasks::Tasks;
+use quinn::SendStream;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+
+use super::addresses::resolve;
+use super::seen_members;
 
 /// A request with its deadline and reply channel.
 #[derive(Debug)]
@@ -102,6 +103,7 @@ pub(super) struct ClientConnection {
     replicas: Vec<String>,
     /// Where a host that has joined remembers them. Its clients follow changes of the membership.
     known: Option<KnownReplicas>,
+    route: Option<SshRoute>,
     scope: ClientScope,
     /// The replica that was connected last.
     last_replica: usize,
@@ -137,15 +139,23 @@ enum ConnectionClosed {
 
 impl ClientConnection {
     pub(super) fn new(
-        replicas: Vec<String>,
+        mut replicas: Vec<String>,
         scope: ClientScope,
         credentials: Arc<Credentials>,
         clock: Clock,
         requests: mpsc::Receiver<PendingRequest>,
         learned: Arc<LearnedFacts>,
     ) -> ClientConnection {
+        let (known, route) = (
+            KnownReplicas::of(&credentials, &replicas),
+            SshRoute::of_credentials(&credentials),
+        );
+        if let (Some(route), ClientScope::Catalog) = (&route, scope) {
+            route.prepend(Destination::Catalog, &mut replicas);
+        }
         ClientConnection {
-            known: KnownReplicas::of(&credentials, &replicas),
+            known,
+            route,
             credentials,
             clock,
             requests,
@@ -447,10 +457,16 @@ impl ClientConnection {
 
     /// Passes on a response. Returns false if the client should switch to another replica: this one is not the
     /// leader, or has no quorum.
-    fn handle_response(&mut self, request: u64, response: Response) -> bool {
+    fn handle_response(&mut self, request: u64, mut response: Response) -> bool {
         if request == MEMBERS_REQUEST {
             self.learn_members(response);
             return true;
+        }
+        // A replica writes its own entry back, so it must see the entries unchanged.
+        if let Some(route) = &self.route
+            && self.credentials.peer().role != Role::Catalog
+        {
+            super::tunnelled::add_destinations(route, &mut response);
         }
         let is_useless = match &response {
             Response::Error(RequestError::NotLeader { hint }) => {

@@ -17,17 +17,15 @@ use muster_proto::wire::{
     CatalogCancel, CatalogRequest, CloseCode, Frame, ReplicaHello, TENTH_VERSION,
 };
 use muster_proto::{Peer, Role, Span, Time};
-use quinn::SendStream;
-use tokio::sync::mpsc;
-use tokio::time::timeout;
-
-use super::addresses::resolve;
 use muster_transport::Backoff;
 use muster_transport::endpoint::{Link, LinkKind, Listener};
 use muster_transport::frames::{FrameReader, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
 use muster_transport::outbox::{self, LinkOutbox};
 use muster_transport::tasks::Tasks;
+use quinn::SendStream;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 /// The number of a client's link, unique in this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -273,7 +271,7 @@ impl ReplicaLinks {
 async fn dial_replica(context: LinkContext, member: Member, backoff: Backoff) {
     let node = member.node;
     let mut reached = None;
-    for address in resolve(&member.addresses).await {
+    for address in super::tunnelled::resolve_member(&member, &context.credentials).await {
         let roles = [Role::Catalog];
         let dialled = backoff.dial(address, &context.credentials, LinkKind::Control, &roles);
         match dialled.await {

@@ -9,7 +9,14 @@ use std::time::Duration;
 use muster_proto::machine::Relation;
 use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::CloseCode;
+use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Peer, Role};
+use muster_transport::backoff::{BACKOFF_MAX, Backoff};
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
+use muster_transport::frames::LinkSide;
+use muster_transport::identity::Credentials;
+use muster_transport::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -18,13 +25,6 @@ use super::{Parent, Parents, ProjectRules};
 use crate::catalog::addresses::resolve;
 use crate::catalog::find_project::find_project;
 use crate::copy_request::{Accepted, ask};
-use muster_proto::wire::copies::CopyRequest;
-use muster_transport::backoff::{BACKOFF_MAX, Backoff};
-use muster_transport::clock::Clock;
-use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
-use muster_transport::frames::LinkSide;
-use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 
 /// Maintains links to all listed parents until the process shuts down.
 pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents) {
@@ -134,7 +134,7 @@ async fn maintain_link(
         match why {
             // A parent may be unreachable for days. Each new reason is logged once.
             Some(why) if why != last_error => {
-                tracing::warn!(%address, %why, "cannot reach a parent; trying again");
+                tracing::warn!(address = %muster_transport::route::describe(address), %why, "cannot reach a parent; trying again");
                 last_error = why;
                 address_index += 1;
             }

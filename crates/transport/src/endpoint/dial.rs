@@ -23,6 +23,7 @@ use super::unanswered_tries::{KNOWN_TCP_DELAY, Reached, TCP_DELAY, UDP_PROBE_TIM
 use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
+use crate::route;
 use crate::tasks::BoxFuture;
 
 /// The reason why a connection could not be established.
@@ -41,7 +42,7 @@ pub enum DialError {
         source: ConnectError,
     },
     /// The handshake timed out: no process listens there, or the network is down.
-    #[error("no answer from {address}")]
+    #[error("no answer from {}", route::describe(*address))]
     NoAnswer {
         /// The address.
         address: SocketAddr,
@@ -175,6 +176,9 @@ pub(super) async fn dial_once(
         expected,
         thread: None,
     };
+    if route::is_tunnelled(address) {
+        return Box::pin(target.dial_ssh_tunnel()).await;
+    }
     let ssh_tunnel = ssh_tunnel_of(credentials);
     let before_tcp = match ssh_tunnel {
         Some(_) => Some(KNOWN_TCP_DELAY),
@@ -241,7 +245,7 @@ pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> b
     dialled.is_ok()
 }
 
-/// Returns the ssh tunnel of this account, if this process can use it.
+/// Returns the port forward that release 0.5 has set up for this account, if this process can use it.
 pub(super) fn ssh_tunnel_of(credentials: &Credentials) -> Option<Proxy> {
     // Workers share the foreman's home directory, but not its host.
     if credentials.peer().role == Role::Worker {
@@ -257,8 +261,8 @@ pub(super) async fn connect_tcp(
     proxy: Option<Proxy>,
     limit: Duration,
 ) -> io::Result<TcpStream> {
-    let direct = async { timeout(limit, TcpStream::connect(address)).await? };
-    let Some(proxy) = proxy else {
+    let direct = async { timeout(limit, route::connect(address)).await? };
+    let Some(proxy) = proxy.filter(|_| !route::is_tunnelled(address)) else {
         return direct.await;
     };
     match proxy.connect(address).await {
@@ -278,7 +282,18 @@ struct Target<'a> {
 }
 
 impl Target<'_> {
+    async fn dial_ssh_tunnel(&self) -> Result<Link, DialError> {
+        let endpoint = self.open_tunnel(None, HANDSHAKE_TIMEOUT).await?;
+        self.connect(&endpoint, Carrier::Tcp, HANDSHAKE_TIMEOUT)
+            .await
+    }
+
     async fn dial_udp(&self, answer_timeout: Duration) -> Result<Link, DialError> {
+        if route::is_tunnelled(self.address) {
+            return Err(DialError::NoAnswer {
+                address: self.address,
+            });
+        }
         let (local, mut config) = (
             local_address_for(self.address),
             quinn::EndpointConfig::default(),

@@ -46,8 +46,13 @@ pub(super) fn endpoint(
 ) -> io::Result<Endpoint> {
     allow_large_packets(&mut config);
     let (tcp, _) = stream.get_ref();
+    let mut local = tcp.get_ref().local_addr()?;
+    // quinn refuses an IPv6 peer on an IPv4 socket, but a proxy or relay can connect the two.
+    if remote.is_ipv6() && local.is_ipv4() {
+        local.set_ip(std::net::Ipv6Addr::UNSPECIFIED.into());
+    }
     let socket = TunnelSocket {
-        local: tcp.get_ref().local_addr()?,
+        local,
         remote,
         tunnel: Mutex::new(Tunnel {
             stream,

@@ -22,6 +22,9 @@ struct Backup {
     members: BTreeMap<String, String>,
     /// The hash of the three.
     check: String,
+    /// The caller's description of the sites, and its hash. Earlier releases ignore this field.
+    #[serde(default)]
+    deployment: Option<(String, String)>,
 }
 
 /// A summary of an authority backup's contents.
@@ -33,6 +36,8 @@ pub struct BackupSummary {
     pub members: usize,
     /// The revoked keys.
     pub revocations: usize,
+    /// The description of the sites, unless an earlier release wrote the backup.
+    pub deployment: Option<String>,
 }
 
 impl Authority {
@@ -40,7 +45,11 @@ impl Authority {
     ///
     /// # Errors
     /// Fails if another file has the name. Also fails on an IO error.
-    pub fn write_backup(&self, path: &Path) -> Result<BackupSummary, IdentityError> {
+    pub fn write_backup(
+        &self,
+        path: &Path,
+        deployment: &str,
+    ) -> Result<BackupSummary, IdentityError> {
         if fs::read(path)
             .is_ok_and(|text| !text.is_empty() && serde_json::from_slice::<Backup>(&text).is_err())
         {
@@ -56,6 +65,10 @@ impl Authority {
             trust: key_files::read(&dir.join(trusted_keys::FILE))?,
             members: BTreeMap::new(),
             check: String::new(),
+            deployment: Some((
+                deployment.to_owned(),
+                blake3::hash(deployment.as_bytes()).to_string(),
+            )),
         };
         for key in self.members()?.iter().map(|member| member.key) {
             let text = key_files::read(&dir.join(format!("members/{key}.pem")))?;
@@ -67,14 +80,15 @@ impl Authority {
         let text = serde_json::to_string_pretty(&backup).unwrap_or_default() + "\n";
         let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
         key_files::write_atomically(&path, &text, WriteMode::Replace)?;
-        self.summary()
+        self.summary(&backup)
     }
 
-    fn summary(&self) -> Result<BackupSummary, IdentityError> {
+    fn summary(&self, backup: &Backup) -> Result<BackupSummary, IdentityError> {
         Ok(BackupSummary {
             federation: self.federation.clone(),
             members: self.members()?.len(),
             revocations: self.trusted.list().revoked.len(),
+            deployment: backup.deployment.clone().map(|(text, _)| text),
         })
     }
 }
@@ -120,12 +134,16 @@ impl Backup {
             .members
             .keys()
             .all(|key| key.parse::<Digest>().is_ok());
+        let has_damaged_sites = backup
+            .deployment
+            .as_ref()
+            .is_some_and(|(text, hash)| blake3::hash(text.as_bytes()).to_string() != *hash);
         if backup.schema != SCHEMA {
             Err(refused(
                 "this backup was written by a later release of Muster; install that release to \
                  restore it",
             ))
-        } else if backup.check != backup.hash() || !are_keys {
+        } else if backup.check != backup.hash() || !are_keys || has_damaged_sites {
             Err(refused("this backup is damaged"))
         } else {
             Ok(backup)
@@ -160,7 +178,7 @@ impl Backup {
         )?;
         key_files::write_atomically(&dir.join(KEY_FILE), &self.key, WriteMode::Replace)?;
         drop(lock);
-        Authority::open_or_create(dir)?.summary()
+        Authority::open_or_create(dir)?.summary(self)
     }
 }
 

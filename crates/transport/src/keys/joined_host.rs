@@ -8,6 +8,7 @@
 //! workers/SITE/    the credentials that workers share while the authority is not reached
 //! attempts         the back-off of commands that could not renew
 //! invitation       the digest of the token by which it joined
+//! route.json       the ssh tunnel through which it reaches the federation, if it needs one
 //! roles/ROLE/      the same for each further role, without the addresses
 //! ```
 
@@ -28,6 +29,8 @@ use super::roles::{self, root_of};
 use crate::certificates::{derive, join, peer_at, renew, renew_by};
 use crate::clock::wall_ms;
 use crate::identity::{Credentials, IdentityError, Token};
+use crate::route;
+use crate::route::{Destination, SshRoute};
 use crate::tasks::Tasks;
 
 /// A host that has joined a federation.
@@ -104,7 +107,33 @@ impl JoinedHost {
         texts.extend(Vec::from_iter(
             later.into_iter().filter(|it| !texts.contains(it)),
         ));
+        if let Some(route) = self.route() {
+            route.prepend(Destination::Authority, &mut texts);
+        }
         resolve(&texts)
+    }
+
+    /// Returns the ssh tunnel through which this host reaches the federation, if it has one.
+    pub fn route(&self) -> Option<SshRoute> {
+        SshRoute::of(root_of(&self.dir))
+    }
+
+    /// Adds addresses of the federation to the front of the account's lists.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be written.
+    pub fn add_addresses(&self, all: &[String], replicas: &[String]) -> Result<(), IdentityError> {
+        for (file, new) in [(ADDRESSES, all), (CATALOG, replicas)] {
+            let (path, mut lines) = (root_of(&self.dir).join(file), new.to_vec());
+            lines.extend(
+                read_lines(&path)
+                    .into_iter()
+                    .flatten()
+                    .filter(|line| !new.contains(line)),
+            );
+            write_lines(&path, &lines)?;
+        }
+        Ok(())
     }
 
     /// Returns the addresses of the catalog replicas. On a host that joined with an earlier
@@ -123,6 +152,12 @@ impl JoinedHost {
 
     /// Returns the known addresses that belong to masters or foremen.
     pub fn parents(&self) -> Vec<String> {
+        if let Some(route) = self.route() {
+            let projects = route.settings.projects.iter().cloned();
+            return projects
+                .map(|name| route.text(Destination::Project(name)))
+                .collect();
+        }
         let replicas = self.replicas();
         self.address_texts()
             .into_iter()
@@ -417,7 +452,7 @@ impl KnownReplicas {
 }
 
 /// Returns the directory of the keys of the account that a process belongs to.
-fn account_dir(credentials: &Credentials) -> Option<PathBuf> {
+pub(crate) fn account_dir(credentials: &Credentials) -> Option<PathBuf> {
     let dir = credentials.host_dir().or_else(|| credentials.saved_in())?;
     Some(root_of(&dir).to_owned())
 }
@@ -433,7 +468,7 @@ pub fn join_host<E: From<IdentityError>>(
     name: &str,
     prepare: impl FnOnce() -> Result<(), E>,
 ) -> Result<JoinedHost, E> {
-    let addresses = resolve(&token.addresses);
+    let addresses = addresses_to_redeem(dir, token);
     let credentials = block_on(join(token, &addresses, None, name))??;
     prepare()?;
     let place = roles::make_place(dir, &credentials)?;
@@ -446,25 +481,25 @@ pub fn join_host<E: From<IdentityError>>(
         write_lines(&dir.join(ADDRESSES), &[])?;
         write_lines(&dir.join(CATALOG), &[])?;
     }
-    add_addresses(dir, &host, token)?;
+    remember_token(&host, token)?;
     write_lines(&host.dir.join(INVITATION), &[digest_of(token)])?;
     Ok(host)
 }
 
 /// Adds a token's addresses to the front of the account's address list.
-fn add_addresses(dir: &Path, host: &JoinedHost, token: &Token) -> Result<(), IdentityError> {
+fn remember_token(host: &JoinedHost, token: &Token) -> Result<(), IdentityError> {
     let replicas = match token.replicas {
-        0 => replicas_of(&host.peers_at(token.addresses.clone())),
+        0 if host.route().is_none() => replicas_of(&host.peers_at(token.addresses.clone())),
         count => token.addresses[..count].to_vec(),
     };
-    for (file, mut lines) in [(ADDRESSES, token.addresses.clone()), (CATALOG, replicas)] {
-        let earlier = read_lines(&dir.join(file));
-        for line in earlier.unwrap_or_default() {
-            lines.extend((!lines.contains(&line)).then_some(line));
-        }
-        write_lines(&dir.join(file), &lines)?;
+    host.add_addresses(&token.addresses, &replicas)
+}
+
+fn addresses_to_redeem(dir: &Path, token: &Token) -> Vec<SocketAddr> {
+    match SshRoute::of(dir) {
+        Some(route) => vec![route.address(Destination::Authority)],
+        None => resolve(&token.addresses),
     }
-    Ok(())
 }
 
 /// Returns the role for which the account with the keys in `dir` has used this token already.
@@ -482,10 +517,10 @@ pub fn confirm_role(dir: &Path, token: &Token, site_and_role: &str) -> Option<Jo
     let mut roles = roles::open_all(dir).ok()?.into_iter();
     let is_meant = |peer: &Peer| format!("{}/{}", peer.site, peer.role.as_str()) == site_and_role;
     let host = roles.find(|it| is_meant(it.credentials.peer()))?;
-    block_on(renew(&host.credentials, &resolve(&token.addresses)))
+    block_on(renew(&host.credentials, &addresses_to_redeem(dir, token)))
         .ok()?
         .ok()?;
-    add_addresses(dir, &host, token).ok()?;
+    remember_token(&host, token).ok()?;
     Some(host)
 }
 
@@ -520,7 +555,8 @@ fn resolve(addresses: &[String]) -> Vec<SocketAddr> {
         let found = text.to_socket_addrs().ok()?;
         Some(found.inspect(|address| crate::endpoint::remember_host_name(text, *address)))
     });
-    resolved.flatten().collect()
+    let tunnelled = addresses.iter().filter_map(|text| route::resolve(text));
+    tunnelled.chain(resolved.flatten()).collect()
 }
 
 const ADDRESSES: &str = "addresses";

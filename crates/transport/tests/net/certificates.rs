@@ -411,7 +411,7 @@ async fn a_backup_has_the_key_the_members_and_the_revocations() {
         .unwrap();
     let member = home.foreman().await;
     let file = home.dir.path().join("backup");
-    home.authority.write_backup(&file).unwrap();
+    home.authority.write_backup(&file, "sites").unwrap();
     let text = std::fs::read_to_string(&file).unwrap();
     let restore = |text: &str, dir: &Path| {
         restore_backup::<IdentityError>(text, &dir.join("keys"), || panic!("it has no other keys"))

@@ -8,6 +8,7 @@ use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::wire::SubmitRefusal;
 use muster_proto::{Capabilities, Digest, Peer, TaskId};
 use muster_transport::endpoint::{CloseReason, DialError};
+use muster_transport::route;
 
 use super::task_limits::ExceededLimit;
 
@@ -23,7 +24,7 @@ pub enum ClientError {
         why: muster_proto::wire::WriteFailure,
     },
     /// The master could not be reached within the reconnect timeout.
-    #[error("the master at {address} cannot be reached")]
+    #[error("the master at {} cannot be reached", route::describe(*address))]
     Unreachable {
         /// The master's address.
         address: SocketAddr,
@@ -31,7 +32,7 @@ pub enum ClientError {
         source: Arc<DialError>,
     },
     /// One side refuses the connection; retrying would not help.
-    #[error("the connection to the master at {address} was refused: {reason}")]
+    #[error("the connection to the master at {} was refused: {reason}", route::describe(*address))]
     Refused {
         /// The master's address.
         address: SocketAddr,

@@ -5,19 +5,22 @@ use std::io::Read as _;
 use std::path::PathBuf;
 
 use clap::Args;
+use muster_deploy::replace_host::Deployment;
 use muster_deploy::replace_keys::{check_replaceable, set_aside};
 use muster_frontend::FileError;
+use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::text::quantity::counted;
 use muster_transport::identity::{BackupSummary, IdentityError, restore_backup};
 
 use crate::args::KeysArgs;
+use crate::error::JsonError;
 use crate::output::print;
 
-/// Back up the federation's signing key, members and revocations to a file
+/// Back up the federation's signing key, members, revocations and site records to a file
 ///
 /// Keep the file secret, because anyone who can read it controls the federation. Make a new backup
-/// after each revocation or key rotation.
+/// after each new site, revocation or key rotation.
 #[derive(Args, Debug)]
 pub struct BackupArgs {
     /// File to write
@@ -47,7 +50,16 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
         ))
         .into());
     }
-    let summary = args.keys.authority()?.write_backup(&args.file)?;
+    // The site records belong to the account's federation.
+    let deployment = if dirs::keys().is_ok_and(|own| own == dir) {
+        Deployment::current()?
+    } else {
+        Deployment::default()
+    };
+    let summary = args.keys.authority()?.write_backup(
+        &args.file,
+        &serde_json::to_string(&deployment).map_err(JsonError)?,
+    )?;
     print(&format!(
         "Saved {}. Keep the file as secret as a password.\n",
         describe(&summary)
@@ -62,6 +74,19 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     let summary = restore_backup(&text, &dir, || {
         check_replaceable(&dir, args.replace).and_then(|()| set_aside(&dir))
     })?;
+    if let Some(text) = &summary.deployment
+        && dirs::keys().is_ok_and(|own| own == dir)
+    {
+        let deployment: Deployment =
+            serde_json::from_str(text).map_err(|error| FileError::new(&args.file, error.into()))?;
+        let sites = Vec::from_iter(deployment.sites.keys().cloned()).join(", ");
+        deployment.restore()?;
+        if !sites.is_empty() {
+            print(&format!(
+                "Restored the records of the sites {sites}; `muster up PROJECT` connects them to this host.\n"
+            ))?;
+        }
+    }
     print(&format!(
         "Restored {}. Start a master or a replica here, so that certificates are renewed.\n",
         describe(&summary)

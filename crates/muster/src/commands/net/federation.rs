@@ -76,7 +76,7 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
         check_pools(&status, steps);
         check_notes(name, &status, steps);
     }
-    for note in muster_deploy::remote_site::tunnel::notes() {
+    for note in muster_deploy::tunnel::notes() {
         steps.add("tunnel", false, note.to_string());
     }
     check_foremen(&listed.unwrap_or_default().foremen, &credentials, steps).await;

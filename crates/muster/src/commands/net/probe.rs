@@ -128,7 +128,7 @@ impl Probe {
         };
         format!(
             "at {}{by}, {} ms away",
-            self.address,
+            muster_transport::route::describe(self.address),
             self.round_trip.as_millis()
         )
     }

@@ -1,5 +1,7 @@
 //! `muster site add`: sets up a site over ssh, with the code of `muster up`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use muster_deploy::cluster::batch_system::PoolChoice;
 use muster_deploy::cluster::catalog_addresses::token_addresses;
@@ -7,23 +9,25 @@ use muster_deploy::cluster::daemon::start_catalog;
 use muster_deploy::cluster::primary;
 use muster_deploy::defaults::standby_name;
 use muster_deploy::options::site_options::GivenOptions;
-use muster_deploy::private_file;
 use muster_deploy::remote_site::protocol::{Request, Wanted};
 use muster_deploy::remote_site::reach::Listening;
 use muster_deploy::remote_site::redundancy::{Replicas, allow_standby, warn_of_other_standbys};
 use muster_deploy::remote_site::session::Session;
 use muster_deploy::remote_site::ssh::Ssh;
-use muster_deploy::remote_site::{SiteError, SiteRecord, tunnel};
+use muster_deploy::remote_site::{SiteError, SiteRecord};
 use muster_deploy::services::Manager;
 use muster_deploy::step::Step;
+use muster_deploy::{private_file, tunnel};
+use muster_frontend::connect::find_master::projects_here;
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Role, Span};
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, Invitation};
+use muster_transport::route::RouteSettings;
 
-use crate::args::values::parse_name;
+use crate::args::values::{parse_host, parse_name};
 use crate::args::{KeysArgs, MasterAddressArgs};
 use crate::output::{describe_steps, print, print_steps, wait_for};
 
@@ -39,7 +43,7 @@ pub struct AddArgs {
     #[arg(value_name = "SITE", value_parser = parse_name)]
     site: String,
     /// ssh destination of the cluster's login node; required the first time
-    #[arg(long, value_name = "USER@HOST", value_parser = super::parse_host)]
+    #[arg(long, value_name = "USER@HOST", value_parser = parse_host)]
     ssh: Option<String>,
     /// Where to start workers; `auto` detects the cluster's batch system, and adds no pool if it
     /// finds no batch system
@@ -52,6 +56,10 @@ pub struct AddArgs {
     /// Also run the project's standby master at the site
     #[arg(long)]
     standby: bool,
+    /// With --standby: let your account at the site fetch results, cancel, drain and back up this
+    /// project, for example while this host is down
+    #[arg(long, requires = "standby")]
+    deputy: bool,
     /// Connect the site through an ssh tunnel that this host keeps open; use this if firewalls
     /// allow only ssh
     #[arg(long)]
@@ -94,13 +102,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     } else {
         Ssh::plain(&host)
     };
-    let wanted = Wanted {
-        project: project.clone(),
-        pool: args.pool,
-        options: args.options.clone(),
-        has_replica: args.replica,
-        has_standby: args.standby,
-    };
+    let wanted = describe_site(args, &project, &authority, has_tunnel)?;
     let mut session = Session::open(&ssh, site)?;
     refuse_unreachable(
         &host,
@@ -110,13 +112,17 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         start_first_replica(&master)?;
     }
     (record.ssh, record.project) = (Some(host.clone()), Some(project));
+    record.needs_login = false;
     if !args.addresses.is_empty() {
         record.addresses.clone_from(&args.addresses);
     }
     if has_tunnel {
-        // The tunnel admits the addresses of the record.
+        // The tunnel also tries the addresses of the record.
         private_file::write(&SiteRecord::path(site)?, &record)?;
-        print_steps(tunnel::open(site, &host, &master.location())?)?;
+        print_steps([tunnel::open(
+            Manager::lasting(),
+            &tunnel::to_site(site, &host, &master.location())?,
+        )?])?;
     }
     print_steps(set_up(
         args,
@@ -131,6 +137,27 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     print(&format!(
         "{site} is linked. Its tasks and workers: muster status\n"
     ))
+}
+
+fn describe_site(
+    args: &AddArgs,
+    project: &str,
+    authority: &Authority,
+    has_tunnel: bool,
+) -> Result<Wanted, CommandError> {
+    let projects = BTreeSet::from_iter(projects_here()?.into_iter().chain([project.to_owned()]));
+    Ok(Wanted {
+        project: project.to_owned(),
+        pool: args.pool,
+        options: args.options.clone(),
+        has_replica: args.replica,
+        has_standby: args.standby,
+        federation: authority.federation().to_owned(),
+        route: has_tunnel.then(|| RouteSettings {
+            projects: projects.into_iter().collect(),
+            login: None,
+        }),
+    })
 }
 
 fn refuse_unreachable(host: &str, ports: &[Listening]) -> Result<(), SiteError> {
@@ -242,6 +269,11 @@ None => format!("the project {} does not answer: start it with `muster up`, or c
     if args.standby {
         warn_of_other_standbys(authority, site, &location)?;
         allow_standby(authority, site, &location)?;
+        if args.deputy {
+            print_steps([muster_deploy::remote_site::redundancy::add_deputy(
+                authority, site, &location,
+            )?])?;
+        }
         if !primary::wait_for_standby(&location) {
             return Err(failed("the standby is not in sync yet").into());
         }

@@ -10,13 +10,13 @@ use clap::Args;
 use muster_deploy::cluster::account::belongs_to_site;
 use muster_deploy::cluster::primary;
 use muster_deploy::key_spread::Spread;
-use muster_deploy::private_file;
 use muster_deploy::remote_site::protocol::{Request, Standby};
 use muster_deploy::remote_site::redundancy::{Replicas, standby_keys};
 use muster_deploy::remote_site::session::Session;
 use muster_deploy::remote_site::ssh::Ssh;
-use muster_deploy::remote_site::{SiteError, SiteRecord, tunnel};
+use muster_deploy::remote_site::{SiteError, SiteRecord};
 use muster_deploy::step::Step;
+use muster_deploy::{private_file, tunnel};
 use muster_frontend::connect::find_master::projects_here;
 use muster_frontend::connect::joined;
 use muster_proto::Span;
@@ -24,7 +24,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::copies::CopyRequest;
 use muster_transport::identity::Authority;
 
-use crate::args::values::parse_name;
+use crate::args::values::{parse_host, parse_name};
 use crate::args::{KeysArgs, MasterAddressArgs};
 use crate::output::{Waiting, print, print_steps, wait_for};
 use crate::runtime::runtime;
@@ -40,7 +40,7 @@ pub struct RemoveArgs {
     #[arg(value_name = "SITE", value_parser = parse_name)]
     site: String,
     /// ssh destination of the login node [default: the destination given to `muster site add`]
-    #[arg(long, value_name = "USER@HOST", value_parser = super::parse_host)]
+    #[arg(long, value_name = "USER@HOST", value_parser = parse_host)]
     ssh: Option<String>,
     /// Abandon the tasks and results at the site, and continue even if ssh fails. Masters rerun the
     /// abandoned tasks
@@ -97,9 +97,14 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     run_there(session.as_mut(), &Request::RemoveRest)?;
     drop(session);
     if let (Some(service), Some(host)) = (tunnel::find(site), &record.ssh) {
-        let ssh = Ssh::shared(host)?;
-        tunnel::remove(&service, &ssh)?;
-        ssh.close();
+        tunnel::remove(&service)?;
+        // Another site may use the same login.
+        if SiteRecord::all()?
+            .iter()
+            .all(|(name, other)| name == site || other.ssh != record.ssh)
+        {
+            Ssh::shared(host)?.close();
+        }
     }
     if !members.is_empty() {
         authority.revoke(&members, "the site was removed")?;
@@ -118,20 +123,12 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
 /// Logs in at the site, and reopens its tunnel if that is down, because the results need it.
 fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandError> {
     let (site, host) = (&args.site, super::ssh_host(args.ssh.as_ref(), record)?);
-    if tunnel::find(site).is_none() {
+    let Some(service) = tunnel::find(site) else {
         return Session::open(&Ssh::plain(&host), site);
-    }
+    };
     let session = Session::open(&Ssh::shared(&host)?, site)?;
     if !args.force {
-        tunnel::open(
-            site,
-            &host,
-            &MasterAddressArgs {
-                project: record.project.clone(),
-                ..args.master.clone()
-            }
-            .location(),
-        )?;
+        tunnel::reopen(&service, &host)?;
     }
     Ok(session)
 }

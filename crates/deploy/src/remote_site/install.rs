@@ -1,0 +1,147 @@
+//! Makes sure that a host has a `muster` executable of this release, and starts it there.
+//!
+//! A script first asks the installed executable for its release, and requests an upload only if that
+//! differs. Scripts are single lines, because login shells have no common way to quote a line break.
+
+use std::fs::File;
+use std::io::{BufReader, Read as _, Seek as _};
+use std::process::{Child, ChildStdout, Stdio};
+use std::{env, io};
+
+use serde::Deserialize;
+
+use crate::notice::{Notice, notify};
+use crate::remote_site::ssh::Ssh;
+use crate::remote_site::{SiteError, protocol};
+
+/// Identifies the executables that can work together. The number changes with the agent's messages.
+pub const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/2");
+
+/// A message of the script.
+#[derive(Deserialize, PartialEq, Eq)]
+enum ScriptState {
+    NeedsProgram,
+    CannotRun,
+    Installed,
+}
+
+/// Logs in, installs the executable in `~/.local/bin` if necessary, and starts the agent of a site.
+pub fn agent(ssh: &Ssh, site: &str) -> Result<(Child, BufReader<ChildStdout>), SiteError> {
+    let script = format!(
+        r#"{CHECK}; old=$HOME/.local/bin/muster; {INSTALL}; exec "$old" __site agent "$0""#
+    );
+    notify(&Notice::LoggingIn {
+        host: ssh.host.clone(),
+    });
+    run_script(ssh, &script, site, Stdio::inherit())
+}
+
+/// Logs in, and installs a relay. An executable of the account is linked, but never replaced.
+pub fn relay(ssh: &Ssh) -> Result<(), SiteError> {
+    let script = format!(
+        r#"{CHECK}; old={RELAY}; fits "$old" || link "$HOME/.local/bin/muster" || link "$(command -v muster)" || true; {INSTALL}"#
+    );
+    // A file, because the shared connection would keep a pipe open. Prompts use the terminal.
+    let mut file = tempfile::tempfile().map_err(ssh_error)?;
+    let installed = run_script(
+        ssh,
+        &script,
+        "relay",
+        file.try_clone().map_err(ssh_error)?.into(),
+    )
+    .and_then(|(mut child, _)| child.wait().map_err(ssh_error));
+    let Err(error) = installed else { return Ok(()) };
+    let mut messages = String::new();
+    file.rewind()
+        .and_then(|()| file.read_to_string(&mut messages))
+        .ok();
+    Err(if matches!(error, SiteError::SessionEnded(_)) {
+        SiteError::of_ssh(&ssh.host, &messages)
+    } else {
+        error
+    })
+}
+
+/// Returns the command that starts an installed agent.
+pub fn agent_command(arguments: &[&str]) -> Vec<String> {
+    [
+        "sh",
+        "-c",
+        r#"exec "$HOME/.local/bin/muster" __site agent "$@""#,
+        "sh",
+    ]
+    .iter()
+    .chain(arguments)
+    .map(|word| (*word).to_owned())
+    .collect()
+}
+
+/// Returns the command that starts an installed relay.
+pub fn relay_command() -> Vec<String> {
+    ["sh", "-c", &format!(r#"exec "{RELAY}" __site relay"#)]
+        .map(str::to_owned)
+        .to_vec()
+}
+
+fn run_script(
+    ssh: &Ssh,
+    script: &str,
+    name: &str,
+    errors: Stdio,
+) -> Result<(Child, BufReader<ChildStdout>), SiteError> {
+    let mut program = File::open("/proc/self/exe").map_err(ssh_error)?;
+    let bytes = program.metadata().map_err(ssh_error)?.len().to_string();
+    let words = ["sh", "-c", script, name, env::consts::ARCH, &bytes, RELEASE].map(str::to_owned);
+    let mut child = ssh
+        .interactive(&words)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(errors)
+        .spawn()
+        .map_err(ssh_error)?;
+    let (mut replies, host) = (
+        BufReader::new(child.stdout.take().expect("it is piped")),
+        ssh.host.clone(),
+    );
+    let mut state = protocol::receive(&mut replies);
+    if state == Some(ScriptState::NeedsProgram) {
+        notify(&Notice::Uploading { host: host.clone() });
+        // The host may refuse before it has read everything. It says why.
+        io::copy(&mut program, child.stdin.as_mut().expect("it is piped")).ok();
+        state = protocol::receive(&mut replies);
+    }
+    if state == Some(ScriptState::Installed) {
+        return Ok((child, replies));
+    }
+    child.wait().map_err(ssh_error)?;
+    Err(if state == Some(ScriptState::CannotRun) {
+        SiteError::CannotRun(host)
+    } else {
+        SiteError::SessionEnded(host)
+    })
+}
+
+pub(super) fn ssh_error(error: io::Error) -> SiteError {
+    SiteError::Failed(format!("cannot run ssh: {error}"))
+}
+
+const RELAY: &str = "$HOME/.local/libexec/muster-relay";
+
+/// Defines functions. The script's arguments are the CPU architecture, the executable's length, and
+/// the release.
+const CHECK: &str = concat!(
+    r#"set -e; release=$3; say() { echo; echo "muster-site-message \"$1\""; }; "#,
+    r#"fits() { [ "$("$1" __site release 2> /dev/null < /dev/null)" = "$release" ]; }; "#,
+    r#"link() { fits "$1" && mkdir -p "${old%/*}" && ln -sf "$1" "$old"; }"#
+);
+
+/// Installs the executable as `$old`. The earlier executable stays unless the new one runs.
+const INSTALL: &str = concat!(
+    r#"if fits "$old"; then :; elif [ "$(uname -sm)" = "Linux $1" ]; then "#,
+    r#"mkdir -p "${old%/*}"; new=$old.new$$; clean() { rm -f "$new"; }; trap clean EXIT; say NeedsProgram; "#,
+    r#"head -c "$2" > "$new"; [ "$(wc -c < "$new")" -eq "$2" ]; chmod 755 "$new"; "#,
+    r#"if fits "$new"; then mv "$new" "$old"; echo "installed $("$old" version) in ${old%/*}" >&2; "#,
+    r#"else "$new" version 2>&1 | head -n 1 >&2; clean; fi; "#,
+    r#"else echo "this host runs $(uname -sm), and the program is for Linux $1" >&2; fi; "#,
+    r#"fits "$old" || link "$(command -v muster)" || { say CannotRun; exit 1; }; say Installed"#
+);

@@ -1,0 +1,68 @@
+//! Chooses the key directory of a site in its agent, and keeps sites in one account apart.
+
+use muster_frontend::records::dirs;
+use muster_frontend::records::site_keys::{self, SiteDescription, SiteKeys};
+use muster_node::daemon::host_name;
+use muster_proto::Role;
+use muster_proto::diagnostic::CommandError;
+use muster_transport::route;
+
+use super::protocol::Wanted;
+use crate::cluster::account;
+use crate::cluster::daemon::Daemon;
+use crate::pool_site::Site;
+use crate::private_file;
+use crate::remote_site::SiteError;
+
+/// Makes this process use the site's own keys, unless the site has joined with the account's keys.
+pub fn select(site: &Site) -> Result<(), CommandError> {
+    let has_joined = account::roles()
+        .iter()
+        .any(|own| own.role == Role::Foreman && own.site == site.name);
+    if SiteKeys::find(&site.name).is_some() || !has_joined {
+        // The site's workers do not know the account's `MUSTER_KEYS`, but must hide that directory.
+        crate::task_protection::register_hidden_dir(&dirs::keys()?);
+        SiteKeys::named(&site.name)?.select();
+    }
+    Ok(())
+}
+
+/// Fails if the site's name belongs to a project of the account itself.
+pub fn check_name(site: &Site) -> Result<(), CommandError> {
+    let master = dirs::state()?.join("masters").join(&site.name);
+    let is_new = site_keys::selected().is_some() && SiteKeys::find(&site.name).is_none();
+    if is_new && master.exists() && site.state_dir.join("identity.pem").exists() {
+        return Err(SiteError::Failed(format!("this account has its own project {}, whose site has the same name: choose another name for the site", site.name)).into());
+    }
+    Ok(())
+}
+
+/// Fails if the site's foreman is installed for another federation.
+pub fn check_federation(site: &Site, federation: &str) -> Result<(), CommandError> {
+    if Daemon::foreman(site)?.installed.is_some()
+        && site_keys::federation_in(&site.state_dir).is_some_and(|other| other != federation)
+    {
+        return Err(SiteError::Failed(format!("this account runs a site {0} for another federation: choose another name, or first run `muster down {0}` there", site.name)).into());
+    }
+    Ok(())
+}
+
+/// Stores the site's route, and what commands need to find its keys.
+pub fn describe(wanted: &Wanted) -> Result<(), CommandError> {
+    let keys = dirs::keys()?;
+    match &wanted.route {
+        Some(settings) => private_file::write(&route::settings_file(&keys), settings)?,
+        None if route::read_settings(&keys).is_some_and(|settings| settings.login.is_some()) => {}
+        None => private_file::remove(&route::settings_file(&keys))?,
+    }
+    if let Some(site) = site_keys::selected() {
+        let mut description: SiteDescription =
+            private_file::read(&site.description_file())?.unwrap_or_default();
+        description.host = host_name();
+        if !description.projects.contains(&wanted.project) {
+            description.projects.push(wanted.project.clone());
+        }
+        private_file::write(&site.description_file(), &description)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,189 @@
+//! Starts the services of sites again, for `muster up` and for tunnels that reconnect.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::thread;
+use std::time::Duration;
+
+use muster_frontend::connect::find_master::MasterLocation;
+use muster_frontend::connect::joined;
+use muster_frontend::records::site_keys;
+use muster_frontend::user_credentials;
+use muster_node::catalog::addresses::is_loopback;
+use muster_node::site_rules::StopOrder;
+use muster_proto::Span;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::reason::NoteKind;
+use muster_transport::clock::Clock;
+
+use super::protocol::{CurrentAddresses, Repaired, Request};
+use super::session::Session;
+use crate::cluster::catalog_addresses::token_addresses;
+use crate::cluster::daemon::Daemon;
+use crate::cluster::primary;
+use crate::pool_site::Site;
+use crate::remote_site::ssh::Ssh;
+use crate::remote_site::{SiteError, SiteRecord};
+use crate::services::Manager;
+use crate::services::definition::Whereabouts;
+use crate::step::{SiteProblem, Step};
+use crate::waiting::{Waiting, wait_for};
+use crate::{private_file, services, tunnel};
+
+/// Repairs all recorded sites at once, and waits for them to connect to the master at `location`.
+/// Returns a step for each site that was started or is not ready.
+pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> {
+    let (records, (sender, answers)) = (SiteRecord::all()?, std::sync::mpsc::channel());
+    if records.is_empty() || site_keys::selected().is_some() {
+        return Ok(Vec::new());
+    }
+    let federation = user_credentials(None)?.federation().to_owned();
+    let mut results = BTreeMap::new();
+    for (site, record) in records {
+        let (replicas, masters) = token_addresses(location, &record.addresses)?;
+        let (addresses, sender) = (
+            CurrentAddresses {
+                federation: federation.clone(),
+                replicas,
+                masters,
+            },
+            sender.clone(),
+        );
+        results.insert(site.clone(), Err("ssh does not answer".to_owned()));
+        thread::spawn(move || {
+            let result = repair(&site, record, addresses).map_err(|error| error.to_string());
+            sender.send((site, result)).ok();
+        });
+    }
+    drop(sender);
+    let _waiting = Waiting::for_event("the other sites");
+    results.extend(std::iter::from_fn(|| {
+        answers.recv_timeout(SESSION_TIMEOUT).ok()
+    }));
+    let connected = wait_for_links(location, &results);
+    let describe = |(site, result): (String, Result<Repaired, String>)| {
+        let problem = match (result, connected.contains(&site)) {
+            (Ok(Repaired::Started), true) => return Some(Step::SiteStarted(site)),
+            (Ok(Repaired::WasRunning | Repaired::Down) | Err(_), true) => return None,
+            (Ok(Repaired::Down), false) => SiteProblem::Down,
+            (Ok(Repaired::Stopped), _) => SiteProblem::Stopped,
+            (Ok(Repaired::WasRunning | Repaired::Started), false) => SiteProblem::NotConnected,
+            (Err(reason), false) => SiteProblem::NotRepaired(reason),
+        };
+        Some(Step::SiteNotReady { site, problem })
+    };
+    Ok(results.into_iter().filter_map(describe).collect())
+}
+
+fn repair(
+    site: &str,
+    mut record: SiteRecord,
+    addresses: CurrentAddresses,
+) -> Result<Repaired, CommandError> {
+    let host = record.ssh.clone().unwrap_or_default();
+    let ssh = match tunnel::find(site) {
+        Some(service) => {
+            tunnel::wait_until_open(&service)?;
+            Ssh::shared(&host)?
+        }
+        None => Ssh::plain(&host),
+    };
+    if record.needs_login && !ssh.is_logged_in() {
+        return Err(SiteError::Failed(format!("{host} needs you to log in")).into());
+    }
+    let session = Session::open_unattended(&ssh, site);
+    if let Err(SiteError::LoginRejected(_)) = session {
+        record.needs_login = true;
+        private_file::write(&SiteRecord::path(site)?, &record)?;
+    }
+    Ok(session?.ask(&Request::Repair(addresses))?)
+}
+
+/// Returns the sites that have reached the master, once no further site is expected.
+fn wait_for_links(
+    location: &MasterLocation,
+    results: &BTreeMap<String, Result<Repaired, String>>,
+) -> BTreeSet<String> {
+    let (clock, mut connected) = (Clock::start(), BTreeSet::new());
+    let patience_ends = clock.now() + RECONNECT_TIME;
+    wait_for("the sites to connect to the master", LINK_TIMEOUT, || {
+        let status = primary::status(location)?;
+        connected = BTreeSet::from_iter(status.sites.iter().map(|site| site.peer.site.clone()));
+        for note in status.notes.iter().filter_map(|note| note.typed()) {
+            if let NoteKind::ExcludedBySites { sites, .. } = &note.kind {
+                connected.extend(sites.iter().cloned());
+            }
+        }
+        let is_expected = |result: &Result<Repaired, String>| {
+            result
+                .as_ref()
+                .map_or(clock.now() < patience_ends, |state| {
+                    matches!(state, Repaired::WasRunning | Repaired::Started)
+                })
+        };
+        results
+            .iter()
+            .all(|(site, result)| connected.contains(site) || !is_expected(result))
+            .then_some(())
+    });
+    connected
+}
+
+/// Tells this site the federation's addresses, and starts its services.
+pub(super) fn at_site(site: &Site, current: &CurrentAddresses) -> Result<Repaired, CommandError> {
+    super::keys::check_federation(site, &current.federation)?;
+    if let Some(host) = joined::host(None).filter(|host| {
+        host.route().is_none() && host.credentials.federation() == current.federation
+    }) {
+        let (known, all) = (
+            [host.address_texts(), host.replicas()].concat(),
+            [current.replicas.clone(), current.masters.clone()].concat(),
+        );
+        // One known address is enough to learn the others.
+        if !all
+            .iter()
+            .any(|address| known.contains(address) || is_loopback(address))
+            && !all.is_empty()
+        {
+            host.add_addresses(&all, &current.replicas)?;
+            Daemon::foreman(site)?
+                .installed
+                .iter()
+                .try_for_each(services::end_process)?;
+        }
+    }
+    start_services(site)
+}
+
+/// Starts the site's installed services that do not run, with their stored settings.
+pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
+    let foreman = Daemon::foreman(site)?.on_this_host()?;
+    let is_down = foreman.installed.is_none();
+    let mut launches = Vec::new();
+    for daemon in [Daemon::catalog()?, foreman]
+        .into_iter()
+        .chain(Daemon::standbys()?)
+    {
+        if let Some(service) = &daemon.installed
+            && service.whereabouts()? == Whereabouts::Stopped
+        {
+            launches.push(Manager::lasting().install(service)?);
+        }
+    }
+    for launch in &mut launches {
+        launch.wait_until_ready()?;
+    }
+    Ok(if is_down {
+        Repaired::Down
+    } else if StopOrder::read(&site.state_dir).is_some() {
+        Repaired::Stopped
+    } else if launches.is_empty() {
+        Repaired::WasRunning
+    } else {
+        Repaired::Started
+    })
+}
+
+const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
+const LINK_TIMEOUT: Span = Span::secs(30);
+/// The time in which a running foreman finds a master that has just started.
+const RECONNECT_TIME: Span = Span::secs(8);

@@ -1,0 +1,194 @@
+//! Replaces the first host of a federation.
+//!
+//! `muster key backup` saves a [`Deployment`] with the key, and `muster key restore` writes its site
+//! records. The first `muster up` of each project then finishes the replacement.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use muster_frontend::connect::find_master::MasterLocation;
+use muster_frontend::connect::joined;
+use muster_frontend::records::dirs;
+use muster_node::daemon::StoppedMaster;
+use muster_proto::Peer;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::peer::is_name;
+use muster_proto::wire::copies::CopyRequest;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::KnownReplicas;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::daemon::{Daemon, start_catalog};
+use crate::cluster::primary;
+use crate::notice::{Notice, notify};
+use crate::remote_site::redundancy::Replicas;
+use crate::remote_site::{SiteError, SiteRecord};
+use crate::services::Manager;
+use crate::step::Step;
+use crate::{private_file, services, tunnel};
+
+/// What a new first host needs besides the key.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Deployment {
+    pub sites: BTreeMap<String, SiteRecord>,
+    /// The sites that have a tunnel.
+    tunnels: BTreeSet<String>,
+    /// The addresses of the other replicas, if they have a majority without this host.
+    replicas: Vec<String>,
+    own_replica: Option<Peer>,
+    /// The projects whose masters are services. After a restore, those that are not up yet.
+    projects: Vec<String>,
+}
+
+impl Deployment {
+    /// Describes the federation of this account.
+    pub fn current() -> Result<Deployment, CommandError> {
+        let (sites, catalog_dir) = (SiteRecord::all()?, Daemon::catalog()?.state_dir);
+        let own_replica = if catalog_dir.exists() {
+            Credentials::load(&catalog_dir)?.map(|own| own.peer().clone())
+        } else {
+            None
+        };
+        let all =
+            Replicas::read(&catalog_location()).inspect_err(|_| notify(&Notice::CatalogNotSaved));
+        let (own, others): (Vec<_>, Vec<_>) = all
+            .iter()
+            .flat_map(Replicas::voters)
+            .partition(|(member, _)| Some(&member.peer) == own_replica.as_ref());
+        let replicas = if others.len() > own.len() {
+            others
+                .iter()
+                .flat_map(|(member, _)| member.addresses.clone())
+                .collect()
+        } else {
+            Vec::new()
+        };
+        Ok(Deployment {
+            tunnels: sites
+                .keys()
+                .filter(|site| tunnel::find(site).is_some())
+                .cloned()
+                .collect(),
+            sites,
+            replicas,
+            own_replica,
+            projects: services::projects()?,
+        })
+    }
+
+    /// Writes the records that this account lacks. It starts nothing.
+    pub fn restore(mut self) -> Result<(), CommandError> {
+        for (site, record) in &self.sites {
+            let (path, host) = (
+                SiteRecord::path(site)?,
+                record.ssh.as_deref().unwrap_or_default(),
+            );
+            if path.exists() || !is_name(site) || host.starts_with('-') {
+                continue;
+            }
+            if self.tunnels.contains(site) {
+                tunnel::to_site(
+                    site,
+                    host,
+                    &MasterLocation {
+                        project: record.project.clone(),
+                        ..MasterLocation::default()
+                    },
+                )?
+                .save()?;
+            }
+            private_file::write(
+                &path,
+                &SiteRecord {
+                    needs_login: false,
+                    ..record.clone()
+                },
+            )?;
+        }
+        if joined::catalog(None).is_none() && !self.replicas.is_empty() {
+            KnownReplicas::write(&dirs::keys()?, &self.replicas)?;
+        } else {
+            self.own_replica = None;
+        }
+        let masters = dirs::state()?.join("masters");
+        self.projects
+            .retain(|project| !masters.join(project).exists());
+        if !self.projects.is_empty() {
+            private_file::write(&pending_file()?, &self)?;
+        }
+        Ok(())
+    }
+}
+
+/// Takes the place of the lost host, if this is the first `muster up` of a project after a restore.
+pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError> {
+    let pending = private_file::read::<Deployment>(&pending_file()?)?;
+    let Some(mut pending) =
+        pending.filter(|pending| pending.projects.iter().any(|name| name == project))
+    else {
+        return Ok(Vec::new());
+    };
+    let mut steps = Vec::new();
+    if let Some(lost) = pending.own_replica.take() {
+        let replicas = Replicas::read(&catalog_location())?;
+        if replicas
+            .voters()
+            .any(|(member, answers)| member.peer == lost && !answers)
+        {
+            replicas.remove_where(|peer| *peer == lost, &catalog_location())?;
+        }
+        steps = start_catalog(manager)?;
+    }
+    adopt_project(manager, project)?;
+    pending.projects.retain(|name| name != project);
+    private_file::write(&pending_file()?, &pending)?;
+    Ok(steps)
+}
+
+/// Copies the project from the standby that has taken over, or else takes over with a restored
+/// backup. Afterwards the master can start without an option.
+fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
+    let (master, location) = (
+        Daemon::master(project)?.on_this_host()?,
+        primary::of_project(project),
+    );
+    let start = |option| master.start(manager, &["master", "--project", project, option]);
+    if master.installed.is_some()
+        && !master.has_argument("--standby")
+        && !master.has_argument("--take-over")
+    {
+        return Ok(());
+    }
+    if !master.is_primary() && primary::status(&location).is_some() {
+        start("--standby")?;
+        for key in Credentials::load(&master.state_dir)?
+            .iter()
+            .flat_map(Credentials::keys)
+        {
+            primary::request(&location, &CopyRequest::AllowStandby(key))?;
+        }
+        if !primary::wait_for_standby(&location) {
+            return Err(SiteError::Failed(format!("this host has not copied {project} yet; repeat this command when `muster status` shows the standby in sync")).into());
+        }
+    } else if master.state_dir.join("journal").exists()
+        && !StoppedMaster::is_paired(&master.state_dir)
+    {
+        start("--take-over")?;
+        // The master has recorded the take-over when it answers.
+        primary::status(&location);
+    }
+    Daemon::master(project)?.uninstall()
+}
+
+fn catalog_location() -> MasterLocation {
+    let catalog = muster_frontend::queue::catalog_addresses(None);
+    MasterLocation {
+        catalog: (!catalog.is_empty()).then_some(catalog),
+        ..MasterLocation::default()
+    }
+}
+
+fn pending_file() -> Result<PathBuf, dirs::NoHome> {
+    Ok(dirs::state()?.join("restored-deployment.json"))
+}

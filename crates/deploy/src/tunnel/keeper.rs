@@ -1,0 +1,305 @@
+//! The service that keeps the ssh session of a tunnel running.
+//!
+//! It reconnects after network failures. After a rejected login it makes no further attempt, not even
+//! after a reboot, until the user has logged in again. So it cannot lock an account.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use clap::{Args, ValueEnum};
+use muster_frontend::FileError;
+use muster_frontend::connect::find_master::MasterLocation;
+use muster_node::daemon::service_dir;
+use muster_node::runtime::runtime;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::escape::escape_control;
+use serde::{Deserialize, Serialize};
+
+use super::entrance::Entrance;
+use super::far_end::Start;
+use super::mux::Pipes;
+use super::resolver::{Resolver, Source};
+use super::{PERSON_PREFIX, SITE_PREFIX, legacy, person};
+use crate::private_file;
+use crate::remote_site::protocol::{self, Hello};
+use crate::remote_site::ssh::{Forward, Ssh, SshFailure};
+use crate::remote_site::{SiteRecord, install};
+use crate::services::definition;
+use crate::services::definition::ServiceDefinition;
+
+/// Keep an ssh tunnel running
+#[derive(Args, Debug)]
+pub struct TunnelArgs {
+    name: String,
+    host: String,
+    #[arg(long, value_enum, default_value = "port-forward")]
+    kind: TunnelKind,
+    #[arg(long)]
+    project: Option<String>,
+    #[arg(long)]
+    master: Option<String>,
+    #[arg(long, env = "MUSTER_KEYS")]
+    keys: Option<PathBuf>,
+    #[arg(long, value_delimiter = ',', env = "MUSTER_CATALOG")]
+    catalog: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum TunnelKind {
+    Site,
+    Person,
+    /// A tunnel that release 0.5 has set up
+    PortForward,
+}
+
+/// What a tunnel's service writes into its directory.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct TunnelState {
+    pub is_open: bool,
+    /// Whether a command is setting the site up, so that the first connection must not start services.
+    pub is_being_set_up: bool,
+    /// The message of the last failure.
+    pub reason: Option<String>,
+    /// The attempts in a row that may have counted as failed logins.
+    pub failed_logins: u32,
+    /// Whether the host's sshd forbids forwarding.
+    pub is_forbidden: bool,
+    /// The open forward of a tunnel of release 0.5. It outlives its `ssh` in a shared connection.
+    pub forward: Option<String>,
+}
+
+impl TunnelState {
+    pub fn of(service: &ServiceDefinition) -> TunnelState {
+        private_file::read(&service.log().with_file_name(STATE_FILE))
+            .ok()
+            .flatten()
+            .unwrap_or_default()
+    }
+
+    pub fn save(&self, service: &ServiceDefinition) -> Result<(), FileError> {
+        private_file::write(&service.log().with_file_name(STATE_FILE), self)
+    }
+
+    pub fn needs_login(&self) -> bool {
+        self.failed_logins >= FAILED_LOGINS_MAX
+    }
+
+    /// Keeps only what limits further attempts.
+    pub fn for_restart(self) -> TunnelState {
+        let reason = if self.needs_login() || self.is_forbidden {
+            self.reason
+        } else {
+            None
+        };
+        TunnelState {
+            reason,
+            is_open: false,
+            is_being_set_up: false,
+            forward: None,
+            ..self
+        }
+    }
+
+    pub fn cancel_forward(&mut self, ssh: &Ssh) {
+        if let Some(forward) = self.forward.take() {
+            ssh.control(&["cancel", "-R", &forward]);
+        }
+    }
+}
+
+/// Runs the service. Its `ssh` exits with it, because the far end's standard input closes.
+pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
+    let prefix = if args.kind == TunnelKind::Person {
+        PERSON_PREFIX
+    } else {
+        SITE_PREFIX
+    };
+    let service = definition::open(&format!("{prefix}{}", args.name), None)?;
+    let state = TunnelState {
+        is_open: false,
+        ..TunnelState::of(&service)
+    };
+    let mut keeper = Keeper {
+        args,
+        ssh: Ssh::shared(&args.host)?,
+        service,
+        state,
+    };
+    keeper.state.cancel_forward(&keeper.ssh);
+    service_dir::announce(&args.host);
+    let mut pause = PAUSE_MIN;
+    loop {
+        // A shared connection that works needs no login.
+        if !keeper.state.is_forbidden
+            && (!keeper.state.needs_login() || keeper.ssh.is_logged_in())
+            && keeper.connect()?
+        {
+            pause = PAUSE_MIN;
+        }
+        thread::park_timeout(pause);
+        pause = (2 * pause).min(PAUSE_MAX);
+    }
+}
+
+struct Keeper<'a> {
+    args: &'a TunnelArgs,
+    ssh: Ssh,
+    service: ServiceDefinition,
+    state: TunnelState,
+}
+
+impl Keeper<'_> {
+    /// Runs `ssh` until it exits. Returns whether the tunnel was open.
+    fn connect(&mut self) -> Result<bool, CommandError> {
+        // No attempt is made unless its failure could be recorded.
+        self.state.save(&self.service)?;
+        self.ssh.variables = definition::open(self.service.name(), None)?.login_variables();
+        let messages = self.service.log().with_file_name("ssh-messages");
+        let ended = runtime()?.block_on(self.run_session(&messages));
+        let was_open = std::mem::take(&mut self.state.is_open);
+        self.state.cancel_forward(&self.ssh);
+        let messages =
+            String::from_utf8_lossy(&fs::read(messages).unwrap_or_default()).into_owned();
+        let (failure, reason) = SshFailure::of(&messages);
+        self.state.reason = Some(match ended {
+            Err(error) if !was_open => error.to_string(),
+            Ok(()) | Err(_) => escape_control(reason.trim()),
+        });
+        match failure {
+            SshFailure::Unknown if !was_open && !self.state.is_forbidden => {
+                self.state.failed_logins += 1
+            }
+            SshFailure::Login if !was_open => self.state.failed_logins = FAILED_LOGINS_MAX,
+            SshFailure::Network | SshFailure::Login | SshFailure::Unknown => {}
+        }
+        self.record()?;
+        Ok(was_open)
+    }
+
+    async fn run_session(&mut self, messages: &Path) -> io::Result<()> {
+        let (name, mut proxy) = (&self.args.name, None);
+        let words = match self.args.kind {
+            TunnelKind::Site => install::agent_command(&[name, "--tunnel"]),
+            TunnelKind::Person => install::relay_command(),
+            TunnelKind::PortForward => {
+                let forward = Forward::from_any_port(proxy.insert(Entrance::bind().await?).port);
+                self.state.forward = Some(forward.to_string());
+                install::agent_command(&[name, &format!("--tunnel-port={}", forward.far_port)])
+            }
+        };
+        let mut command = self.ssh.unattended(self.state.forward.as_deref(), &words)?;
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(File::create(messages)?)
+            .spawn()?;
+        let served = self.serve(&mut child, proxy).await;
+        child.wait()?;
+        served
+    }
+
+    async fn serve(&mut self, child: &mut Child, proxy: Option<Entrance>) -> io::Result<()> {
+        let (mut output, mut input) = child
+            .stdin
+            .take()
+            .zip(child.stdout.take())
+            .expect("both are piped");
+        let Some(hello) = protocol::receive_unbuffered::<Hello>(&mut input) else {
+            return Ok(());
+        };
+        if let Some(proxy) = proxy {
+            let resolver = self.site_resolver();
+            self.mark_open()?;
+            let ended = muster_transport::tasks::spawn_blocking(move || {
+                io::copy(&mut input, &mut io::sink())
+            });
+            tokio::select! {
+                _ = ended => {}
+                () = proxy.serve(|client| legacy::serve(Arc::clone(&resolver), client)) => {}
+            }
+            return Ok(());
+        }
+        let is_for_person = self.args.kind == TunnelKind::Person;
+        self.state.is_forbidden = if is_for_person {
+            self.ssh.forbids_local_forwarding(hello.probe_port)?
+        } else {
+            self.ssh.forbids_remote_forwarding()?
+        };
+        if self.state.is_forbidden {
+            return Err(io::Error::other(
+                "its sshd forbids port forwarding. Muster takes that as the centre's policy against tunnels; ask its administrators",
+            ));
+        }
+        protocol::send(
+            &mut output,
+            &Start {
+                repairs_site: !self.state.is_being_set_up,
+            },
+        )?;
+        let pipes = Pipes {
+            input: input.into(),
+            output: output.into(),
+        };
+        if let (true, Some(keys)) = (is_for_person, &self.args.keys) {
+            let entrance = Entrance::for_keys(keys).await?;
+            self.mark_open()?;
+            return person::serve(pipes, &entrance, keys).await;
+        }
+        let resolver = self.site_resolver();
+        self.mark_open()?;
+        pipes
+            .accept_streams(|stream| Arc::clone(&resolver).serve(stream))
+            .await
+    }
+
+    fn site_resolver(&self) -> Arc<Resolver> {
+        let args = self.args;
+        let catalog = Vec::from_iter(
+            args.catalog
+                .iter()
+                .filter(|address| !address.is_empty())
+                .cloned(),
+        );
+        let location = MasterLocation {
+            project: args.project.clone(),
+            address: args.master.clone(),
+            catalog: (!catalog.is_empty()).then_some(catalog),
+            keys: args.keys.clone(),
+            includes_runs: false,
+        };
+        Resolver::new(Source::FirstHost {
+            location,
+            addresses: SiteRecord::read(&args.name).unwrap_or_default().addresses,
+        })
+    }
+
+    fn mark_open(&mut self) -> io::Result<()> {
+        self.state = TunnelState {
+            is_open: true,
+            forward: self.state.forward.take(),
+            ..TunnelState::default()
+        };
+        self.record().map_err(io::Error::other)
+    }
+
+    /// Saves the state, and adds a line to the service's log.
+    fn record(&self) -> Result<(), FileError> {
+        eprintln!(
+            "{} {}",
+            jiff::ZonedDateTime::now().strftime("%Y-%m-%d %H:%M"),
+            self.state.reason.as_deref().unwrap_or("the tunnel is open")
+        );
+        self.state.save(&self.service)
+    }
+}
+
+const STATE_FILE: &str = "tunnel.json";
+/// One rejection counts as this many. Centres lock accounts after three failures at the earliest.
+const FAILED_LOGINS_MAX: u32 = 2;
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_MAX: Duration = Duration::from_secs(30);

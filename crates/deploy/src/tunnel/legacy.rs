@@ -1,0 +1,51 @@
+//! The tunnels of release 0.5, which work until `muster site add` is repeated.
+//!
+//! Such a site sends an HTTP `CONNECT` request with an address to a port that `ssh -R` forwards.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_frontend::records::{dirs, site_keys};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use super::resolver::Resolver;
+
+/// Lets this process use the port forward that ends at this account, if there is one.
+pub fn use_port_forward() {
+    if let (Ok(path), None) = (port_file(), site_keys::selected()) {
+        muster_transport::endpoint::set_ssh_tunnel_file(path);
+    }
+}
+
+/// Returns the file at a site that holds the forwarded port.
+pub fn port_file() -> Result<PathBuf, dirs::NoHome> {
+    Ok(dirs::state()?.join("tunnel-port"))
+}
+
+/// Answers a request, and then carries the connection. If a host name is refused, the site sends
+/// the address instead.
+pub async fn serve(resolver: Arc<Resolver>, mut client: TcpStream) -> io::Result<()> {
+    let mut request = Vec::new();
+    while !request.ends_with(b"\r\n\r\n") && request.len() < REQUEST_BYTES_MAX {
+        request.push(timeout(READ_TIMEOUT, client.read_u8()).await??);
+    }
+    let address = String::from_utf8_lossy(&request)
+        .strip_prefix("CONNECT ")
+        .and_then(|rest| rest.split(' ').next()?.parse().ok());
+    if let Some(address) = address
+        && let Some(daemon) = resolver.connect_by_address(address).await
+    {
+        client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await?;
+        return super::mux::splice(client, daemon).await;
+    }
+    client
+        .write_all(b"HTTP/1.1 403 No master or replica has this address\r\n\r\n")
+        .await
+}
+
+const REQUEST_BYTES_MAX: usize = 1_024;
+const READ_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,123 @@
+//! Multiplexes connections over the two pipes of an ssh session, with yamux.
+
+use std::future::poll_fn;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::task::Poll;
+
+use muster_transport::tasks::Tasks;
+use tokio::io::{AsyncRead, AsyncWrite, BufWriter, copy_bidirectional_with_sizes};
+use tokio::net::TcpStream;
+use tokio::net::unix::pipe;
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
+
+/// One connection within the session.
+pub type Stream = Compat<yamux::Stream>;
+
+/// The pipes to the other end. Their first lines have already been read.
+pub struct Pipes {
+    pub input: OwnedFd,
+    pub output: OwnedFd,
+}
+
+/// Opens streams while [`Pipes::open_streams`] runs.
+#[derive(Clone)]
+pub struct Opener(mpsc::Sender<oneshot::Sender<Stream>>);
+
+pub struct OpenRequests(mpsc::Receiver<oneshot::Sender<Stream>>);
+
+impl Opener {
+    pub fn new() -> (Opener, OpenRequests) {
+        let (sender, receiver) = mpsc::channel(16);
+        (Opener(sender), OpenRequests(receiver))
+    }
+
+    pub async fn open(&self) -> io::Result<Stream> {
+        let (sender, stream) = oneshot::channel();
+        // If the session has ended, `sender` is dropped, and the next line fails.
+        self.0.send(sender).await.ok();
+        stream.await.map_err(|_| io::ErrorKind::NotConnected.into())
+    }
+}
+
+impl Pipes {
+    /// Runs the end that opens streams, until the session ends.
+    pub async fn open_streams(self, mut requests: OpenRequests) -> io::Result<()> {
+        let (mut connection, mut waiting) = (self.connect(yamux::Mode::Client)?, None);
+        let ended = poll_fn(|context| {
+            loop {
+                if waiting.is_none()
+                    && let Poll::Ready(request) = requests.0.poll_recv(context)
+                {
+                    waiting = request;
+                }
+                let Some(sender) = waiting.take() else { break };
+                match connection.poll_new_outbound(context)? {
+                    Poll::Ready(stream) => drop(sender.send(stream.compat())),
+                    Poll::Pending => {
+                        waiting = Some(sender);
+                        break;
+                    }
+                }
+            }
+            // This call also moves the data of all streams. The other end opens no streams.
+            connection.poll_next_inbound(context).map(Option::transpose)
+        });
+        ended.await.map(drop).map_err(io::Error::other)
+    }
+
+    /// Runs `serve` for each stream that the other end opens, until the session ends.
+    pub async fn accept_streams<F>(self, serve: impl Fn(Stream) -> F) -> io::Result<()>
+    where
+        F: Future<Output = io::Result<()>> + Send + 'static,
+    {
+        let (mut connection, mut tasks) = (self.connect(yamux::Mode::Server)?, Tasks::new());
+        while let Some(stream) = poll_fn(|context| connection.poll_next_inbound(context)).await {
+            let served = serve(stream.map_err(io::Error::other)?.compat());
+            // The process that has connected notices a failure, and connects again.
+            tasks.spawn("tunnelled connection", async { drop(served.await) });
+        }
+        Ok(())
+    }
+
+    fn connect(
+        self,
+        mode: yamux::Mode,
+    ) -> io::Result<yamux::Connection<Compat<impl AsyncRead + AsyncWrite + Unpin>>> {
+        for descriptor in [&self.input, &self.output] {
+            rustix::io::ioctl_fionbio(descriptor, true)?;
+            // This saves context switches. It fails if sshd uses a socket pair, which works as well.
+            rustix::pipe::fcntl_setpipe_size(descriptor, PIPE_BYTES).ok();
+        }
+        let (input, output) = (
+            pipe::Receiver::from_owned_fd_unchecked(self.input)?,
+            pipe::Sender::from_owned_fd_unchecked(self.output)?,
+        );
+        let mut config = yamux::Config::default();
+        config
+            .set_max_num_streams(STREAMS_MAX)
+            .set_split_send_size(BUFFER_BYTES);
+        Ok(yamux::Connection::new(
+            tokio::io::join(input, BufWriter::new(output)).compat(),
+            config,
+            mode,
+        ))
+    }
+}
+
+/// Copies in both directions until both have ended.
+pub async fn splice(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    mut socket: TcpStream,
+) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    copy_bidirectional_with_sizes(&mut stream, &mut socket, BUFFER_BYTES, BUFFER_BYTES)
+        .await
+        .map(drop)
+}
+
+/// More streams would end the session. The entrance admits far fewer.
+const STREAMS_MAX: usize = 2_048;
+const BUFFER_BYTES: usize = 128 << 10;
+const PIPE_BYTES: usize = 1 << 20;

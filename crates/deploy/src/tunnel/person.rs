@@ -1,0 +1,219 @@
+//! The tunnel of a person who has joined with `muster join --ssh`.
+//!
+//! The first command that needs the tunnel logs in and starts its service. Neither systemd nor cron
+//! knows that service, so nothing logs in after a reboot until the person runs a command.
+
+use std::fs::File;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{env, io};
+
+use muster_frontend::FileError;
+use muster_frontend::connect::joined;
+use muster_node::daemon::DaemonError;
+use muster_node::runtime::runtime;
+use muster_proto::diagnostic::CommandError;
+use muster_transport::keys::JoinedHost;
+use muster_transport::route;
+use muster_transport::route::{RouteLogin, RouteRequest, RouteSettings, SshRoute};
+use muster_transport::tasks::Tasks;
+use tokio::net::{TcpListener, TcpStream};
+
+use super::entrance::Entrance;
+use super::keeper::TunnelState;
+use super::mux::{Opener, Pipes, splice};
+use super::resolver::{Resolver, Source};
+use crate::remote_site::ssh::Ssh;
+use crate::remote_site::{SiteError, install};
+use crate::services::Manager;
+use crate::services::definition::ServiceDefinition;
+use crate::{private_file, services};
+
+/// Runs `join` through a tunnel to `host`, or directly. If it succeeds, later commands with these
+/// keys take the same route. `invitation` has the addresses of the token.
+pub fn join_through(
+    keys: &Path,
+    host: Option<&str>,
+    invitation: &[String],
+    join: impl FnOnce() -> Result<JoinedHost, CommandError>,
+) -> Result<JoinedHost, CommandError> {
+    let earlier = route::read_settings(keys);
+    if host.is_none()
+        && earlier
+            .as_ref()
+            .is_none_or(|settings| settings.login.is_none())
+    {
+        return join();
+    }
+    let program = env::current_exe().map_err(DaemonError::System)?;
+    let settings = |invitation: &[String], projects| {
+        host.map(|host| RouteSettings {
+            projects,
+            login: Some(RouteLogin {
+                host: host.to_owned(),
+                program: program.clone(),
+                invitation: invitation.to_vec(),
+            }),
+        })
+    };
+    let attempt = || {
+        save(keys, settings(invitation, Vec::new()))?;
+        if let Some(host) = host {
+            log_in(keys, host)?;
+        }
+        let port: Option<u16> = private_file::read(&route::port_file(keys))?;
+        let joined = join()?;
+        // The join may have moved the earlier contents of the directory aside.
+        port.map(|port| private_file::write(&route::port_file(keys), &port))
+            .transpose()?;
+        save(keys, settings(&[], Vec::new()))?;
+        save(keys, settings(&[], joined::projects(Some(keys))))?;
+        Ok(joined)
+    };
+    let joined = attempt();
+    if joined.is_err() {
+        save(keys, earlier)?;
+    }
+    if (joined.is_err() || host.is_none())
+        && let Some(service) = services::find_here(&service_name(keys))?
+    {
+        super::remove(&service)?;
+    }
+    joined
+}
+
+/// Opens the tunnel for a command.  A rejected login is not repeated.
+pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
+    let Some(route) = SshRoute::of(keys) else {
+        return Ok(());
+    };
+    let Some(RouteLogin { host, .. }) = &route.settings.login else {
+        return Ok(());
+    };
+    // Commands that start together share one login. Some file systems have no locks.
+    let lock =
+        File::create(keys.join("route-lock")).map_err(|source| FileError::new(keys, source))?;
+    lock.lock().ok();
+    if runtime()?.block_on(route.ask(&RouteRequest::Ping)).is_ok() {
+        return Ok(());
+    }
+    let (service, can_ask) = (
+        service(keys, host)?,
+        File::open("/dev/tty").is_ok()
+            || env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value != "never"),
+    );
+    let state = TunnelState::of(&service);
+    let is_rejected = keys.join(REJECTED_FILE).exists();
+    let opened = if can_ask && !is_rejected || Ssh::shared(host)?.is_logged_in() {
+        log_in(keys, host)
+    } else if is_rejected {
+        Err(SiteError::Failed(format!("the last login at {host} was rejected")).into())
+    } else {
+        super::restart(Manager::None, &service, &state.for_restart())
+            .and_then(|()| Ok(super::wait_until_open(&service).map(drop)?))
+    };
+    opened.map_err(|error| {
+        SiteError::Failed(format!(
+            "{error}. To log in again, run `muster join --ssh {host}` and give an empty token"
+        ))
+        .into()
+    })
+}
+
+/// Logs in, which may ask for a password, and opens the tunnel.
+fn log_in(keys: &Path, host: &str) -> Result<(), CommandError> {
+    if let Err(error) = install::relay(&Ssh::shared(host)?) {
+        if matches!(error, SiteError::LoginRejected(_)) {
+            private_file::write(&keys.join(REJECTED_FILE), &true)?;
+        }
+        return Err(error.into());
+    }
+    private_file::remove(&keys.join(REJECTED_FILE))?;
+    let service = service(keys, host)?;
+    super::restart(Manager::None, &service, &TunnelState::default())?;
+    super::wait_until_open(&service)?;
+    Ok(())
+}
+
+fn save(keys: &Path, settings: Option<RouteSettings>) -> Result<(), FileError> {
+    let path = route::settings_file(keys);
+    match settings {
+        Some(settings) => private_file::write(&path, &settings),
+        None => private_file::remove(&path),
+    }
+}
+
+fn service(keys: &Path, host: &str) -> Result<ServiceDefinition, CommandError> {
+    let (name, keys) = (
+        service_name(keys),
+        std::path::absolute(keys).map_err(DaemonError::System)?,
+    );
+    let words = [
+        "__site",
+        "tunnel",
+        &name[super::PERSON_PREFIX.len()..],
+        host,
+        "--kind=person",
+        "--keys",
+        &keys.to_string_lossy(),
+    ]
+    .map(str::to_owned);
+    Ok(ServiceDefinition::new(&name, &words)?.without_directory())
+}
+
+/// Each key directory has its own service on each host.
+fn service_name(keys: &Path) -> String {
+    let file = std::path::absolute(route::port_file(keys)).unwrap_or_default();
+    format!(
+        "{}{:.8}",
+        super::PERSON_PREFIX,
+        blake3::hash(file.as_os_str().as_encoded_bytes()).to_hex()
+    )
+}
+
+/// Serves the person's commands until the session ends.
+pub(super) async fn serve(pipes: Pipes, entrance: &Entrance, keys: &Path) -> io::Result<()> {
+    let (opener, requests) = Opener::new();
+    *session() = Some((opener, Tasks::new()));
+    route::set_relay(|address| Box::pin(connect_through_relay(address)));
+    let resolver = Resolver::new(Source::Person(keys.to_owned()));
+    tokio::select! {
+        ended = pipes.open_streams(requests) => ended,
+        () = entrance.serve(|socket| Arc::clone(&resolver).serve(socket)) => Ok(()),
+    }
+}
+
+/// Returns a socket that leads to `address` from the relay. The transport needs a real TCP socket.
+async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
+    let opener = session()
+        .as_ref()
+        .map(|(opener, _)| opener.clone())
+        .ok_or(io::ErrorKind::NotConnected)?;
+    let mut stream = opener.open().await?;
+    route::write_line(&mut stream, &address).await?;
+    route::read_line::<()>(&mut stream).await?;
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let outer = TcpStream::connect(listener.local_addr()?).await?;
+    let (inner, peer) = listener.accept().await?;
+    if peer != outer.local_addr()? {
+        return Err(io::Error::other(
+            "another process has connected to the socket pair",
+        ));
+    }
+    if let Some((_, tasks)) = &mut *session() {
+        tasks.spawn("relayed connection", async {
+            drop(splice(stream, inner).await)
+        });
+    }
+    Ok(outer)
+}
+
+/// Returns the current ssh session of this process, and the tasks of its connections.
+fn session() -> MutexGuard<'static, Option<(Opener, Tasks)>> {
+    static SESSION: Mutex<Option<(Opener, Tasks)>> = Mutex::new(None);
+    SESSION.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// This file in the key directory keeps a script from repeating a rejected login with each command.
+const REJECTED_FILE: &str = "route-rejected";

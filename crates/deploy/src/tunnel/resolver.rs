@@ -1,0 +1,393 @@
+//! Finds the daemon for a destination, and connects to it.
+//!
+//! Addresses come from the catalog, from the daemons of this host, and from options or invitations,
+//! in that order. The catalog is watched in the background, so no connection waits for it. An
+//! address is used only after the right daemon of this federation has answered there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_frontend::connect::find_master::{MasterLocation, find_on_this_host, projects_here};
+use muster_frontend::connect::joined;
+use muster_frontend::user_credentials;
+use muster_node::catalog::CatalogClient;
+use muster_node::catalog::addresses::{near_address, resolve};
+use muster_node::catalog::watch::{KnownItems, watch_items};
+use muster_proto::catalog::{KeyKind, Value};
+use muster_proto::{Peer, Role, Span, Time};
+use muster_transport::certificates::peer_at;
+use muster_transport::clock::Clock;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::KnownReplicas;
+use muster_transport::route;
+use muster_transport::route::{Destination, RouteReply, RouteRequest};
+use muster_transport::tasks::Tasks;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::mux::splice;
+use crate::cluster::catalog_addresses::replicas_of;
+use crate::cluster::daemon::Daemon;
+
+pub struct Resolver {
+    source: Source,
+    clock: Clock,
+    state: Mutex<ResolverState>,
+}
+
+/// Where a resolver runs.
+pub enum Source {
+    /// On the first host, for a site. `addresses` are the values of `site add --address`.
+    FirstHost {
+        location: MasterLocation,
+        addresses: Vec<String>,
+    },
+    /// On the computer of a person with this key directory. Addresses are relative to the relay.
+    Person(PathBuf),
+}
+
+#[derive(Default)]
+struct ResolverState {
+    catalog: Option<CatalogWatch>,
+    /// The daemons that have answered, and when.
+    identified: BTreeMap<SocketAddr, (Peer, Time)>,
+    /// Addresses whose last attempt has failed. They are tried last.
+    failed: BTreeSet<SocketAddr>,
+}
+
+struct CatalogWatch {
+    replicas: Vec<String>,
+    since: Time,
+    projects: watch::Receiver<KnownItems>,
+    members: watch::Receiver<KnownItems>,
+    _tasks: Tasks,
+}
+
+impl Resolver {
+    pub fn new(source: Source) -> Arc<Resolver> {
+        Arc::new(Resolver {
+            source,
+            clock: Clock::start(),
+            state: Mutex::default(),
+        })
+    }
+
+    /// Answers the request at the start of a connection, and then carries the connection.
+    pub async fn serve(
+        self: Arc<Self>,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let (reply, socket): (RouteReply, _) = match route::read_line(&mut stream).await? {
+            RouteRequest::Ping => (Ok(Vec::new()), None),
+            RouteRequest::Projects => (Ok(self.projects().await), None),
+            RouteRequest::Connect(destination) => match self.connect(&destination).await {
+                Some(socket) => (Ok(Vec::new()), Some(socket)),
+                None => (
+                    Err("the daemon does not answer at the other end of the ssh tunnel".to_owned()),
+                    None,
+                ),
+            },
+        };
+        route::write_line(&mut stream, &reply).await?;
+        match socket {
+            Some(socket) => splice(stream, socket).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn connect(&self, destination: &Destination) -> Option<TcpStream> {
+        if let (Source::Person(keys), Destination::Authority) = (&self.source, destination)
+            && let Some(login) = route::read_settings(keys)?.login
+            && !login.invitation.is_empty()
+        {
+            // There are no keys yet to identify a daemon with.
+            let addresses = Self::with_loopback(login.invitation);
+            for address in self.in_order(&addresses).await {
+                if let Some(socket) = self.open(address).await {
+                    return Some(socket);
+                }
+            }
+            return None;
+        }
+        self.watch_catalog().await;
+        let mut sources = [
+            self.registered(destination),
+            self.local(destination),
+            self.given(destination),
+        ];
+        if matches!(destination, Destination::Catalog | Destination::Authority) {
+            sources.swap(0, 1);
+        }
+        for addresses in sources {
+            for address in self.in_order(&addresses).await {
+                if self
+                    .identify(address)
+                    .await
+                    .is_some_and(|peer| is_meant(destination, &peer))
+                    && let Some(socket) = self.open(address).await
+                {
+                    return Some(socket);
+                }
+            }
+        }
+        None
+    }
+
+    /// Connects to the daemon that a site of release 0.5 knows by this address. An unknown address is
+    /// taken for an earlier address of this host.
+    pub async fn connect_by_address(&self, wanted: SocketAddr) -> Option<TcpStream> {
+        self.watch_catalog().await;
+        let (any, mut address) = (&Destination::Authority, None);
+        for text in [self.registered(any), self.given(any)].concat() {
+            if resolve(&[text]).await.contains(&wanted) {
+                address = Some(wanted);
+            }
+        }
+        let local = resolve(&self.local(any))
+            .await
+            .into_iter()
+            .find(|local| local.port() == wanted.port());
+        let address = address.or(local)?;
+        self.identify(address).await?;
+        self.open(address).await
+    }
+
+    async fn projects(&self) -> Vec<String> {
+        self.watch_catalog().await;
+        let mut names = BTreeSet::new();
+        if let Some(catalog) = &self.state().catalog {
+            names.extend(
+                catalog
+                    .projects
+                    .borrow()
+                    .iter()
+                    .flatten()
+                    .map(|(name, _)| name.clone()),
+            );
+        }
+        let mut addresses = self.local(&Destination::Authority);
+        if names.is_empty() {
+            addresses.extend(self.given(&Destination::Authority));
+        }
+        for address in self.in_order(&addresses).await {
+            let is_hopeless = !names.is_empty()
+                && !address.ip().is_loopback()
+                && self.state().failed.contains(&address);
+            if !is_hopeless
+                && let Some(peer) = self.identify(address).await
+                && peer.role == Role::Master
+            {
+                names.insert(peer.name);
+            }
+        }
+        names.into_iter().collect()
+    }
+
+    /// Returns the addresses that the catalog had for a destination when it last answered.
+    fn registered(&self, destination: &Destination) -> Vec<String> {
+        let (state, mut addresses) = (self.state(), Vec::new());
+        for items in state
+            .catalog
+            .iter()
+            .flat_map(|catalog| [&catalog.members, &catalog.projects])
+        {
+            for (_, item) in items.borrow().iter().flatten() {
+                if let Value::Project(project) = &item.value
+                    && is_meant(destination, &item.owner)
+                {
+                    addresses.extend_from_slice(&project.addresses);
+                } else if let Value::Member(member) = &item.value
+                    && is_meant(destination, &member.peer)
+                {
+                    addresses.extend_from_slice(&member.addresses);
+                }
+            }
+        }
+        addresses
+    }
+
+    /// Returns the addresses of this host's daemons that may be the destination.
+    fn local(&self, destination: &Destination) -> Vec<String> {
+        if matches!(self.source, Source::Person(_)) {
+            return Vec::new();
+        }
+        let mut projects = projects_here().unwrap_or_default();
+        projects.retain(|name| {
+            *destination == Destination::Authority
+                || *destination == Destination::Project(name.clone())
+        });
+        let masters = projects
+            .iter()
+            .filter_map(|name| find_on_this_host(name).ok()?);
+        let replica = Daemon::catalog()
+            .ok()
+            .and_then(|daemon| daemon.installed?.last_address()?.parse().ok())
+            .map(near_address);
+        masters
+            .chain(replica)
+            .map(|address| address.to_string())
+            .collect()
+    }
+
+    /// Returns the addresses from options and invitations.
+    fn given(&self, destination: &Destination) -> Vec<String> {
+        let (mut addresses, replicas) = (
+            match &self.source {
+                Source::FirstHost {
+                    location,
+                    addresses,
+                } => Vec::from_iter(location.address.iter().chain(addresses).cloned()),
+                Source::Person(keys) => Self::with_loopback(
+                    joined::host(Some(keys))
+                        .map(|host| host.parents())
+                        .unwrap_or_default(),
+                ),
+            },
+            self.replicas(),
+        );
+        if !matches!(destination, Destination::Project(_)) {
+            addresses.extend(replicas);
+        }
+        addresses
+    }
+
+    fn replicas(&self) -> Vec<String> {
+        match &self.source {
+            Source::FirstHost { location, .. } => replicas_of(location).unwrap_or_default(),
+            Source::Person(keys) => Self::with_loopback(KnownReplicas::read(keys)),
+        }
+    }
+
+    /// Adds the same ports on the relay's own host, whose address may have changed.
+    fn with_loopback(addresses: Vec<String>) -> Vec<String> {
+        let mut loopback = BTreeSet::from_iter(
+            addresses
+                .iter()
+                .filter_map(|text| Some(format!("127.0.0.1:{}", text.rsplit_once(':')?.1))),
+        );
+        loopback.retain(|text| !addresses.contains(text));
+        addresses.into_iter().chain(loopback).collect()
+    }
+
+    /// Starts to watch the catalog if it is new, and then waits briefly for its first answer.
+    async fn watch_catalog(&self) -> Option<()> {
+        let (now, replicas) = (self.clock.now(), self.replicas());
+        let is_current = |watch: &CatalogWatch| {
+            now.since(watch.since) < WATCH_LIFETIME
+                && replicas.iter().any(|text| watch.replicas.contains(text))
+        };
+        let (mut projects, since) = {
+            let mut state = self.state();
+            if !state.catalog.as_ref().is_some_and(is_current) {
+                state.catalog = if replicas.is_empty() {
+                    None
+                } else {
+                    Some(CatalogWatch::start(now, replicas, self.credentials()?))
+                };
+            }
+            let watch = state.catalog.as_ref()?;
+            (watch.projects.clone(), watch.since)
+        };
+        let left = FIRST_ANSWER_TIMEOUT.checked_sub(Duration::from_micros(now.since(since).0))?;
+        timeout(left, projects.wait_for(Option::is_some))
+            .await
+            .ok()
+            .map(drop)
+    }
+
+    async fn in_order(&self, texts: &[String]) -> Vec<SocketAddr> {
+        let mut addresses = resolve(texts).await;
+        let state = self.state();
+        addresses.sort_by_key(|address| state.failed.contains(address));
+        addresses
+    }
+
+    /// Returns the daemon of this federation that listens at an address.
+    async fn identify(&self, address: SocketAddr) -> Option<Peer> {
+        let now = self.clock.now();
+        if let Some((peer, at)) = self.state().identified.get(&address)
+            && now.since(*at) < IDENTITY_LIFETIME
+        {
+            return Some(peer.clone());
+        }
+        // TCP reports a closed port at once, whereas the probe would wait for its timeout.
+        drop(self.open(address).await?);
+        let Ok(Ok(peer)) = timeout(PROBE_TIMEOUT, peer_at(&self.credentials()?, address)).await
+        else {
+            self.state().failed.insert(address);
+            return None;
+        };
+        self.state().identified.insert(address, (peer.clone(), now));
+        Some(peer)
+    }
+
+    async fn open(&self, address: SocketAddr) -> Option<TcpStream> {
+        let socket = timeout(CONNECT_TIMEOUT, route::connect(address))
+            .await
+            .ok()
+            .and_then(Result::ok);
+        let mut state = self.state();
+        if socket.is_some() {
+            state.failed.remove(&address);
+        } else {
+            state.failed.insert(address);
+            state.identified.remove(&address);
+        }
+        socket
+    }
+
+    fn credentials(&self) -> Option<Credentials> {
+        match &self.source {
+            Source::FirstHost { location, .. } => user_credentials(location.keys.clone()).ok(),
+            // The person's commands renew this certificate.
+            Source::Person(keys) => Some(joined::host(Some(keys))?.credentials),
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, ResolverState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl CatalogWatch {
+    fn start(now: Time, replicas: Vec<String>, credentials: Credentials) -> CatalogWatch {
+        let (client, mut tasks) = (
+            CatalogClient::new(replicas.clone(), Arc::new(credentials)),
+            Tasks::new(),
+        );
+        let [projects, members] = [KeyKind::Project, KeyKind::Member].map(|kind| {
+            let (sender, items) = watch::channel(None);
+            tasks.spawn("catalog watch", watch_items(client.clone(), kind, sender));
+            items
+        });
+        CatalogWatch {
+            replicas,
+            since: now,
+            projects,
+            members,
+            _tasks: tasks,
+        }
+    }
+}
+
+fn is_meant(destination: &Destination, peer: &Peer) -> bool {
+    match destination {
+        Destination::Project(name) => peer.role == Role::Master && peer.name == *name,
+        Destination::Catalog => peer.role == Role::Catalog,
+        Destination::Replica(replica) => replica == peer,
+        Destination::Authority => true,
+    }
+}
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const IDENTITY_LIFETIME: Span = Span::secs(60);
+/// A new watch gets a current certificate.
+const WATCH_LIFETIME: Span = Span::secs(3_600);

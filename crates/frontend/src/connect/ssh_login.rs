@@ -1,0 +1,51 @@
+//! Opens the ssh tunnel of a person who has joined with `--ssh`, before a command needs it.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::{Mutex, PoisonError};
+
+use muster_transport::clock::wall_ms;
+use muster_transport::keys::block_on;
+use muster_transport::route::{RouteRequest, SshRoute};
+
+/// Logs in unless the tunnel of these keys is open. Does nothing for other keys.
+///
+/// A failure is printed to standard error but is not fatal, because the caller may only need a
+/// master on this host.
+pub(super) fn ensure_open(keys: &Path) {
+    static FAILED_AT_MS: Mutex<u64> = Mutex::new(0);
+    let Some(route) = SshRoute::of(keys) else {
+        return;
+    };
+    let Some(login) = &route.settings.login else {
+        return;
+    };
+    let mut failed_at_ms = FAILED_AT_MS.lock().unwrap_or_else(PoisonError::into_inner);
+    if wall_ms().abs_diff(*failed_at_ms) < RETRY_AFTER_MS
+        || block_on(route.ask(&RouteRequest::Ping)).is_ok_and(|reply| reply.is_ok())
+    {
+        return;
+    }
+    let program = if login.program.exists() {
+        Ok(login.program.clone())
+    } else {
+        crate::local::program::find_program(&[])
+    };
+    let status = program.and_then(|program| {
+        Command::new(program)
+            .args(["__site", "login"])
+            .arg(keys)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .status()
+    });
+    if let Err(error) = &status {
+        tracing::warn!(%error, "cannot open the ssh tunnel to {}", login.host);
+    }
+    if !status.is_ok_and(|status| status.success()) {
+        *failed_at_ms = wall_ms();
+    }
+}
+
+/// One command loads its keys several times, and must try to log in only once.
+const RETRY_AFTER_MS: u64 = 30_000;

@@ -1,0 +1,169 @@
+//! The keys of the sites that `muster site add` has set up in this account.
+//!
+//! Each site has its keys in `sites/SITE/keys` of the state directory, so sites and the account's
+//! own federation can share a home directory. A process selects one site, or none, when it starts.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+use muster_node::daemon::host_name;
+use muster_proto::Role;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::Keys;
+use serde::{Deserialize, Serialize};
+
+use crate::connect::find_master::{projects_here, state_dir_here};
+use crate::connect::joined;
+use crate::records::dirs;
+
+/// The directory of a site that has its own keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SiteKeys {
+    /// The name of the site.
+    pub name: String,
+    /// The directory `sites/SITE`.
+    pub root: PathBuf,
+}
+
+/// What commands need to know to choose between sites.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SiteDescription {
+    /// The login node on which the site was set up.
+    pub host: String,
+    /// The projects for which the site was added.
+    pub projects: Vec<String>,
+}
+
+impl SiteKeys {
+    /// Returns the directory of a site, which may not exist yet.
+    ///
+    /// # Errors
+    /// Fails if there is no home directory.
+    pub fn named(name: &str) -> Result<SiteKeys, dirs::NoHome> {
+        let root = dirs::state()?.join("sites").join(name);
+        Ok(SiteKeys {
+            name: name.to_owned(),
+            root: std::path::absolute(&root).unwrap_or(root),
+        })
+    }
+
+    /// Returns a site if it has its own keys. Sites of release 0.5 use the account's keys.
+    pub fn find(name: &str) -> Option<SiteKeys> {
+        SiteKeys::named(name)
+            .ok()
+            .filter(|site| site.dir().join("identity.pem").exists())
+    }
+
+    /// Returns the site that owns a key directory, if a site does.
+    pub fn owning(keys: &Path) -> Option<SiteKeys> {
+        SiteKeys::named(keys.parent()?.file_name()?.to_str()?)
+            .ok()
+            .filter(|site| site.dir() == keys)
+    }
+
+    /// Returns the key directory.
+    pub fn dir(&self) -> PathBuf {
+        self.root.join("keys")
+    }
+
+    /// Returns the path of the [`SiteDescription`].
+    pub fn description_file(&self) -> PathBuf {
+        self.root.join("site.json")
+    }
+
+    /// Makes [`dirs::keys`] return these keys for the rest of this process.
+    pub fn select(self) {
+        SELECTED.get_or_init(|| self);
+    }
+
+    /// Returns whether the site has joined with this role.
+    pub fn has_role(&self, role: Role) -> bool {
+        joined::host(Some(&self.dir())).is_some_and(|host| {
+            host.roles()
+                .iter()
+                .any(|own| own.credentials.peer().role == role)
+        })
+    }
+
+    /// Returns whether the site was added for a project.
+    pub fn has_project(&self, project: &str) -> bool {
+        self.description()
+            .projects
+            .iter()
+            .any(|name| name == project)
+    }
+
+    fn description(&self) -> SiteDescription {
+        serde_json::from_slice(&fs::read(self.description_file()).unwrap_or_default())
+            .unwrap_or_default()
+    }
+}
+
+/// Returns the site whose keys this process uses.
+pub fn selected() -> Option<&'static SiteKeys> {
+    SELECTED.get()
+}
+
+/// Returns the sites that have their own keys, starting with the sites of this host.
+pub fn all() -> Vec<SiteKeys> {
+    let entries = dirs::state()
+        .ok()
+        .and_then(|state| fs::read_dir(state.join("sites")).ok());
+    let mut sites = Vec::from_iter(
+        entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|entry| SiteKeys::find(entry.file_name().to_str()?)),
+    );
+    sites.sort_by_cached_key(|site| {
+        (
+            site.description().host != host_name(),
+            !site.has_role(Role::Master),
+            site.name.clone(),
+        )
+    });
+    sites
+}
+
+/// Returns the site whose keys a client of this project needs, or `None` for the account's keys.
+pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
+    let sites = all();
+    let named = sites
+        .iter()
+        .find(|site| project.is_some_and(|project| site.has_project(project)));
+    let (site, own_dir) = (named.or(sites.first())?, dirs::keys().ok()?);
+    if !own_dir.join("authority.key").exists() && !own_dir.join("identity.pem").exists() {
+        return Some(site.clone());
+    }
+    let own = Keys::open(&own_dir).ok()?;
+    let is_own_master = |dir: PathBuf| federation_in(&dir).as_deref() == Some(own.federation());
+    let runs_own_master = projects_here()
+        .ok()?
+        .iter()
+        .filter(|name| project.is_none_or(|project| project == *name))
+        .filter_map(|name| state_dir_here(name))
+        .any(is_own_master);
+    let may_be_own = matches!(own, Keys::Joined(_))
+        || joined::catalog(None).is_some()
+        || project.is_some_and(|name| {
+            name.contains(':')
+                || dirs::state().is_ok_and(|state| is_own_master(state.join("masters").join(name)))
+        });
+    let is_same_federation = federation_in(&site.dir()).as_deref() == Some(own.federation());
+    let uses_own = runs_own_master
+        || is_same_federation && own.person().is_some()
+        || may_be_own && named.is_none();
+    (!uses_own).then(|| site.clone())
+}
+
+/// Returns the federation of the certificate in a key directory or in a daemon's state directory.
+pub fn federation_in(dir: &Path) -> Option<String> {
+    if !dir.join("identity.pem").exists() {
+        return None;
+    }
+    Some(Credentials::load(dir).ok()??.federation().to_owned())
+}
+
+static SELECTED: OnceLock<SiteKeys> = OnceLock::new();

@@ -1,0 +1,302 @@
+//! Reaches the daemons of a federation by name, through an ssh tunnel.
+//!
+//! A key directory with the file `route.json` belongs to a site or person behind a tunnel. Its
+//! processes connect to the tunnel's entrance on a loopback port, and ask for a [`Destination`] in
+//! one line of JSON. After the reply, the connection leads to that daemon.
+//!
+//! Other code identifies peers by socket addresses. Each destination therefore gets a placeholder
+//! address from a reserved range. It is valid only in this process, and no packet is sent to it.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+use std::{fmt, fs, io};
+
+use muster_proto::Peer;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::identity::Credentials;
+use crate::tasks::BoxFuture;
+
+/// A daemon at the other end of a tunnel.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Destination {
+    /// The primary master of this project.
+    Project(String),
+    /// Any replica of the catalog.
+    Catalog,
+    /// One replica of the catalog.
+    Replica(Peer),
+    /// Any daemon that passes on requests for certificates.
+    Authority,
+}
+
+/// The first line of a connection to a tunnel.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum RouteRequest {
+    /// Connects to a daemon.
+    Connect(Destination),
+    /// Lists the running projects.
+    Projects,
+    /// Tests whether the tunnel is open.
+    Ping,
+}
+
+/// The names of the projects if they were requested, or the reason for a failure.
+pub type RouteReply = Result<Vec<String>, String>;
+
+/// The contents of `route.json`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteSettings {
+    /// The projects that a foreman serves even without a catalog.
+    pub projects: Vec<String>,
+    /// How a person opens the tunnel. A site has no login, because the first host opens its tunnel.
+    pub login: Option<RouteLogin>,
+}
+
+/// The ssh login through which a person has joined.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RouteLogin {
+    /// The ssh destination.
+    pub host: String,
+    /// The `muster` executable, for libraries that cannot find one.
+    pub program: PathBuf,
+    /// The addresses of an invitation that is being redeemed. Empty after the join.
+    pub invitation: Vec<String>,
+}
+
+/// The tunnel of a key directory.
+#[derive(Clone, Debug)]
+pub struct SshRoute {
+    keys: PathBuf,
+    /// The stored settings.
+    pub settings: RouteSettings,
+}
+
+impl SshRoute {
+    /// Returns the route that this process has to use with the keys in `dir`, if there is one.
+    pub fn of(dir: &Path) -> Option<SshRoute> {
+        if RELAY.get().is_some() {
+            return None;
+        }
+        Some(SshRoute {
+            settings: read_settings(dir)?,
+            keys: dir.to_owned(),
+        })
+    }
+
+    /// Returns the route of the key directory that issued these credentials.
+    pub fn of_credentials(credentials: &Credentials) -> Option<SshRoute> {
+        SshRoute::of(&crate::keys::account_dir(credentials)?)
+    }
+
+    /// Returns the placeholder address of a destination.
+    pub fn address(&self, destination: Destination) -> SocketAddr {
+        let (mut known, entry) = (
+            placeholders(),
+            Placeholder {
+                keys: self.keys.clone(),
+                destination,
+            },
+        );
+        let index = known
+            .iter()
+            .position(|other| *other == entry)
+            .unwrap_or_else(|| {
+                known.push(entry);
+                known.len() - 1
+            });
+        address_at(index)
+    }
+
+    /// Returns a text that can stand wherever `HOST:PORT` can. [`resolve`] resolves it.
+    pub fn text(&self, destination: Destination) -> String {
+        describe(self.address(destination))
+    }
+
+    /// Puts a destination before the direct addresses of its daemon, which remain as a fallback.
+    pub fn prepend(&self, destination: Destination, addresses: &mut Vec<String>) {
+        let text = self.text(destination);
+        // A loopback address refers to the other end of the tunnel.
+        addresses.retain(|other| {
+            *other != text
+                && !other
+                    .parse::<SocketAddr>()
+                    .is_ok_and(|address| address.ip().is_loopback())
+        });
+        addresses.insert(0, text);
+    }
+
+    /// Sends a request that needs no connection to a daemon.
+    ///
+    /// # Errors
+    /// Fails if the tunnel is down.
+    pub async fn ask(&self, request: &RouteRequest) -> io::Result<Vec<String>> {
+        Ok(enter(&self.keys, request).await?.1)
+    }
+}
+
+/// Returns the path of the [`RouteSettings`] in a key directory.
+pub fn settings_file(keys: &Path) -> PathBuf {
+    keys.join("route.json")
+}
+
+/// Reads the settings in a key directory, if it has a route.
+pub fn read_settings(keys: &Path) -> Option<RouteSettings> {
+    serde_json::from_slice(&fs::read(settings_file(keys)).ok()?).ok()
+}
+
+/// Returns the file with the port of the entrance. Hosts that share a home directory each have one.
+pub fn port_file(keys: &Path) -> PathBuf {
+    keys.join(format!(
+        "route-port-{}",
+        rustix::system::uname().nodename().to_string_lossy()
+    ))
+}
+
+/// Returns the placeholder address for a text from [`SshRoute::text`].
+pub fn resolve(text: &str) -> Option<SocketAddr> {
+    placeholders()
+        .iter()
+        .position(|entry| entry.to_string() == text)
+        .map(address_at)
+}
+
+/// Returns the destination of a placeholder address, or else the address itself, for messages.
+pub fn describe(address: SocketAddr) -> String {
+    placeholder_at(address).map_or_else(|| address.to_string(), |entry| entry.to_string())
+}
+
+/// Returns whether an address is reached through an ssh tunnel, and so only by TCP.
+pub fn is_tunnelled(address: SocketAddr) -> bool {
+    RELAY.get().is_some() || placeholder_at(address).is_some()
+}
+
+/// Opens a TCP connection from another host.
+pub type Relay = fn(SocketAddr) -> BoxFuture<'static, io::Result<TcpStream>>;
+
+/// Makes this process open all its connections through a relay. The process that keeps a person's
+/// tunnel resolves destinations in this way.
+pub fn set_relay(relay: Relay) {
+    RELAY.get_or_init(|| relay);
+}
+
+/// Opens a TCP connection, through the relay or a tunnel if the address requires that.
+///
+/// # Errors
+/// Fails if the tunnel is down, or the peer cannot be reached.
+pub async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
+    match (RELAY.get(), placeholder_at(address)) {
+        (Some(relay), _) => relay(address).await,
+        (None, Some(entry)) => Ok(
+            enter(&entry.keys, &RouteRequest::Connect(entry.destination))
+                .await?
+                .0,
+        ),
+        (None, None) => TcpStream::connect(address).await,
+    }
+}
+
+/// Writes a message as one line of JSON.
+///
+/// # Errors
+/// Fails if the stream is closed.
+pub async fn write_line(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> io::Result<()> {
+    stream
+        .write_all((serde_json::to_string(message)? + "\n").as_bytes())
+        .await?;
+    stream.flush().await
+}
+
+/// Reads one line of JSON, and no byte beyond it.
+///
+/// # Errors
+/// Fails if the line is malformed, longer than 256 KiB, or not complete within ten seconds.
+pub async fn read_line<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<T> {
+    let read = async {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\n") && line.len() < LINE_BYTES_MAX {
+            line.push(stream.read_u8().await?);
+        }
+        Ok(serde_json::from_slice(&line)?)
+    };
+    timeout(LINE_TIMEOUT, read).await?
+}
+
+async fn enter(keys: &Path, request: &RouteRequest) -> io::Result<(TcpStream, Vec<String>)> {
+    let exchange = async {
+        let port: u16 = serde_json::from_slice(&fs::read(port_file(keys))?)?;
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+        stream.set_nodelay(true)?;
+        write_line(&mut stream, request).await?;
+        let reply: RouteReply = read_line(&mut stream).await?;
+        io::Result::Ok((stream, reply))
+    };
+    let (stream, reply) = exchange
+        .await
+        .map_err(|_| io::Error::other("the ssh tunnel is down"))?;
+    Ok((stream, reply.map_err(io::Error::other)?))
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Placeholder {
+    keys: PathBuf,
+    destination: Destination,
+}
+
+impl fmt::Display for Placeholder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // A program may use several key directories, each with its own tunnel.
+        write!(
+            f,
+            "ssh-tunnel-{:.6}/",
+            blake3::hash(self.keys.as_os_str().as_encoded_bytes()).to_hex()
+        )?;
+        match &self.destination {
+            Destination::Project(name) => write!(f, "project/{name}"),
+            Destination::Catalog => f.write_str("catalog"),
+            Destination::Replica(peer) => write!(f, "{peer}"),
+            Destination::Authority => f.write_str("authority"),
+        }
+    }
+}
+
+fn address_at(index: usize) -> SocketAddr {
+    (
+        Ipv4Addr::from_bits(FIRST_PLACEHOLDER.to_bits() + index as u32),
+        PLACEHOLDER_PORT,
+    )
+        .into()
+}
+
+fn placeholder_at(address: SocketAddr) -> Option<Placeholder> {
+    let (IpAddr::V4(ip), PLACEHOLDER_PORT) = (address.ip(), address.port()) else {
+        return None;
+    };
+    placeholders()
+        .get(ip.to_bits().checked_sub(FIRST_PLACEHOLDER.to_bits())? as usize)
+        .cloned()
+}
+
+fn placeholders() -> MutexGuard<'static, Vec<Placeholder>> {
+    static PLACEHOLDERS: Mutex<Vec<Placeholder>> = Mutex::new(Vec::new());
+    PLACEHOLDERS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+static RELAY: OnceLock<Relay> = OnceLock::new();
+
+/// RFC 1112 reserves 240.0.0.0/4, and no daemon listens on port 1.
+const FIRST_PLACEHOLDER: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 1);
+const PLACEHOLDER_PORT: u16 = 1;
+const LINE_BYTES_MAX: usize = 256 << 10;
+const LINE_TIMEOUT: Duration = Duration::from_secs(10);
