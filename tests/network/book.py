@@ -6,9 +6,11 @@ Usage: unshare --mount book.py MUSTER SEED [EARLIER_MUSTER]
     b    a Slurm that requires --account; a replica and the standby
     c    a replica; it has a second login node, c2
     d    its firewall admits only incoming ssh
+    e    the same, and it shares its home directory with d
+    carol  a colleague who reaches only the ssh port of lab
 
 Tasks run during each step. Afterwards their outputs are compared, and a new task has to run at each remaining site, with the
-environment of that site's login shell. With EARLIER_MUSTER, that release first builds the federation. Needs root.
+environment of that site's login shell. With EARLIER_MUSTER, release 0.5 first builds the federation. Needs root.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ import json
 import random
 import re
 import shutil
+import signal
 import sys
 import tempfile
 import time
@@ -29,11 +32,12 @@ from hosts import World
 from ssh_hosts import add_accounts, allow_login, kill_processes, start_slurm, start_sshd
 
 PAGE = Path(__file__).parents[2] / "docs/operation/federation.md"
-NETWORKS = {"lab": 1, "b": 2, "c": 3, "d": 4, "c2": 5}
+NETWORKS = {"lab": 1, "b": 2, "c": 3, "d": 4, "c2": 5, "e": 6, "carol": 7}
 ONLY_SSH = """table inet closed {
     chain input { type filter hook input priority 0; iifname wan tcp dport 22 accept; iifname wan drop; }
     chain output { type filter hook output priority 0; oifname wan tcp sport 22 accept; oifname wan drop; }
 }"""
+ONLY_OUTGOING_SSH = "table inet closed { chain output { type filter hook output priority 0; oifname wan tcp dport 22 accept; oifname wan drop; }; }"
 
 
 def book(start: str) -> str:
@@ -56,19 +60,22 @@ class Story:
         self.world, self.hosts, self.random = world, world.hosts, random.Random(seed)
         self.sites = ["lab", "b", "c", "d"]
         self.batches = 0
+        self.has_colleague = False
         world.add_namespace("net", forwards=True)
         for name, number in NETWORKS.items():
-            world.add_host(name, shares_home_with="c" if name == "c2" else None)
+            world.add_host(name, shares_home_with={"c2": "c", "e": "d"}.get(name))
             world.connect(name, number, versions=(4,))
         self.lab = self.hosts["lab"]
-        world.nft("d", ONLY_SSH)
+        for name, rules in (("d", ONLY_SSH), ("e", ONLY_SSH), ("carol", ONLY_OUTGOING_SSH)):
+            world.nft(name, rules)
         add_accounts(world)
-        self.sshd_logs = {name: start_sshd(world, self.hosts[name]) for name in NETWORKS if name != "lab"}
+        self.sshd_logs = {name: start_sshd(world, self.hosts[name]) for name in NETWORKS if name != "carol"}
         for name in self.sshd_logs:
             allow_login(self.lab, self.hosts[name], f"login.{name}.example.org", f"10.200.{NETWORKS[name]}.2")
         allow_login(self.hosts["c2"], self.hosts["c"], "c", "10.200.3.2")
+        allow_login(self.hosts["carol"], self.lab, "lab.example.org", "10.200.1.2")
         for name in self.sites:
-            self.hosts[name].must(f"echo 'umask 027; ulimit -Ss 4000; export CAMPUS={name}' > .profile")
+            self.hosts[name].must("echo 'umask 027; ulimit -Ss 4000; export CAMPUS=$(hostname)' > .profile")
         start_slurm(world, self.hosts["b"], "bio")
 
     def type(self, line: str) -> str:
@@ -96,6 +103,8 @@ class Story:
         for site in sites:
             found = (self.lab.home / f"at-{site}").read_text()
             assert found == f"{site} 0027 4000\n", f"{site}: {found!r}"
+        if self.has_colleague:
+            assert self.hosts["carol"].must(f"muster run --on {project} echo carol") == "carol\n"
 
     @contextmanager
     def tasks_running(self) -> Iterator[None]:
@@ -118,7 +127,8 @@ class Story:
         self.refused(book("site add b").partition(" -- ")[0], "account")
         self.type(book("site add b"))
         self.type(book("site add c"))
-        self.refused(book("site add d").replace(" --tunnel", ""), "--tunnel")
+        if "muster-tunnel-d" not in self.type("muster service list"):
+            self.refused(book("site add d").replace(" --tunnel", ""), "--tunnel")
         self.refused(book("site add d") + " --standby", "cannot reach")
         self.type(book("site add d"))
         before = self.hosts["b"].must("muster service list")
@@ -137,7 +147,7 @@ class Story:
         program = self.world.programs / "muster"
         current = program.rename(program.with_name("current"))
         shutil.copy(earlier, program)
-        lines = [book("up lab"), book("site add b").partition(" -- ")[0] + " --pool none", book("site add c")]
+        lines = [book("up lab"), book("site add b").partition(" -- ")[0] + " --pool none", book("site add c"), book("site add d")]
         for line in lines:
             self.type(line)
         with self.tasks_running():
@@ -145,12 +155,9 @@ class Story:
             for line in lines:
                 printed = self.type(line)
                 assert "started)" in printed and "was running" not in printed, printed
-        rules = self.lab.home / ".local/state/muster/foremen/lab/site.toml"
-        assert rules.read_text() == 'projects = "lab"\n'
-        rules.unlink()
+                assert self.type(f"muster run --on lab {self.only_at('d')} hostname") == "d\n"
+        assert not (self.hosts["d"].home / ".local/state/muster/tunnel-port").exists(), "the port is still forwarded"
         self.hosts["b"].must("rm .local/state/muster/foremen/b/no-pool")
-        # Its worker still has the environment that the earlier release gave it.
-        kill_processes(self.hosts["c"], " worker ")
 
     def down_and_up(self) -> None:
         """Stops the project for longer than a take-over takes, and types the command that was printed."""
@@ -218,7 +225,7 @@ class Story:
         site = self.random.choice(self.sites[1:])
         line = f"muster submit --on lab --wait --json {self.only_at(site)} --output-at-site kept 'echo $CAMPUS > kept'"
         task = json.loads(self.type(line).splitlines()[-1])["task"]
-        if site != "d":
+        if site in ("b", "c"):
             other = self.hosts["c" if site == "b" else "b"]
             kill_processes(other, "muster catalog")
             self.refused(f"muster site remove {site}", "quorum")
@@ -227,12 +234,53 @@ class Story:
         self.type(book("site remove b")[:-1] + site)
         self.sites.remove(site)
         assert self.type(f"muster submit --on lab --wait --input-from {task}:kept cat kept").splitlines()[-1] == site
-        assert "muster-" not in self.hosts[site].must("muster service list; cat crontab")
+        left = set(re.findall(r"muster-[\w-]+", self.hosts[site].must("muster service list; cat crontab")))
+        assert left == {f"muster-foreman-{other}" for other in self.sites if self.hosts[other].home == self.hosts[site].home}, left
         assert f"muster-tunnel-{site}" not in self.type("muster service list")
+
+    def new_address(self) -> None:
+        """Gives the first host another address, as DHCP does. Its name follows."""
+        self.world.move("lab", NETWORKS["lab"])
+        self.hosts["carol"].must("sed -i s/10.200.1.2/10.200.1.3/ .ssh/config")
+        self.wait_for_take_over()
+
+    def sleep(self) -> None:
+        """Suspends the first host for longer than its connections last."""
+        kill_processes(self.lab, sent=signal.SIGSTOP)
+        time.sleep(20)
+        for name in ("d", "e"):
+            kill_processes(self.hosts[name], "sshd")
+        kill_processes(self.lab, sent=signal.SIGCONT)
+        self.wait_for_take_over()
+
+    def wait_for_take_over(self) -> None:
+        """Lets cron restart the first master, which exits if the standby has replaced it."""
+        time.sleep(20)
+        self.lab.run_crontab()
+
+    def nightly_kill(self) -> None:
+        """Kills all processes at the tunnelled sites. Neither cron nor the operator starts them."""
+        for name in ("d", "e"):
+            kill_processes(self.hosts[name])
+
+    def share_home(self) -> None:
+        """Adds a second site in the home directory of d."""
+        self.type(book("site add d").replace(" d ", " e ").replace(".d.", ".e."))
+        self.sites.append("e")
+        for name in ("d", "e"):
+            kill_processes(self.hosts[name], "sshd")
+            kill_processes(self.hosts[name], " worker ")
+
+    def invite_colleague(self) -> None:
+        """Lets a colleague join through ssh. She runs a task after each later step."""
+        token = self.type("muster key invite --role submitter --name carol").strip()
+        self.hosts["carol"].must(f"echo {token} | {book('join --ssh')}")
+        self.has_colleague = True
 
     def disturb(self) -> None:
         """Takes each step once."""
         steps = [self.down_and_up, self.reboot, self.take_over, self.lose_tunnel, self.block_standby, self.second_project, self.remove_site]
+        steps += [self.new_address, self.sleep, self.nightly_kill, self.share_home, self.invite_colleague]
         self.random.shuffle(steps)
         for step in steps:
             say(step.__name__)

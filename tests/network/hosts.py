@@ -25,7 +25,7 @@ SSH = """#!/usr/bin/python3
 import socket, sys
 link = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 link.connect("{path}")
-socket.send_fds(link, [(sys.argv[1] + " " + sys.argv[-1]).encode()], [0, 1, 2])
+socket.send_fds(link, [(sys.argv[-3] + " " + sys.argv[-1]).encode()], [0, 1, 2])
 sys.exit(int(link.recv(10)))
 """
 

@@ -28,11 +28,11 @@ def add_accounts(world: World) -> None:
     Path("/run/sshd").mkdir(exist_ok=True)
 
 
-def start_sshd(world: World, host: Host) -> Path:
+def start_sshd(world: World, host: Host, settings: str = "") -> Path:
     """Starts sshd on a host, and returns the path of its log."""
     config, log = (world.directory / f"sshd-{host.name}.{ending}" for ending in ("conf", "log"))
     variables = f"PATH={world.programs}:/usr/bin:/bin TMPDIR={host.home}/tmp"
-    config.write_text(f"HostKey {world.directory}/host-key\nPidFile none\nStrictModes no\nUsePAM no\nLogLevel VERBOSE\nSetEnv {variables}\n")
+    config.write_text(f"HostKey {world.directory}/host-key\nPidFile none\nStrictModes no\nUsePAM no\nLogLevel VERBOSE\nSetEnv {variables}\n{settings}\n")
     line = f"hostname {host.name} && exec /usr/sbin/sshd -f {config} -E {log}"
     subprocess.run(["ip", "netns", "exec", host.namespace, "unshare", "--uts", "sh", "-c", line], check=True)
     return log
@@ -56,10 +56,10 @@ def start_slurm(world: World, host: Host, account: str) -> None:
     host.must(f"cat {directory}/env >> .profile")
 
 
-def kill_processes(host: Host, part_of_command: str = "") -> None:
+def kill_processes(host: Host, part_of_command: str = "", sent: int = signal.SIGKILL) -> None:
     """Kills the processes of the host's user, or those whose command line has this part."""
     for process in subprocess.check_output(["ip", "netns", "pids", host.namespace], text=True).split():
         with contextlib.suppress(ProcessLookupError, FileNotFoundError):
             command = Path("/proc", process, "cmdline").read_text(errors="replace").replace("\0", " ")
             if f"Uid:\t{host.user}\t" in Path("/proc", process, "status").read_text() and part_of_command in command:
-                os.kill(int(process), signal.SIGKILL)
+                os.kill(int(process), sent)

@@ -177,8 +177,8 @@ fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/book.py");
     let is_long = std::env::var("MUSTER_SOAK").is_ok_and(|name| name == "campuses");
 
-    // Seed 2 removes a site last, so that all other steps have all sites.
-    for seed in if is_long { 1..=10 } else { 2..=2 } {
+    // Seed 159 adds members first and removes a site last, so that all other steps have them all.
+    for seed in if is_long { 1..=10 } else { 159..=159 } {
         let ended = Command::new("unshare")
             .args(["--mount", "python3", "-B", script])
             .arg(Fixture::binary())
@@ -187,4 +187,48 @@ fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
 
         assert!(ended.expect("Python runs").success(), "seed {seed}");
     }
+}
+
+#[test]
+fn ssh_sites_share_an_account_with_its_own_federation() {
+    run_ssh_story("accounts");
+}
+
+#[test]
+fn ssh_sites_keep_their_executable_unless_a_new_one_runs() {
+    run_ssh_story("executables");
+}
+
+#[test]
+fn ssh_sites_are_repaired_by_up_unless_they_were_stopped() {
+    run_ssh_story("repairs");
+}
+
+#[test]
+fn ssh_colleague_reaches_all_projects_with_one_login() {
+    run_ssh_story("colleague");
+}
+
+#[test]
+fn ssh_sites_follow_a_replaced_laptop() {
+    run_ssh_story("replace_laptop");
+}
+
+#[test]
+fn ssh_deputy_works_until_the_first_host_is_replaced() {
+    run_ssh_story("replace_server");
+}
+
+/// Runs a story of `tests/network/routes.py`.
+fn run_ssh_story(story: &str) {
+    if !require_root("creating networks") {
+        return;
+    }
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/routes.py");
+    let ended = Command::new("unshare")
+        .args(["--mount", "python3", "-B", script])
+        .arg(Fixture::binary())
+        .arg(story)
+        .status();
+    assert!(ended.expect("Python runs").success());
 }
