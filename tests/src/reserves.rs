@@ -52,6 +52,11 @@ fn cancel_and_drain_name_a_site_that_they_cannot_reach() {
 
     foreman.signal(Signal::STOP);
 
+    let by_state = fixture.run("cancel --project p queued", SOON).ended_with(3);
+    assert!(
+        by_state.stderr.contains("nothing was cancelled"),
+        "{by_state:#?}"
+    );
     for command in ["cancel --project p 12", "drain --project p campus"] {
         let ran = fixture.run(command, SOON).ended_with(0);
         assert!(

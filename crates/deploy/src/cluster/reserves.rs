@@ -44,7 +44,12 @@ pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
 /// Warns about each site that may not have received the master's latest withdrawals. The status must
 /// have been requested after the change. `tasks` names what the site may still start.
 pub fn warn_of_unreached(status: &StatusReply, tasks: &str) {
-    for reserve in &status.reserves {
+    unreached(status).for_each(|reserve| warn_of_site(&reserve.site, tasks));
+}
+
+/// Returns the reserves of the sites that do not answer the master.
+pub fn unreached(status: &StatusReply) -> impl Iterator<Item = &muster_proto::wire::ReserveStatus> {
+    status.reserves.iter().filter(|reserve| {
         let is_silent = status.notes.iter().filter_map(|note| note.typed()).any(|note| {
 matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.site)
 });
@@ -52,10 +57,8 @@ matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.s
             reserve.state,
             ReserveState::NoRule | ReserveState::NotDurable | ReserveState::Nested
         );
-        if reserve.state == ReserveState::Disconnected || is_silent && may_have_reserve {
-            warn_of_site(&reserve.site, tasks);
-        }
-    }
+        reserve.state == ReserveState::Disconnected || is_silent && may_have_reserve
+    })
 }
 
 /// Says that a site may still start `tasks`, and how to stop it.
@@ -69,18 +72,21 @@ fn warn_of_site(site: &str, tasks: &str) {
 /// Makes the master of a project on this host withdraw all reserves, before it is stopped.
 pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
     let withdraw = async {
+        if master.installed.is_none() {
+            return Ok(None);
+        }
         let client = primary::of_project(&master.name)
             .connect(std::time::Duration::ZERO)
             .await?;
         client.withdraw_reserves().await?;
         let status = client.status().await?;
         client.close().await;
-        Ok::<_, CommandError>(status)
+        Ok::<_, CommandError>(Some(status))
     };
     let tasks = format!("tasks of {}", master.name);
     let answer =
         runtime()?.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, withdraw).await });
-    if let Ok(Ok(status)) = answer {
+    if let Ok(Ok(Some(status))) = answer {
         warn_of_unreached(&status, &tasks);
     } else if let Some(stopped) = StoppedMaster::read(&master.state_dir) {
         stopped

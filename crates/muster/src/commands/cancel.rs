@@ -1,10 +1,10 @@
 //! `muster cancel`: cancels tasks.
 
 use clap::Args;
-use muster_deploy::cluster::reserves::warn_of_unreached;
+use muster_deploy::cluster::reserves::{unreached, warn_of_unreached};
 use muster_frontend::{Client, TaskRange};
 use muster_proto::Role;
-use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
@@ -33,6 +33,12 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let tasks = TaskFilter::parse(&text, &master)?;
     let (count, is_limited) = master.with_client(async |client| {
         check_not_reissued(&text, &name, &client.numbering().await?)?;
+        if tasks.is_by_state()
+            && let Some(reserve) =
+                unreached(&client.status().await?).find(|reserve| reserve.tasks > 0)
+        {
+            return Err(StatesUnknown(reserve.site.clone()).into());
+        }
         let mut ranges = tasks.ranges(client).await?;
         if matches!(TaskSelector::parse(&text), Ok(TaskSelector::All)) {
             ranges = confirm_others(client, ranges).await?;
@@ -90,4 +96,21 @@ async fn confirm_others(
     } else {
         own
     })
+}
+
+/// Tasks that look queued to the master may have finished in the reserve of this site.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "nothing was cancelled, because the site {0} is not connected and may have finished some of these tasks. Try again when `muster status` shows it connected, or select tasks by number or with `all`, which discards such results"
+)]
+struct StatesUnknown(String);
+
+impl Diagnostic for StatesUnknown {
+    fn code(&self) -> &'static str {
+        "MU0301"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Unreachable
+    }
 }

@@ -61,7 +61,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let restore = restoring_commands(&site, kind, &master, &foreman)?;
     // First, so that a refusal changes nothing.
     let other_master = hold_back_standby(&master)?;
-    if master.installed.is_some() && other_master != OtherMaster::GoesOn {
+    if other_master != OtherMaster::GoesOn {
         reserves::withdraw_from_sites(&master)?;
     }
     if kind == SiteKind::Joined {
