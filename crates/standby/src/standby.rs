@@ -29,6 +29,8 @@ pub enum StandbyInput {
     Catalog(CatalogAnswer),
     /// The primary has sent a heartbeat.
     Heard,
+    /// This process was suspended for so long that its connections have ended.
+    WokeUp,
     /// The primary asks it to take over.
     AskedToTakeOver,
     /// A snapshot has replaced the copy.
@@ -115,7 +117,8 @@ impl Machine for Standby {
         match input {
             StandbyInput::Tick => {}
             StandbyInput::Catalog(answer) => self.take_answer(now, answer, out),
-            StandbyInput::Heard => self.silent_at = now + PRIMARY_TIMEOUT,
+            StandbyInput::Heard => self.silent_at = self.silent_at.max(now + PRIMARY_TIMEOUT),
+            StandbyInput::WokeUp => self.silent_at = now + RECONNECT_TIMEOUT,
             StandbyInput::AskedToTakeOver => {
                 self.asked_until = now + ASKED_TIMEOUT;
                 self.next_call.hurry(now);
@@ -153,3 +156,5 @@ const READ_INTERVAL: Span = Span::secs(2);
 const RETRY_INTERVAL: Span = Span::millis(500);
 /// The time for which a request to take over holds. The primary waits longer.
 const ASKED_TIMEOUT: Span = Span::secs(3);
+/// The time that a standby has after its own sleep to find the primary again.
+const RECONNECT_TIMEOUT: Span = Span::secs(15);

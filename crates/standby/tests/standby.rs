@@ -47,3 +47,46 @@ fn a_standby_that_returns_takes_over_only_after_a_new_silence() {
 
     assert_eq!(swaps, [false, true]);
 }
+
+#[test]
+fn a_standbys_own_sleep_does_not_count_as_silence_of_the_primary() {
+    let mirror = Some(MirrorId(9));
+    let copy = LocalCopy {
+        id: CopyId(2),
+        epoch: Epoch(1),
+        mirror,
+    };
+    let record = PrimaryRecord {
+        project: "p".to_owned(),
+        epoch: Epoch(1),
+        copy: CopyId(1),
+        process: 1,
+        standby: mirror,
+    };
+    let (mut standby, woke) = (
+        Standby::new(Time(0), "p".to_owned(), 2, Some(copy)),
+        Time(0) + Span::secs(3_600),
+    );
+    standby.handle(woke, StandbyInput::WokeUp, &mut Vec::new());
+
+    let swaps = [1, 15].map(|seconds| {
+        let (found, mut outputs) = (
+            CatalogAnswer::Found(Some(Recorded {
+                version: 3,
+                record: record.clone(),
+            })),
+            Vec::new(),
+        );
+        standby.handle(
+            woke + Span::secs(seconds),
+            StandbyInput::Catalog(found),
+            &mut outputs,
+        );
+        matches!(
+            outputs[..],
+            [StandbyOutput::Catalog(CatalogCall::Swap { .. })]
+        )
+    });
+
+    assert_eq!(swaps, [false, true]);
+}

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use muster_proto::MasterId;
 use muster_proto::machine::Machine;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::Signal;
+use muster_proto::{MasterId, Span};
 use muster_standby::{Standby, StandbyInput, StandbyOutput};
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::Listener;
@@ -97,9 +97,10 @@ async fn drive(
     let (answers, mut answered) = mpsc::channel(1);
     let (mut calls, mut outputs) = (Tasks::new(), Vec::new());
     loop {
-        let pause = machine
-            .deadline()
-            .map_or(HEARTBEAT_INTERVAL, |due| clock.until(due.at));
+        let pause = machine.deadline().map_or(HEARTBEAT_INTERVAL, |due| {
+            clock.until(due.at).min(HEARTBEAT_INTERVAL)
+        });
+        let before = clock.now();
         let input = tokio::select! {
             // After a pause of this process, heartbeats that have waited count first.
             biased;
@@ -114,6 +115,9 @@ async fn drive(
             Some(answer) = answered.recv() => StandbyInput::Catalog(answer),
             () = sleep(pause) => StandbyInput::Tick,
         };
+        if clock.now().since(before) > SLEEP_MIN {
+            machine.handle(clock.now(), StandbyInput::WokeUp, &mut outputs);
+        }
         machine.handle(clock.now(), input, &mut outputs);
         for output in outputs.drain(..) {
             let StandbyOutput::Catalog(call) = output else {
@@ -142,3 +146,5 @@ async fn refuse_links(listener: Option<&mut Listener>) {
 }
 
 const EVENTS_MAX: usize = 16;
+/// A longer wait for one input means that this process was suspended.
+const SLEEP_MIN: Span = Span::secs(10);
