@@ -18,9 +18,9 @@ use muster_proto::machine::Deadline;
 use muster_proto::wire::{Inventory, ReserveOffer, ReserveState, ReserveStatus};
 use muster_proto::{AttemptNo, LinkId, Peer, Span, TaskId, Time};
 use muster_sched::{ChildId, ReserveHint, Scheduler};
+use plan::{PlanTimer, SiteSummary};
 
 use crate::DurableState;
-use plan::{PlanTimer, SiteSummary};
 
 /// Whether a master gives reserves to the sites that ask for them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +61,11 @@ struct ReserveSite {
     withdrawn: Vec<TaskId>,
     /// Whether the site has reported a loss in this turn.
     has_loss: bool,
+    /// Whether the reserve was withdrawn for a stop. Its entries stay in the table until the site's
+    /// status confirms that, because the link may already be dead.
+    is_withdrawing: bool,
+    /// Whether the site has reported an empty reserve since it was last enabled or disabled.
+    has_reported_empty: bool,
     planned: SiteSummary,
     /// The number of reserved tasks that had their inputs at the site's last status.
     ready_tasks: u64,
@@ -231,6 +236,7 @@ impl Reserves {
     /// Notes what a foreman's status says about its reserve.
     pub fn note_status(&mut self, link: LinkId, reported: &[ReserveStatus]) {
         if let Some((_, site)) = self.site_at(link) {
+            site.has_reported_empty = reported.is_empty();
             site.ready_tasks = reported
                 .iter()
                 .map(|reserve| reserve.ready_tasks)

@@ -175,6 +175,23 @@ fn cancelling_and_stopping_withdraw_the_reserve_and_the_status_names_a_lost_site
 }
 
 #[test]
+fn a_restarted_master_remembers_reserves_whose_withdrawal_was_not_confirmed() {
+    for (is_confirmed, remembered) in [(false, 2), (true, 0)] {
+        let (mut harness, ..) = two_sites();
+        let user = harness.add_user();
+        harness.receive(user, WithdrawReserves {});
+        if is_confirmed {
+            harness.status();
+        }
+
+        assert_eq!(
+            states(&mut harness.restart()),
+            vec![ReserveState::Disconnected; remembered]
+        );
+    }
+}
+
+#[test]
 fn a_master_may_give_no_reserves() {
     for (policy, state) in [
         (ReservePolicy::SwitchedOff, ReserveState::SwitchedOff),

@@ -164,6 +164,19 @@ impl Reserves {
                 .map(|(foreman, site)| self.obstacle(foreman, site, drained).is_none()),
         );
         for ((foreman, site), is_enabled) in self.sites.iter_mut().zip(wanted) {
+            if site.is_withdrawing
+                && site.connection.is_some()
+                && (site.has_reported_empty || self.suspended_until.is_none())
+            {
+                site.is_withdrawing = false;
+                self.ended.extend(
+                    journal
+                        .state()
+                        .reserves
+                        .held_by(foreman)
+                        .map(|(task, _)| task),
+                );
+            }
             // A foreman that has never asked for a reserve may not know the frame.
             if let Some((_, link)) = site.connection
                 && (site.offer.is_some() || site.told_enabled.is_some())
@@ -184,7 +197,9 @@ impl Reserves {
                     link,
                     all_drains(journal.state()),
                 ));
-                if !is_enabled {
+                (site.is_withdrawing, site.has_reported_empty) =
+                    (self.suspended_until.is_some(), false);
+                if !is_enabled && !site.is_withdrawing {
                     self.ended.extend(
                         journal
                             .state()
