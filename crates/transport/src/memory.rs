@@ -18,7 +18,7 @@ pub fn return_large_buffers() {
 /// Makes the allocator use the chunks of transfers again: a new page costs more than its contents' encryption.
 ///
 /// The process then holds some megabytes more, so only one with fast transfers does this.
-pub(crate) fn keep_chunks() {
+pub fn keep_chunks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if IS_TUNED.load(Relaxed) {
         set_threshold(libc::M_MMAP_THRESHOLD, 1 << 20);

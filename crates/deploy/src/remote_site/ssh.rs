@@ -21,6 +21,8 @@ pub struct Ssh {
     /// Variables that replace those of this process, such as the socket of a newer ssh agent.
     pub variables: Variables,
     sharing: Sharing,
+    /// The setting `Ciphers=...` for a tunnel.
+    ciphers: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -64,6 +66,7 @@ impl Ssh {
             host: host.to_owned(),
             variables: Variables::new(),
             sharing: Sharing::AsConfigured,
+            ciphers: None,
         }
     }
 
@@ -93,6 +96,7 @@ impl Ssh {
         };
         Ok(Ssh {
             sharing,
+            ciphers: fastest_ciphers_first(&settings),
             ..Ssh::plain(host)
         })
     }
@@ -223,12 +227,25 @@ impl Ssh {
 
     fn command(&self, line: SshLine, words: &[String]) -> Command {
         let mut command = Command::new("ssh");
+        let line = line.options(self.ciphers.as_deref().as_slice());
         command.args(line.to(&self.host)).envs(&self.variables);
         if !words.is_empty() {
             command.args(["--", &quote_line(words)]);
         }
         command
     }
+}
+
+/// Reorders the ciphers that the output of `ssh -G` allows. The default, ChaCha20, takes more CPU time
+/// than the rest of a tunnel, whereas CPUs have instructions for AES-GCM.
+fn fastest_ciphers_first(settings: &str) -> Option<String> {
+    let allowed = settings
+        .lines()
+        .find_map(|line| line.strip_prefix("ciphers "))?;
+    let (fast, others): (Vec<_>, Vec<_>) = allowed
+        .split(',')
+        .partition(|cipher| cipher.starts_with("aes256-gcm"));
+    Some(format!("Ciphers={}", [fast, others].concat().join(",")))
 }
 
 /// Returns a directory for sockets that the tasks of invited people cannot reach.

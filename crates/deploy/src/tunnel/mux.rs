@@ -94,6 +94,9 @@ impl Pipes {
             pipe::Receiver::from_owned_fd_unchecked(self.input)?,
             pipe::Sender::from_owned_fd_unchecked(self.output)?,
         );
+        // yamux allocates a buffer for each frame.
+        muster_transport::memory::return_large_buffers();
+        muster_transport::memory::keep_chunks();
         let mut config = yamux::Config::default();
         config
             .set_max_num_streams(STREAMS_MAX)
