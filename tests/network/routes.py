@@ -115,7 +115,10 @@ class Stories:
         refused(carol, "muster drain --on lab lab", "does not allow")
         assert self.connections("b") == 1 and not list(self.b.home.rglob("*.pem"))
         kill_processes(carol)
-        carol.must("muster status --on lab")
+        carol.start("muster run --on lab 'sleep 8; echo done'")
+        until("her task runs", lambda: "1 running" in lab.must("muster status --on lab"))
+        kill_processes(carol, "--kind=person")
+        until("her command logs in again", lambda: "done" in carol.must("cat started.log").splitlines())
         kill_processes(carol)
         self.b.must("mv .ssh/authorized_keys .ssh/expired")
         before = self.connections("b")
@@ -132,6 +135,11 @@ class Stories:
         self.lose_first_host()
         assert "lab is ready" in self.spare.must("muster key restore keys.backup && muster master restore lab.backup && muster up lab --pool none")
         assert self.spare.must("for other in d b; do muster run --on lab --exclude $other hostname; done") == "b\nclosed\n"
+        self.spare.must("muster net check --all")
+        refused(self.b, "muster key invite --role submitter --address 10.200.4.2:9124", "joined")
+        self.spare.must("muster submit sleep {} ::: $(seq 100 120)")
+        until("the reserves", lambda: "can run" in self.spare.must("muster status"))
+        assert "could not be reached" not in self.spare.must("muster down lab 2>&1 && muster down lab 2>&1")
 
     def replace_server(self) -> None:
         """A deputy works while the first host is down, and three commands replace that host."""

@@ -19,6 +19,12 @@ pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
     if site.is_none() && known.iter().any(has_run) {
         known.retain(has_run);
     }
+    // Clusters may share the home directory.
+    let is_here =
+        |name: &String| crate::services::find_here(&crate::services::foreman_name(name)).is_ok();
+    if site.is_none() && known.iter().any(is_here) {
+        known.retain(is_here);
+    }
     match (site, &known[..]) {
         (Some(site), _) if known.contains(site) => Ok(foremen.join(site)),
         (None, [only]) => Ok(foremen.join(only)),

@@ -13,8 +13,8 @@ use muster_node::daemon::StoppedMaster;
 use muster_proto::Peer;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::peer::is_name;
-use muster_proto::wire::copies::CopyRequest;
-use muster_transport::identity::Credentials;
+use muster_proto::wire::copies::{CopyRequest, Reply};
+use muster_transport::identity::{Authority, Credentials};
 use muster_transport::keys::KnownReplicas;
 use serde::{Deserialize, Serialize};
 
@@ -175,10 +175,25 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
         && !StoppedMaster::is_paired(&master.state_dir)
     {
         start("--take-over")?;
-        // The master has recorded the take-over when it answers.
-        primary::status(&location);
+        deny_lost_host(&location)?;
     }
     Daemon::master(project)?.uninstall()
+}
+
+/// A backup allows the host that wrote it as a standby, and `net check` would miss that standby.
+fn deny_lost_host(master: &MasterLocation) -> Result<(), CommandError> {
+    let members = Authority::open_or_create(&dirs::keys()?)?.members()?;
+    if let (_, Reply::StandbyHosts(keys)) =
+        primary::request(master, &CopyRequest::ListStandbyHosts)?
+    {
+        for key in keys
+            .into_iter()
+            .filter(|key| members.iter().all(|member| member.key != *key))
+        {
+            primary::request(master, &CopyRequest::DenyStandby(key))?;
+        }
+    }
+    Ok(())
 }
 
 fn catalog_location() -> MasterLocation {

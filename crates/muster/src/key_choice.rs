@@ -43,6 +43,12 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
         })
     };
     match (command, subcommand) {
+        // With a site's keys, these commands refuse, instead of creating a new federation.
+        ("key", "invite" | "list" | "revoke" | "rotate") | ("site", "add" | "remove")
+            if !site_keys::account_has_keys() =>
+        {
+            site_keys::for_project(None)
+        }
         ("key" | "join" | "site" | "service" | "sim" | "bench" | "__site", _) => None,
         ("up" | "down", _) => match value("name") {
             Some(name) => SiteKeys::find(name).or_else(|| with_standby(name)),

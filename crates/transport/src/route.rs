@@ -34,6 +34,8 @@ pub enum Destination {
     Replica(Peer),
     /// Any daemon that passes on requests for certificates.
     Authority,
+    /// The daemon at this position of [`RouteLogin::invitation`].
+    Invited(usize),
 }
 
 /// The first line of a connection to a tunnel.
@@ -93,6 +95,11 @@ impl SshRoute {
     /// Returns the route of the key directory that issued these credentials.
     pub fn of_credentials(credentials: &Credentials) -> Option<SshRoute> {
         SshRoute::of(&crate::keys::account_dir(credentials)?)
+    }
+
+    /// Returns the key directory.
+    pub fn keys(&self) -> &Path {
+        &self.keys
     }
 
     /// Returns the placeholder address of a destination.
@@ -266,6 +273,7 @@ impl fmt::Display for Placeholder {
             Destination::Project(name) => write!(f, "project/{name}"),
             Destination::Catalog => f.write_str("catalog"),
             Destination::Replica(peer) => write!(f, "{peer}"),
+            Destination::Invited(index) => write!(f, "invitation/{index}"),
             Destination::Authority => f.write_str("authority"),
         }
     }

@@ -102,12 +102,10 @@ impl Resolver {
     }
 
     async fn connect(&self, destination: &Destination) -> Option<TcpStream> {
-        if let (Source::Person(keys), Destination::Authority) = (&self.source, destination)
-            && let Some(login) = route::read_settings(keys)?.login
-            && !login.invitation.is_empty()
-        {
+        if let (Source::Person(keys), Destination::Invited(index)) = (&self.source, destination) {
             // There are no keys yet to identify a daemon with.
-            let addresses = Self::with_loopback(login.invitation);
+            let invitation = route::read_settings(keys)?.login?.invitation;
+            let addresses = Self::with_loopback(vec![invitation.get(*index)?.clone()]);
             for address in self.in_order(&addresses).await {
                 if let Some(socket) = self.open(address).await {
                     return Some(socket);
@@ -122,7 +120,8 @@ impl Resolver {
             self.given(destination),
         ];
         if matches!(destination, Destination::Catalog | Destination::Authority) {
-            sources.swap(0, 1);
+            // The first host has the federation's key, and its replica is the nearest.
+            sources.rotate_left(1);
         }
         for addresses in sources {
             for address in self.in_order(&addresses).await {
@@ -382,6 +381,7 @@ fn is_meant(destination: &Destination, peer: &Peer) -> bool {
         Destination::Catalog => peer.role == Role::Catalog,
         Destination::Replica(replica) => replica == peer,
         Destination::Authority => true,
+        Destination::Invited(_) => false,
     }
 }
 

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use muster_proto::certificates::as_project_owner;
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::reason::{Explanation, Sentence};
@@ -30,12 +31,11 @@ use muster_proto::wire::{
 };
 use muster_proto::{Digest, MasterId, Peer, Role, SourceUrl, TaskId};
 use muster_store::Durability;
-use tokio::sync::{Mutex, mpsc, oneshot};
-
-use muster_proto::certificates::as_project_owner;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::keep_renewed;
+use muster_transport::route::SshRoute;
 use muster_transport::tasks::{BoxFuture, Tasks};
+use tokio::sync::{Mutex, mpsc, oneshot};
 
 use crate::receive::result_places::ResultPlaces;
 
@@ -163,6 +163,9 @@ impl Client {
             let mut renewal = Tasks::new();
             options.credentials.add_parent(options.address);
             renewal.spawn("certificate", keep_renewed((*options.credentials).clone()));
+            if let Some(route) = SshRoute::of_credentials(&options.credentials) {
+                renewal.spawn("ssh login", super::ssh_login::keep_open(route));
+            }
             let is_at_master = options.role == Role::Master;
             let mut client = Client {
                 _renewal: renewal,

@@ -3,10 +3,13 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
 
 use muster_transport::clock::wall_ms;
 use muster_transport::keys::block_on;
 use muster_transport::route::{RouteRequest, SshRoute};
+use tokio::time::sleep;
 
 /// Logs in unless the tunnel of these keys is open. Does nothing for other keys.
 ///
@@ -47,5 +50,25 @@ pub(super) fn ensure_open(keys: &Path) {
     }
 }
 
+/// Logs in again whenever the session ends while a client is running.
+pub(super) async fn keep_open(route: SshRoute) {
+    while route.settings.login.is_some() {
+        sleep(CHECK_INTERVAL).await;
+        if route.ask(&RouteRequest::Ping).await.is_err() {
+            let (keys, (sender, finished)) = (
+                route.keys().to_owned(),
+                tokio::sync::oneshot::channel::<()>(),
+            );
+            // A runtime would wait for a blocking task at exit, and so for an unanswered prompt.
+            thread::spawn(move || {
+                ensure_open(&keys);
+                drop(sender);
+            });
+            finished.await.ok();
+        }
+    }
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// One command loads its keys several times, and must try to log in only once.
 const RETRY_AFTER_MS: u64 = 30_000;

@@ -134,7 +134,7 @@ pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
         .iter()
         .find(|site| project.is_some_and(|project| site.has_project(project)));
     let (site, own_dir) = (named.or(sites.first())?, dirs::keys().ok()?);
-    if !own_dir.join("authority.key").exists() && !own_dir.join("identity.pem").exists() {
+    if !account_has_keys() {
         return Some(site.clone());
     }
     let own = Keys::open(&own_dir).ok()?;
@@ -156,6 +156,12 @@ pub fn for_project(project: Option<&str>) -> Option<SiteKeys> {
         || is_same_federation && own.person().is_some()
         || may_be_own && named.is_none();
     (!uses_own).then(|| site.clone())
+}
+
+/// Returns whether the account has created or joined a federation itself.
+pub fn account_has_keys() -> bool {
+    dirs::keys()
+        .is_ok_and(|dir| dir.join("authority.key").exists() || dir.join("identity.pem").exists())
 }
 
 /// Returns the federation of the certificate in a key directory or in a daemon's state directory.

@@ -497,6 +497,17 @@ fn remember_token(host: &JoinedHost, token: &Token) -> Result<(), IdentityError>
 
 fn addresses_to_redeem(dir: &Path, token: &Token) -> Vec<SocketAddr> {
     match SshRoute::of(dir) {
+        Some(route)
+            if route
+                .settings
+                .login
+                .as_ref()
+                .is_some_and(|login| !login.invitation.is_empty()) =>
+        {
+            (0..token.addresses.len())
+                .map(|index| route.address(Destination::Invited(index)))
+                .collect()
+        }
         Some(route) => vec![route.address(Destination::Authority)],
         None => resolve(&token.addresses),
     }
