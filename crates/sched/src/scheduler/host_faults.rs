@@ -481,8 +481,16 @@ impl Scheduler {
             });
         }
         drop(others);
-        if symptom == Symptom::CannotStart && self.reopen_undecided_sites(place) {
-            return true;
+        let undecided = self.undecided_sites(place);
+        // The class does not fail everywhere while a site still tries hosts.
+        if !undecided.is_empty() && symptom != Symptom::AtOnce {
+            let reopens = symptom == Symptom::CannotStart;
+            if reopens {
+                for child in undecided {
+                    self.lift_exclusion(Place { class, child });
+                }
+            }
+            return reopens;
         }
         if self.record(place).is_failing && self.record(place).has_no_good_host {
             // The search looks at every child, so it is not repeated for each failure.
@@ -497,18 +505,13 @@ impl Scheduler {
         false
     }
 
-    /// Ends the exclusion of other sites that fail a class, but still try further hosts. Returns
-    /// whether there is such a site.
-    fn reopen_undecided_sites(&mut self, own: Place) -> bool {
+    /// Returns the other sites that fail a class, but still try further hosts.
+    fn undecided_sites(&self, own: Place) -> Vec<u32> {
         let class = own.class;
         let is_undecided = |it: &HostRecord| it.is_failing && !it.has_no_good_host;
         let others = self.children.iter().filter(|it| it.number != own.child);
         let sites = others.filter(|it| it.host_records.get(class).is_some_and(is_undecided));
-        let sites = Vec::from_iter(sites.map(|it| it.number));
-        for &child in &sites {
-            self.lift_exclusion(Place { class, child });
-        }
-        !sites.is_empty()
+        sites.map(|site| site.number).collect()
     }
 
     /// Whether a host could run a task that has not failed it.
