@@ -236,7 +236,7 @@ impl SiteLeases {
             by_task: LeaseMap::default(),
             admission: Admission::default(),
             successors: Successors::default(),
-            sched: Scheduler::new(seed),
+            sched: Scheduler::new(seed).with_partial_queue(),
             arrivals: SiteArrivals::default(),
             classes: BTreeMap::new(),
             too_large: BTreeMap::new(),

@@ -21,6 +21,8 @@ pub(super) struct SlowSites {
     /// The value of `held` before the last review.
     held_before: BTreeMap<ChildId, Time>,
     review_at: Option<Time>,
+    /// Whether the queue holds only a foreman's leases, and not all waiting tasks.
+    has_partial_queue: bool,
     /// The last result of `other_sites` in this pass, with its class and site.
     cached: Option<((u32, u32), Option<OtherSites>)>,
 }
@@ -64,6 +66,14 @@ impl SlowSites {
 }
 
 impl Scheduler {
+    /// Makes this the scheduler of a foreman, which never leaves a worker idle for being slow. Its
+    /// queue is always short, so every moment would look like the end of a run.
+    #[must_use]
+    pub fn with_partial_queue(mut self) -> Scheduler {
+        self.slow_sites.has_partial_queue = true;
+        self
+    }
+
     /// Lets the classes look at the held children again, if a review is due.
     pub(super) fn review_slow_sites(&mut self) {
         let slow = &mut self.slow_sites;
@@ -82,7 +92,10 @@ impl Scheduler {
 
     /// Whether a child must leave the next task of a class to other sites.
     pub(super) fn is_too_slow(&mut self, class: u32, child: u32) -> bool {
-        if self.estimates.site_count < 2 {
+        if self.estimates.site_count < 2
+            || self.slow_sites.has_partial_queue
+                && self.children.get(child).kind == crate::ChildKind::Worker
+        {
             return false;
         }
         let (id, site) = (
