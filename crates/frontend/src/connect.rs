@@ -10,7 +10,7 @@ pub(crate) mod client;
 pub mod find_master;
 pub mod joined;
 pub(crate) mod master_use;
-mod ssh_login;
+pub mod ssh_login;
 pub mod status_json;
 pub mod task_places;
 pub(crate) mod user_credentials;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
@@ -34,6 +35,7 @@ pub(super) fn ensure_open(keys: &Path) {
     } else {
         crate::local::program::find_program(&[])
     };
+    IS_LOGGING_IN.store(true, Relaxed);
     let status = program.and_then(|program| {
         Command::new(program)
             .args(["__site", "login"])
@@ -42,6 +44,7 @@ pub(super) fn ensure_open(keys: &Path) {
             .stdout(Stdio::null())
             .status()
     });
+    IS_LOGGING_IN.store(false, Relaxed);
     if let Err(error) = &status {
         tracing::warn!(%error, "cannot open the ssh tunnel to {}", login.host);
     }
@@ -68,6 +71,13 @@ pub(super) async fn keep_open(route: SshRoute) {
         }
     }
 }
+
+/// Returns whether `ssh` may be showing a prompt on the terminal.
+pub fn is_logging_in() -> bool {
+    IS_LOGGING_IN.load(Relaxed)
+}
+
+static IS_LOGGING_IN: AtomicBool = AtomicBool::new(false);
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// One command loads its keys several times, and must try to log in only once.

@@ -105,6 +105,11 @@ impl ProgressPrinter {
         };
         let text = match &mut self.style {
             Style::Silent => return,
+            // A redraw would erase the password prompt. The next bars go below it.
+            Style::Bars { drawn, .. } if muster_frontend::connect::ssh_login::is_logging_in() => {
+                *drawn = 0;
+                return;
+            }
             Style::Lines => {
                 if now.since(self.last_line) < LINE_INTERVAL {
                     return;
