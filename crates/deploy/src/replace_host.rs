@@ -37,7 +37,7 @@ pub struct Deployment {
     /// The addresses of the other replicas, if they have a majority without this host.
     replicas: Vec<String>,
     own_replica: Option<Peer>,
-    /// The projects whose masters are services. After a restore, those that are not up yet.
+    /// The projects whose masters are services. A restore keeps only unfinished replacements.
     projects: Vec<String>,
 }
 

@@ -50,7 +50,7 @@ fn replicas_for_others(location: &MasterLocation) -> Result<Vec<String>, Command
         // A token may be made before its catalog runs.
         members.unwrap_or_default()
     });
-    for address in members.into_iter().flat_map(|it| it.addresses) {
+    for address in members.into_iter().flat_map(|member| member.addresses) {
         replicas.extend((!replicas.contains(&address)).then_some(address));
     }
     replicas = muster_node::catalog::addresses::for_other_hosts(replicas);

@@ -18,7 +18,7 @@ use crate::services::environment::Variables;
 #[derive(Clone, Debug)]
 pub struct Ssh {
     pub host: String,
-    /// Variables that replace those of this process, such as the socket of a newer ssh agent.
+    /// Overrides of environment variables, such as the socket of a newer ssh agent.
     pub variables: Variables,
     sharing: Sharing,
     /// The setting `Ciphers=...` for a tunnel.

@@ -64,7 +64,7 @@ impl Entrance {
 
 impl Drop for Entrance {
     fn drop(&mut self) {
-        // A newer tunnel may have replaced this one long ago.
+        // A newer tunnel may have overwritten the file with its own port.
         if let Some(file) = &self.file
             && private_file::read(file).is_ok_and(|port| port == Some(self.port))
         {

@@ -74,7 +74,7 @@ pub fn hold_port_forward(port: u16) -> Result<(), CommandError> {
     protocol::send(&mut io::stdout(), &Hello::new(0))
         .and_then(|()| io::copy(&mut io::stdin(), &mut io::sink()))
         .ok();
-    // A newer tunnel may have replaced this one long ago.
+    // A newer tunnel may have overwritten the file with its own port.
     if private_file::read(&path)? == Some(port) {
         private_file::remove(&path)?;
     }
