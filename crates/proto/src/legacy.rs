@@ -14,6 +14,7 @@ pub mod outcome;
 pub mod outputs;
 pub mod sentences;
 pub mod task;
+pub(crate) mod v11;
 pub(crate) mod v9;
 
 use crate::Capabilities;
@@ -26,7 +27,7 @@ pub const LAST_VERSION: u16 = 8;
 /// The first wire version with tagged fields.
 const TAGGED_VERSION: u16 = 9;
 /// The wire version of release 0.5.
-const ELEVENTH_VERSION: u16 = 11;
+pub(crate) const ELEVENTH_VERSION: u16 = 11;
 
 /// Returns the version that is spoken to a peer whose newest is `newest`. Versions 2 to 7 were
 /// never released, and read version 1.

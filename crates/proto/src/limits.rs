@@ -386,3 +386,12 @@ pub const SHARING_PEOPLE_MAX: usize = 256;
 /// The time for which a task waits beside a free slot that fits, at most, for each level of
 /// foremen (S1). Most move within two seconds.
 pub const IDLE_FIT_MAX: Span = Span::secs(60);
+
+/// The time after which a disk that has not answered a call counts as stalled.
+pub const DISK_SILENCE_MAX: Span = Span::secs(5);
+
+/// Stalled disks that a worker reports, and stalled workers that a status names.
+pub const STALLED_DISKS_MAX: usize = 4;
+
+/// Successful in-place tasks that a master remembers as possibly corrupt. The event log has all.
+pub const OVERLAPPED_TASKS_MAX: usize = 1_024;

@@ -118,6 +118,8 @@ pub enum Input<L> {
 pub enum StoreEvent {
     /// The space of its disk has changed.
     Measured(DiskSpace),
+    /// A disk has stalled or recovered, or the journal has fallen behind or caught up.
+    Stalls(crate::space::DiskStalls),
     /// An operator asks that all files which are not needed be deleted.
     CleanRequested,
     /// The bulk connection of a user has ended.

@@ -157,6 +157,11 @@ impl RunResult {
         self.interruption.as_ref()?.checkpoint.as_ref()
     }
 
+    /// Whether this is the report of an overlap, which must reach the master even if its attempt is cancelled.
+    pub fn has_overlapped(&self) -> bool {
+        self.result == Err(Failure::Overlapped)
+    }
+
     /// Whether the attempt asks to be continued or was stopped. Only tasks with checkpoints go on.
     #[inline]
     pub fn is_interrupted(&self) -> bool {
@@ -375,6 +380,8 @@ pub enum Failure {
     OutlastsJobs(crate::wire::JobEnd),
     /// It has succeeded, but an output could not be written to this place.
     NotStored(Box<DataPlace>, crate::wire::WriteFailure),
+    /// Two attempts may have written to the user's directory at the same time.
+    Overlapped,
 }
 
 /// The reason why an archive is not unpacked.

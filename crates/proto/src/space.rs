@@ -1,4 +1,51 @@
-//! Disk space, and how much of it a file store may use (X11).
+//! The condition of a disk: how much of its space a file store may use (X11), and whether it answers.
+
+use serde::{Deserialize, Serialize};
+
+use crate::Span;
+
+/// A file system that does not answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StalledDisk {
+    /// A directory that the process uses on this file system.
+    pub dir: String,
+    /// The time for which the oldest call has waited.
+    pub time: Span,
+}
+
+impl StalledDisk {
+    /// The longest name of a directory.
+    pub const DIR_BYTES_MAX: usize = 800;
+
+    /// Returns the same stall some time later.
+    #[must_use]
+    pub fn after(&self, time: Span) -> StalledDisk {
+        StalledDisk {
+            dir: self.dir.clone(),
+            time: Span(self.time.0.saturating_add(time.0)),
+        }
+    }
+
+    /// Shortens the directory's name and replaces its control characters, so that it fits a note.
+    pub fn new(dir: &str, time: Span) -> StalledDisk {
+        let printable = dir
+            .chars()
+            .map(|letter| if letter.is_control() { '?' } else { letter });
+        StalledDisk {
+            dir: printable.take(Self::DIR_BYTES_MAX / 4).collect(),
+            time,
+        }
+    }
+}
+
+/// What holds up the disk work of a process. The default is a healthy process.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DiskStalls {
+    /// All its stalled disks, including a home directory that only has its keys.
+    pub disks: Vec<StalledDisk>,
+    /// Whether it must start no task, because its store has stalled or its journal is behind.
+    pub holds_work: bool,
+}
 
 /// A measurement of the file system that holds a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -143,6 +143,7 @@ pub fn offer(cores: u32) -> Offer {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        is_stalled: false,
         search_paths: 0,
         reserve: None,
     }

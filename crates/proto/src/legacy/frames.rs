@@ -351,6 +351,7 @@ fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, Deco
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        is_stalled: false,
         search_paths: 0,
         reserve: None,
     }

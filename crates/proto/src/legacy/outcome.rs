@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 use super::outputs::{self, OutputEntry};
 use crate::outcome::{self as model, CapturedStream, Failure, Loss, Resource, ResourceUsage};
 use crate::tagged::{self, DecodeError};
-
 use crate::{AttemptNo, RelPath, Span, TaskId};
 
 /// The last schema of payloads with results.
@@ -208,6 +207,7 @@ fn reduce_failure(failure: &mut Failure) {
             .map_or(Failure::LostTooOften, Failure::InputMissing),
         Failure::NoRoom(_)
         | Failure::DirectoryFull
+        | Failure::Overlapped
         | Failure::NotStored(..)
         | Failure::OutlastsJobs(_)
         | Failure::NoCheckpoint(_)

@@ -96,6 +96,9 @@ fn earlier_reason(reason: DataUnavailable) -> Option<DataUnavailable> {
 
 /// Returns the failure that stands for one that version 10 has added.
 pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
+    if *failure == Failure::Overlapped {
+        return Some(super::v11::OVERLAPPED);
+    }
     if let Failure::OutlastsJobs(job) = failure {
         let is_time = job.cause == JobEndCause::TimeLimit;
         return Some(if is_time {

@@ -56,6 +56,10 @@ pub enum Event {
         retried_ms: Option<u64>,
     },
     LoadSampled(LoadSample),
+    AttemptsOverlapped {
+        task: TaskId,
+        at_ms: Option<u64>,
+    },
     /// Of a later release.
     #[serde(other)]
     Other,
@@ -86,6 +90,7 @@ impl Event {
                 retried_ms: at_ms, ..
             }
             | Event::AttemptRepeated { at_ms, .. }
+            | Event::AttemptsOverlapped { at_ms, .. }
             | Event::TasksStarted { at_ms, .. }
             | Event::SlotsChanged { at_ms, .. }
             | Event::PoolChanged { at_ms, .. } => *at_ms,

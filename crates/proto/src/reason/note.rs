@@ -137,6 +137,13 @@ pub enum NoteKind {
         reason: String,
         needs_login: bool,
     },
+    /// A `disk` of the sender, or of its `worker`, does not answer.
+    DiskStalled {
+        worker: Option<Peer>,
+        disk: crate::space::StalledDisk,
+    },
+    /// After these in-place `tasks` had succeeded, an earlier attempt was found to be still running.
+    AttemptsOverlapped { tasks: Vec<TaskId> },
 }
 
 /// The failures of one program at a host or site.
@@ -289,6 +296,9 @@ impl NoteKind {
     /// Whether this note describes a problem that may block tasks for ever. Commands print these
     /// notes while they wait.
     pub fn is_obstacle(&self) -> bool {
+        if let NoteKind::DiskStalled { disk, .. } = self {
+            return disk.time >= Span::secs(30);
+        }
         matches!(
             self,
             NoteKind::PoolsIdle { .. }
@@ -315,6 +325,7 @@ impl NoteKind {
             | NoteKind::LinkByTcp { peer }
             | NoteKind::LinkLossy { peer, .. }
             | NoteKind::CertificateRefused { peer, .. } => Some(peer),
+            NoteKind::DiskStalled { worker, .. } => worker.as_ref(),
             _ => None,
         }
     }
@@ -327,9 +338,16 @@ impl NoteKind {
             (NoteKind::Omitted { items, .. }, NoteKind::Omitted { items: other, .. }) => {
                 items == other
             }
+            (
+                NoteKind::DiskStalled { disk, .. },
+                NoteKind::DiskStalled {
+                    disk: other_disk, ..
+                },
+            ) => disk.dir == other_disk.dir && self.peer() == other.peer(),
             // A process makes several of each of these.
             (
                 NoteKind::MixedInput(_)
+                | NoteKind::AttemptsOverlapped { .. }
                 | NoteKind::HostFails(_)
                 | NoteKind::Drained { .. }
                 | NoteKind::PoolsIdle { .. }

@@ -126,6 +126,9 @@ pub fn describe_cause(failure: &Failure) -> String {
             "needs at least {} of disk space, and no worker or site that was tried has that much free",
             binary_bytes(*bytes)
         ),
+        Failure::Overlapped => String::from(
+            "ran twice at once, because a stalled or suspended node continued; its files may be corrupt",
+        ),
         Failure::DirectoryFull => String::from(
             "ended while the disk or quota of its directory was full, so its files may be truncated",
         ),
@@ -157,6 +160,7 @@ fn with_advice(cause: String, failure: &Failure) -> String {
             Resource::Files | Resource::Processes => return cause,
         },
         Failure::NoRoom(_) => "name a larger disk with MUSTER_SCRATCH or `pool add --scratch`",
+        Failure::Overlapped => "delete its files and run the task again",
         Failure::DirectoryFull => "free some space and run the task again",
         Failure::OutlastsJobs(job) => advice_for_job(job),
         Failure::LostTooOften => "the task may need more --memory",

@@ -174,6 +174,8 @@ impl Display for NoteKind {
             NoteKind::NotReached { sites, addresses, translated } => {
                 write_not_reached(f, sites, addresses, translated.as_deref())
             }
+            NoteKind::DiskStalled { worker, disk } => write_stalled_disk(f, worker.as_ref(), disk),
+            NoteKind::AttemptsOverlapped { tasks } => write_overlap(f, tasks),
             NoteKind::SlotCopies { workers, bytes } => write!(
                 f,
                 "the slots of {} keep {} of copies of inputs; with --overlay always they share one",
@@ -206,6 +208,33 @@ fn write_lost_site(f: &mut Formatter<'_>, site: &str) -> fmt::Result {
     write!(
         f,
         "site {site} is lost; if it is gone for good, run `muster site forget {site}`"
+    )
+}
+
+fn write_stalled_disk(
+    f: &mut fmt::Formatter<'_>,
+    worker: Option<&crate::Peer>,
+    disk: &crate::space::StalledDisk,
+) -> fmt::Result {
+    let place = worker
+        .map(|worker| format!(" at worker {}", worker.name))
+        .unwrap_or_default();
+    write!(
+        f,
+        "the disk of {}{place} is stalled: it has not answered for {} s. Running tasks continue, \
+         and work that needs this disk waits for it",
+        disk.dir,
+        disk.time.0 / 1_000_000
+    )
+}
+
+fn write_overlap(f: &mut fmt::Formatter<'_>, tasks: &[crate::TaskId]) -> fmt::Result {
+    let numbers = Vec::from_iter(tasks.iter().map(|task| task.0.to_string())).join(", ");
+    let noun = if tasks.len() == 1 { "task" } else { "tasks" };
+    write!(
+        f,
+        "the files of {noun} {numbers} may be corrupt: after a stalled or suspended node had been \
+         given up, its in-place attempt continued. Check the files, or submit the {noun} again"
     )
 }
 

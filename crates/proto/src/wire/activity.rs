@@ -35,12 +35,14 @@ pub struct WorkerActivity {
     pub copies_bytes: u64,
     /// The number of its release; empty before 0.4.0.
     pub release: String,
+    /// The disks that do not answer.
+    pub stalled_disks: Vec<crate::space::StalledDisk>,
 }
 
 tagged_fields!(WorkerActivity {
     fixed: [used, tasks, batch_job],
     required: [],
-    ignorable: [copies_bytes, release],
+    ignorable: [copies_bytes, release, stalled_disks],
 });
 
 /// A task that runs or is staged at a worker.
@@ -185,6 +187,11 @@ impl Activity {
                 worker.tasks.len() <= ACTIVE_TASKS_MAX
                     && is_line(&worker.batch_job, NAME_BYTES_MAX)
                     && is_line(&worker.release, NAME_BYTES_MAX)
+                    && worker.stalled_disks.len() <= crate::limits::STALLED_DISKS_MAX
+                    && worker
+                        .stalled_disks
+                        .iter()
+                        .all(|disk| is_line(&disk.dir, crate::space::StalledDisk::DIR_BYTES_MAX))
             }
             Activity::Sites(sites) => are_within(sites),
         }

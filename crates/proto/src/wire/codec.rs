@@ -1,13 +1,12 @@
 //! Encodes and decodes frames.
 
-use crate::legacy;
 use crate::limits::{FRAME_BYTES_MAX, TASK_FRAME_BYTES_MAX};
 use crate::reason::Kinds;
 use crate::tagged::{self, DecodeError};
-use crate::tagged_fields;
 use crate::wire::bounds::Bounded;
 use crate::wire::frames::{Frame, FrameKind};
 use crate::wire::{Answer, Startable, VERSIONS};
+use crate::{legacy, tagged_fields};
 
 /// Bytes before each payload: its length, its kind, its schema.
 pub const HEADER_BYTES: usize = 8;
@@ -132,6 +131,8 @@ impl Frame {
     fn encode_tagged(&self, version: u16, buffer: &mut Vec<u8>) -> (FrameKind, u16) {
         let earlier = if version == TAGGED {
             legacy::v9::earlier_frame(self).or_else(|| legacy::sentences::earlier_frame(self))
+        } else if version <= legacy::ELEVENTH_VERSION {
+            legacy::v11::earlier_frame(self)
         } else {
             None
         };

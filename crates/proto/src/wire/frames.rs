@@ -289,6 +289,8 @@ pub struct Offer {
     pub search_paths: u64,
     /// The reserve that a foreman asks for, if its rules allow one.
     pub reserve: Option<Box<ReserveOffer>>,
+    /// Whether the child's disk has stalled. The child then gets no new task, and keeps its leases.
+    pub is_stalled: bool,
 }
 
 tagged_fields!(Offer {
@@ -301,7 +303,8 @@ tagged_fields!(Offer {
         counted,
         is_disk_full,
         search_paths,
-        reserve
+        reserve,
+        is_stalled
     ],
 });
 

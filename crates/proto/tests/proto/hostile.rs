@@ -316,6 +316,7 @@ fn offers_that_make_no_sense_are_refused() {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        is_stalled: false,
         search_paths: 0,
         reserve: None,
     };
@@ -342,6 +343,7 @@ fn offers_that_make_no_sense_are_refused() {
                 sites: Vec::new(),
                 protection: Vec::new(),
                 is_disk_full: false,
+                is_stalled: false,
                 search_paths: 0,
                 reserve: None,
             },

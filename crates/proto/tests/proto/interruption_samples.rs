@@ -40,6 +40,7 @@ pub fn samples() -> Vec<Frame> {
         protection: Vec::new(),
         counted: Vec::new(),
         is_disk_full: false,
+        is_stalled: false,
         search_paths: 0,
         reserve: None,
     };

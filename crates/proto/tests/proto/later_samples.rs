@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use muster_proto::Capabilities;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{
@@ -16,7 +15,9 @@ use muster_proto::wire::{
     PoolSummary, PoolTime, Pools, ProjectInfo, QueryStates, QuerySubmit, QueueInfo, QueueSize,
     RaiseEpoch, Reports, StateRange, StatusReply, Submit, SubmitInfo, SubmitRecord, TaskStates,
 };
-use muster_proto::{AttemptNo, Epoch, Incarnation, MasterId, Resources, Span, TaskId};
+use muster_proto::{
+    AttemptNo, Capabilities, Epoch, Incarnation, MasterId, Resources, Span, TaskId,
+};
 
 use crate::samples::{body, demand, exhausted, path, ran, template_in_place};
 
@@ -87,6 +88,7 @@ pub fn seventh_samples() -> Vec<Frame> {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        is_stalled: false,
         search_paths: 0,
         reserve: None,
     };

@@ -73,6 +73,8 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::ExcludedBySites { sites: vec![text("campus")], has_other_sites: false },
         NoteKind::StandbyUnreachable { host: text("head"), addresses: vec![text("10.0.0.2:9123")] },
         NoteKind::TunnelDown { site: text("campus"), reason: text("Permission denied"), needs_login: true },
+        NoteKind::DiskStalled { worker: None, disk: muster_proto::space::StalledDisk::new("/home", Span::secs(9)) },
+        NoteKind::AttemptsOverlapped { tasks: vec![TaskId(2)] },
     ]
 }
 

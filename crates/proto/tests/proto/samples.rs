@@ -95,7 +95,7 @@ pub fn demand(drained: &[&str], features: &str) -> Frame {
 pub fn samples(kind: FrameKind) -> Vec<Frame> {
     match kind {
         FrameKind::Hello => vec![hello()],
-        FrameKind::Offer => vec![offer(), empty_offer()],
+        FrameKind::Offer => vec![offer(), empty_offer().into()],
         FrameKind::Assign => vec![assign()],
         FrameKind::Reports => vec![reports()],
         FrameKind::Ack
@@ -350,8 +350,8 @@ pub fn fourth_samples() -> Vec<Frame> {
     ]
 }
 
-fn empty_offer() -> Frame {
-    Frame::from(Offer {
+fn empty_offer() -> Offer {
+    Offer {
         host: String::new(),
         shapes: Vec::new(),
         processor_level: 0,
@@ -361,9 +361,10 @@ fn empty_offer() -> Frame {
         sites: Vec::new(),
         protection: Vec::new(),
         is_disk_full: false,
+        is_stalled: false,
         search_paths: 0,
         reserve: None,
-    })
+    }
 }
 
 const ATTRIBUTES: FileAttributes = FileAttributes {
@@ -448,15 +449,7 @@ fn offer() -> Frame {
     Frame::from(Offer {
         host: "node07.cluster.example".to_owned(),
         shapes: vec![(Resources::cores(16), 40), (shape_of(64), 3)],
-        processor_level: 0,
-        capabilities: muster_proto::Capabilities::ALL,
-        featured: Vec::new(),
-        counted: Vec::new(),
-        sites: Vec::new(),
-        protection: Vec::new(),
-        is_disk_full: false,
-        search_paths: 0,
-        reserve: None,
+        ..empty_offer()
     })
 }
 
@@ -623,6 +616,7 @@ fn failures() -> Vec<Failure> {
         | Failure::NoRoom(_)
         | Failure::DirectoryFull
         | Failure::NotStored(..)
+        | Failure::Overlapped
         | Failure::OutlastsJobs(_)
         | Failure::Dependency(_) => None,
     };

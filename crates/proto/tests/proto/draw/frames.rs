@@ -93,6 +93,7 @@ impl Draw {
                 )
             }),
             is_disk_full: false,
+            is_stalled: false,
             search_paths: 0,
             reserve: None,
         }
