@@ -33,6 +33,7 @@ mod proxy;
 mod rate_limiter;
 mod stateless_reset;
 mod tcp_streams;
+mod timers;
 pub mod tls;
 mod transfer_threads;
 pub mod trust_exchange;

@@ -15,6 +15,7 @@ use muster_proto::served_people::OWNER;
 use muster_proto::{Peer, Role};
 
 use crate::identity::{Authority, Credentials, IdentityError};
+use crate::runtime::{Runtime, limits};
 
 pub(crate) use joined_host::account_dir;
 pub use joined_host::{JoinedHost, KnownReplicas, confirm_role, join_host, joined_by};
@@ -124,14 +125,10 @@ impl Keys {
 /// Fails if the system provides no thread or runtime.
 pub fn block_on<T: Send>(request: impl Future<Output = T> + Send) -> Result<T, IdentityError> {
     thread::scope(|scope| {
-        let asked = scope.spawn(|| {
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()?;
-            Ok(runtime.block_on(request))
-        });
+        let run = || Ok(Runtime::new()?.block_on(request));
+        let asked = thread::Builder::new().spawn_scoped(scope, run)?;
         let failed = std::io::Error::other("a request for a certificate has failed");
         asked.join().unwrap_or(Err(failed))
     })
-    .map_err(|error: std::io::Error| IdentityError::Unreachable(error.to_string()))
+    .map_err(|error: std::io::Error| IdentityError::Unreachable(limits::describe(&error)))
 }

@@ -27,6 +27,7 @@ pub mod keys;
 pub mod memory;
 pub mod outbox;
 pub mod route;
+pub mod runtime;
 pub mod tasks;
 
 pub use backoff::Backoff;

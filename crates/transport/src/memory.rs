@@ -5,6 +5,21 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// Whether the settings are Muster's. A library must not change the allocator of its host program.
 static IS_TUNED: AtomicBool = AtomicBool::new(false);
 
+/// Limits the allocator's arenas. Call this before threads start.
+///
+/// By default there are up to eight arenas for each core, and each maps 64 MiB. Under a limit on the
+/// address space, such as `ulimit -v` or Grid Engine's `h_vmem`, all threads share one arena.
+pub fn limit_arenas() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    set_parameter(
+        libc::M_ARENA_MAX,
+        match rustix::process::getrlimit(rustix::process::Resource::As).current {
+            Some(_) => 1,
+            None => 8,
+        },
+    );
+}
+
 /// Makes the allocator return every large buffer to the system as soon as it is freed.
 ///
 /// By itself it keeps buffers of sizes that were freed before. A connection's socket has buffers of 13 MB that are hardly used,
@@ -12,7 +27,7 @@ static IS_TUNED: AtomicBool = AtomicBool::new(false);
 pub fn return_large_buffers() {
     IS_TUNED.store(true, Relaxed);
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    set_threshold(libc::M_MMAP_THRESHOLD, 256 << 10);
+    set_parameter(libc::M_MMAP_THRESHOLD, 256 << 10);
 }
 
 /// Makes the allocator use the chunks of transfers again: a new page costs more than its contents' encryption.
@@ -21,13 +36,13 @@ pub fn return_large_buffers() {
 pub fn keep_chunks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if IS_TUNED.load(Relaxed) {
-        set_threshold(libc::M_MMAP_THRESHOLD, 1 << 20);
-        set_threshold(libc::M_TRIM_THRESHOLD, 16 << 20);
+        set_parameter(libc::M_MMAP_THRESHOLD, 1 << 20);
+        set_parameter(libc::M_TRIM_THRESHOLD, 16 << 20);
     }
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-fn set_threshold(parameter: i32, bytes: i32) {
+fn set_parameter(parameter: i32, value: i32) {
     // SAFETY: the function changes a number of the allocator, which has its own lock.
-    unsafe { libc::mallopt(parameter, bytes) };
+    unsafe { libc::mallopt(parameter, value) };
 }

@@ -11,7 +11,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use muster_proto::Peer;
 use serde::de::DeserializeOwned;
@@ -21,6 +21,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::identity::Credentials;
+use crate::runtime::key_files;
 use crate::tasks::BoxFuture;
 
 /// A daemon at the other end of a tunnel.
@@ -155,7 +156,7 @@ pub fn settings_file(keys: &Path) -> PathBuf {
 
 /// Reads the settings in a key directory, if it has a route.
 pub fn read_settings(keys: &Path) -> Option<RouteSettings> {
-    serde_json::from_slice(&fs::read(settings_file(keys)).ok()?).ok()
+    serde_json::from_str(&key_files::read(&settings_file(keys))?).ok()
 }
 
 /// Returns the file with the port of the entrance. Hosts that share a home directory each have one.
@@ -242,7 +243,11 @@ pub async fn read_line<T: DeserializeOwned>(
 
 async fn enter(keys: &Path, request: &RouteRequest) -> io::Result<(TcpStream, Vec<String>)> {
     let exchange = async {
-        let port: u16 = serde_json::from_slice(&fs::read(port_file(keys))?)?;
+        let port: u16 = serde_json::from_str(
+            &key_files::read_fresh(port_file(keys))
+                .await
+                .unwrap_or_default(),
+        )?;
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
         stream.set_nodelay(true)?;
         write_line(&mut stream, request).await?;

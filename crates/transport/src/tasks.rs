@@ -3,17 +3,14 @@
 //! A task belongs to a [`Tasks`] value, which aborts it when dropped, so no task outlives its
 //! owner. A task that panics is logged as an ERROR with its name.
 //!
-//! Futures and closures are boxed before they reach tokio. Otherwise tokio's task machinery would
+//! Futures are boxed before they reach tokio. Otherwise tokio's task machinery would
 //! be compiled again for each place that spawns a task.
 
-use std::any::Any;
 use std::future::Future;
-use std::marker::PhantomData;
 use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
-use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
+use tokio::task::{AbortHandle, JoinSet};
 
 /// The return type of large asynchronous functions that other crates call.
 ///
@@ -80,42 +77,6 @@ impl Tasks {
     /// Aborts every task and waits until they are gone.
     pub async fn stop(&mut self) {
         self.running.shutdown().await;
-    }
-}
-
-/// Runs `work` on a thread that may block, like tokio's function of the same name.
-///
-/// # Panics
-/// Panics outside a tokio runtime.
-pub fn spawn_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> BlockingTask<T> {
-    BlockingTask {
-        handle: spawn_blocking_boxed(Box::new(|| Box::new(work()))),
-        output: PhantomData,
-    }
-}
-
-#[expect(clippy::disallowed_methods, reason = "this is the only instantiation")]
-fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<AnyOutput> {
-    tokio::task::spawn_blocking(work)
-}
-
-type AnyOutput = Box<dyn Any + Send>;
-
-/// The future result of [`spawn_blocking`]. The work continues if this value is dropped.
-#[derive(Debug)]
-pub struct BlockingTask<T> {
-    handle: JoinHandle<AnyOutput>,
-    output: PhantomData<fn() -> T>,
-}
-
-impl<T: 'static> Future for BlockingTask<T> {
-    type Output = Result<T, JoinError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let polled = Pin::new(&mut self.handle).poll(context);
-        polled.map_ok(|output| *output.downcast().expect("the work returns a T"))
     }
 }
 

@@ -22,7 +22,7 @@ use super::{chain_of, log_refusal, trust_exchange};
 use crate::clock::Clock;
 use crate::identity::requests::{self, Applicant};
 use crate::identity::{Credentials, is_applicant, worker_tokens};
-use crate::tasks::spawn_blocking;
+use crate::runtime::ThreadPool;
 
 /// The requests that a listener is answering.
 pub(super) struct CertificateService {
@@ -32,6 +32,7 @@ pub(super) struct CertificateService {
     turns: Semaphore,
     /// Limits the lists of trusted keys that are being received.
     lists: Semaphore,
+    threads: ThreadPool,
     clock: Clock,
     relayed: Mutex<Relayed>,
 }
@@ -60,6 +61,7 @@ impl CertificateService {
             connections: Semaphore::new(CONNECTIONS_MAX),
             turns: Semaphore::new(REQUESTS_MAX),
             lists: Semaphore::new(LISTS_MAX),
+            threads: ThreadPool::new("certificates", 2),
             clock: Clock::start(),
             relayed: Mutex::default(),
         }
@@ -93,7 +95,17 @@ impl CertificateService {
         if let Some(query) = TrustQuery::decode(&bytes) {
             let answered =
                 trust_exchange::answer(connection, sending, &self.credentials, query, &self.lists);
-            timeout(TRANSFER_TIMEOUT, answered).await.ok();
+            let mut changes = self.credentials.trusted().changes();
+            let Ok(Some(hold)) = timeout(TRANSFER_TIMEOUT, answered).await else {
+                return Some(());
+            };
+            // Closing the connection tells the peer to ask again. The reply needs time to leave first.
+            if timeout(REFUSAL_TIMEOUT, connection.closed()).await.is_err() {
+                tokio::select! {
+                    _ = connection.closed() => {}
+                    _ = timeout(hold, changes.changed()) => {}
+                }
+            }
             return Some(());
         }
         let reply = self
@@ -162,7 +174,8 @@ impl CertificateService {
         let is_by_token = is_applicant(&request.signer.clone().into());
         let pools = self.credentials.pools_dir().filter(|_| is_by_token)?;
         let (request, shown) = (request.clone(), chain_of(connection).first()?.clone());
-        spawn_blocking(move || worker_tokens::redeem(&pools, &request, &shown))
+        self.threads
+            .run(move || worker_tokens::redeem(&pools, &request, &shown))
             .await
             .ok()?
     }
@@ -171,7 +184,10 @@ impl CertificateService {
     async fn reach_authority(&self, mut request: CertificateRequest) -> Option<CertificateReply> {
         if let Some(dir) = self.credentials.authority_dir() {
             let _turn = self.turns.acquire().await;
-            let answered = spawn_blocking(move || requests::answer(&dir, &request)).await;
+            let answered = self
+                .threads
+                .run(move || requests::answer(&dir, &request))
+                .await;
             return Some(answered.unwrap_or(CertificateReply::Refused(CertificateRefusal::Failed)));
         }
         request.hops = request.hops.saturating_add(1);

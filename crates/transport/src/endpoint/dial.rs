@@ -18,12 +18,13 @@ use tokio::time::{Instant, sleep, timeout};
 use super::link::{Carrier, CloseReason, Link, OTHER_FEDERATION};
 use super::proxy::Proxy;
 use super::transfer_threads::next_runtime;
-use super::tuning::{self, HANDSHAKE_TIMEOUT, Route};
+use super::tuning::{self, HANDSHAKE_TIMEOUT, Profile, Route};
 use super::unanswered_tries::{KNOWN_TCP_DELAY, Reached, TCP_DELAY, UDP_PROBE_TIME, tries_of};
 use super::{EndpointError, LinkKind, PeerPolicy, PeerRejection, log_refusal, tls, tunnel};
 use crate::certificates::renew;
 use crate::identity::{Credentials, SERVER_NAME};
 use crate::route;
+use crate::runtime::is_daemon_loop;
 use crate::tasks::BoxFuture;
 
 /// The reason why a connection could not be established.
@@ -381,14 +382,20 @@ impl Target<'_> {
             thread,
         } = *self;
         let mut config = ClientConfig::new(tls::client(credentials, kind)?);
-        let transport = if thread.is_some() {
-            config.initial_dst_cid_provider(Arc::new(tuning::parallel_connection_id));
-            tuning::parallel_transport
-        } else {
-            tuning::transport
-        };
         let (role, streams) = (credentials.peer().role, tuning::streams_from_listener(kind));
-        config.transport_config(Arc::new(transport(role, Route::to(address), streams)));
+        let is_auxiliary = matches!(kind, LinkKind::Bulk | LinkKind::Certificates)
+            || expected == [Role::Catalog] && role != Role::Catalog;
+        let profile = match thread {
+            Some(_) => Profile::Parallel,
+            None if is_auxiliary && is_daemon_loop() => Profile::Quiet,
+            None => Profile::Usual,
+        };
+        config.initial_dst_cid_provider(Arc::new(move || profile.new_connection_id()));
+        config.transport_config(Arc::new(profile.transport(
+            role,
+            Route::to(address),
+            streams,
+        )));
         let connecting = {
             let _entered = thread.map(Handle::enter);
             endpoint.connect_with(config, address, SERVER_NAME)

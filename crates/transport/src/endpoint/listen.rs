@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use muster_proto::Role;
+use muster_proto::certificates::PEOPLE;
 use muster_proto::wire::CloseCode;
 use quinn::{Connection, Endpoint, Incoming, ServerConfig, VarInt};
 use tokio::runtime::Handle;
@@ -17,15 +18,12 @@ use super::accept_tunnels::{AcceptTunnels, tcp_listener};
 use super::arrivals::Arrivals;
 use super::certificate_service::CertificateService;
 use super::link::{Carrier, CloseReason, Link};
-use super::stateless_reset;
 use super::transfer_threads::next_runtime;
-use super::tuning::{self, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Route};
-use super::{EndpointError, LinkKind, PeerPolicy, kind_of, log_refusal, tls};
+use super::tuning::{self, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Profile, Route};
+use super::{EndpointError, LinkKind, PeerPolicy, kind_of, log_refusal, stateless_reset, tls};
 use crate::clock::Clock;
-use crate::identity::Credentials;
-use crate::identity::contacts;
+use crate::identity::{Credentials, contacts};
 use crate::tasks::Tasks;
-use muster_proto::certificates::PEOPLE;
 
 /// Accepts connections at an address until it is closed or dropped. Accepted links stay open.
 ///
@@ -66,9 +64,9 @@ pub fn listen(
         tuning::streams_from_dialer(LinkKind::Control),
     );
     let routes = [Route::General, Route::Loopback];
-    let [general, loopback] = routes.map(|route| config(tuning::transport(role, route, streams)));
-    let [parallel_general, parallel_loopback] =
-        routes.map(|route| config(tuning::parallel_transport(role, route, streams)));
+    let configs = routes
+        .map(|route| Profile::ALL.map(|profile| config(profile.transport(role, route, streams))));
+    let general = Arc::clone(&configs[Route::General as usize][Profile::Usual as usize]);
     let mut endpoint_config = stateless_reset::endpoint_config(credentials);
     tuning::allow_large_packets(&mut endpoint_config);
     let endpoint = tuning::endpoint(address, endpoint_config, Some((*general).clone()))?;
@@ -86,9 +84,7 @@ pub fn listen(
         credentials: credentials.clone(),
         certificates: CertificateService::new(credentials.clone()),
         general,
-        loopback,
-        parallel_general,
-        parallel_loopback,
+        configs,
         policy,
         links: sender,
         is_crowded: AtomicBool::new(false),
@@ -164,9 +160,8 @@ impl Drop for Listener {
 /// The common environment of handshake tasks.
 pub(super) struct HandshakeContext {
     pub(super) general: Arc<ServerConfig>,
-    loopback: Arc<ServerConfig>,
-    parallel_general: Arc<ServerConfig>,
-    parallel_loopback: Arc<ServerConfig>,
+    /// The parameters for each route and profile.
+    configs: [[Arc<ServerConfig>; 3]; 2],
     policy: PeerPolicy,
     pub(super) links: mpsc::Sender<Link>,
     pub(super) credentials: Credentials,
@@ -235,13 +230,9 @@ impl HandshakeContext {
     /// Performs one handshake. A failure is logged.
     pub(super) async fn handshake(&self, incoming: Incoming, carrier: Carrier) -> Option<Arrived> {
         let remote = incoming.remote_address();
-        let thread = tuning::is_parallel(&incoming.orig_dst_cid()).then(next_runtime);
-        let config = match (Route::to(remote), &thread) {
-            (Route::General, None) => &self.general,
-            (Route::Loopback, None) => &self.loopback,
-            (Route::General, Some(_)) => &self.parallel_general,
-            (Route::Loopback, Some(_)) => &self.parallel_loopback,
-        };
+        let profile = Profile::of(&incoming.orig_dst_cid());
+        let thread = (profile == Profile::Parallel).then(next_runtime);
+        let config = &self.configs[Route::to(remote) as usize][profile as usize];
         let connecting = {
             let _entered = thread.as_ref().map(Handle::enter);
             incoming.accept_with(Arc::clone(config))

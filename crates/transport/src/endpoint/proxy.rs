@@ -2,16 +2,17 @@
 //! traffic.
 
 use std::collections::BTreeMap;
-use std::env;
-use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
+use std::{env, io};
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+
+use crate::runtime::{key_files, spawn_blocking};
 
 /// An HTTP proxy.
 #[derive(Clone, PartialEq, Eq)]
@@ -107,9 +108,8 @@ pub fn set_ssh_tunnel_file(path: PathBuf) {
 
 impl Proxy {
     /// Returns the proxy behind the ssh tunnel, if there is one. Each new tunnel has another port.
-    pub(super) fn of_ssh_tunnel() -> Option<Proxy> {
-        let port: u16 = std::fs::read_to_string(SSH_TUNNEL_FILE.get()?)
-            .ok()?
+    pub(crate) fn of_ssh_tunnel() -> Option<Proxy> {
+        let port: u16 = key_files::read(SSH_TUNNEL_FILE.get()?)?
             .trim()
             .parse()
             .ok()?;
@@ -201,7 +201,9 @@ impl Proxy {
     }
 
     async fn ask(&self, far: &str) -> io::Result<(TcpStream, String)> {
-        let mut stream = TcpStream::connect(&self.address).await?;
+        let name = self.address.clone();
+        let addresses = spawn_blocking(move || name.to_socket_addrs()).await??;
+        let mut stream = TcpStream::connect(addresses.as_slice()).await?;
         let login = self.login.as_ref().map_or_else(String::new, |login| {
             let login = data_encoding::BASE64.encode(&without_percents(login));
             format!("Proxy-Authorization: Basic {login}\r\n")

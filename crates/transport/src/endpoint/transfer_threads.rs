@@ -3,14 +3,15 @@
 //!
 //! The threads start on first use and run until the process exits.
 
-use std::sync::{Mutex, PoisonError, mpsc};
+use std::sync::mpsc;
 use std::thread;
 
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 
+use crate::runtime::{PerProcess, Runtime, limits};
 use crate::tasks::{BoxFuture, Tasks};
 
-/// Returns the number of threads: half of the cores, because the other half hashes and writes.
+/// Returns the number of threads: two, or one on a host whose other cores must hash and write.
 pub fn transfer_threads() -> usize {
     static COUNT: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
     let cores = || thread::available_parallelism().map_or(1, usize::from);
@@ -31,56 +32,40 @@ pub async fn on_transfer_thread<T: Send + 'static>(work: BoxFuture<'static, T>) 
 
 /// Returns the runtime for a new connection; the caller's if the system provides no thread.
 pub fn next_runtime() -> Handle {
-    let mut threads = THREADS.lock().unwrap_or_else(PoisonError::into_inner);
-    if threads.process != std::process::id() {
-        // A forked process has none of its parent's threads.
-        threads.process = std::process::id();
-        std::mem::forget(std::mem::take(&mut threads.runtimes));
-    }
-    if threads.runtimes.len() < transfer_threads()
-        && let Some(runtime) = start_thread()
-    {
-        threads.runtimes.push(runtime.clone());
-        return runtime;
-    }
-    let least_used = threads
-        .runtimes
-        .iter()
-        .min_by_key(|it| it.metrics().num_alive_tasks());
-    least_used.cloned().unwrap_or_else(Handle::current)
+    static RUNTIMES: PerProcess<Vec<Handle>> = PerProcess::new(Vec::new);
+    RUNTIMES.with(|runtimes| {
+        if runtimes.len() < transfer_threads()
+            && let Some(runtime) = start_thread()
+        {
+            runtimes.push(runtime.clone());
+            return runtime;
+        }
+        let least_used = runtimes
+            .iter()
+            .min_by_key(|runtime| runtime.metrics().num_alive_tasks());
+        least_used.cloned().unwrap_or_else(Handle::current)
+    })
 }
 
 fn start_thread() -> Option<Handle> {
     crate::memory::keep_chunks();
-    let (sender, started) = mpsc::channel();
+    let runtime = Runtime::for_daemon().ok()?;
+    let (handle, (sender, receiver)) = (runtime.handle().clone(), mpsc::sync_channel::<Runtime>(1));
     let run = move || {
-        let mut builder = Builder::new_current_thread();
-        builder
-            .enable_all()
-            .thread_name("transfer-disk")
-            .max_blocking_threads(DISK_THREADS_MAX);
-        if let Ok(runtime) = builder.build() {
-            sender.send(runtime.handle().clone()).ok();
-            runtime.block_on(std::future::pending::<()>());
-        }
+        receiver
+            .recv()
+            .map(|runtime| runtime.block_on(std::future::pending::<()>()))
     };
-    thread::Builder::new()
+    if let Err(error) = thread::Builder::new()
         .name("transfer".to_owned())
         .spawn(run)
-        .ok()?;
-    started.recv().ok()
+    {
+        limits::note_refusal(&error);
+        runtime.shutdown_background();
+        return None;
+    }
+    sender.send(runtime).ok().map(|()| handle)
 }
 
-struct TransferThreads {
-    process: u32,
-    runtimes: Vec<Handle>,
-}
-
-static THREADS: Mutex<TransferThreads> = Mutex::new(TransferThreads {
-    process: 0,
-    runtimes: Vec::new(),
-});
-/// A head node is shared with other people.
-const THREADS_MAX: usize = 8;
-/// Reads and writes that the connections of one thread wait for at once.
-const DISK_THREADS_MAX: usize = 8;
+/// A head node is shared with other people, and limits the threads of each user.
+const THREADS_MAX: usize = 2;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::certificates::{CERTIFICATE_MESSAGE_BYTES_MAX, TrustQuery, TrustReply, decode};
@@ -14,13 +15,14 @@ use muster_proto::{Digest, Peer, Role};
 use quinn::{Connection, SendStream};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::certificate_requests::{connect, exchange, read, write};
 use super::{Link, chain_of};
 use crate::identity::requests::{Applicant, check_signer};
 use crate::identity::{Credentials, contacts, keys_of, members};
-use crate::tasks::{BoxFuture, Tasks, spawn_blocking};
+use crate::runtime::{key_files, next_tick};
+use crate::tasks::{BoxFuture, Tasks};
 
 /// Exchanges lists with the parents of `credentials` as long as the process runs.
 pub fn keep_exchanging(credentials: Credentials) -> BoxFuture<'static, ()> {
@@ -44,7 +46,7 @@ pub fn keep_exchanging(credentials: Credentials) -> BoxFuture<'static, ()> {
                 };
                 running.entry(address).or_insert_with(start);
             }
-            sleep(INTERVAL).await;
+            next_tick().await;
         }
     })
 }
@@ -58,16 +60,23 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
         };
         // A foreman learns the list by its links, and only confirms it.
         let is_foreman = credentials.peer().role == Role::Foreman;
-        let mut pause = if is_foreman { LONG_INTERVAL } else { INTERVAL };
+        let mut next = Instant::now() + if is_foreman { LONG_INTERVAL } else { INTERVAL };
         if let Ok(link) = connect(address, &anonymous).await {
-            if compare(&link, &credentials).await.is_none() && link.is_closed() {
+            let is_answered = compare(&link, &credentials).await.is_some();
+            if !is_answered && link.is_closed() {
                 // An earlier release logs each query as an error.
-                pause = LONG_INTERVAL;
+                next += LONG_INTERVAL;
+            } else if is_answered && !is_foreman {
+                // The peer closes the connection when it has a newer list.
+                tokio::select! {
+                    _ = link.closed() => {}
+                    _ = changes.changed() => changes.mark_changed(),
+                }
             }
             link.finish(CloseCode::Done).await;
         }
         // A new list is passed on, and confirmed, at once.
-        timeout(pause, changes.changed()).await.ok();
+        timeout_at(next, changes.changed()).await.ok();
     }
 }
 
@@ -109,16 +118,17 @@ async fn compare(link: &Link, credentials: &Credentials) -> Option<u64> {
     Some(reply.number)
 }
 
-/// Answers a query.
+/// Answers a query, and returns how long the peer may wait on this connection for a newer list.
 pub(super) async fn answer(
     connection: &Connection,
     mut sending: SendStream,
     own: &Credentials,
     query: TrustQuery,
     lists: &Semaphore,
-) -> Option<()> {
+) -> Option<Duration> {
     let (trusted, certificate) = (own.trusted(), query.certificate.into());
-    trusted.reread();
+    let on_disk = Arc::clone(trusted);
+    key_files::run_briefly(move || on_disk.reread()).await;
     let has_key = chain_of(connection)
         .first()
         .is_some_and(|shown| keys_of(shown).first() == keys_of(&certificate).first());
@@ -141,9 +151,7 @@ pub(super) async fn answer(
             && query.number >= number
         {
             // Without the record, the member is listed as not confirmed.
-            spawn_blocking(move || members::confirm(&dir, &key, number).ok())
-                .await
-                .ok();
+            key_files::run_briefly(move || members::confirm(&dir, &key, number).ok()).await;
         }
     }
     let trust = trusted
@@ -162,10 +170,12 @@ pub(super) async fn answer(
         )?);
         write(&mut sending, &[]).await?;
     }
-    connection.closed().await;
-    Some(())
+    Some(if member.is_some() { HOLD_MAX } else { INTERVAL })
 }
 
-/// The time between two queries. A list passes three processes within ten seconds.
+/// The least time between two queries. A list passes three processes within ten seconds.
 const INTERVAL: Duration = Duration::from_secs(3);
 const LONG_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The longest time for which a member waits for a newer list before it asks again.
+const HOLD_MAX: Duration = Duration::from_secs(120);

@@ -8,7 +8,7 @@ use muster_proto::Role;
 use muster_proto::limits::WINDOW_BYTES_MIN;
 use quinn::{
     AckFrequencyConfig, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, ServerConfig,
-    TokioRuntime, TransportConfig, VarInt,
+    TransportConfig, VarInt,
 };
 use quinn_proto::{ConnectionId, ConnectionIdGenerator as _, RandomConnectionIdGenerator};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -48,9 +48,6 @@ pub(super) const WINDOW_BYTES: u32 = 8 * STREAM_WINDOW_BYTES;
 pub const FAST_BYTES_PER_S: u64 = 16_000_000;
 /// Packets of a parallel connection that share an acknowledgement, which costs as much as ten of them.
 const PARALLEL_ACK_PACKETS: u32 = 32;
-/// The first bytes of the first connection ID of a parallel connection. A listener chooses thread and
-/// parameters before the handshake, when it knows nothing else.
-const PARALLEL_PREFIX: &[u8] = b"parallel";
 /// An address of this host whose packets have the sizes of a network, for benchmarks and tests.
 pub const SIMULATED_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
 /// An address of this host that never counts as distant, for tests. On a busy host, the measured
@@ -196,7 +193,7 @@ pub(super) fn transport(role: Role, route: Route, streams: Streams) -> Transport
 }
 
 /// Returns the parameters of a parallel connection, whose path is known to be fast.
-pub(super) fn parallel_transport(role: Role, route: Route, streams: Streams) -> TransportConfig {
+fn parallel_transport(role: Role, route: Route, streams: Streams) -> TransportConfig {
     let mut config = transport(role, route, streams);
     let mut acks = AckFrequencyConfig::default();
     acks.max_ack_delay(Some(ACK_DELAY))
@@ -215,15 +212,50 @@ pub(super) fn parallel_transport(role: Role, route: Route, streams: Streams) -> 
     config
 }
 
-/// Returns the first connection ID of a new parallel connection.
-pub(super) fn parallel_connection_id() -> ConnectionId {
-    let random = RandomConnectionIdGenerator::new(12).generate_cid();
-    ConnectionId::new(&[PARALLEL_PREFIX, &random].concat())
+/// The parameters that a dialer chooses for both ends. It names them in the first connection ID,
+/// because a listener has to choose its own before the handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Profile {
+    Usual,
+    /// A daemon's connection that carries no leases, so that fewer keep-alives suffice.
+    Quiet,
+    Parallel,
 }
 
-/// Whether a connection that begins with this ID is a parallel one.
-pub(super) fn is_parallel(id: &ConnectionId) -> bool {
-    id.starts_with(PARALLEL_PREFIX)
+impl Profile {
+    pub(super) const ALL: [Profile; 3] = [Profile::Usual, Profile::Quiet, Profile::Parallel];
+
+    pub(super) fn of(id: &ConnectionId) -> Profile {
+        Profile::ALL
+            .into_iter()
+            .rfind(|profile| id.starts_with(profile.prefix()))
+            .unwrap_or(Profile::Usual)
+    }
+
+    pub(super) fn new_connection_id(self) -> ConnectionId {
+        let random = RandomConnectionIdGenerator::new(20 - self.prefix().len()).generate_cid();
+        ConnectionId::new(&[self.prefix(), &random].concat())
+    }
+
+    pub(super) fn transport(self, role: Role, route: Route, streams: Streams) -> TransportConfig {
+        match self {
+            Profile::Usual => transport(role, route, streams),
+            Profile::Quiet => {
+                let mut config = transport(role, route, streams);
+                config.keep_alive_interval(Some(keep_alive_interval() * 9 / 2));
+                config
+            }
+            Profile::Parallel => parallel_transport(role, route, streams),
+        }
+    }
+
+    fn prefix(self) -> &'static [u8] {
+        match self {
+            Profile::Usual => b"",
+            Profile::Quiet => b"quiet...",
+            Profile::Parallel => b"parallel",
+        }
+    }
 }
 
 /// Whether this host's route to `address` has jumbo frames. Otherwise the peer need not probe for them.
@@ -254,7 +286,13 @@ pub(super) fn endpoint(
 ) -> Result<Endpoint, EndpointError> {
     let failed = |source| EndpointError::Socket { address, source };
     let socket = socket(address).map_err(failed)?;
-    Endpoint::new(config, server, socket.into(), Arc::new(TokioRuntime)).map_err(failed)
+    Endpoint::new(
+        config,
+        server,
+        socket.into(),
+        Arc::new(super::timers::CoarseTimers),
+    )
+    .map_err(failed)
 }
 
 fn socket(address: SocketAddr) -> std::io::Result<Socket> {

@@ -11,7 +11,6 @@ use muster_proto::Digest;
 
 use super::{Credentials, key_files};
 use crate::clock::wall_ms;
-use crate::tasks::spawn_blocking;
 
 /// The last connection of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +37,7 @@ pub(crate) fn note(own: &Credentials, key: Digest, host: IpAddr) {
         return;
     }
     noted.insert(key, Contact { host, at_ms });
-    spawn_blocking(move || {
+    crate::runtime::key_files::pool().try_spawn(move || {
         // Without the record, the list shows an earlier contact.
         if dir.join(format!("members/{key}.pem")).exists()
             && key_files::private_dir(&dir.join(DIR)).is_ok()

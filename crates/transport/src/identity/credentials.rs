@@ -20,6 +20,7 @@ use super::trusted_keys::TrustedKeys;
 use super::{Authority, CertificateError, IdentityError, SUBJECT_PREFIX, peer_of, self_signed};
 use crate::clock::wall_ms;
 use crate::endpoint::tls;
+use crate::runtime;
 
 /// The identity of a process, kept in its state directory over restarts. Clones share it.
 ///
@@ -252,21 +253,26 @@ impl Credentials {
         let Some(dir) = self.with_sources(|sources| sources.saved_in.clone()) else {
             return Ok(());
         };
-        // A host that has joined again meanwhile keeps its new key.
-        let saved =
-            key_files::read(&file_in(&dir))?.and_then(|text| Certificate::parse(&text).ok());
-        if certificate.keys.len() == 1
-            && !self.has_authority()
-            && saved.is_some_and(|saved| saved.keys != certificate.keys)
-        {
-            return Ok(());
-        }
-        key_files::write_atomically(&file_in(&dir), &certificate.pem, WriteMode::Replace)
+        let has_authority = self.has_authority();
+        runtime::key_files::save(move || {
+            // A host that has joined again meanwhile keeps its new key.
+            let saved =
+                key_files::read(&file_in(&dir))?.and_then(|text| Certificate::parse(&text).ok());
+            if certificate.keys.len() == 1
+                && !has_authority
+                && saved.is_some_and(|saved| saved.keys != certificate.keys)
+            {
+                return Ok(());
+            }
+            key_files::write_atomically(&file_in(&dir), &certificate.pem, WriteMode::Replace)
+        })
     }
 
     /// The certificate, renewed or replaced if that is due and this process can use the authority.
+    /// A daemon's event loop does not wait for the authority's files while peers accept the certificate.
     pub(crate) fn certificate(&self) -> Arc<Certificate> {
         if let Some(dir) = self.authority_dir()
+            && !(runtime::is_daemon_loop() && self.need().is_usable())
             && self.is_attempt_due()
         {
             let renewed = self.renew_by_authority(&dir);

@@ -22,6 +22,7 @@ use super::key_files::{self, WriteMode};
 use super::signatures::{Purpose, is_signed};
 use super::{IdentityError, PemError, SERVER_NAME};
 use crate::endpoint::tls;
+use crate::runtime;
 
 /// The file with the newest list.
 pub(super) const FILE: &str = "trust";
@@ -137,8 +138,9 @@ impl TrustedKeys {
         *known = Arc::new(newer);
         drop(known);
         tracing::debug!(number, "received a newer list of trusted and revoked keys");
-        for dir in &*self.dirs.lock().unwrap_or_else(PoisonError::into_inner) {
-            if let Err(error) = save_if_newer(dir, signed) {
+        for dir in self.dirs() {
+            let signed = signed.clone();
+            if let Err(error) = runtime::key_files::save(move || save_if_newer(&dir, &signed)) {
                 tracing::warn!(%error,
                     "cannot save the list of revoked keys; after a restart, this process must \
                      fetch the list again"
@@ -173,14 +175,21 @@ impl TrustedKeys {
 
     /// Reloads the list if it has been replaced on disk, for example by `muster key revoke`.
     pub fn reread(&self) {
-        let dirs = self
-            .dirs
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone();
-        for signed in dirs.iter().filter_map(|dir| load(dir)) {
+        self.dirs().iter().for_each(|dir| self.reread_in(dir));
+    }
+
+    pub(crate) fn reread_in(&self, dir: &Path) {
+        if let Some(signed) = load(dir) {
             self.learn(&signed);
         }
+    }
+
+    /// Returns the directories whose lists are kept up to date.
+    pub(crate) fn dirs(&self) -> Vec<PathBuf> {
+        self.dirs
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 }
 

@@ -31,6 +31,7 @@ use crate::clock::wall_ms;
 use crate::identity::{Credentials, IdentityError, Token};
 use crate::route;
 use crate::route::{Destination, SshRoute};
+use crate::runtime::key_files;
 use crate::tasks::Tasks;
 
 /// A host that has joined a federation.
@@ -170,13 +171,14 @@ impl JoinedHost {
         let mut peers: Vec<(String, Option<Peer>)> =
             texts.into_iter().map(|text| (text, None)).collect();
         let asked = async {
-            let ((sender, mut answers), mut tasks) = (mpsc::unbounded_channel(), Tasks::new());
+            let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
             for (at, (text, _)) in peers.iter().enumerate() {
                 for address in resolve(std::slice::from_ref(text)) {
                     let (credentials, sender) = (self.credentials.clone(), sender.clone());
                     tasks.spawn("probe", async move {
                         sender
                             .send((at, peer_at(&credentials, address).await.ok()))
+                            .await
                             .ok();
                     });
                 }
@@ -399,21 +401,26 @@ impl KnownReplicas {
     /// Adds replicas announced by a parent to the list of the host of `credentials`, if it is a
     /// joined host.
     pub fn learn(credentials: &Credentials, told: &[String]) {
-        let dir = account_dir(credentials);
-        let Some(dir) = dir.filter(|dir| !told.is_empty() && dir.join(ADDRESSES).exists()) else {
+        let Some(dir) = account_dir(credentials).filter(|_| !told.is_empty()) else {
             return;
         };
-        let mut known = read_lines(&dir.join(CATALOG)).unwrap_or_default();
-        // Clients of the catalog keep a list current in which one replica is right.
-        if told
-            .iter()
-            .all(|it| !known.contains(it) && !it.contains(char::is_whitespace))
-        {
-            known.splice(..0, told.iter().cloned());
-            known.truncate(muster_proto::limits::ADDRESSES_MAX);
-            // Otherwise the next link tells them again.
-            write_lines(&dir.join(CATALOG), &known).ok();
-        }
+        let mut told = told.to_vec();
+        let extend = move || {
+            let known = KnownReplicas::read(&dir);
+            // Clients of the catalog keep a list current in which one replica is right.
+            if !dir.join(ADDRESSES).exists()
+                || told
+                    .iter()
+                    .any(|address| known.contains(address) || address.contains(char::is_whitespace))
+            {
+                return Ok(());
+            }
+            told.extend(known);
+            told.truncate(muster_proto::limits::ADDRESSES_MAX);
+            KnownReplicas::write(&dir, &told)
+        };
+        // After a failure, the next link tells them again.
+        key_files::save(extend).ok();
     }
 
     /// Returns the replicas that the account with the keys in `dir` remembers.
@@ -444,10 +451,25 @@ impl KnownReplicas {
             replicas.extend((!replicas.contains(&address)).then_some(address));
         }
         if replicas != known && !replicas.is_empty() {
-            // Otherwise the next process learns them again.
-            write_lines(&self.dir.join(CATALOG), &replicas).ok();
+            let (dir, replicas) = (self.dir.clone(), replicas.clone());
+            // After a failure, the next process learns them again.
+            key_files::save(move || KnownReplicas::write(&dir, &replicas)).ok();
         }
         replicas
+    }
+}
+
+/// Reads the files that a process consults when it connects, so that no connection waits for a disk.
+pub(super) fn preload_addresses(credentials: &Credentials) {
+    crate::endpoint::Proxy::of_ssh_tunnel();
+    if let Some(dir) = account_dir(credentials) {
+        for path in [
+            dir.join(CATALOG),
+            dir.join(ADDRESSES),
+            route::settings_file(&dir),
+        ] {
+            key_files::read(&path);
+        }
     }
 }
 
@@ -547,7 +569,7 @@ fn replicas_of(peers: &[(String, Option<Peer>)]) -> Vec<String> {
 }
 
 fn read_lines(path: &Path) -> Option<Vec<String>> {
-    let text = fs::read_to_string(path).ok()?;
+    let text = key_files::read(path)?;
     Some(text.split_whitespace().map(str::to_owned).collect())
 }
 
@@ -555,6 +577,8 @@ fn write_lines(path: &Path, lines: &[String]) -> Result<(), IdentityError> {
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
     let draft = path.with_extension(std::process::id().to_string());
     let written = fs::write(&draft, text).and_then(|()| fs::rename(&draft, path));
+    // An event loop of this process sees the new lines at its next read.
+    key_files::read(path);
     written.map_err(|source| IdentityError::Disk {
         path: path.to_owned(),
         source,

@@ -1,44 +1,82 @@
 //! Renews or replaces the certificates of a process and its host when they are due (P7).
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::Role;
 use muster_proto::certificates::CertificateRefusal;
 use muster_proto::certificates::life_cycle::Need;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::block_on;
-use super::joined_host::{JoinedHost, Kept};
+use super::joined_host::{JoinedHost, Kept, preload_addresses};
 use crate::certificates::renew;
 use crate::identity::{Credentials, IdentityError};
-use crate::tasks::BoxFuture;
+use crate::runtime::stalls::Disk;
+use crate::runtime::{Runtime, housekeeping, next_tick, spawn_long};
+use crate::tasks::{BoxFuture, Tasks};
 
 /// Renews and replaces a process's credentials for as long as it runs. On a joined host, a daemon
 /// also renews the credentials of the host, its commands and its site's workers.
 pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
+    // These reads belong to the start-up. The returned future makes no call on a file.
+    let mut host = HostUpkeep::load(&credentials);
+    preload_addresses(&credentials);
+    let dirs = Vec::from_iter(
+        credentials
+            .trusted()
+            .dirs()
+            .into_iter()
+            .map(|dir| (Disk::of(&dir), dir)),
+    );
     Box::pin(async move {
-        let mut host = HostUpkeep::load(&credentials);
+        let (mut polls, mut changes) = (Tasks::new(), credentials.trusted().changes());
+        for (disk, dir) in dirs {
+            let trusted = Arc::clone(credentials.trusted());
+            polls.spawn(
+                "revoked keys",
+                housekeeping::repeat(disk, move || {
+                    trusted.reread_in(&dir);
+                    housekeeping::INTERVAL
+                }),
+            );
+        }
         // The first renewal takes long while the authority is down, and workers must not wait for it.
         host.iter().for_each(|host| host.publish(&credentials));
         loop {
-            credentials.trusted().reread();
-            if credentials.has_authority() {
-                credentials.certificate();
-            } else if credentials.is_due_for(need_of(&credentials, host.as_ref())) {
-                // Another process may have renewed them, or the host may have joined again.
-                host = HostUpkeep::load(&credentials);
-                let renewed = renew_all(&credentials, host.as_mut()).await;
-                credentials
-                    .note_attempt(need_of(&credentials, host.as_ref()), renewed.err().as_ref());
+            let need = need_of(&credentials, host.as_ref());
+            if credentials.is_due_for(need) {
+                let credentials = credentials.clone();
+                host = spawn_long("renewal", move || renew_now(&credentials))
+                    .await
+                    .ok()
+                    .flatten()
+                    .or(host);
             }
             host.iter().for_each(|host| host.publish(&credentials));
-            timeout(CHECK_INTERVAL, credentials.trusted().changes().changed())
-                .await
-                .ok();
-            sleep(SETTLE).await;
+            tokio::select! {
+                () = next_tick() => {}
+                () = sleep(CHECK_INTERVAL), if need != Need::Nothing => {}
+                _ = changes.changed() => sleep(SETTLE).await,
+            }
         }
     })
+}
+
+/// Renews what is due, and returns the host's current credentials. This call blocks.
+fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
+    if credentials.has_authority() {
+        credentials.certificate();
+        return None;
+    }
+    // Another process may have renewed them, or the host may have joined again.
+    let mut host = HostUpkeep::load(credentials);
+    let renewed = Runtime::new()
+        .ok()?
+        .block_on(renew_all(credentials, host.as_mut()));
+    credentials.note_attempt(need_of(credentials, host.as_ref()), renewed.err().as_ref());
+    host
 }
 
 /// Restores a starting process's credentials if they are unusable. This call blocks.
@@ -181,7 +219,7 @@ async fn renew_all(
     own
 }
 
-/// The interval at which a process looks at its certificates, and whether keys were revoked.
-const CHECK_INTERVAL: Duration = Duration::from_millis(1_900);
+/// The interval at which a process looks at a certificate that needs renewal.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The time in which a new list reaches the authority's own processes.
 const SETTLE: Duration = Duration::from_millis(100);

@@ -1,0 +1,216 @@
+//! The runtime that every daemon and command uses: one event loop, and a few threads that may block.
+//!
+//! Any file system may stall for minutes, so a daemon's event loop makes no call on a file.
+//!
+//! | work | runs on |
+//! |---|---|
+//! | files of a store or of a data directory | a [`ThreadPool`] for that directory |
+//! | keys, addresses and ports | the pool of [`key_files`] |
+//! | polls of keys, rules, locks and free space | one [`housekeeping`] thread for each file system |
+//! | log lines | the thread of [`log_queue`] |
+//! | name lookups, and a command's files | the general pool, with [`spawn_blocking`] |
+//!
+//! No pool grows with the number of cores or peers. [`stalls`] tracks the calls that do not return.
+
+pub mod housekeeping;
+pub mod key_files;
+pub mod limits;
+pub mod log_queue;
+pub mod stalls;
+mod thread_pool;
+
+use std::cell::RefCell;
+use std::io;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Handle};
+use tokio::time::{Instant, sleep_until};
+
+pub use thread_pool::{BlockingTask, DropOn, JobPanicked, ThreadPool};
+
+/// An event loop on the calling thread. Dropping it waits for the jobs of its general pool.
+#[derive(Debug)]
+pub struct Runtime {
+    tokio: tokio::runtime::Runtime,
+    context: LoopContext,
+    /// Declared last, because a job may wait until an async task is dropped.
+    jobs: AwaitedJobs,
+}
+
+#[derive(Clone, Debug)]
+struct LoopContext {
+    pool: ThreadPool,
+    started: Instant,
+    is_daemon: bool,
+}
+
+#[derive(Debug)]
+struct AwaitedJobs(Option<LoopContext>);
+
+/// Restores the thread's previous context, also after a panic.
+struct ContextGuard(Option<LoopContext>);
+
+impl Runtime {
+    /// Creates the runtime of a command.
+    ///
+    /// # Errors
+    /// Fails if the process has no free descriptors.
+    pub fn new() -> io::Result<Runtime> {
+        let mut builder = Builder::new_current_thread();
+        let tokio = builder.enable_all().max_blocking_threads(1).build()?;
+        let context = LoopContext {
+            started: Instant::now(),
+            pool: general_pool(),
+            is_daemon: false,
+        };
+        Ok(Runtime {
+            tokio,
+            jobs: AwaitedJobs(Some(context.clone())),
+            context,
+        })
+    }
+
+    /// Creates the runtime of a daemon, which also leaves its key files and its log to other threads.
+    ///
+    /// # Errors
+    /// Fails if the process has no free descriptors.
+    pub fn for_daemon() -> io::Result<Runtime> {
+        let mut runtime = Runtime::new()?;
+        runtime.context.is_daemon = true;
+        runtime.jobs.0 = Some(runtime.context.clone());
+        Ok(runtime)
+    }
+
+    /// Runs the event loop until `future` completes.
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        let _guard = ContextGuard(CURRENT.replace(Some(self.context.clone())));
+        self.tokio.block_on(future)
+    }
+
+    /// Returns the handle with which other threads start async tasks here.
+    pub fn handle(&self) -> &Handle {
+        self.tokio.handle()
+    }
+
+    /// Ends the runtime without waiting for its jobs, which may be reading a terminal.
+    pub fn shutdown_background(mut self) {
+        self.jobs.0 = None;
+        self.tokio.shutdown_background();
+    }
+}
+
+impl Drop for AwaitedJobs {
+    fn drop(&mut self) {
+        let Some(context) = &self.0 else { return };
+        context.pool.wait_until_idle(Duration::MAX);
+        if context.is_daemon {
+            key_files::pool().wait_until_idle(FLUSH_TIMEOUT);
+            log_queue::flush();
+        }
+    }
+}
+
+impl Drop for ContextGuard {
+    fn drop(&mut self) {
+        CURRENT.set(self.0.take());
+    }
+}
+
+/// Runs `work` in the general pool. The work continues if the result is dropped.
+pub fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> BlockingTask<T> {
+    current_pool().spawn(work)
+}
+
+/// Runs `work` on a thread of its own, because it lasts as long as a connection or a pipe.
+pub fn spawn_long<T: Send + 'static>(
+    name: &'static str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> BlockingTask<T> {
+    ThreadPool::new(name, 1).spawn(work)
+}
+
+/// Waits for the next tick, which comes every four seconds. Periodic checks use it instead of timers
+/// of their own, so that an idle process wakes once for all of them.
+pub async fn next_tick() {
+    sleep_until(round_up(Instant::now() + Duration::from_millis(1), TICK_MS)).await;
+}
+
+/// Returns the time of the next even tick, for work that is due every eight seconds.
+pub fn next_slow_tick() -> Instant {
+    round_up(Instant::now() + Duration::from_millis(1), 2 * TICK_MS)
+}
+
+/// Rounds a deadline up to a multiple of `step_ms` since the start of the runtime.
+///
+/// Tokio's timer wheel has slots of 64 ms and of 4 096 ms, and wakes at the start of a timer's slot.
+/// A deadline at that very moment therefore costs one wake-up instead of two or three.
+pub(crate) fn round_up(deadline: Instant, step_ms: u64) -> Instant {
+    let Some(started) = CURRENT.with_borrow(|current| Some(current.as_ref()?.started)) else {
+        return deadline + Duration::from_millis(step_ms);
+    };
+    // Tokio has started its clock slightly earlier, and rounds up to whole milliseconds.
+    let origin = started - Duration::from_micros(900);
+    let elapsed_ms = (deadline - origin).as_millis() as u64 + 1;
+    origin + Duration::from_millis(elapsed_ms.next_multiple_of(step_ms))
+}
+
+fn current_pool() -> ThreadPool {
+    static OF_OTHER_THREADS: PerProcess<ThreadPool> = PerProcess::new(general_pool);
+    let own = CURRENT.with_borrow(|current| Some(current.as_ref()?.pool.clone()));
+    own.unwrap_or_else(|| OF_OTHER_THREADS.with(|pool| pool.clone()))
+}
+
+fn general_pool() -> ThreadPool {
+    ThreadPool::new("blocking", GENERAL_THREADS)
+}
+
+/// Returns whether the calling thread runs the event loop of a daemon.
+pub(crate) fn is_daemon_loop() -> bool {
+    CURRENT
+        .try_with(|current| {
+            current
+                .borrow()
+                .as_ref()
+                .is_some_and(|context| context.is_daemon)
+        })
+        .unwrap_or(false)
+}
+
+/// A global value that is created again after a fork, because the child has none of its threads.
+pub(crate) struct PerProcess<T> {
+    create: fn() -> T,
+    value: Mutex<Option<(u32, T)>>,
+}
+
+impl<T> PerProcess<T> {
+    pub(crate) const fn new(create: fn() -> T) -> PerProcess<T> {
+        PerProcess {
+            create,
+            value: Mutex::new(None),
+        }
+    }
+
+    pub(crate) fn with<R>(&self, act: impl FnOnce(&mut T) -> R) -> R {
+        let (process, mut value) = (std::process::id(), lock(&self.value));
+        std::mem::forget(value.take_if(|(owner, _)| *owner != process));
+        act(&mut value.get_or_insert_with(|| (process, (self.create)())).1)
+    }
+}
+
+fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<LoopContext>> = const { RefCell::new(None) };
+}
+
+const GENERAL_THREADS: usize = 6;
+
+const TICK_MS: u64 = 4_096;
+
+/// How long an exiting daemon waits for its last log lines and key files.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,0 +1,123 @@
+//! Polls files that other processes and hosts may change, with one thread for each file system.
+//!
+//! The polls of a file system run at whole seconds, so they share their wake-ups. They also reveal
+//! a stall while the process has nothing else to do.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::{io, thread};
+
+use muster_proto::{Span, Time};
+use tokio::time::sleep;
+
+use super::stalls::Disk;
+use super::{PerProcess, limits, lock};
+use crate::clock::Clock;
+
+/// The usual time between two polls.
+pub const INTERVAL: Span = Span::secs(2);
+
+/// A function that polls files, and returns the time until its next call.
+type PollFunction = Mutex<dyn FnMut() -> Span + Send>;
+
+/// Ends its thread when the last poll of the file system has ended.
+struct Poller(Arc<Schedule>);
+
+#[derive(Default)]
+struct Schedule {
+    state: Mutex<ScheduleState>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct ScheduleState {
+    added: Vec<ScheduledPoll>,
+    is_closed: bool,
+}
+
+struct ScheduledPoll {
+    disk: Disk,
+    function: Weak<PollFunction>,
+    due: Time,
+}
+
+/// Calls `poll` now, and then after each time that it returns, until this future is dropped.
+pub async fn repeat(disk: Disk, poll: impl FnMut() -> Span + Send + 'static) {
+    let function: Arc<PollFunction> = Arc::new(Mutex::new(poll));
+    let poller = loop {
+        match Poller::of(&disk) {
+            Ok(poller) => break poller,
+            Err(error) => limits::note_refusal(&error),
+        }
+        sleep(limits::RETRY_PAUSE).await;
+    };
+    lock(&poller.0.state).added.push(ScheduledPoll {
+        disk,
+        function: Arc::downgrade(&function),
+        due: Time(0),
+    });
+    poller.0.changed.notify_one();
+    std::future::pending().await
+}
+
+impl Poller {
+    fn of(disk: &Disk) -> io::Result<Arc<Poller>> {
+        static BY_DEVICE: PerProcess<BTreeMap<u64, Weak<Poller>>> = PerProcess::new(BTreeMap::new);
+        BY_DEVICE.with(|pollers| {
+            if let Some(poller) = pollers.get(&disk.device).and_then(Weak::upgrade) {
+                return Ok(poller);
+            }
+            let schedule = Arc::<Schedule>::default();
+            let poller = Arc::new(Poller(Arc::clone(&schedule)));
+            thread::Builder::new()
+                .name("housekeeping".to_owned())
+                .spawn(move || schedule.run())?;
+            pollers.insert(disk.device, Arc::downgrade(&poller));
+            Ok(poller)
+        })
+    }
+}
+
+impl Drop for Poller {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_closed = true;
+        self.0.changed.notify_one();
+    }
+}
+
+impl Schedule {
+    fn run(&self) {
+        let (clock, mut polls) = (Clock::start(), Vec::<ScheduledPoll>::new());
+        loop {
+            let next = polls
+                .iter()
+                .map(|poll| poll.due)
+                .min()
+                .unwrap_or(clock.now() + INTERVAL);
+            let woken =
+                self.changed
+                    .wait_timeout_while(lock(&self.state), clock.until(next), |state| {
+                        state.added.is_empty() && !state.is_closed
+                    });
+            let (mut state, _) = woken.unwrap_or_else(PoisonError::into_inner);
+            if state.is_closed {
+                return;
+            }
+            polls.append(&mut state.added);
+            drop(state);
+            polls.retain_mut(|poll| poll.due > clock.now() || poll.call(&clock));
+        }
+    }
+}
+
+impl ScheduledPoll {
+    /// Calls the function, and returns false if it is no longer wanted.
+    fn call(&mut self, clock: &Clock) -> bool {
+        let Some(function) = self.function.upgrade() else {
+            return false;
+        };
+        let interval = self.disk.watch(|| lock(&function)());
+        self.due = Time((clock.now().0 + 1).next_multiple_of(interval.0));
+        true
+    }
+}

@@ -1,0 +1,322 @@
+//! A bounded pool of threads for calls that may block.
+//!
+//! Tokio has only one such pool for all disks, panics if its first thread is refused, and waits for
+//! stalled calls when the process exits.
+
+use std::collections::VecDeque;
+use std::ops::{Deref, DerefMut};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use std::{fmt, io, thread};
+
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Sleep, sleep};
+
+use super::{limits, lock};
+
+/// Starts jobs in order. Threads start when they are needed, and all but one exit when they are idle.
+#[derive(Clone, Debug)]
+pub struct ThreadPool(Arc<PoolOwner>);
+
+/// Lets the last thread exit when the pool is dropped.
+#[derive(Debug)]
+struct PoolOwner(Arc<Shared>);
+
+struct Shared {
+    name: &'static str,
+    threads_max: usize,
+    state: Mutex<PoolState>,
+    queued: Condvar,
+    finished: Condvar,
+    places: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct PoolState {
+    jobs: VecDeque<Box<dyn FnOnce() + Send>>,
+    threads: usize,
+    running: usize,
+    is_closed: bool,
+}
+
+/// The future result of a job. The job continues if this value is dropped.
+#[derive(Debug)]
+pub struct BlockingTask<T> {
+    result: oneshot::Receiver<T>,
+    /// Set while the system refuses the pool's first thread.
+    retry: Option<StartRetry>,
+}
+
+#[derive(Debug)]
+struct StartRetry {
+    pool: Arc<Shared>,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+/// A job has panicked. Its message has been printed.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("a background job has panicked")]
+pub struct JobPanicked;
+
+/// A value that is dropped in a pool, because closing a file waits for its file server.
+#[derive(Debug)]
+pub struct DropOn<T: Send + 'static> {
+    value: Option<T>,
+    pool: ThreadPool,
+}
+
+impl ThreadPool {
+    /// Creates a pool whose threads have this name.
+    pub fn new(name: &'static str, threads_max: usize) -> ThreadPool {
+        ThreadPool(Arc::new(PoolOwner(Arc::new(Shared {
+            name,
+            threads_max,
+            state: Mutex::default(),
+            queued: Condvar::new(),
+            finished: Condvar::new(),
+            places: Arc::new(Semaphore::new(QUEUED_MAX)),
+        }))))
+    }
+
+    /// Waits for a place in the queue, and then for the result of `work`.
+    ///
+    /// # Errors
+    /// Fails if `work` panics.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, JobPanicked> {
+        let place = Arc::clone(&self.shared().places).acquire_owned().await;
+        self.spawn(move || {
+            drop(place);
+            work()
+        })
+        .await
+    }
+
+    /// Queues work whose result is not needed. Returns false if the queue is full.
+    pub fn try_spawn(&self, work: impl FnOnce() + Send + 'static) -> bool {
+        let Ok(place) = Arc::clone(&self.shared().places).try_acquire_owned() else {
+            return false;
+        };
+        self.shared().push(Box::new(move || {
+            drop(place);
+            work();
+        }));
+        true
+    }
+
+    /// Wraps a value so that this pool drops it.
+    pub fn own<T: Send + 'static>(&self, value: T) -> DropOn<T> {
+        DropOn {
+            value: Some(value),
+            pool: self.clone(),
+        }
+    }
+
+    /// Blocks until all jobs have ended, for at most `limit`.
+    pub fn wait_until_idle(&self, limit: Duration) {
+        let is_busy =
+            |state: &mut PoolState| state.threads > 0 && state.running + state.jobs.len() > 0;
+        drop(
+            self.shared()
+                .finished
+                .wait_timeout_while(lock(&self.shared().state), limit, is_busy),
+        );
+    }
+
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> BlockingTask<T> {
+        let ((sender, result), runtime) = (oneshot::channel(), Handle::try_current());
+        let has_thread = self.shared().push(Box::new(move || {
+            let _entered = runtime.as_ref().map(Handle::enter);
+            sender.send(work()).ok();
+        }));
+        let retry = (!has_thread).then(|| StartRetry {
+            pool: Arc::clone(self.shared()),
+            pause: None,
+        });
+        BlockingTask { result, retry }
+    }
+
+    fn shared(&self) -> &Arc<Shared> {
+        &self.0.0
+    }
+}
+
+impl Shared {
+    /// Queues a job, and returns whether the pool has a thread.
+    fn push(self: &Arc<Self>, job: Box<dyn FnOnce() + Send>) -> bool {
+        lock(&self.state).jobs.push_back(job);
+        self.queued.notify_one();
+        self.grow()
+    }
+
+    /// Starts a thread if a job needs one, and returns whether the pool has any thread.
+    fn grow(self: &Arc<Self>) -> bool {
+        let mut state = lock(&self.state);
+        if state.threads >= self.threads_max.min(state.running + state.jobs.len()) {
+            return true;
+        }
+        let pool = Arc::clone(self);
+        let started = thread::Builder::new()
+            .name(self.name.to_owned())
+            .spawn(move || pool.work());
+        state.threads += usize::from(started.is_ok());
+        let has_thread = state.threads > 0;
+        // The warning is itself a job of the log's pool.
+        drop(state);
+        if let Err(error) = started {
+            limits::note_refusal(&error);
+        }
+        has_thread
+    }
+
+    fn work(&self) {
+        let mut state = lock(&self.state);
+        loop {
+            while let Some(job) = state.jobs.pop_front() {
+                state.running += 1;
+                drop(state);
+                // The caller learns of a panic because the job drops its sender.
+                catch_unwind(AssertUnwindSafe(job)).ok();
+                state = lock(&self.state);
+                state.running -= 1;
+            }
+            if state.running == 0 {
+                self.finished.notify_all();
+            }
+            let patience = if state.threads > 1 {
+                IDLE_TIMEOUT
+            } else {
+                Duration::MAX
+            };
+            let woken = self.queued.wait_timeout_while(state, patience, |state| {
+                state.jobs.is_empty() && !state.is_closed
+            });
+            state = woken.unwrap_or_else(PoisonError::into_inner).0;
+            if state.jobs.is_empty() && (state.is_closed || state.threads > 1) {
+                state.threads -= 1;
+                return;
+            }
+        }
+    }
+}
+
+impl fmt::Debug for Shared {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name)
+    }
+}
+
+impl Drop for PoolOwner {
+    fn drop(&mut self) {
+        lock(&self.0.state).is_closed = true;
+        self.0.queued.notify_all();
+    }
+}
+
+impl<T> Future for BlockingTask<T> {
+    type Output = Result<T, JobPanicked>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.retry.take_if(|retry| retry.poll_started(context));
+        Pin::new(&mut self.result)
+            .poll(context)
+            .map_err(|_| JobPanicked)
+    }
+}
+
+impl StartRetry {
+    fn poll_started(&mut self, context: &mut Context<'_>) -> bool {
+        loop {
+            let pause = self
+                .pause
+                .get_or_insert_with(|| Box::pin(sleep(limits::RETRY_PAUSE)));
+            if pause.as_mut().poll(context).is_pending() {
+                return false;
+            }
+            if self.pool.grow() {
+                return true;
+            }
+            self.pause = None;
+        }
+    }
+}
+
+impl From<JobPanicked> for io::Error {
+    fn from(error: JobPanicked) -> io::Error {
+        io::Error::other(error)
+    }
+}
+
+impl<T: Send> DropOn<T> {
+    /// Returns the value, which the caller now has to drop on a thread that may block.
+    pub fn into_inner(mut self) -> T {
+        self.value.take().expect("only a drop takes the value")
+    }
+}
+
+impl<T: Send> Deref for DropOn<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.value.as_ref().expect("only a drop takes the value")
+    }
+}
+
+impl<T: Send> DerefMut for DropOn<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        self.value.as_mut().expect("only a drop takes the value")
+    }
+}
+
+impl<T: Send> Drop for DropOn<T> {
+    fn drop(&mut self) {
+        if let Some(value) = self.value.take() {
+            self.pool.shared().push(Box::new(move || drop(value)));
+        }
+    }
+}
+
+/// Jobs that may wait for a thread.
+const QUEUED_MAX: usize = 4_096;
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use std::sync::RwLock;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn stalled_pool_is_bounded_and_does_not_delay_another() {
+        let (stalled, healthy) = (ThreadPool::new("stalled", 2), ThreadPool::new("healthy", 2));
+        let (resume, disk) = std::sync::mpsc::channel::<()>();
+        let (disk, ended) = (Arc::new(Mutex::new(disk)), Arc::new(RwLock::new(0)));
+        let queue = |_: &usize| {
+            let (disk, ended) = (Arc::clone(&disk), Arc::clone(&ended));
+            stalled.try_spawn(move || {
+                lock(&disk).recv().ok();
+                *ended.write().unwrap() += 1;
+            })
+        };
+
+        let accepted = (0..2 * QUEUED_MAX).filter(queue).count();
+
+        assert!((QUEUED_MAX..=QUEUED_MAX + 2).contains(&accepted));
+        assert_eq!(lock(&stalled.shared().state).threads, 2);
+        assert!(healthy.run(|| panic!("a bug")).await.is_err());
+        assert_eq!(healthy.run(|| 7).await.unwrap(), 7);
+        drop(resume);
+        stalled.wait_until_idle(Duration::MAX);
+        assert_eq!(*ended.read().unwrap(), accepted);
+    }
+}
