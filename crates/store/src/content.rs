@@ -214,8 +214,7 @@ impl ContentStore {
     ///
     /// # Errors
     /// Fails if no file can be created.
-    pub fn writer(&self, bytes_max: u64) -> Result<Writer<'_>, ContentError> {
-        self.restore_reserve()?;
+    pub fn writer(&self, bytes_max: u64) -> Result<Writer<&ContentStore>, ContentError> {
         Writer::new(self, bytes_max)
     }
 
@@ -495,7 +494,7 @@ impl SourceFile {
     /// Copies the bytes that the file had when it was opened.
     fn copy_to(
         &mut self,
-        writer: &mut Writer<'_>,
+        writer: &mut Writer<&ContentStore>,
         on_progress: OnProgress<'_>,
     ) -> Result<(), ContentError> {
         self.copy_bytes(writer, on_progress)?;
@@ -505,7 +504,7 @@ impl SourceFile {
     /// Copies as many bytes as the file had when it was opened.
     fn copy_bytes(
         &mut self,
-        writer: &mut Writer<'_>,
+        writer: &mut Writer<&ContentStore>,
         on_progress: OnProgress<'_>,
     ) -> Result<(), ContentError> {
         if parallel_hash::is_worthwhile(self.stamp.size) {

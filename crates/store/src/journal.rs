@@ -196,6 +196,11 @@ impl Journal {
         self.bytes
     }
 
+    /// Returns the directory of the journal.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     /// Returns a watch that detects whether another process has taken over the directory.
     pub fn lock_watch(&self) -> LockWatch {
         self.lock.watch().clone()

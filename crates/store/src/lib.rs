@@ -22,6 +22,7 @@ mod disk;
 mod disk_hash_cache;
 mod file_error;
 mod file_system;
+pub mod helper_threads;
 mod host_share;
 pub mod journal;
 pub mod lock;

@@ -10,9 +10,7 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
-use std::thread;
 
 use rustix::io::Errno;
 
@@ -137,25 +135,7 @@ pub fn sync(file: &File) -> io::Result<()> {
 
 /// Applies `sync` to all items. A file system merges concurrent syncs into one commit.
 pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], sync: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let each = &|part: &[T]| part.iter().map(&sync).collect::<Vec<R>>();
-    let mut parts = items.chunks(items.len().div_ceil(THREADS_MAX).max(SYNCS_PER_THREAD_MIN));
-    let first = parts.next().unwrap_or_default();
-    thread::scope(|scope| {
-        let start = |part| {
-            thread::Builder::new()
-                .spawn_scoped(scope, move || each(part))
-                .map_err(|_| part)
-        };
-        let others: Vec<_> = parts.map(start).collect();
-        let mut results = each(first);
-        for other in others {
-            // Under a limit of processes, this thread does the work.
-            results.extend(other.map_or_else(each, |it| {
-                it.join().unwrap_or_else(|panic| resume_unwind(panic))
-            }));
-        }
-        results
-    })
+    crate::helper_threads::in_parallel(items, items.len().div_ceil(SYNCS_PER_THREAD_MIN), sync)
 }
 
 struct PathDraft<'a> {
@@ -178,9 +158,6 @@ impl Draft for PathDraft<'_> {
         disk::rename(&self.temporary, self.path)
     }
 }
-
-/// Syncs that are under way at once.
-const THREADS_MAX: usize = 8;
 
 /// Syncs that are worth the start of a thread. Each is short, because its contents are on their way.
 const SYNCS_PER_THREAD_MIN: usize = 8;

@@ -1,5 +1,6 @@
 //! Fetches files from a peer into this process's content store.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::machine::FetchResult;
@@ -7,17 +8,18 @@ use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest, PUSHED};
 use muster_proto::{Digest, Peer};
 use muster_store::content::HashTree;
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::endpoint::{Link, RateLimiter};
+use muster_transport::tasks::BoxFuture;
 use quinn::{RecvStream, SendStream};
+use tokio::time::sleep;
 
 use super::carrier::{Source, Streams};
 use super::fetch_queue::FetchBatch;
-use super::parts;
 use super::push::Pushes;
-use super::store_handle::{IncomingFile, StoreHandle, StoreResult};
+use super::store_handle::{StoreHandle, StoreResult};
 use super::stream::{self, RefusalReason, TransferError};
-use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, SMALL_BYTES};
-use muster_transport::endpoint::Link;
+use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, SMALL_BYTES, parts};
+use crate::open_files::IncomingFile;
 
 /// Fetches a batch of files from `peer` over one stream of its bulk connection. Returns one result
 /// per file, in order.
@@ -45,24 +47,15 @@ pub type ReportStored<'a> = &'a mut (dyn FnMut(Vec<Digest>) -> bool + Send);
 
 /// A source of this process that is tried before a peer: the data that a site offers.
 pub trait OwnSource: std::fmt::Debug + Send + Sync {
-    /// Whether it is worth a try.
-    fn may_have(&self, digest: Digest) -> bool;
-
-    /// Copies verified contents into the store, and returns whether it has. Blocks.
-    fn import(&self, file: FileRef) -> bool;
+    /// Copies verified contents into the store, and returns whether it has.
+    fn import(self: Arc<Self>, file: FileRef) -> BoxFuture<'static, bool>;
 }
 
 async fn import_own(store: &StoreHandle, file: FileRef) -> bool {
-    let Some(source) = store
-        .own_source()
-        .filter(|it| it.may_have(file.digest))
-        .cloned()
-    else {
-        return false;
-    };
-    spawn_blocking(move || source.import(file))
-        .await
-        .unwrap_or(false)
+    match store.own_source() {
+        Some(source) => Arc::clone(source).import(file).await,
+        None => false,
+    }
 }
 
 /// Returns the result of each file, or none if it was reported.
@@ -109,14 +102,12 @@ async fn fetch_all(
             },
             pack: Pack::default(),
         };
-        let fetched = match connections.pushes(peer) {
-            Some(pushes) => fetch.run_beside_pushes(&link, &missing, &pushes).await,
-            None => fetch.run(&link, &missing).await.map(drop),
-        };
-        if let Err(error) = fetched {
-            tracing::warn!(%peer, files = missing.len(), why = %error, "a transfer was interrupted");
+        if let Err(error) = fetch
+            .run_patiently(&link, missing, connections.pushes(peer))
+            .await
+        {
+            tracing::warn!(%peer, why = %error, "a transfer was interrupted");
         }
-        fetch.store_pack().await;
     }
     ends
 }
@@ -140,15 +131,15 @@ pub async fn receive(
     bytes: u64,
     file: &mut IncomingFile,
 ) -> Result<(), ReceiveError> {
-    let mut left = bytes;
-    while left > 0 {
-        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-        while left > chunk.len() as u64 && chunk.len() < CHUNK_BYTES {
-            let most = (left - chunk.len() as u64).min((CHUNK_BYTES - chunk.len()) as u64);
-            stream::read_some(stream, most, &mut chunk).await?;
-        }
-        left -= chunk.len() as u64;
-        file.write(chunk).await.map_err(|_| ReceiveError::Disk)?;
+    let (mut left, mut chunk) = (bytes, Vec::new());
+    while left > 0 || !chunk.is_empty() {
+        let (next_bytes, unlimited) = (left.min(CHUNK_BYTES as u64), RateLimiter::default());
+        let (written, next) = tokio::join!(
+            file.write(chunk),
+            stream::read_small(stream, next_bytes, &unlimited)
+        );
+        written.map_err(|_| ReceiveError::Disk)?;
+        (left, chunk) = (left - next_bytes, next?);
     }
     Ok(())
 }
@@ -187,6 +178,47 @@ struct Pack {
 }
 
 impl SmallFileFetch<'_> {
+    /// Fetches and stores files within the budget, and asks again for as long as the peer is busy.
+    async fn run_patiently(
+        &mut self,
+        link: &Link,
+        mut missing: Vec<usize>,
+        pushes: Option<Arc<Pushes>>,
+    ) -> Result<(), ReceiveError> {
+        loop {
+            // Files from a distant peer are stored in small portions, and its window limits them.
+            let bytes = if link.is_distant() {
+                0
+            } else {
+                self.bytes_of(&missing).min(PACK_BYTES)
+            };
+            let permit = self
+                .store
+                .threads()
+                .pack_bytes
+                .acquire_many(bytes as u32)
+                .await;
+            let fetched = match &pushes {
+                Some(pushes) => self.run_beside_pushes(link, &missing, pushes).await,
+                None => self.run(link, &missing).await.map(drop),
+            };
+            self.store_pack().await;
+            drop(permit);
+            if fetched != Err(TransferError::BUSY.into()) {
+                return fetched;
+            }
+            missing.retain(|at| self.ends[*at] == Some(FetchResult::Failed));
+            sleep(BUSY_PAUSE).await;
+        }
+    }
+
+    fn bytes_of(&self, indices: &[usize]) -> u64 {
+        indices
+            .iter()
+            .map(|at| self.wanted[*at].bytes.min(SMALL_BYTES))
+            .sum()
+    }
+
     /// Takes the files that the peer pushes, and requests all of them meanwhile: it is not known which
     /// it does push.
     async fn run_beside_pushes(
@@ -203,9 +235,10 @@ impl SmallFileFetch<'_> {
             () = pushes.wait_for_files(&digests) => missing.iter().map(|at| (*at, 0)).collect(),
             pushed = self.run(link, missing) => pushed?,
         };
-        let mut dropped = Vec::new();
+        let (mut dropped, mut is_pushing) = (Vec::new(), true);
         for (at, number) in pushed {
-            pushes.wait_for_push(number).await?;
+            // If the pushes have stalled, a second request shows why.
+            is_pushing = is_pushing && pushes.wait_for_push(number).await.is_ok();
             match pushes.take(self.wanted[at].digest) {
                 Some(contents) => self.add_to_pack(at, contents).await,
                 None => dropped.push(at),
@@ -227,10 +260,7 @@ impl SmallFileFetch<'_> {
         link: &Link,
         missing: &[usize],
     ) -> Result<Vec<(usize, u64)>, ReceiveError> {
-        let bytes = missing
-            .iter()
-            .map(|at| self.wanted[*at].bytes.min(SMALL_BYTES))
-            .sum();
+        let bytes = self.bytes_of(missing);
         let _credit = link.is_distant().then(|| link.window().receive(bytes));
         let request = BulkRequest::Get(self.digests(missing));
         let (mut sending, mut receiving) = send_request(link, &request).await?;
@@ -313,3 +343,6 @@ impl SmallFileFetch<'_> {
 const DISTANT_PACK_BYTES: u64 = 256 << 10;
 /// The time that a fetch waits for a bulk connection. Dialling again takes 2 seconds at most.
 pub(super) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pause before a busy peer is asked again.
+pub const BUSY_PAUSE: Duration = Duration::from_secs(1);

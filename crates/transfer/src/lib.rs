@@ -29,10 +29,9 @@ use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::SitePeer;
 use muster_proto::{Digest, Peer, Role};
 use muster_sched::BroadcastTrees;
+use muster_transport::endpoint::{Link, LinkStatistics};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-
-use muster_transport::endpoint::{Link, LinkStatistics};
 
 pub mod carrier;
 pub mod curl;
@@ -40,6 +39,7 @@ pub mod fetch;
 pub mod fetch_queue;
 pub mod host_share;
 pub mod netbench;
+pub mod open_files;
 pub mod parallel;
 mod parts;
 pub mod peer_transfer;
@@ -47,6 +47,7 @@ pub mod push;
 pub mod ranges;
 pub mod serve;
 pub mod store_handle;
+pub mod store_threads;
 pub mod stream;
 mod url_source;
 

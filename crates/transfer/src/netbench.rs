@@ -16,19 +16,19 @@ use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::task::FileRef;
 use muster_proto::{LinkId, Peer, Role, Time};
 use muster_store::{ContentError, ContentStore, HostShare, StoreOwner};
-use tokio::runtime::{Builder, Runtime};
+use muster_transport::clock::{Clock, cpu_seconds};
+use muster_transport::endpoint::{
+    CloseReason, DialError, EndpointError, Link, LinkKind, dial, listen,
+};
+use muster_transport::identity::{Authority, Credentials, IdentityError};
+use muster_transport::runtime::Runtime;
+use muster_transport::tasks::Tasks;
 
 use crate::fetch::fetch;
 use crate::fetch_queue::FetchQueue;
 use crate::host_share::entry_name;
 use crate::serve::serve;
 use crate::{CHUNK_BYTES, ConnectionPool, StoreHandle, parallel};
-use muster_transport::clock::{Clock, cpu_seconds};
-use muster_transport::endpoint::{
-    CloseReason, DialError, EndpointError, Link, LinkKind, dial, listen,
-};
-use muster_transport::identity::{Authority, Credentials, IdentityError};
-use muster_transport::tasks::Tasks;
 
 pub use baseline::{measure_quic, measure_tls};
 pub use udp_proxy::{Connectivity, NetworkConditions, TrafficBytes, UdpProxy};
@@ -295,7 +295,7 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
     let (sender, receiver) = mpsc::channel();
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = thread::spawn(move || -> Result<(), BenchError> {
-        runtime()?.block_on(async {
+        Runtime::new()?.block_on(async {
             let here = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
             let mut listener = listen(here, &master, &[Role::Worker])?;
             // If the other end could not start, nothing receives this.
@@ -321,7 +321,7 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
     let proxy = conditions.map(|conditions| UdpProxy::start_with(address, 1, conditions));
     let proxy = proxy.transpose()?;
     let address = proxy.as_ref().map_or(address, UdpProxy::address);
-    let mut measured = runtime()?.block_on(async {
+    let mut measured = Runtime::new()?.block_on(async {
         let link = dial(address, &worker, LinkKind::Bulk, &[Role::Master]).await?;
         let measured = time_transfer(&link, bytes, near(link.clone(), &worker)).await;
         link.finish(muster_proto::wire::CloseCode::Done).await;
@@ -370,8 +370,4 @@ fn peer(role: Role) -> Peer {
         site: "trial".to_owned(),
         name: role.to_string(),
     }
-}
-
-fn runtime() -> io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().build()
 }

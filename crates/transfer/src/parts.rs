@@ -16,8 +16,10 @@ use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, Groups};
 use muster_proto::{Digest, Peer, Role};
-use muster_store::ContentError;
 use muster_store::content::{HashTree, Partial, PartsReader};
+use muster_store::{ContentError, FetchClaim};
+use muster_transport::endpoint::Link;
+use muster_transport::runtime::DropOn;
 use muster_transport::tasks::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -25,23 +27,24 @@ use tokio::time::{sleep, timeout};
 use super::carrier::Sink;
 use super::fetch::{CONNECTION_TIMEOUT, ReceiveError};
 use super::serve::RequestError;
-use super::store_handle::{HostLookup, StoreHandle, blocking};
+use super::store_handle::{HostLookup, StoreHandle};
 use super::stream::{self, RefusalReason, TransferError, with_timeout};
 use super::{ConnectionPool, STALL_TIMEOUT, url_source};
-use muster_transport::endpoint::Link;
+use crate::fetch::BUSY_PAUSE;
+use crate::store_threads::BUSY_TIMEOUT;
 
 /// Contents that are arriving, shared by the streams that bring them and the streams that serve them.
 #[derive(Debug)]
 pub struct IncomingParts {
-    partial: Arc<Partial>,
+    partial: DropOn<Arc<Partial>>,
     /// Bytes that have arrived. Changes when there is more to serve.
     received: watch::Sender<u64>,
 }
 
 impl IncomingParts {
-    pub(super) fn new(partial: Partial) -> IncomingParts {
+    pub(super) fn new(partial: DropOn<Arc<Partial>>) -> IncomingParts {
         IncomingParts {
-            partial: Arc::new(partial),
+            partial,
             received: watch::Sender::new(0),
         }
     }
@@ -74,60 +77,73 @@ pub(super) fn fetch<'a>(
     wanted: FileRef,
 ) -> BoxFuture<'a, FetchResult> {
     Box::pin(async move {
-        let claim = loop {
-            let FileRef { digest, bytes } = wanted;
-            match store.look_up_on_host(HashTree { digest, bytes }).await {
-                HostLookup::Stored => return FetchResult::Stored,
-                HostLookup::Wait => sleep(POLL_INTERVAL).await,
-                HostLookup::Fetch(claim) => break claim,
-            }
-        };
-        let fetching = async {
-            let end = fetch_from(connections, store, peer, wanted).await;
-            if end == FetchResult::DiskFull {
-                store.discard_parts(wanted.digest).await;
-            }
-            end
-        };
-        let Some(claim) = claim else {
-            return fetching.await;
-        };
-        let mut fetching = std::pin::pin!(fetching);
-        let mut reported = 0;
+        let FileRef { digest, bytes } = wanted;
         loop {
-            if let Ok(end) = timeout(CLAIM_RENEW_INTERVAL, &mut fetching).await {
-                return end;
-            }
-            // A claim that is not renewed expires, and other processes of the host fetch for themselves.
-            let received = store.received_bytes(wanted.digest);
-            if received != reported {
-                claim.renew().ok();
-            }
-            reported = received;
+            // The permit is returned during each pause, so that one stalled peer does not hold up others.
+            let permit = store.threads().downloads.acquire().await;
+            let pause = match store.look_up_on_host(HashTree { digest, bytes }).await {
+                HostLookup::Stored => return FetchResult::Stored,
+                HostLookup::Wait => POLL_INTERVAL,
+                HostLookup::Fetch(claim) => {
+                    let end = tokio::select! {
+                        end = fetch_from(connections, store, peer, wanted) => end,
+                        never = renew_claim(store, digest, claim) => match never {},
+                    };
+                    if end == Some(FetchResult::DiskFull) {
+                        store.discard_parts(digest).await;
+                    }
+                    if let Some(end) = end {
+                        return end;
+                    }
+                    BUSY_PAUSE
+                }
+            };
+            drop(permit);
+            sleep(pause).await;
         }
     })
 }
 
+/// Renews a claim while its transfer makes progress. Otherwise the claim expires, and other
+/// processes of the host fetch the file for themselves.
+async fn renew_claim(
+    store: &StoreHandle,
+    digest: Digest,
+    claim: Option<DropOn<FetchClaim>>,
+) -> std::convert::Infallible {
+    let (claim, mut reported) = (claim.map(Arc::new), 0);
+    loop {
+        sleep(CLAIM_RENEW_INTERVAL).await;
+        let received = store.received_bytes(digest);
+        if let Some(claim) = claim.clone()
+            && std::mem::replace(&mut reported, received) != received
+        {
+            store.threads().run(move || claim.renew()).await.ok();
+        }
+    }
+}
+
+/// Returns the result of a fetch, or `None` if the peer is busy.
 async fn fetch_from(
     connections: &ConnectionPool,
     store: &StoreHandle,
     peer: &Peer,
     wanted: FileRef,
-) -> FetchResult {
+) -> Option<FetchResult> {
     let FileRef { digest, bytes } = wanted;
     let incoming = match store.open_incoming(HashTree { digest, bytes }).await {
         Ok(incoming) => incoming,
         Err(error) => {
             tracing::warn!(%peer, why = %error, "cannot receive a large file");
             return match error {
-                ContentError::Full(_) | ContentError::Disk(_) => FetchResult::DiskFull,
+                ContentError::Full(_) | ContentError::Disk(_) => Some(FetchResult::DiskFull),
                 ContentError::WrongDigest { .. }
                 | ContentError::TooLong { .. }
                 | ContentError::Changed { .. }
                 | ContentError::NotAFile { .. }
                 | ContentError::Absent { .. }
                 | ContentError::NotProved { .. }
-                | ContentError::Busy { .. } => FetchResult::Failed,
+                | ContentError::Busy { .. } => Some(FetchResult::Failed),
             };
         }
     };
@@ -136,13 +152,13 @@ async fn fetch_from(
         && peer.role == Role::Master
         && let Some(end) = url_source::download(connections, peer, store, &incoming).await
     {
-        return end;
+        return Some(end);
     }
     if let Some(site_peers) = store.site_peers().filter(|_| bytes >= ELSEWHERE_BYTES_MIN)
         && let Some(link) = connections.wait_for(peer, CONNECTION_TIMEOUT).await
         && let Some(end) = site_peers.fetch(&link, store, &incoming).await
     {
-        return end;
+        return Some(end);
     }
     let mut fruitless = 0;
     while fruitless < FRUITLESS_ATTEMPTS_MAX
@@ -150,7 +166,8 @@ async fn fetch_from(
     {
         let before = *incoming.received.borrow();
         match fetch_missing(&link, store, &incoming).await {
-            Ok(end) => return end,
+            Ok(end) => return Some(end),
+            Err(ReceiveError::Stream(TransferError::BUSY)) => return None,
             Err(error) => {
                 let brought = *incoming.received.borrow() - before;
                 tracing::warn!(%peer, %digest, brought, why = %error, "a transfer was interrupted");
@@ -158,7 +175,7 @@ async fn fetch_from(
                     ReceiveError::Stream(
                         TransferError::ConnectionLost | TransferError::Stalled,
                     ) => {}
-                    ReceiveError::Disk => return FetchResult::DiskFull,
+                    ReceiveError::Disk => return Some(FetchResult::DiskFull),
                     ReceiveError::Stream(TransferError::Refused(_) | TransferError::Protocol)
                     | ReceiveError::WrongContents => break,
                 }
@@ -166,7 +183,7 @@ async fn fetch_from(
             }
         }
     }
-    FetchResult::Failed
+    Some(FetchResult::Failed)
 }
 
 /// Fetches the missing parts from the peer of a link, and publishes the contents.
@@ -180,15 +197,16 @@ pub(super) async fn fetch_missing(
     }
     // A master keeps its own copy. Other peers drop theirs after the acknowledgement.
     if link.peer().role != Role::Master {
-        let (contents, partial) = (Arc::clone(store.contents()), Arc::clone(&incoming.partial));
+        let (contents, whole) = (Arc::clone(store.contents()), Arc::clone(incoming));
         let sync = move || {
-            Ok(contents
-                .sync_partial(&partial)
-                .inspect_err(|error| contents.note_error(error))?)
+            contents
+                .sync_partial(whole.partial())
+                .inspect_err(|error| contents.note_error(error))
         };
-        blocking(sync)
-            .await
-            .map_err(|error| log_disk_error(&error.into()))?;
+        let synced = store.threads().run_long(sync).await;
+        synced
+            .unwrap_or_else(|error| Err(error.into()))
+            .map_err(|error| log_disk_error(&error))?;
     }
     match store.publish(incoming).await {
         Ok(()) => Ok(FetchResult::Stored),
@@ -230,7 +248,10 @@ pub(super) async fn proof(
     let Some(source) = proved.map_err(|error| log_read_error(&error))? else {
         return Ok(Vec::new());
     };
-    let pairs = blocking(move || source.reader.pairs()).await;
+    let pairs = store
+        .threads()
+        .run(move || source.reader.into_inner().pairs())
+        .await;
     Ok(pairs
         .map_err(|error| log_read_error(&error))?
         .unwrap_or_default())
@@ -245,12 +266,21 @@ pub(super) async fn send(
     sending: &mut impl Sink,
 ) -> Result<(), RequestError> {
     let ranges: Vec<Range<u64>> = groups.iter().map(range).collect();
-    let (mut reader, mut growth) = loop {
+    let (mut reader, mut growth, _permit) = loop {
+        let permit = timeout(BUSY_TIMEOUT, store.threads().uploads.acquire()).await;
+        let permit = permit.map_err(|_| RequestError::Local(RefusalReason::Busy))?;
         let proved = store.open_parts(digest, ranges.clone()).await;
         match proved.map_err(|error| log_read_error(&error))? {
-            Some(PartsSource { reader, growth }) => break (reader, growth),
+            Some(PartsSource { reader, growth }) => {
+                // A file that is still arriving is open anyway, and may have to wait for other peers.
+                let permit = growth.is_none().then_some(permit);
+                break (reader, growth, permit);
+            }
             // They may be requested from another peer right now.
-            None if store.is_being_fetched(digest, link.peer()).await => sleep(POLL_INTERVAL).await,
+            None if store.is_being_fetched(digest, link.peer()).await => {
+                drop(permit);
+                sleep(POLL_INTERVAL).await;
+            }
             None => return Ok(stream::write(sending, &ABSENT.to_le_bytes()).await?),
         }
     };
@@ -260,12 +290,14 @@ pub(super) async fn send(
             growth.borrow_and_update();
         }
         let read;
-        (reader, read) = blocking(move || {
-            let read = reader.read(PARTS_CHUNK_BYTES)?;
-            Ok((reader, read))
-        })
-        .await
-        .map_err(|error| log_read_error(&error))?;
+        (reader, read) = store
+            .threads()
+            .run(move || {
+                let read = reader.read(PARTS_CHUNK_BYTES)?;
+                Ok((reader, read))
+            })
+            .await
+            .map_err(|error| log_read_error(&error))?;
         if !read.is_empty() {
             stream::write_owned(sending, read, link.rate_limiter()).await?;
         } else if let Some(growth) = &mut growth {
@@ -285,17 +317,23 @@ fn log_read_error(error: &io::Error) -> RequestError {
 
 /// The source of parts that are served, with a notification of growth.
 pub(super) struct PartsSource {
-    pub(super) reader: PartsReader,
+    pub(super) reader: DropOn<PartsReader>,
     /// Notifies of more parts, if the contents are arriving.
     pub(super) growth: Option<watch::Receiver<u64>>,
 }
 
 impl PartsSource {
     /// Serves parts of contents that are arriving.
-    pub(super) fn incoming(incoming: &IncomingParts, ranges: &[Range<u64>]) -> PartsSource {
+    pub(super) fn incoming(
+        store: &StoreHandle,
+        incoming: &IncomingParts,
+        ranges: &[Range<u64>],
+    ) -> PartsSource {
         PartsSource {
             growth: Some(incoming.received.subscribe()),
-            reader: PartsReader::partial(Arc::clone(&incoming.partial), ranges),
+            reader: store
+                .threads()
+                .own(PartsReader::partial(Arc::clone(&incoming.partial), ranges)),
         }
     }
 }

@@ -19,7 +19,8 @@ use muster_transport::endpoint::Link;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::Notify;
 
-use crate::store_handle::{OutgoingFile, StoreHandle};
+use crate::open_files::OutgoingFile;
+use crate::store_handle::StoreHandle;
 use crate::stream::{self, TransferError};
 use crate::{PACK_BYTES, PACK_FILES, STALL_TIMEOUT};
 

@@ -11,7 +11,8 @@ use muster_proto::wire::bulk::{
     ABSENT, BulkRequest, GROUP_BYTES, Groups, PUSHED, SitePeer, encode_proof, encode_source_url,
 };
 use muster_proto::{Digest, Peer, Role};
-use muster_transport::endpoint::CloseReason;
+use muster_transport::endpoint::{CloseReason, Link, RateLimiter, SendCredit, on_transfer_thread};
+use muster_transport::tasks::{BoxFuture, Tasks};
 use quinn::{RecvStream, SendStream};
 use tokio::time::sleep;
 
@@ -20,11 +21,10 @@ use super::fetch::{ReceiveError, receive};
 use super::parts::{self, POLL_INTERVAL};
 use super::push::Pushes;
 use super::ranges::{RangeReader, begin_range};
-use super::store_handle::{FileReader, OutgoingFile, StoreHandle, StoreResult};
+use super::store_handle::{StoreHandle, StoreResult};
 use super::stream::{self, RefusalReason, TransferError};
 use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, PACK_FILES, SMALL_BYTES};
-use muster_transport::endpoint::{Link, RateLimiter, SendCredit, on_transfer_thread};
-use muster_transport::tasks::{BoxFuture, Tasks};
+use crate::open_files::{FileReader, IncomingFile, OutgoingFile};
 
 /// Answers a peer's requests until its bulk connection closes.
 ///
@@ -82,7 +82,9 @@ impl Sender {
     async fn await_room(&self, store: &StoreHandle, bytes: u64) -> Result<(), RequestError> {
         for _ in 0..FREE_SPACE_POLLS_MAX {
             let contents = Arc::clone(store.contents());
-            if crate::store_handle::blocking(move || Ok(contents.admits_input(bytes)))
+            if store
+                .threads()
+                .run(move || Ok(contents.admits_input(bytes)))
                 .await
                 .unwrap_or(true)
             {
@@ -101,7 +103,7 @@ impl Sender {
 static NEXT_SENDER: AtomicU64 = AtomicU64::new(0);
 
 /// The maximum number of polls for free space before an upload is rejected. A master measures its
-/// disk once a second.
+/// disk at least every two seconds.
 const FREE_SPACE_POLLS_MAX: u32 = 12;
 const FREE_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -133,8 +135,13 @@ impl RequestHandler {
     async fn answer(&self, request: Result<BulkRequest, TransferError>, mut streams: Streams) {
         let answered = match request {
             Ok(request) => {
-                self.respond(request, &mut streams.sending, &mut streams.receiving)
-                    .await
+                // Pushed files go to memory, and their stream stays open.
+                let needs_disk = !matches!(request, BulkRequest::Push);
+                tokio::select! {
+                    biased;
+                    answered = self.respond(request, &mut streams.sending, &mut streams.receiving) => answered,
+                    () = self.store.threads().wait_for_stall(), if needs_disk => Err(RequestError::Local(RefusalReason::Busy)),
+                }
             }
             Err(error) => Err(error.into()),
         };
@@ -143,6 +150,10 @@ impl RequestHandler {
             // This is no refusal, so the peer requests the rest again.
             Err(RequestError::Peer(error)) if streams.fall_back_after(error) => {}
             Err(RequestError::Peer(error)) => {
+                if error == TransferError::Stalled {
+                    // The peer's disk may have stalled. It asks again when it reads this.
+                    return streams.refuse(RefusalReason::Busy);
+                }
                 if error == TransferError::Protocol {
                     tracing::warn!(role = %self.link.peer().role, "a peer violated the transfer protocol");
                 }
@@ -272,8 +283,7 @@ impl RequestHandler {
             return Ok(stream::write(sending, &ABSENT.to_le_bytes()).await?);
         };
         begin_range(&mut sending.quic, file.remaining(), offset).await?;
-        file.limit_to(offset, bytes)
-            .map_err(|_| RequestError::Local(RefusalReason::Disk))?;
+        file.limit_to(offset, bytes);
         send_large(file, &self.link, sending).await?;
         finish_answer(sending, Some(credit)).await;
         Ok(())
@@ -281,7 +291,7 @@ impl RequestHandler {
 
     async fn receive_offered(&self, offered: FileRef) -> Result<(), RequestError> {
         self.sender.await_room(&self.store, offered.bytes).await?;
-        let mut file = self.store.start_receive(offered.digest, offered.bytes);
+        let mut file = IncomingFile::create(&self.store, offered.digest, offered.bytes).await;
         let mut ranges = RangeReader::new(&self.link, offered);
         loop {
             let chunk = ranges.read().await?.ok_or(TransferError::Protocol)?;
@@ -436,7 +446,7 @@ async fn receive_files(
         }
         if bytes > SMALL_BYTES {
             sender.await_room(store, bytes).await?;
-            let mut file = store.start_receive(digest, bytes);
+            let mut file = IncomingFile::create(store, digest, bytes).await;
             receive(receiving, bytes, &mut file)
                 .await
                 .map_err(|broken| match broken {

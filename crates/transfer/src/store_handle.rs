@@ -7,32 +7,33 @@
 //! complete.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::thread;
+use std::{io, thread};
 
 use muster_proto::machine::StoreEvent;
 use muster_proto::{Digest, Peer};
 use muster_store::content::{FileUse, HashTree};
 use muster_store::{ContentError, ContentStore, FetchClaim, HostShare, ShareResult};
-use muster_transport::tasks::{BlockingTask, spawn_blocking};
-use tokio::sync::{Notify, mpsc, oneshot};
-
-use crate::host_share::entry_name;
 use muster_transport::clock::wall_ms;
+use muster_transport::runtime::stalls::Disk;
+use muster_transport::runtime::{DropOn, spawn_blocking};
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::fetch::OwnSource;
 use super::parts::{IncomingParts, PartsSource};
 use super::url_source::UrlSources;
 use super::{SMALL_BYTES, SitePeers};
+use crate::host_share::entry_name;
+use crate::open_files::OutgoingFile;
+use crate::store_threads::{StoreThreads, with_descriptors};
 
 /// A handle to the store and its thread. The thread exits when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub struct StoreHandle {
     store: Arc<ContentStore>,
     jobs: mpsc::Sender<Job>,
+    threads: Arc<StoreThreads>,
     /// Large contents that are arriving, as long as a task uses them.
     incoming_parts: Arc<Mutex<BTreeMap<Digest, Weak<IncomingParts>>>>,
     events: Arc<StoreEvents>,
@@ -82,7 +83,7 @@ pub(super) enum HostLookup {
     /// Another process of this host fetches them.
     Wait,
     /// They have to be fetched; with a claim, for all stores of the host.
-    Fetch(Option<FetchClaim>),
+    Fetch(Option<DropOn<FetchClaim>>),
 }
 
 /// The result of storing a file.
@@ -120,8 +121,11 @@ impl StoreHandle {
         let (jobs, receiver) = mpsc::channel(JOBS_MAX);
         let thread_store = Arc::clone(&store);
         let builder = thread::Builder::new().name("store".to_owned());
-        builder.spawn(move || run_jobs(&thread_store, receiver))?;
+        let threads = Arc::new(StoreThreads::new(store.root()));
+        let disk = threads.disk.clone();
+        builder.spawn(move || run_jobs(&thread_store, &disk, receiver))?;
         Ok(StoreHandle {
+            threads,
             store,
             jobs,
             incoming_parts: Arc::default(),
@@ -195,21 +199,23 @@ impl StoreHandle {
             return HostLookup::Fetch(None);
         };
         let store = Arc::clone(&self.store);
-        let shared = spawn_blocking(move || host_share.copy_or_claim(&store, wanted)).await;
-        match shared {
-            Ok(Ok(ShareResult::Stored)) => HostLookup::Stored,
-            Ok(Ok(ShareResult::Claimed(claim))) => HostLookup::Fetch(Some(claim)),
-            Ok(Ok(ShareResult::InProgress(renewed_ms)))
+        let shared = self
+            .threads
+            .open(move || host_share.copy_or_claim(&store, wanted))
+            .await;
+        match shared.map(DropOn::into_inner) {
+            Ok(ShareResult::Stored) => HostLookup::Stored,
+            Ok(ShareResult::Claimed(claim)) => HostLookup::Fetch(Some(self.threads.own(claim))),
+            Ok(ShareResult::InProgress(renewed_ms))
                 if self.is_worker && wall_ms() < renewed_ms + CLAIM_AGE_MS_MAX =>
             {
                 HostLookup::Wait
             }
-            Ok(Ok(ShareResult::InProgress(_))) => HostLookup::Fetch(None),
-            Ok(Err(error)) => {
+            Ok(ShareResult::InProgress(_)) => HostLookup::Fetch(None),
+            Err(error) => {
                 tracing::warn!(digest = %wanted.digest, why = %error, "the stores of this host cannot be searched");
                 HostLookup::Fetch(None)
             }
-            Err(_) => HostLookup::Fetch(None),
         }
     }
 
@@ -240,14 +246,6 @@ impl StoreHandle {
         stored.unwrap_or_else(|_| vec![StoreResult::DiskFailed; count])
     }
 
-    /// Starts receiving a file of `bytes` bytes that is too large to hold in memory.
-    pub fn start_receive(&self, digest: Digest, bytes: u64) -> IncomingFile {
-        let store = Arc::clone(&self.store);
-        let (chunks, receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
-        let stored = spawn_blocking(move || write_incoming(&store, digest, bytes, receiver));
-        IncomingFile { chunks, stored }
-    }
-
     /// Starts to receive large contents in parts, or joins a transfer that is in progress.
     ///
     /// # Errors
@@ -260,9 +258,11 @@ impl StoreHandle {
             return Ok(incoming);
         }
         let store = Arc::clone(&self.store);
-        let incoming =
-            spawn_blocking(move || store.open_partial(shape).map(IncomingParts::new)).await;
-        let incoming = Arc::new(incoming.map_err(io::Error::other)??);
+        let partial = self
+            .threads
+            .open(move || store.open_partial(shape).map(Arc::new))
+            .await?;
+        let incoming = Arc::new(IncomingParts::new(partial));
         let mut incoming_parts = lock(&self.incoming_parts);
         incoming_parts.retain(|_, incoming| incoming.strong_count() > 0);
         incoming_parts.insert(shape.digest, Arc::downgrade(&incoming));
@@ -292,7 +292,7 @@ impl StoreHandle {
             // Unless they are sealed, this reads them once, so that neither tasks nor other stores of the
             // host have to.
             let store = Arc::clone(&self.store);
-            let vouched = spawn_blocking(move || {
+            let vouched = self.threads.run_long(move || {
                 store
                     .ensure_verified(digest, FileUse::Data)
                     .inspect_err(|_| {
@@ -300,7 +300,7 @@ impl StoreHandle {
                         let _ = store.verify(digest);
                     })
             });
-            vouched.await.map_err(io::Error::other)??;
+            vouched.await??;
         }
         Ok(())
     }
@@ -310,7 +310,11 @@ impl StoreHandle {
     pub(super) async fn discard_parts(&self, digest: Digest) {
         lock(&self.incoming_parts).remove(&digest);
         let store = Arc::clone(&self.store);
-        if let Err(why) = blocking(move || Ok(store.remove_partial(digest)?)).await {
+        if let Err(why) = self
+            .threads
+            .run(move || Ok(store.remove_partial(digest)?))
+            .await
+        {
             tracing::warn!(%digest, %why, "a partial file could not be removed");
         }
     }
@@ -325,15 +329,18 @@ impl StoreHandle {
         ranges: Vec<Range<u64>>,
     ) -> io::Result<Option<PartsSource>> {
         let (store, wanted) = (Arc::clone(&self.store), ranges.clone());
-        let proved = spawn_blocking(move || store.open_parts(digest, &wanted)).await;
-        match proved.map_err(io::Error::other)? {
+        match self
+            .threads
+            .open(move || store.open_parts(digest, &wanted))
+            .await
+        {
             Ok(reader) => Ok(Some(PartsSource {
                 reader,
                 growth: None,
             })),
             Err(ContentError::Absent { .. }) => {
                 if let Some(incoming) = self.find_incoming(digest) {
-                    return Ok(Some(PartsSource::incoming(&incoming, &ranges)));
+                    return Ok(Some(PartsSource::incoming(self, &incoming, &ranges)));
                 }
                 // Contents that were completed since the store was asked are there now.
                 let held = self.contains(vec![digest]).await?;
@@ -353,7 +360,7 @@ impl StoreHandle {
     /// Verifies contents that a peer reports as wrong. Corrupt ones are removed.
     pub(super) async fn verify(&self, digest: Digest) {
         let store = Arc::clone(&self.store);
-        let verified = spawn_blocking(move || store.verify(digest)).await;
+        let verified = self.threads.run_long(move || store.verify(digest)).await;
         if let Ok(Ok(false)) = verified {
             tracing::warn!(%digest, "removed a corrupt file from the content store");
             self.report_missing(digest);
@@ -404,9 +411,19 @@ impl StoreHandle {
         &self.store
     }
 
+    /// Returns the threads that read and write the store.
+    pub fn threads(&self) -> &Arc<StoreThreads> {
+        &self.threads
+    }
+
     /// Passes an event to the state machine.
     pub fn report(&self, event: StoreEvent) {
         lock(&self.events.others).push(event);
+        self.events.changed.notify_one();
+    }
+
+    /// Wakes the event loop without an event, so that it looks for stalled disks.
+    pub fn wake(&self) {
         self.events.changed.notify_one();
     }
 
@@ -431,8 +448,7 @@ impl StoreHandle {
         std::mem::take(&mut lock(&self.events.missing))
     }
 
-    /// Opens files from the start of `digests`: at least one file, and up to about `bytes` of small
-    /// files.
+    /// Opens files from the start of `digests`: at least one file, and up to about `bytes` bytes.
     ///
     /// # Errors
     /// Fails if a file cannot be opened or read.
@@ -441,12 +457,14 @@ impl StoreHandle {
         digests: Vec<Digest>,
         bytes: u64,
     ) -> io::Result<Vec<OutgoingFile>> {
-        let store = Arc::clone(&self.store);
-        blocking(move || {
+        let (store, threads) = (Arc::clone(&self.store), Arc::clone(&self.threads));
+        let opened = self.threads.open(move || {
             let mut pack = Vec::new();
             let mut gathered = 0;
             for digest in digests {
-                let file = OutgoingFile::open(&store, digest)?;
+                let file = threads
+                    .disk
+                    .watch(|| OutgoingFile::open(&store, &threads, digest))?;
                 gathered += file.bytes();
                 pack.push(file);
                 if gathered >= bytes {
@@ -454,8 +472,8 @@ impl StoreHandle {
                 }
             }
             Ok(pack)
-        })
-        .await
+        });
+        Ok(opened.await?.into_inner())
     }
 
     /// Removes files without waiting, ignoring missing files. Returns `digests` if the queue is
@@ -481,124 +499,6 @@ impl StoreHandle {
     }
 }
 
-/// A file that is being received in chunks. It is removed if dropped before it is published.
-#[derive(Debug)]
-pub struct IncomingFile {
-    chunks: mpsc::Sender<Chunk>,
-    stored: BlockingTask<StoreResult>,
-}
-
-#[derive(Debug)]
-enum Chunk {
-    Bytes(Vec<u8>),
-    End,
-}
-
-/// The disk is full or failed. [`IncomingFile::publish`] returns the same.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DiskFailed;
-
-impl IncomingFile {
-    /// Appends `chunk`, and waits while the disk is behind.
-    pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), DiskFailed> {
-        let sent = self.chunks.send(Chunk::Bytes(chunk)).await;
-        sent.map_err(|_| DiskFailed)
-    }
-
-    /// Verifies and publishes the file.
-    pub async fn publish(self) -> StoreResult {
-        // If the thread has given up already, it returns the reason.
-        self.chunks.send(Chunk::End).await.ok();
-        self.stored.await.unwrap_or(StoreResult::DiskFailed)
-    }
-}
-
-/// A file that is being sent.
-#[derive(Debug)]
-pub enum OutgoingFile {
-    /// They are missing.
-    Absent(Digest),
-    /// All of them, in memory.
-    Small(Vec<u8>),
-    /// A file that is read in chunks.
-    Large(FileReader),
-}
-
-/// Reads a file in chunks.
-#[derive(Debug)]
-pub struct FileReader {
-    file: Arc<File>,
-    remaining: u64,
-}
-
-impl OutgoingFile {
-    fn open(store: &ContentStore, digest: Digest) -> io::Result<OutgoingFile> {
-        let mut file = match store.open_object(digest) {
-            Ok(file) => file,
-            Err(ContentError::Absent { .. }) => return Ok(OutgoingFile::Absent(digest)),
-            Err(error) => return Err(io::Error::other(error)),
-        };
-        let remaining = file.metadata()?.len();
-        if remaining > SMALL_BYTES {
-            let file = Arc::new(file);
-            return Ok(OutgoingFile::Large(FileReader { file, remaining }));
-        }
-        let mut contents = Vec::new();
-        file.read_to_end(&mut contents)?;
-        if *blake3::hash(&contents).as_bytes() != digest.0
-            && matches!(store.verify(digest), Ok(false))
-        {
-            tracing::warn!(%digest, "removed a corrupt file from the content store");
-            return Ok(OutgoingFile::Absent(digest));
-        }
-        Ok(OutgoingFile::Small(contents))
-    }
-
-    fn bytes(&self) -> u64 {
-        match self {
-            OutgoingFile::Absent(_) | OutgoingFile::Large(_) => 0,
-            OutgoingFile::Small(contents) => contents.len() as u64,
-        }
-    }
-}
-
-impl FileReader {
-    /// The number of bytes that are yet to be read.
-    pub fn remaining(&self) -> u64 {
-        self.remaining
-    }
-
-    /// Limits a new reader to the part of a range that the file has.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be accessed.
-    pub fn limit_to(&mut self, offset: u64, bytes: u64) -> io::Result<()> {
-        let offset = offset.min(self.remaining);
-        self.remaining = bytes.min(self.remaining - offset);
-        io::Seek::seek(&mut &*self.file, io::SeekFrom::Start(offset)).map(drop)
-    }
-
-    /// Reads the next bytes: at least one, and `most` at most.
-    ///
-    /// # Errors
-    /// Fails if the file cannot be read or has become shorter.
-    pub async fn read(&mut self, most: usize) -> io::Result<Vec<u8>> {
-        let file = Arc::clone(&self.file);
-        let most = self.remaining.min(most as u64);
-        let chunk = blocking(move || {
-            let mut chunk = Vec::with_capacity(most as usize);
-            (&*file).take(most).read_to_end(&mut chunk)?;
-            Ok(chunk)
-        })
-        .await?;
-        if chunk.is_empty() {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        self.remaining -= chunk.len() as u64;
-        Ok(chunk)
-    }
-}
-
 /// Runs `work`, which waits for a disk, on a thread for blocking calls.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -606,7 +506,7 @@ pub async fn blocking<T: Send + 'static>(
     spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn run_jobs(store: &ContentStore, mut jobs: mpsc::Receiver<Job>) {
+fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiver<Job>) {
     while let Some(job) = jobs.blocking_recv() {
         // A request whose sender has gone needs no answer.
         match job {
@@ -630,15 +530,16 @@ fn run_jobs(store: &ContentStore, mut jobs: mpsc::Receiver<Job>) {
             Job::Store(files, answer) => {
                 let stored = files
                     .iter()
-                    .map(|(digest, contents)| store_contents(store, *digest, contents))
+                    .map(|(digest, contents)| {
+                        disk.watch(|| store_contents(store, *digest, contents))
+                    })
                     .collect();
                 answer.send(stored).ok();
             }
             Job::Publish(incoming, answer) => {
                 answer
                     .send(
-                        store
-                            .publish(incoming.partial())
+                        with_descriptors(|| store.publish(incoming.partial()))
                             .inspect_err(|error| store.note_error(error)),
                     )
                     .ok();
@@ -666,33 +567,18 @@ fn remove(store: &ContentStore, digest: Digest) {
 }
 
 fn store_contents(store: &ContentStore, digest: Digest, contents: &[u8]) -> StoreResult {
-    let stored = store.writer(contents.len() as u64).and_then(|mut writer| {
+    let stored = with_descriptors(|| {
+        let mut writer = store.writer(contents.len() as u64)?;
         writer.write_all(contents)?;
         writer.finish(Some(digest))
     });
     store_result(store, stored)
 }
 
-fn write_incoming(
+pub(crate) fn store_result(
     store: &ContentStore,
-    digest: Digest,
-    bytes: u64,
-    mut chunks: mpsc::Receiver<Chunk>,
+    stored: Result<(Digest, u64), ContentError>,
 ) -> StoreResult {
-    let written = store.writer(bytes).and_then(|mut writer| {
-        while let Some(chunk) = chunks.blocking_recv() {
-            match chunk {
-                Chunk::Bytes(bytes) => writer.write_all(&bytes)?,
-                Chunk::End => return writer.finish(Some(digest)),
-            }
-        }
-        // The transfer was given up, and nothing receives this.
-        Err(ContentError::Absent { digest })
-    });
-    store_result(store, written)
-}
-
-fn store_result(store: &ContentStore, stored: Result<(Digest, u64), ContentError>) -> StoreResult {
     match stored.inspect_err(|error| store.note_error(error)) {
         Ok(_) => StoreResult::Stored,
         Err(ContentError::WrongDigest { .. } | ContentError::TooLong { .. }) => {
@@ -714,5 +600,3 @@ fn store_result(store: &ContentStore, stored: Result<(Digest, u64), ContentError
 const CLAIM_AGE_MS_MAX: u64 = 15_000;
 /// Jobs that wait for the thread. A job is one pack of files at most.
 const JOBS_MAX: usize = 64;
-/// Chunks of one transfer that wait for the disk. A chunk is a quarter of a mebibyte.
-const CHUNKS_QUEUED_MAX: usize = 4;

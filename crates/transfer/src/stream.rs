@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use muster_proto::wire::bulk::{BulkRequest, REQUEST_BYTES_MAX};
+use muster_transport::endpoint::RateLimiter;
 use quinn::{RecvStream, SendStream, VarInt};
 use tokio::time::timeout;
 
 use super::STALL_TIMEOUT;
 use super::carrier::{Sink, Source};
-use muster_transport::endpoint::RateLimiter;
 
 /// The reason why a transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,9 +41,15 @@ pub enum RefusalReason {
     /// The disk failed or is full.
     #[error("the peer's disk is full or failing")]
     Disk = 3,
+    /// The disk has stalled, or too many transfers are under way. The peer asks again.
+    #[error("the peer's disk is busy or does not answer")]
+    Busy = 4,
 }
 
 impl TransferError {
+    /// The answer of a peer that is alive, and will serve the request later. It is not a failure.
+    pub const BUSY: TransferError = TransferError::Refused(RefusalReason::Busy);
+
     /// Returns the error for the code with which the peer has reset or stopped a stream.
     pub(crate) fn of_code(code: VarInt) -> TransferError {
         let code = code.into_inner();
@@ -51,6 +57,7 @@ impl TransferError {
             RefusalReason::Protocol,
             RefusalReason::WrongContents,
             RefusalReason::Disk,
+            RefusalReason::Busy,
         ]
         .into_iter()
         .find(|refused| *refused as u64 == code)

@@ -20,6 +20,7 @@ use muster_proto::wire::bulk::{
 use muster_proto::{Digest, Peer, SourceUrl};
 use muster_store::ContentError;
 use muster_store::content::ProofInterleaver;
+use muster_transport::endpoint::Link;
 use muster_transport::tasks::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -29,7 +30,6 @@ use super::parts::{self, IncomingParts, POLL_INTERVAL};
 use super::store_handle::{StoreHandle, blocking};
 use super::stream::{self, TransferError};
 use crate::curl::Curl;
-use muster_transport::endpoint::Link;
 
 /// The URLs of contents that users have given to a master, and the state of a foreman's downloads. If an entry is
 /// forgotten, the contents come from the master.
@@ -239,7 +239,10 @@ impl Download<'_> {
             let section = first..gap.end.min(first + u64::from(PROOF_GROUPS_MAX));
             let pairs = self.proof(&section).await.ok_or(DownloadError::Unproved)?;
             let mut interleaver = ProofInterleaver::new(tree, &section, pairs);
-            let mut writer = self.incoming.partial().writer(&[section]);
+            let mut writer = self
+                .store
+                .threads()
+                .own(self.incoming.partial().writer(&[section]));
             while !interleaver.is_done() {
                 if chunk.is_empty() {
                     let (curl, output) = match server.take() {
@@ -256,7 +259,11 @@ impl Download<'_> {
                 }
                 let (stream, used) = interleaver.add(&chunk);
                 chunk.drain(..used);
-                let pushed = blocking(move || Ok((writer.push(&stream), writer))).await;
+                let pushed = self
+                    .store
+                    .threads()
+                    .run(move || Ok((writer.push(&stream), writer)))
+                    .await;
                 let written;
                 (written, writer) = pushed.map_err(|error| DownloadError::Store(error.into()))?;
                 let (written, _) = written.map_err(DownloadError::Store)?;

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::thread::{self, available_parallelism};
+use std::thread::available_parallelism;
 
 use blake3::hazmat::ChainingValue;
 use muster_proto::wire::bulk::GROUP_BYTES;
@@ -13,6 +13,7 @@ use rustix::io::Errno;
 
 use super::tree_hasher::{IN_GROUPS, TreeHash, TreeHasher};
 use super::{ContentError, READ_BYTES};
+use crate::helper_threads::in_parallel;
 use crate::sparse::{HOLE_BYTES_MIN, write_sparse_at};
 
 /// Processes a piece of a file at an offset.
@@ -86,18 +87,11 @@ fn for_each_range<T: Send>(
     let range_bytes = bytes.div_ceil(threads as u64).next_multiple_of(GROUP_BYTES);
     let ranges = (0..bytes).step_by(range_bytes as usize);
     let ranges = ranges.map(|from| from..(from + range_bytes).min(bytes));
-    thread::scope(|scope| {
-        let begin = |range| {
-            let name = thread::Builder::new().name("share".to_owned());
-            name.spawn_scoped(scope, move || work(range))
-        };
-        let threads = ranges.map(begin).collect::<io::Result<Vec<_>>>()?;
-        let ends = threads.into_iter().map(|thread| match thread.join() {
-            Ok(end) => end,
-            Err(panic) => std::panic::resume_unwind(panic),
-        });
-        ends.collect()
+    in_parallel(&Vec::from_iter(ranges), threads, |range| {
+        work(range.clone())
     })
+    .into_iter()
+    .collect()
 }
 
 /// Reads a range and returns the hashes of its groups.

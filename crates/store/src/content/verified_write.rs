@@ -33,6 +33,13 @@ pub enum WriteProgress {
     Complete,
 }
 
+fn item_bytes(item: &BaoChunk) -> usize {
+    match item {
+        BaoChunk::Parent { .. } => PAIR_BYTES,
+        BaoChunk::Leaf { size, .. } => *size,
+    }
+}
+
 impl VerifiedWriter {
     pub(super) fn new(partial: Arc<Partial>, mut items: ResponseIter) -> Self {
         Self {
@@ -52,8 +59,18 @@ impl VerifiedWriter {
     /// which ends the stream. Also fails on an IO error. Earlier parts stay.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(u64, WriteProgress), ContentError> {
         let partial = Arc::clone(&self.partial);
+        // The item that the previous call left incomplete joins this call's batch, which saves a write.
+        let mut first = std::mem::take(&mut self.incomplete);
+        let lacking = match &self.next {
+            Some(item) if !first.is_empty() => item_bytes(item) - first.len(),
+            _ => 0,
+        };
+        let (end_of_first, rest) = bytes.split_at(lacking.min(bytes.len()));
+        first.extend_from_slice(end_of_first);
         let mut batch = WriteBatch::new(&partial);
-        let walked = self.process(bytes, &mut batch);
+        let walked = self
+            .process(&first, &mut batch)
+            .and_then(|_| self.process(rest, &mut batch));
         // Parts that were verified before a wrong item are valid.
         batch.write()?;
         Ok((batch.written, walked?))
@@ -65,37 +82,15 @@ impl VerifiedWriter {
         batch: &mut WriteBatch<'a, '_>,
     ) -> Result<WriteProgress, ContentError> {
         while let Some(item) = self.next.take() {
-            let length = match item {
-                BaoChunk::Parent { .. } => PAIR_BYTES,
-                BaoChunk::Leaf { size, .. } => size,
+            let Some((whole, later)) = bytes.split_at_checked(item_bytes(&item)) else {
+                self.incomplete.extend_from_slice(bytes);
+                self.next = Some(item);
+                return Ok(WriteProgress::Incomplete);
             };
-            if self.incomplete.is_empty() && bytes.len() >= length {
-                let (whole, later) = bytes.split_at(length);
-                bytes = later;
-                match self.verify_item(&item, whole)? {
-                    VerifiedItem::Pair(place) => batch.pair(place, whole)?,
-                    VerifiedItem::Group(start) => batch.add(start, whole)?,
-                }
-            } else {
-                let most = bytes.len().min(length - self.incomplete.len());
-                let (now, later) = bytes.split_at(most);
-                bytes = later;
-                self.incomplete.extend_from_slice(now);
-                if self.incomplete.len() < length {
-                    self.next = Some(item);
-                    return Ok(WriteProgress::Incomplete);
-                }
-                let whole = std::mem::take(&mut self.incomplete);
-                match self.verify_item(&item, &whole)? {
-                    VerifiedItem::Pair(place) => batch.pair(place, &whole)?,
-                    VerifiedItem::Group(start) => {
-                        batch.write()?;
-                        let mut alone = WriteBatch::new(batch.partial);
-                        alone.add(start, &whole)?;
-                        alone.write()?;
-                        batch.written += alone.written;
-                    }
-                }
+            bytes = later;
+            match self.verify_item(&item, whole)? {
+                VerifiedItem::Pair(place) => batch.pair(place, whole)?,
+                VerifiedItem::Group(start) => batch.add(start, whole)?,
             }
             self.next = self.items.next();
         }
@@ -216,5 +211,5 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
     }
 }
 
-/// Groups written with one call: half a mebibyte.
-const SLICES_MAX: usize = 32;
+/// Groups written with one call: 4 MiB.
+const SLICES_MAX: usize = 256;

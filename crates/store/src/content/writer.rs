@@ -24,8 +24,9 @@ use crate::sparse::write_sparse_at;
 ///
 /// Dropping it unfinished removes what was written.
 #[derive(Debug)]
-pub struct Writer<'a> {
-    store: &'a ContentStore,
+pub struct Writer<S> {
+    /// A reference to the store, or an `Arc` if the writer moves between threads.
+    store: S,
     temp: TempFile,
     tree_hasher: TreeHasher,
     /// The hash of contents that were copied in parallel.
@@ -36,8 +37,13 @@ pub struct Writer<'a> {
     has_holes: bool,
 }
 
-impl<'a> Writer<'a> {
-    pub(super) fn new(store: &'a ContentStore, bytes_max: u64) -> Result<Self, ContentError> {
+impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
+    /// Starts a file of at most `bytes_max` bytes.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be created.
+    pub fn new(store: S, bytes_max: u64) -> Result<Self, ContentError> {
+        store.restore_reserve()?;
         let temp = TempFile::create(&store.temp_dir())?;
         Ok(Self {
             store,
@@ -116,7 +122,7 @@ impl<'a> Writer<'a> {
         if self.has_holes {
             self.temp.file.set_len(self.bytes)?;
         }
-        self.temp.publish(self.store, found, usage)?;
+        self.temp.publish(&self.store, found, usage)?;
         if usage == FileUse::Data {
             self.store.store_pairs(&hashed);
         }

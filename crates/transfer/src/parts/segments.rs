@@ -16,15 +16,16 @@ use muster_proto::wire::bulk::{ABSENT, BulkRequest, GROUP_BYTES};
 use muster_store::ContentError;
 use muster_store::content::{VerifiedWriter, WriteProgress};
 use muster_transport::endpoint::{Link, ReceiveCredit, next_runtime, transfer_threads};
+use muster_transport::runtime::DropOn;
 use muster_transport::tasks::Tasks;
-use tokio::sync::{Semaphore, mpsc};
-use tokio::time::timeout;
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::time::{sleep, timeout};
 
 use super::{IncomingParts, PARTS_CHUNK_BYTES, groups, log_disk_error};
 use crate::SEGMENT_BYTES;
 use crate::carrier::{Source, Streams};
 use crate::fetch::ReceiveError;
-use crate::store_handle::{StoreHandle, blocking};
+use crate::store_handle::StoreHandle;
 use crate::stream::{self, ReadStatus, RefusalReason, TransferError};
 
 /// Fetches all missing parts. After a failure it waits for the segments that were requested.
@@ -212,7 +213,11 @@ impl Segment {
                 return Err(ReceiveError::WrongContents);
             }
         }
-        let mut writer = self.target.incoming.partial.writer(&self.groups);
+        let mut writer = self
+            .target
+            .store
+            .threads()
+            .own(self.target.incoming.partial.writer(&self.groups));
         let mut chunk = Vec::new();
         let mut status = self.read_chunk(stream, &mut chunk).await;
         loop {
@@ -221,10 +226,17 @@ impl Segment {
             // Bytes that arrived before an interruption are valid.
             let write = self.target.write(writer, chunk);
             // The next chunk is decrypted meanwhile. `Err` ends the segment, also after its last write.
-            let written = async { write.await.map_err(Err)?.ok_or(Ok(SegmentEnd::Received)) };
+            let is_written = Notify::new();
+            let written = async {
+                let unfinished = write.await;
+                is_written.notify_one();
+                unfinished.map_err(Err)?.ok_or(Ok(SegmentEnd::Received))
+            };
             let read = async {
                 Ok(match status {
-                    Ok(ReadStatus::Data) => self.read_chunk(stream, &mut next).await,
+                    Ok(ReadStatus::Data) => {
+                        self.read_during_write(stream, &mut next, &is_written).await
+                    }
                     end => end,
                 })
             };
@@ -242,13 +254,34 @@ impl Segment {
         }
     }
 
+    /// Reads a chunk, and extends it while the previous write lasts. A slow disk thus gets fewer, larger writes.
+    async fn read_during_write(
+        &self,
+        stream: &mut impl Source,
+        chunk: &mut Vec<u8>,
+        is_written: &Notify,
+    ) -> Result<ReadStatus, TransferError> {
+        if self.read_chunk(stream, chunk).await? == ReadStatus::Finished {
+            return Ok(ReadStatus::Finished);
+        }
+        let extend = async {
+            sleep(GATHER_TIME).await;
+            self.fill(stream, chunk, SLOW_DISK_CHUNK_BYTES).await
+        };
+        tokio::select! {
+            biased;
+            () = is_written.notified() => Ok(ReadStatus::Data),
+            status = extend => status,
+        }
+    }
+
     /// Reads a chunk: a small one that is soon written on a slow path, and a large one on a fast path.
     async fn read_chunk(
         &self,
         stream: &mut impl Source,
         chunk: &mut Vec<u8>,
     ) -> Result<ReadStatus, TransferError> {
-        let mut status = loop {
+        let status = loop {
             let received = self.target.incoming.received_bytes();
             match stream::read_more(stream, 1, chunk).await {
                 // The sender may be receiving the contents itself, and lack this segment still.
@@ -257,19 +290,30 @@ impl Segment {
                 status => break status?,
             }
         };
-        let most = self.link.rate_limiter().chunk_bytes(PARTS_CHUNK_BYTES);
-        chunk.reserve_exact(most);
-        let fill = async {
-            while status == ReadStatus::Data && chunk.len() < most {
-                status = stream
-                    .read_arrived((most - chunk.len()) as u64, chunk)
-                    .await?;
-            }
-            Ok(status)
-        };
-        timeout(GATHER_TIME, fill)
+        if status == ReadStatus::Finished {
+            return Ok(status);
+        }
+        timeout(GATHER_TIME, self.fill(stream, chunk, PARTS_CHUNK_BYTES))
             .await
             .unwrap_or(Ok(ReadStatus::Data))
+    }
+
+    /// Reads until `chunk` has `bytes` bytes, or fewer under a rate limit. Cancelling this loses no bytes.
+    async fn fill(
+        &self,
+        stream: &mut impl Source,
+        chunk: &mut Vec<u8>,
+        bytes: usize,
+    ) -> Result<ReadStatus, TransferError> {
+        let most = self.link.rate_limiter().chunk_bytes(bytes);
+        chunk.reserve_exact(most.saturating_sub(chunk.len()));
+        let mut status = ReadStatus::Data;
+        while status == ReadStatus::Data && chunk.len() < most {
+            status = stream
+                .read_arrived((most - chunk.len()) as u64, chunk)
+                .await?;
+        }
+        Ok(status)
     }
 }
 
@@ -277,9 +321,9 @@ impl Destination {
     /// Verifies and writes a chunk. Returns the writer unless its segment is complete.
     async fn write(
         &self,
-        mut writer: VerifiedWriter,
+        mut writer: DropOn<VerifiedWriter>,
         chunk: Vec<u8>,
-    ) -> Result<Option<VerifiedWriter>, ReceiveError> {
+    ) -> Result<Option<DropOn<VerifiedWriter>>, ReceiveError> {
         let _permit = self.writers.acquire().await;
         let contents = Arc::clone(self.store.contents());
         let push = move || {
@@ -290,7 +334,10 @@ impl Destination {
                 writer,
             ))
         };
-        let (pushed, writer) = blocking(push)
+        let (pushed, writer) = self
+            .store
+            .threads()
+            .run(push)
             .await
             .map_err(|error| log_disk_error(&error.into()))?;
         match pushed {
@@ -317,3 +364,5 @@ const SEGMENTS_MIN: usize = 2;
 const REFILL_INTERVAL: Duration = Duration::from_millis(20);
 /// The time for which bytes wait for the rest of their chunk.
 const GATHER_TIME: Duration = Duration::from_millis(20);
+/// The size to which a chunk grows while the disk is busy.
+const SLOW_DISK_CHUNK_BYTES: usize = 2 << 20;

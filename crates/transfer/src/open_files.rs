@@ -1,0 +1,177 @@
+//! The files of a store that a transfer reads or writes chunk by chunk.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use muster_proto::Digest;
+use muster_store::content::Writer;
+use muster_store::{ContentError, ContentStore};
+use muster_transport::runtime::DropOn;
+
+use crate::store_handle::{StoreResult, store_result};
+use crate::store_threads::StoreThreads;
+use crate::{SMALL_BYTES, StoreHandle};
+
+/// A large file that a user is uploading. It is removed if it is dropped before it is published.
+#[derive(Debug)]
+pub struct IncomingFile {
+    store: StoreHandle,
+    digest: Digest,
+    writer: Result<DropOn<Writer<Arc<ContentStore>>>, ContentError>,
+}
+
+/// The disk is full or failed. [`IncomingFile::publish`] returns the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskFailed;
+
+/// A file that is being sent.
+#[derive(Debug)]
+pub enum OutgoingFile {
+    /// The store does not have the file.
+    Absent(Digest),
+    /// The whole file, in memory.
+    Small(Vec<u8>),
+    /// A file that is read in chunks.
+    Large(FileReader),
+}
+
+/// Reads a file in chunks.
+#[derive(Debug)]
+pub struct FileReader {
+    threads: Arc<StoreThreads>,
+    file: Arc<DropOn<File>>,
+    offset: u64,
+    remaining: u64,
+}
+
+impl IncomingFile {
+    /// Starts receiving a file of `bytes` bytes.
+    pub async fn create(store: &StoreHandle, digest: Digest, bytes: u64) -> IncomingFile {
+        let contents = Arc::clone(store.contents());
+        let writer = store
+            .threads()
+            .open(move || Writer::new(contents, bytes))
+            .await;
+        IncomingFile {
+            store: store.clone(),
+            digest,
+            writer,
+        }
+    }
+
+    /// Appends `chunk`, and waits for the disk.
+    pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), DiskFailed> {
+        let writer = std::mem::replace(
+            &mut self.writer,
+            Err(ContentError::Absent {
+                digest: self.digest,
+            }),
+        );
+        let contents = Arc::clone(self.store.contents());
+        let write = move || {
+            let written = writer.and_then(|mut writer| writer.write_all(&chunk).map(|()| writer));
+            Ok(written.inspect_err(|error| contents.note_error(error)))
+        };
+        self.writer = self
+            .store
+            .threads()
+            .run(write)
+            .await
+            .map_err(|_| DiskFailed)?;
+        self.writer.as_ref().map(drop).map_err(|_| DiskFailed)
+    }
+
+    /// Verifies and publishes the file.
+    pub async fn publish(self) -> StoreResult {
+        let IncomingFile {
+            store,
+            digest,
+            writer,
+        } = self;
+        let contents = Arc::clone(store.contents());
+        let finish = move || {
+            store_result(
+                &contents,
+                writer.and_then(|writer| writer.into_inner().finish(Some(digest))),
+            )
+        };
+        store
+            .threads()
+            .run_long(finish)
+            .await
+            .unwrap_or(StoreResult::DiskFailed)
+    }
+}
+
+impl OutgoingFile {
+    pub(crate) fn open(
+        store: &ContentStore,
+        threads: &Arc<StoreThreads>,
+        digest: Digest,
+    ) -> Result<OutgoingFile, ContentError> {
+        let mut file = match store.open_object(digest) {
+            Err(ContentError::Absent { .. }) => return Ok(OutgoingFile::Absent(digest)),
+            opened => opened?,
+        };
+        let remaining = file.metadata()?.len();
+        if remaining > SMALL_BYTES {
+            return Ok(OutgoingFile::Large(FileReader {
+                threads: Arc::clone(threads),
+                file: Arc::new(threads.own(file)),
+                offset: 0,
+                remaining,
+            }));
+        }
+        let mut contents = Vec::new();
+        file.read_to_end(&mut contents)?;
+        if *blake3::hash(&contents).as_bytes() != digest.0
+            && matches!(store.verify(digest), Ok(false))
+        {
+            tracing::warn!(%digest, "removed a corrupt file from the content store");
+            return Ok(OutgoingFile::Absent(digest));
+        }
+        Ok(OutgoingFile::Small(contents))
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        match self {
+            OutgoingFile::Absent(_) => 0,
+            OutgoingFile::Small(contents) => contents.len() as u64,
+            OutgoingFile::Large(file) => file.remaining,
+        }
+    }
+}
+
+impl FileReader {
+    /// Returns the number of bytes that are yet to be read.
+    pub fn remaining(&self) -> u64 {
+        self.remaining
+    }
+
+    /// Limits a new reader to the part of a range that the file has.
+    pub fn limit_to(&mut self, offset: u64, bytes: u64) {
+        self.offset = offset.min(self.remaining);
+        self.remaining = bytes.min(self.remaining - self.offset);
+    }
+
+    /// Reads the next `most` bytes, or the rest of the file.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or has become shorter.
+    pub async fn read(&mut self, most: usize) -> io::Result<Vec<u8>> {
+        let (file, offset, bytes) = (
+            Arc::clone(&self.file),
+            self.offset,
+            self.remaining.min(most as u64),
+        );
+        self.offset += bytes;
+        self.remaining -= bytes;
+        let read = move || {
+            let mut chunk = vec![0; bytes as usize];
+            file.read_exact_at(&mut chunk, offset).map(|()| chunk)
+        };
+        self.threads.run(read).await
+    }
+}
