@@ -2,30 +2,20 @@
 //!
 //! On another host, the same path may be a different directory or may not exist. The user's command
 //! therefore creates a marker: a private directory on the same file system, which tasks do not see.
-//!
-//! The marker also prevents two attempts at a task from writing at the same time. Each worker keeps
-//! a heartbeat file there, under the names of its running tasks. A new attempt waits until the
-//! task's name is gone, the file's lock is free on this host, or the file has not been renewed for
-//! a minute.
 
-use std::fs::File;
-use std::io::{self, Read};
+pub(super) mod claim;
+
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::FileExt;
-use std::sync::LazyLock;
 
+use muster_proto::os_text;
 use muster_proto::outcome::{LowerLimit, ProcessLimit};
 use muster_proto::task::{InPlace, OutputFile, OutputNeed, ReturnWhen};
-use muster_proto::{Span, Time, os_text};
-use rustix::fs::{AtFlags, CWD, FlockOperation, Mode, OFlags};
-use rustix::io::Errno;
+use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
-use rustix::rand::GetRandomFlags;
 
-use super::glob;
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
-use super::remove_tree;
 use super::staged_files::FileStamp;
+use super::{glob, remove_tree};
 
 /// The user's directory, and the marker that proves it.
 pub(super) struct UserDirectory {
@@ -64,189 +54,6 @@ impl UserDirectory {
             && Mode::from_raw_mode(proof.st_mode) == Mode::RWXU;
         let is_same = found.st_ino == place.inode && found.st_dev == proof.st_dev;
         (is_private && is_same).then_some(Self { dir, marker })
-    }
-}
-
-/// A locked file in the marker that a supervisor renews. Its runs are further names of it, which cost little.
-pub(super) struct Heartbeat {
-    marker: OwnedFd,
-    /// Device and inode of the marker, and inode of the file.
-    place: (u64, u64),
-    inode: u64,
-    name: String,
-    /// Whether a claim has taken its only name, so that it ends with that claim.
-    is_renamed: bool,
-    file: File,
-    beats: u64,
-    renew_at: Time,
-}
-
-impl Heartbeat {
-    fn start(directory: &UserDirectory, now: Time) -> io::Result<Self> {
-        let mut random = [0; 8];
-        rustix::rand::getrandom(&mut random, GetRandomFlags::empty())?;
-        let name = format!("beat-{:016x}", u64::from_le_bytes(random));
-        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let mode = Mode::RUSR | Mode::WUSR;
-        let file = File::from(rustix::fs::openat(&directory.marker, &name, flags, mode)?);
-        // Fails where the file system has no locks. Then other attempts wait until the file stands still.
-        let _ = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
-        let mut beat = Self {
-            place: place_of(&directory.marker)?,
-            marker: directory.marker.try_clone()?,
-            inode: rustix::fs::fstat(&file)?.st_ino,
-            name,
-            file,
-            is_renamed: false,
-            beats: 0,
-            renew_at: now,
-        };
-        beat.renew(now)?;
-        Ok(beat)
-    }
-
-    /// Gives the file the name of a claim, unless that exists. Without hard links it is renamed.
-    fn link_as(&mut self, name: &str) -> Result<(), Errno> {
-        let marker = &self.marker;
-        match rustix::fs::linkat(marker, &self.name, marker, name, AtFlags::empty()) {
-            Err(errno) if muster_store::content::cannot_link(&errno.into()) => {
-                rustix::fs::renameat_with(
-                    marker,
-                    &self.name,
-                    marker,
-                    name,
-                    rustix::fs::RenameFlags::NOREPLACE,
-                )?;
-                self.is_renamed = true;
-                Ok(())
-            }
-            linked => linked,
-        }
-    }
-
-    /// Tells other workers that this one is alive, if it is time to.
-    fn renew(&mut self, now: Time) -> io::Result<()> {
-        if now < self.renew_at {
-            return Ok(());
-        }
-        self.beats += 1;
-        self.renew_at = now + RENEW_INTERVAL;
-        let text = format!("{} {:020}\n", *BOOT_ID, self.beats);
-        self.file.write_all_at(text.as_bytes(), 0)
-    }
-}
-
-impl Drop for Heartbeat {
-    fn drop(&mut self) {
-        // The directory may be gone already, with the command of the user.
-        let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
-    }
-}
-
-fn place_of(directory: &OwnedFd) -> io::Result<(u64, u64)> {
-    let found = rustix::fs::fstat(directory)?;
-    Ok((found.st_dev, found.st_ino))
-}
-
-/// An attempt's right to write to the user's directory, held as a name of its supervisor's
-/// heartbeat file. Dropping the claim releases it.
-pub(super) struct RunClaim {
-    beat: Option<Heartbeat>,
-    marker: OwnedFd,
-    name: String,
-}
-
-impl RunClaim {
-    /// Claims the directory for the task `name`; `None` while another attempt at it may still run. `beat` is kept from one run
-    /// to the next.
-    pub fn take(
-        directory: &UserDirectory,
-        name: &str,
-        now: Time,
-        beat: &mut Option<Heartbeat>,
-        other: &mut OtherAttempt,
-    ) -> io::Result<Option<Self>> {
-        let marker = place_of(&directory.marker)?;
-        let mut own = match beat.take_if(|beat| beat.place == marker) {
-            Some(own) => own,
-            None => Heartbeat::start(directory, now)?,
-        };
-        own.renew(now)?;
-        let mut linked = own.link_as(name);
-        if linked == Err(Errno::EXIST) && has_ended(directory, name, own.inode, now, other)? {
-            rustix::fs::unlinkat(&directory.marker, name, AtFlags::empty())?;
-            linked = own.link_as(name);
-        }
-        let marker = directory.marker.try_clone()?;
-        match linked {
-            Ok(()) => Ok(Some(Self {
-                beat: Some(own),
-                marker,
-                name: name.to_owned(),
-            })),
-            Err(Errno::EXIST) => {
-                *beat = Some(own);
-                Ok(None)
-            }
-            Err(errno) => Err(errno.into()),
-        }
-    }
-
-    /// Tells other workers that the run goes on, if it is time to.
-    pub fn renew(&mut self, now: Time) -> io::Result<()> {
-        self.beat.as_mut().map_or(Ok(()), |beat| beat.renew(now))
-    }
-
-    /// Ends the claim, and returns the file for the next run.
-    pub fn end(mut self) -> Option<Heartbeat> {
-        self.beat.take().filter(|beat| !beat.is_renamed)
-    }
-}
-
-impl Drop for RunClaim {
-    fn drop(&mut self) {
-        let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
-    }
-}
-
-/// Returns whether the attempt that has claimed the task `name` has ended.
-fn has_ended(
-    directory: &UserDirectory,
-    name: &str,
-    own: u64,
-    now: Time,
-    other: &mut OtherAttempt,
-) -> io::Result<bool> {
-    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut file = match rustix::fs::openat(&directory.marker, name, flags, Mode::empty()) {
-        Ok(file) => File::from(file),
-        Err(Errno::NOENT) => return Ok(false),
-        Err(errno) => return Err(errno.into()),
-    };
-    if rustix::fs::fstat(&file)?.st_ino == own {
-        return Ok(true);
-    }
-    let is_free = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
-    let mut found = Vec::new();
-    (&mut file).take(CLAIM_BYTES_MAX).read_to_end(&mut found)?;
-    let is_here = found.starts_with(BOOT_ID.as_bytes());
-    Ok((is_free && is_here) || other.has_stood_still(found, now))
-}
-
-/// The known state of another attempt at the same task.
-#[derive(Default)]
-pub(super) struct OtherAttempt(Option<(Vec<u8>, Time)>);
-
-impl OtherAttempt {
-    /// Returns whether the file of the other attempt has had the same contents for long enough.
-    fn has_stood_still(&mut self, found: Vec<u8>, now: Time) -> bool {
-        match &self.0 {
-            Some((before, since)) if *before == found => now.since(*since) >= STILL_SPAN,
-            Some(_) | None => {
-                self.0 = Some((found, now));
-                false
-            }
-        }
     }
 }
 
@@ -355,16 +162,3 @@ fn has_match(dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
     }
     is_found
 }
-
-/// The identifier of the host's current boot, which tells hosts apart.
-static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
-    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    id.map_or_else(|_| "unknown".to_owned(), |id| id.trim().to_owned())
-});
-
-/// Interval at which a run renews its file.
-const RENEW_INTERVAL: Span = Span::secs(10);
-/// The time without changes after which the file of another attempt counts as that of an ended one.
-const STILL_SPAN: Span = Span::secs(60);
-/// More than a run writes to its file.
-const CLAIM_BYTES_MAX: u64 = 256;

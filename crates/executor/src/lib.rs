@@ -94,4 +94,3 @@ pub use message::{
 pub use remove_tree::remove_tree;
 pub use result_log::read_results;
 pub use shared_trees::TREES_DIR;
-pub use sys::save_address_space;

@@ -178,6 +178,8 @@ pub struct SharedSpec {
 /// The settings of an attempt that runs in the user's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunInPlace {
+    /// The number of the attempt.
+    pub attempt_no: muster_proto::AttemptNo,
     /// The directory.
     pub place: InPlace,
     /// A name for the task, the same for all its attempts.
@@ -374,6 +376,8 @@ pub enum ExitReason {
     DiskFull,
     /// It ran in the user's directory, whose disk or quota was full at its end.
     DirectoryFull,
+    /// Another attempt may have written to the user's directory at the same time.
+    Overlapped,
     /// A stream exceeded `stream_bytes_max`, or the outputs exceeded `output_bytes_max` or their greatest number.
     TooMuchOutput,
     /// It exceeded the limit of a resource.

@@ -8,7 +8,7 @@ use muster_transport::clock::Clock;
 
 use super::disk_quota::DiskQuota;
 use super::function_server::EXIT_CODE_UNANSWERED;
-use super::in_place::RunClaim;
+use super::in_place::claim::RunClaim;
 use super::message::{ExitReason, RunSpec};
 use super::sandbox::Sandbox;
 use super::sys::{self, ExitedProcess, Reaped, WaitMode};
@@ -67,10 +67,7 @@ impl Upkeep {
             Upkeep::None => Ok(None),
             Upkeep::Quota(quota) => quota.check(clock, sandbox),
             Upkeep::Claim(claim) => {
-                if let Err(error) = claim.renew(clock.now()) {
-                    tracing::debug!(%error, "other workers may wrongly assume that an in-place attempt has ended");
-                }
-                Ok(None)
+                Ok((!claim.renew(clock.now())).then_some(ExitReason::Overlapped))
             }
         }
     }
@@ -135,6 +132,9 @@ impl RunningProgram {
 
     /// The time to exit of a program that exceeds a limit of its disk: none if it goes on writing after it was told to exit.
     pub fn grace_over_limit(&self, now: &ExitReason) -> Span {
+        if *now == ExitReason::Overlapped {
+            return Span::ZERO;
+        }
         let measured = |reason: &ExitReason| {
             let ExitReason::Exhausted { measured, .. } = reason else {
                 return None;

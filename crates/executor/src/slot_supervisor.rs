@@ -16,6 +16,7 @@
 
 mod end_task;
 mod full_disk;
+mod in_place;
 mod interruption;
 mod prepare_software;
 
@@ -31,12 +32,11 @@ use muster_proto::limits::LINGER;
 use muster_proto::outcome::{Interruption, Resource};
 use muster_proto::{Span, Time};
 use muster_store::content::ContentStore;
+use muster_transport::clock::{Clock, wall_ms};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::Mode;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal};
-
-use muster_transport::clock::{Clock, wall_ms};
 
 use self::interruption::Saving;
 use super::checkpoint::{self, SavedFiles};
@@ -45,18 +45,15 @@ use super::control_group::ControlGroup;
 use super::disk_quota::DiskQuota;
 use super::fork_server_main::StartSupervisor;
 use super::function_server::FunctionServer;
-use super::in_place::{
-    self as user_directory, Heartbeat, OtherAttempt, OutputStamps, RunClaim, UserDirectory,
-};
 use super::io_counter::IoCounter;
 use super::kept_sandboxes::keep_sandbox;
 use super::message::{
-    Confinement, Decoder, ExitReason, FinishedRun, FromSupervisor, MissingReason, RUNS_QUEUED_MAX,
-    RunInPlace, RunSpec, SharedSpec, ToSupervisor, encode,
+    Confinement, Decoder, ExitReason, FinishedRun, FromSupervisor, RUNS_QUEUED_MAX, RunSpec,
+    SharedSpec, ToSupervisor, encode,
 };
 use super::orphan_guard::OrphanGuard;
 use super::result_log::ResultLog;
-use super::running_program::{CHECK_INTERVAL, RunningProgram, Upkeep};
+use super::running_program::{RunningProgram, Upkeep};
 use super::sandbox::Sandbox;
 use super::software::{Software, SoftwareDir};
 use super::space_watch::SpaceWatch;
@@ -64,6 +61,7 @@ use super::start_program::{ProgramStarter, WorkPlace};
 use super::streams::{Streams, is_cut_short};
 use super::sys;
 use super::usage_watch::UsageWatch;
+use crate::in_place::claim::Heartbeat;
 
 /// Runs a supervisor, in a process just forked from the fork server, until the worker closes `link`.
 pub(super) fn run_supervisor(
@@ -340,83 +338,6 @@ impl<'a> SlotSupervisor<'a> {
             self.recreate_slot()?;
         }
         Ok(())
-    }
-
-    /// Executes `run` in the user's directory; `None` if the worker has closed the link meanwhile.
-    fn execute_in_place(
-        &mut self,
-        run: &RunSpec,
-        in_place: &RunInPlace,
-        is_enforced: bool,
-    ) -> io::Result<Option<FinishedRun>> {
-        let not_started = |reason| Ok(Some(FinishedRun::not_started(run.run_id, reason)));
-        let Some(directory) = UserDirectory::open(&in_place.place) else {
-            return not_started(ExitReason::NoDirectory);
-        };
-        let mut program = RunningProgram::new(0, self.clock, Span::ZERO);
-        let mut other = OtherAttempt::default();
-        // An earlier attempt that was given up may still run on another host. Two attempts must
-        // never write to the user's directory at once.
-        let claim = loop {
-            let now = self.clock.now();
-            match RunClaim::take(&directory, &in_place.task, now, &mut self.beat, &mut other) {
-                Ok(Some(claim)) => break claim,
-                Ok(None) => {}
-                Err(error) => {
-                    let code = error.raw_os_error().unwrap_or(libc::EIO);
-                    return not_started(ExitReason::CannotStart(code));
-                }
-            }
-            // This wait can take a minute, which the results of earlier runs must not share.
-            self.flush()?;
-            if self.wait_ready(CHECK_INTERVAL)?.has_message
-                && let LinkState::Closed = self.read_messages(Some((run.run_id, &mut program)))?
-            {
-                return Ok(None);
-            }
-            if let Some(reason) = program.stop.take().and_then(|stop| stop.reason) {
-                return not_started(reason);
-            }
-        };
-        let before = OutputStamps::record(directory.dir.as_fd(), run);
-        let place = WorkPlace {
-            dir: directory.dir.as_fd(),
-            umask: Mode::from_raw_mode(in_place.place.umask.into()),
-            sandbox: None,
-            software: None,
-        };
-        self.guard.arm()?;
-        let named = self.begin_stretch(run, place.dir);
-        let began = self.clock.now();
-        let (pid, named) = match named.and_then(|it| Ok((self.starter.start(run, &place)?, it))) {
-            Ok(started) => started,
-            Err(reason) => return self.streams.clear().and(not_started(reason)),
-        };
-        let mut program = self.running(run, pid, began, is_enforced);
-        let mut upkeep = Upkeep::Claim(claim);
-        if let LinkState::Closed = self.wait_for_end(run, &mut program, &mut upkeep)? {
-            return Ok(None);
-        }
-        if let Upkeep::Claim(claim) = upkeep {
-            self.beat = claim.end();
-        }
-        let saving = self.saving(run, &program, named.as_ref(), directory.dir.as_fd())?;
-        let is_full = directory.is_full();
-        let mut finished = self.build_result(run, program, saving)?;
-        full_disk::fail_in_place(&mut finished, is_full);
-        finished.lower_limits = user_directory::lower_limits(&in_place.place);
-        finished.missing = before.find_missing(directory.dir.as_fd(), run, &finished.reason);
-        if run
-            .checkpoint
-            .as_ref()
-            .is_some_and(|it| it.previous.run_time > Span::ZERO)
-        {
-            // An earlier attempt may have written them.
-            finished
-                .missing
-                .retain(|it| it.reason != MissingReason::Unchanged);
-        }
-        Ok(Some(finished))
     }
 
     /// Gives the next task its share of the CPUs.

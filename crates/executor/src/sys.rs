@@ -503,16 +503,3 @@ pub(super) fn map_user(uid: u32, gid: u32) -> io::Result<()> {
     std::fs::write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
     std::fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))
 }
-
-/// Makes all threads share one arena of `malloc` if the address space is limited, as by Grid
-/// Engine's `h_vmem`. Each further arena maps 64 MiB. Call it before threads start.
-pub fn save_address_space() {
-    #[cfg(target_env = "gnu")]
-    if rustix::process::getrlimit(rustix::process::Resource::As)
-        .current
-        .is_some()
-    {
-        // SAFETY: the call takes two numbers, and changes only how later allocations are made.
-        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
-    }
-}

@@ -3,6 +3,7 @@
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 
 use muster_proto::task::InPlace;
+use muster_proto::{AttemptNo, Epoch};
 
 use super::*;
 
@@ -28,6 +29,10 @@ fn in_place(run: RunSpec, place: &InPlace) -> RunSpec {
     let in_place = RunInPlace {
         place: place.clone(),
         task: "1".into(),
+        attempt_no: AttemptNo {
+            epoch: Epoch(1),
+            n: 1,
+        },
     };
     RunSpec {
         in_place: Some(in_place),

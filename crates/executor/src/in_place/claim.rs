@@ -1,0 +1,358 @@
+//! Keeps two attempts at an in-place task from producing one result (W8).
+//!
+//! Each supervisor keeps a heartbeat file in the marker, under the name of its running task. A new
+//! attempt waits until that name is gone, the file's lock is free on this host, or the file has not
+//! been renewed for a minute. In the last case the earlier attempt may only be stalled or suspended:
+//!
+//! 1. The new attempt marks the old heartbeat file as taken over.
+//! 2. If the earlier attempt continues, its supervisor sees the mark, and kills the task.
+//! 3. It marks the new attempt's file as spoiled, so that the task runs once more. If no attempt
+//!    holds the claim by then, it reports the overlap to the master.
+//!
+//! The marks are permission bits, because a file server applies them at once, and no renewal
+//! overwrites them. A repeated attempt also leaves its number, so that an earlier attempt that was
+//! queued on a stalled node does not start afterwards.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::FileExt;
+use std::sync::LazyLock;
+
+use muster_proto::{AttemptNo, Span, Time};
+use rustix::fs::{AtFlags, FlockOperation, Mode, OFlags};
+use rustix::io::Errno;
+use rustix::rand::GetRandomFlags;
+
+use super::UserDirectory;
+
+/// A locked file in the marker that a supervisor renews. Its runs are further names of it, which cost little.
+pub(crate) struct Heartbeat {
+    marker: OwnedFd,
+    /// Device and inode of the marker, and inode of the file.
+    place: (u64, u64),
+    inode: u64,
+    name: String,
+    /// Whether a claim has taken its only name, so that it ends with that claim.
+    is_renamed: bool,
+    file: File,
+    beats: u64,
+    /// The marks that the new file had. A file system with fixed modes shows them on every file.
+    fixed_marks: Mode,
+    renew_at: Time,
+}
+
+impl Heartbeat {
+    fn start(directory: &UserDirectory, now: Time) -> io::Result<Self> {
+        let mut random = [0; 8];
+        rustix::rand::getrandom(&mut random, GetRandomFlags::empty())?;
+        let name = format!("beat-{:016x}", u64::from_le_bytes(random));
+        let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mode = Mode::RUSR | Mode::WUSR;
+        let file = File::from(rustix::fs::openat(&directory.marker, &name, flags, mode)?);
+        // Fails where the file system has no locks. Then other attempts wait until the file stands still.
+        let _ = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
+        let mut beat = Self {
+            place: place_of(&directory.marker)?,
+            marker: directory.marker.try_clone()?,
+            inode: rustix::fs::fstat(&file)?.st_ino,
+            name,
+            fixed_marks: marks_of(&file),
+            file,
+            is_renamed: false,
+            beats: 0,
+            renew_at: now,
+        };
+        beat.renew(now)?;
+        Ok(beat)
+    }
+
+    fn marks(&self) -> Mode {
+        marks_of(&self.file) - self.fixed_marks
+    }
+
+    /// Gives the file the name of a claim, unless that exists. Without hard links it is renamed.
+    fn link_as(&mut self, name: &str) -> Result<(), Errno> {
+        let marker = &self.marker;
+        match rustix::fs::linkat(marker, &self.name, marker, name, AtFlags::empty()) {
+            Err(errno) if muster_store::content::cannot_link(&errno.into()) => {
+                rustix::fs::renameat_with(
+                    marker,
+                    &self.name,
+                    marker,
+                    name,
+                    rustix::fs::RenameFlags::NOREPLACE,
+                )?;
+                self.is_renamed = true;
+                Ok(())
+            }
+            linked => linked,
+        }
+    }
+
+    /// Tells other workers that this one is alive, if it is time to.
+    fn renew(&mut self, now: Time) -> io::Result<()> {
+        if now < self.renew_at {
+            return Ok(());
+        }
+        self.beats += 1;
+        self.renew_at = now + RENEW_INTERVAL;
+        let text = format!("{} {:020}\n", *BOOT_ID, self.beats);
+        self.file.write_all_at(text.as_bytes(), 0)
+    }
+}
+
+impl Drop for Heartbeat {
+    fn drop(&mut self) {
+        // The directory may be gone already, with the command of the user.
+        let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
+    }
+}
+
+fn place_of(directory: &OwnedFd) -> io::Result<(u64, u64)> {
+    let found = rustix::fs::fstat(directory)?;
+    Ok((found.st_dev, found.st_ino))
+}
+
+/// An attempt's right to write to the user's directory, held as a name of its supervisor's
+/// heartbeat file. Dropping the claim releases it.
+pub(crate) struct RunClaim {
+    beat: Option<Heartbeat>,
+    marker: OwnedFd,
+    name: String,
+}
+
+/// Whether an attempt had the user's directory to itself.
+pub(crate) enum ClaimEnd {
+    /// It had. Its heartbeat file may serve the next attempt.
+    Exclusive(Option<Heartbeat>),
+    /// It overlapped with another attempt, and neither will report a result.
+    BothStopped,
+    /// It overlapped with another attempt that may already have reported its result.
+    OtherEnded,
+}
+
+impl RunClaim {
+    /// Claims the directory for the task `name`; `None` while another attempt at it may still run. `beat` is kept from one run
+    /// to the next.
+    pub fn take(
+        directory: &UserDirectory,
+        name: &str,
+        now: Time,
+        beat: &mut Option<Heartbeat>,
+        other: &mut OtherAttempt,
+    ) -> io::Result<Option<Self>> {
+        let marker = place_of(&directory.marker)?;
+        let mut own = match beat.take_if(|beat| beat.place == marker) {
+            Some(own) => own,
+            None => Heartbeat::start(directory, now)?,
+        };
+        own.renew(now)?;
+        let mut linked = own.link_as(name);
+        if linked == Err(Errno::EXIST) && may_take(directory, name, own.inode, now, other)? {
+            rustix::fs::unlinkat(&directory.marker, name, AtFlags::empty())?;
+            linked = own.link_as(name);
+        }
+        let marker = directory.marker.try_clone()?;
+        match linked {
+            Ok(()) => Ok(Some(Self {
+                beat: Some(own),
+                marker,
+                name: name.to_owned(),
+            })),
+            Err(Errno::EXIST) => {
+                *beat = Some(own);
+                Ok(None)
+            }
+            Err(errno) => Err(errno.into()),
+        }
+    }
+
+    /// Tells other workers that the attempt goes on, if it is time to. Returns false if it must stop.
+    pub fn renew(&mut self, now: Time) -> bool {
+        let Some(beat) = self.beat.as_mut().filter(|beat| now >= beat.renew_at) else {
+            return true;
+        };
+        if let Err(error) = beat.renew(now) {
+            tracing::debug!(%error, "other workers may wrongly assume that an in-place attempt has ended");
+        }
+        beat.marks().is_empty()
+    }
+
+    /// Releases the claim. All processes of the attempt must have ended.
+    pub fn end(&mut self) -> ClaimEnd {
+        let Some(beat) = self.beat.take() else {
+            return ClaimEnd::Exclusive(None);
+        };
+        if !beat.marks().contains(TAKEN_OVER) {
+            let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
+        }
+        // This follows the release, so it sees each mark that was set while the claim still existed.
+        match beat.marks() {
+            marks if marks.is_empty() => ClaimEnd::Exclusive((!beat.is_renamed).then_some(beat)),
+            SPOILED => ClaimEnd::BothStopped,
+            _ if self.spoil_successor() == Ok(true) => ClaimEnd::BothStopped,
+            _ => ClaimEnd::OtherEnded,
+        }
+    }
+
+    /// Marks the attempt that has the claim now, and returns whether it is certain to see the mark.
+    fn spoil_successor(&self) -> Result<bool, Errno> {
+        let open = || {
+            rustix::fs::openat(
+                &self.marker,
+                &self.name,
+                OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+                Mode::empty(),
+            )
+            .map(File::from)
+        };
+        // Asking for the directory's attributes makes an NFS client drop the names that it has cached.
+        marks_of(&self.marker);
+        let file = open()?;
+        if marks_of(&file).contains(TAKEN_OVER) {
+            return Ok(false);
+        }
+        rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR | SPOILED)?;
+        marks_of(&self.marker);
+        Ok(marks_of(&open()?) == SPOILED)
+    }
+
+    /// Returns whether a later attempt at the task has already started. Otherwise records this attempt.
+    pub fn is_superseded(&self, attempt_no: AttemptNo) -> bool {
+        // With fixed widths, the texts are in the order of the attempts.
+        let (path, own) = (
+            format!("{REPEATED_DIR}/{}", self.name),
+            format!("{:010}.{:010}", attempt_no.epoch.0, attempt_no.n),
+        );
+        if rustix::fs::readlinkat(&self.marker, &path, Vec::new())
+            .is_ok_and(|latest| latest.as_bytes() > own.as_bytes())
+        {
+            return true;
+        }
+        if attempt_no.n > 1 {
+            // If the disk is full, the task fails by itself.
+            let _ = rustix::fs::mkdirat(&self.marker, REPEATED_DIR, Mode::RWXU);
+            let _ = rustix::fs::unlinkat(&self.marker, &path, AtFlags::empty());
+            let _ = rustix::fs::symlinkat(own, &self.marker, &path);
+            // One task in a hundred clears up for the others.
+            if self.name.ends_with("01") {
+                let _ = self.remove_old_numbers();
+            }
+        }
+        false
+    }
+
+    fn remove_old_numbers(&self) -> Result<(), Errno> {
+        let dir = rustix::fs::openat(
+            &self.marker,
+            REPEATED_DIR,
+            OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        )?;
+        let oldest_s =
+            (muster_transport::clock::wall_ms() / 1_000).saturating_sub(REPEATED_AGE_MAX_S);
+        for entry in rustix::fs::Dir::read_from(&dir)?.flatten() {
+            if rustix::fs::statat(&dir, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
+                .is_ok_and(|found| (found.st_mtime as u64) < oldest_s)
+            {
+                let _ = rustix::fs::unlinkat(&dir, entry.file_name(), AtFlags::empty());
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for RunClaim {
+    fn drop(&mut self) {
+        self.end();
+    }
+}
+
+/// Returns the marks of a heartbeat file as its server has them. Asking for the modification time
+/// also makes an NFS client send the last renewal.
+fn marks_of(file: impl std::os::fd::AsFd) -> Mode {
+    let fresh = rustix::fs::statx(
+        &file,
+        "",
+        AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC,
+        rustix::fs::StatxFlags::BASIC_STATS,
+    );
+    let mode = fresh
+        .map(|found| found.stx_mode.into())
+        .or_else(|_| rustix::fs::fstat(&file).map(|found| found.st_mode));
+    Mode::from_raw_mode(mode.unwrap_or(0)) & (TAKEN_OVER | SPOILED)
+}
+
+/// Returns whether the claim on the task `name` may be taken. Marks a claim that has only gone stale.
+fn may_take(
+    directory: &UserDirectory,
+    name: &str,
+    own: u64,
+    now: Time,
+    other: &mut OtherAttempt,
+) -> io::Result<bool> {
+    let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let mut file = match rustix::fs::openat(&directory.marker, name, flags, Mode::empty()) {
+        Ok(file) => File::from(file),
+        Err(Errno::NOENT) => return Ok(false),
+        Err(errno) => return Err(errno.into()),
+    };
+    if rustix::fs::fstat(&file)?.st_ino == own {
+        return Ok(true);
+    }
+    let is_free = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok();
+    let mut found = Vec::new();
+    (&mut file).take(CLAIM_BYTES_MAX).read_to_end(&mut found)?;
+    let is_here = found.starts_with(BOOT_ID.as_bytes());
+    if is_free && is_here {
+        return Ok(true);
+    }
+    let is_stale = other.has_stood_still(found, now);
+    if is_stale {
+        rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR | TAKEN_OVER)?;
+    }
+    Ok(is_stale)
+}
+
+/// The known state of another attempt at the same task.
+#[derive(Default)]
+pub(crate) struct OtherAttempt(Option<(Vec<u8>, Time)>);
+
+impl OtherAttempt {
+    /// Returns whether the file of the other attempt has had the same contents for long enough.
+    fn has_stood_still(&mut self, found: Vec<u8>, now: Time) -> bool {
+        match &self.0 {
+            Some((before, since)) if *before == found => now.since(*since) >= STILL_SPAN,
+            Some(_) | None => {
+                self.0 = Some((found, now));
+                false
+            }
+        }
+    }
+}
+
+/// The identifier of the host's current boot, which tells hosts apart.
+static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
+    let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    id.map_or_else(|_| "unknown".to_owned(), |id| id.trim().to_owned())
+});
+
+/// Interval at which a run renews its file.
+const RENEW_INTERVAL: Span = Span::secs(10);
+/// The time without changes after which the file of another attempt counts as that of an ended one.
+const STILL_SPAN: Span = Span::secs(60);
+/// More than a run writes to its file.
+const CLAIM_BYTES_MAX: u64 = 256;
+
+/// The mode bit of a heartbeat file whose claim another attempt has taken.
+const TAKEN_OVER: Mode = Mode::XUSR;
+
+/// The mode bit of a heartbeat file whose attempt has run beside an earlier attempt.
+const SPOILED: Mode = Mode::XGRP;
+
+/// The marker's subdirectory with the latest attempt number of each repeated task.
+const REPEATED_DIR: &str = "repeated";
+
+/// How long such a number is kept. No batch job stays suspended for a month.
+const REPEATED_AGE_MAX_S: u64 = 30 * 24 * 60 * 60;

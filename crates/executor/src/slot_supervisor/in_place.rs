@@ -1,0 +1,125 @@
+//! Runs an attempt in the user's directory, under a claim.
+
+use std::io;
+use std::os::fd::AsFd;
+
+use muster_proto::Span;
+use rustix::fs::Mode;
+
+use super::{LinkState, SlotSupervisor, full_disk};
+use crate::in_place::claim::{ClaimEnd, OtherAttempt, RunClaim};
+use crate::in_place::{self as user_directory, OutputStamps, UserDirectory};
+use crate::message::{ExitReason, FinishedRun, MissingReason, RunInPlace, RunSpec};
+use crate::running_program::{CHECK_INTERVAL, RunningProgram, Upkeep};
+use crate::start_program::WorkPlace;
+
+impl SlotSupervisor<'_> {
+    /// Executes `run` in the user's directory; `None` if the worker has closed the link meanwhile.
+    pub(super) fn execute_in_place(
+        &mut self,
+        run: &RunSpec,
+        in_place: &RunInPlace,
+        is_enforced: bool,
+    ) -> io::Result<Option<FinishedRun>> {
+        let not_started = |reason| Ok(Some(FinishedRun::not_started(run.run_id, reason)));
+        let Some(directory) = UserDirectory::open(&in_place.place) else {
+            return not_started(ExitReason::NoDirectory);
+        };
+        let claim = match self.wait_for_claim(run, in_place, &directory)? {
+            Some(Ok(claim)) => claim,
+            Some(Err(reason)) => return not_started(reason),
+            None => return Ok(None),
+        };
+        let before = OutputStamps::record(directory.dir.as_fd(), run);
+        let place = WorkPlace {
+            dir: directory.dir.as_fd(),
+            umask: Mode::from_raw_mode(in_place.place.umask.into()),
+            sandbox: None,
+            software: None,
+        };
+        self.guard.arm()?;
+        let named = self.begin_stretch(run, place.dir);
+        let began = self.clock.now();
+        let (pid, named) = match named.and_then(|it| Ok((self.starter.start(run, &place)?, it))) {
+            Ok(started) => started,
+            Err(reason) => return self.streams.clear().and(not_started(reason)),
+        };
+        let mut program = self.running(run, pid, began, is_enforced);
+        let mut upkeep = Upkeep::Claim(claim);
+        if let LinkState::Closed = self.wait_for_end(run, &mut program, &mut upkeep)? {
+            return Ok(None);
+        }
+        if let Upkeep::Claim(claim) = &mut upkeep {
+            match claim.end() {
+                ClaimEnd::Exclusive(beat) => self.beat = beat,
+                // A task with checkpoints would continue from the mixed files, so it cannot run again.
+                ClaimEnd::BothStopped if run.checkpoint.is_none() => {
+                    return self.streams.clear().and(not_started(ExitReason::Cancelled));
+                }
+                ClaimEnd::BothStopped | ClaimEnd::OtherEnded => {
+                    return self
+                        .streams
+                        .clear()
+                        .and(not_started(ExitReason::Overlapped));
+                }
+            }
+        }
+        let saving = self.saving(run, &program, named.as_ref(), directory.dir.as_fd())?;
+        let is_full = directory.is_full();
+        let mut finished = self.build_result(run, program, saving)?;
+        full_disk::fail_in_place(&mut finished, is_full);
+        finished.lower_limits = user_directory::lower_limits(&in_place.place);
+        finished.missing = before.find_missing(directory.dir.as_fd(), run, &finished.reason);
+        if run
+            .checkpoint
+            .as_ref()
+            .is_some_and(|it| it.previous.run_time > Span::ZERO)
+        {
+            // An earlier attempt may have written them.
+            finished
+                .missing
+                .retain(|it| it.reason != MissingReason::Unchanged);
+        }
+        Ok(Some(finished))
+    }
+
+    /// Waits until no other attempt at the task runs. Returns `None` if the worker has closed the link.
+    fn wait_for_claim(
+        &mut self,
+        run: &RunSpec,
+        in_place: &RunInPlace,
+        directory: &UserDirectory,
+    ) -> io::Result<Option<Result<RunClaim, ExitReason>>> {
+        let mut program = RunningProgram::new(0, self.clock, Span::ZERO);
+        let mut other = OtherAttempt::default();
+        let reason = loop {
+            match RunClaim::take(
+                directory,
+                &in_place.task,
+                self.clock.now(),
+                &mut self.beat,
+                &mut other,
+            ) {
+                Ok(Some(claim)) if claim.is_superseded(in_place.attempt_no) => {
+                    break ExitReason::Cancelled;
+                }
+                Ok(Some(claim)) => return Ok(Some(Ok(claim))),
+                Ok(None) => {}
+                Err(error) => {
+                    break ExitReason::CannotStart(error.raw_os_error().unwrap_or(libc::EIO));
+                }
+            }
+            // This wait can take a minute, which the results of earlier runs must not share.
+            self.flush()?;
+            if self.wait_ready(CHECK_INTERVAL)?.has_message
+                && let LinkState::Closed = self.read_messages(Some((run.run_id, &mut program)))?
+            {
+                return Ok(None);
+            }
+            if let Some(reason) = program.stop.take().and_then(|stop| stop.reason) {
+                break reason;
+            }
+        };
+        Ok(Some(Err(reason)))
+    }
+}
