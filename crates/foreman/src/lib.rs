@@ -274,7 +274,7 @@ impl Machine for Foreman {
             .into_iter()
             .flatten()
             .min()
-            .filter(|_| self.policy.is_open());
+            .filter(|_| self.policy.is_open() && !self.offers.is_stalled());
         let awaited = self.awaited.as_ref();
         let restart =
             awaited.map(|awaited| awaited.deadline("the inventory after a restart is complete"));

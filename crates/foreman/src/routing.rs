@@ -21,6 +21,9 @@ use crate::{Effect, Foreman, ForemanInput, LocalRequest, SiteRules};
 impl Foreman {
     /// Passes an input other than the tick to the part that it concerns.
     pub(crate) fn route(&mut self, now: Time, input: Input<ForemanInput>, out: &mut Vec<Effect>) {
+        if may_concern_pools(&input) && self.pools.has_asked(OWN_POOLS) {
+            out.push(Output::Local(LocalRequest::WakePools));
+        }
         match input {
             Input::LinkUp {
                 link,
@@ -51,6 +54,7 @@ impl Foreman {
                 // The write may have been that of a task on the same disk.
                 self.disk.is_clean_requested |= space.was_full;
             }
+            Input::Store(StoreEvent::Stalls(stalls)) => self.offers.set_stalled(stalls.holds_work),
             Input::Store(StoreEvent::CleanRequested) => self.disk.is_clean_requested = true,
             Input::Store(
                 StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),
@@ -161,14 +165,7 @@ impl Foreman {
                 let demand = self.demand_for(link, room.workers, out);
                 out.push(muster_sched::send_now(link, demand));
             }
-            Frame::Demand(demand) => demand::set_demand(
-                &self.pools,
-                &mut links.parents,
-                policy,
-                &self.config.name,
-                link,
-                demand.tasks,
-            ),
+            Frame::Demand(demand) => self.accept_demand(link, demand, out),
             Frame::Pools(frame) => self.accept_pools(link, frame),
             Frame::Status(_) => self.queries.ask_status(now, link, &links.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &links.children),
@@ -251,6 +248,34 @@ impl Foreman {
                 link,
                 code: CloseCode::Protocol,
             }),
+        }
+    }
+
+    /// Notes a parent's waiting tasks, and announces them to the resting pools of foremen below.
+    fn accept_demand(&mut self, link: LinkId, demand: Demand, out: &mut Vec<Effect>) {
+        let resting = if demand.tasks.is_empty() {
+            Vec::new()
+        } else {
+            self.pools.take_resting()
+        };
+        demand::set_demand(
+            &self.pools,
+            &mut self.links.parents,
+            &self.policy,
+            &self.config.name,
+            link,
+            demand.tasks,
+        );
+        for child in resting {
+            let demand = demand::current_demand(
+                &mut self.pools,
+                &self.leases.sched,
+                &self.links,
+                &self.offers,
+                &self.policy,
+                child,
+            );
+            out.push(muster_sched::send_now(child, demand));
         }
     }
 
@@ -347,6 +372,20 @@ impl Foreman {
         }
         site_rules::vacate_forbidden(leases, &mut self.cache, links, journal.spool(), policy);
     }
+}
+
+/// Returns whether an input may bring demand to pools that rest.
+fn may_concern_pools(input: &Input<ForemanInput>) -> bool {
+    matches!(
+        input,
+        Input::LinkUp { .. }
+            | Input::LinkDown { .. }
+            | Input::Local(ForemanInput::Rules(_))
+            | Input::Frame {
+                frame: Frame::Assign(_) | Frame::Drains(_),
+                ..
+            }
+    ) || matches!(input, Input::Frame { frame: Frame::Demand(demand), .. } if !demand.tasks.is_empty())
 }
 
 /// The key of the foreman's own pools in the tables that are indexed by link. Drivers number their

@@ -16,6 +16,9 @@ impl Foreman {
     /// they wait for. A step that leaves work for an earlier one asks for another turn.
     pub(crate) fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.leases.needs_turn = false;
+        // Otherwise the timers of the two summaries would keep restarting each other.
+        let is_for_backlog =
+            !self.needs_tick && self.backlog.deadline().is_some_and(|due| due.at <= now);
 
         // 1. Timers change which children can run what. Leases that none can run go back.
         self.expire_children(now, out);
@@ -28,7 +31,7 @@ impl Foreman {
         // 3. The reserves of absent masters become leases, and ready leases get slots.
         self.restart_lost(out);
         self.update_reserves(now, out);
-        if self.policy.is_open() {
+        if self.policy.is_open() && !self.offers.is_stalled() {
             self.fill_slots(now, out);
         }
 
@@ -45,7 +48,9 @@ impl Foreman {
         self.send_offer(out);
 
         // 7. Summaries describe the state that the turn leaves.
-        if let Some(activity) = &mut self.activity {
+        if let Some(activity) = &mut self.activity
+            && (!is_for_backlog || activity.deadline().is_some())
+        {
             activity.report_if_due(now, &self.leases, &self.links, out);
         }
         self.backlog

@@ -12,6 +12,7 @@
 //! | `submits` | new tasks, keys and retries |
 //! | `reports` | reports of attempts, and the files of results |
 //! | `outcomes` | the ends of tasks, to all parts that must hear of them |
+//! | `overlaps` | reports of in-place attempts that ran at the same time |
 //! | `site_files` | site outputs that are wanted, found or lost |
 //! | `sleep` | the time for which the process was suspended, to the waits for sites |
 //! | `questions` | questions of users, to the views |
@@ -19,6 +20,7 @@
 mod inputs;
 mod links;
 mod outcomes;
+mod overlaps;
 mod questions;
 mod reports;
 mod site_files;
@@ -61,6 +63,8 @@ pub struct Master {
     files: Files,
     views: Views,
     is_draining: bool,
+    /// Whether a disk has stalled or the journal is behind. More results would only fill the memory.
+    is_stalled: bool,
     /// When the next input is due at the latest, while the master waits for a child.
     heartbeat: Option<Time>,
     /// Whether the next tick has effects to hand out.
@@ -101,6 +105,7 @@ impl Master {
             views: Views::default(),
             journal,
             is_draining: false,
+            is_stalled: false,
             heartbeat: None,
             needs_tick: true,
         }
@@ -185,6 +190,10 @@ impl Master {
     /// Whether a draining master has handed out all effects.
     pub fn is_drained(&self) -> bool {
         self.is_draining && !self.needs_tick
+    }
+
+    fn may_lease(&self) -> bool {
+        !self.is_draining && !self.is_stalled
     }
 
     /// Returns the id, also before the start is recorded.

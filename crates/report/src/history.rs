@@ -193,6 +193,7 @@ impl History {
             Event::SlotsChanged { .. }
             | Event::PoolChanged { .. }
             | Event::TasksStarted { .. }
+            | Event::AttemptsOverlapped { .. }
             | Event::Other => {}
         }
     }

@@ -120,6 +120,27 @@ impl ActivityTable {
         (bytes >= COPIES_NOTED_BYTES_MIN).then_some(NoteKind::SlotCopies { workers, bytes })
     }
 
+    /// Returns notes about the stalled disks of the first few workers.
+    pub fn stall_notes(&self, now: Time) -> impl Iterator<Item = NoteKind> {
+        let reports = self
+            .children
+            .values()
+            .filter_map(|child| match &child.report {
+                Some((Activity::Worker(worker), at)) => Some((&child.peer, worker, *at)),
+                Some((Activity::Sites(_), _)) | None => None,
+            });
+        let notes = reports.flat_map(move |(peer, worker, at)| {
+            worker
+                .stalled_disks
+                .iter()
+                .map(move |disk| NoteKind::DiskStalled {
+                    worker: Some(peer.clone()),
+                    disk: disk.after(now.since(at)),
+                })
+        });
+        notes.take(muster_proto::limits::STALLED_DISKS_MAX)
+    }
+
     /// Whether the child at `link` reports its activity.
     pub fn is_reporting(&self, link: LinkId) -> bool {
         let child = self.children.get(&link);

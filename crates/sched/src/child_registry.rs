@@ -53,6 +53,7 @@ struct KnownChild {
     /// The sites below it.
     sites: Vec<String>,
     protection: ProtectionCounts,
+    is_stalled: bool,
     /// Tasks that it holds without a slot: leases ahead, and results that are not stored yet.
     without_slot: BTreeSet<TaskKey>,
 }
@@ -136,6 +137,7 @@ impl ChildRegistry {
                 featured: Vec::new(),
                 sites: Vec::new(),
                 protection: Vec::new(),
+                is_stalled: false,
                 // These tasks outlast the link, like leases. The inventory decides about them.
                 without_slot: known.map(|known| known.without_slot).unwrap_or_default(),
             },
@@ -198,7 +200,7 @@ impl ChildRegistry {
             };
             sched.add_child(*child, ChildKind::of(peer.role), &peer.site, &offer.host);
             // An offer comes before the inventory, and must not open the child for new tasks.
-            if self.awaits_inventory(*child) {
+            if self.awaits_inventory(*child) || offer.is_stalled {
                 sched.pause(*child);
             } else {
                 sched.resume(*child);
@@ -211,6 +213,7 @@ impl ChildRegistry {
             if let Some(known) = self.children.get_mut(child) {
                 known.processor_level = offer.processor_level;
                 known.featured.clone_from(&offer.featured);
+                known.is_stalled = offer.is_stalled;
                 known.sites.clone_from(&offer.sites);
                 let is_earlier_worker = known.peer.role == Role::Worker
                     && !offer.capabilities.contains(Capabilities::LEASES_AHEAD);
@@ -297,7 +300,9 @@ impl ChildRegistry {
         else {
             return Vec::new();
         };
-        sched.resume(child);
+        if !known.is_stalled {
+            sched.resume(child);
+        }
         // A restarted foreman still waits for its own workers, which may hold more. It gets new
         // work, but nothing counts as lost before its settled inventory.
         if !settled {

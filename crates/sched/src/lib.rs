@@ -67,6 +67,7 @@ mod site_grace;
 mod small_map;
 mod staging;
 mod status;
+mod superseded;
 mod user_queries;
 mod worker_samples;
 
@@ -98,4 +99,5 @@ pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;
 pub use small_map::SmallMap;
 pub use status::{host_notes, parent_link_status};
+pub use superseded::may_prefer_earlier_attempt;
 pub use user_queries::{KnownWorkers, SiteReplies, UserAnswer, UserQueries};

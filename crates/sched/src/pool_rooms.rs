@@ -19,6 +19,11 @@ impl PoolRooms {
         self.rooms.insert(link, workers);
     }
 
+    /// Returns whether the pools at a link have reported their room.
+    pub fn contains(&self, link: LinkId) -> bool {
+        self.rooms.contains_key(&link)
+    }
+
     /// Replaces the notes of the pools behind a link.
     pub fn set_notes(&mut self, link: LinkId, notes: Vec<PoolNote>) {
         if notes.is_empty() {

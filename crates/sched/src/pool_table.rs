@@ -147,6 +147,7 @@ mod tests {
             sites: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            is_stalled: false,
             search_paths: 0,
             reserve: None,
         };

@@ -12,6 +12,8 @@ use crate::{ChildRegistry, PoolRooms, PoolTable, Scheduler};
 /// The workers that pools can still start, and the jobs and workers that they have.
 #[derive(Debug, Default)]
 pub struct PoolTracker {
+    /// The foremen that were last told that no task waits. Their pools ask seldom.
+    resting: std::collections::BTreeSet<LinkId>,
     rooms: PoolRooms,
     samples: WorkerSamples,
     /// The size that the pools behind each link may reach.
@@ -47,6 +49,16 @@ impl PoolTracker {
         self.rooms.total()
     }
 
+    /// Returns whether the pools at a link have asked for the demand.
+    pub fn has_asked(&self, link: LinkId) -> bool {
+        self.rooms.contains(link)
+    }
+
+    /// Takes the foremen that have to be told when tasks are waiting again.
+    pub fn take_resting(&mut self) -> Vec<LinkId> {
+        std::mem::take(&mut self.resting).into_iter().collect()
+    }
+
     /// Returns the waiting tasks for which the pools behind a link may start workers.
     ///
     /// Every site is told about all tasks, because any site's batch queue may move first (S4). A
@@ -60,6 +72,9 @@ impl PoolTracker {
         sched: &Scheduler,
     ) -> Demand {
         let is_own = children.child_at(link).is_none();
+        if !is_own && waiting.is_empty() {
+            self.resting.insert(link);
+        }
         let site = children.child_at(link).and_then(|it| children.peer_of(it));
         let is_wanted = |tasks: &&WaitingTasks| {
             tasks.count > 0
@@ -140,6 +155,7 @@ impl PoolTracker {
 
     /// Forgets a link. Returns whether that may have changed the total capacity of the pools.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
+        self.resting.remove(&link);
         self.operators.remove(&link);
         self.has_changed |= self
             .limits

@@ -22,6 +22,7 @@ mod features;
 mod host_faults;
 mod identity;
 mod idle_fit;
+mod in_place;
 mod leases;
 mod ledger;
 mod limits;
@@ -208,6 +209,7 @@ pub struct Checkers {
     storage: storage::StorageChecker,
     identity: IdentityChecker,
     idle_fit: IdleFitChecker,
+    in_place: in_place::InPlaceChecker,
     limits: LimitChecker,
     order: OrderChecker,
     progress: ProgressChecker,
@@ -252,6 +254,7 @@ impl Checkers {
             storage: storage::StorageChecker::default(),
             identity: IdentityChecker::default(),
             idle_fit: IdleFitChecker::default(),
+            in_place: Default::default(),
             calm_since: Time(u64::MAX),
             limits: LimitChecker::default(),
             order: OrderChecker::default(),
@@ -422,6 +425,7 @@ impl Observer for Checkers {
         self.cache.observe_writes(observation);
         self.storage.observe(facts, observation, findings);
         self.host_faults.observe(now, facts, observation, findings);
+        self.in_place.observe(facts, observation, findings);
         self.idle_fit.observe(now, facts, observation);
         self.cache.observe(observation, findings);
         self.cancel.observe(observation, findings);

@@ -11,6 +11,7 @@
 
 mod bandwidth;
 mod clock;
+mod disk_stalls;
 mod effects;
 mod host_faults;
 mod link_table;
@@ -26,16 +27,17 @@ mod stale_frames;
 mod stores;
 mod transfers;
 
-use scheduled_event::ScheduledEvent;
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_proto::limits::ELSEWHERE_BYTES_MIN;
 use muster_proto::machine::{Input, Output};
 use muster_proto::outcome::Loss;
 use muster_proto::peer::Role;
+use muster_proto::rng::Rng;
 use muster_proto::wire::Frame;
 use muster_proto::{Digest, LinkId, Lsn, Peer, Span, Time};
 use muster_sched::{BroadcastTrees, SmallMap};
+use scheduled_event::ScheduledEvent;
 
 use crate::actor::{
     ActorId, ActorSpec, LocalEffect, LocalInput, Observation, Observer, RoleStateMachine,
@@ -49,7 +51,6 @@ use crate::task_model::TaskModel;
 use crate::world::bandwidth::{Bandwidth, StartedTransfer};
 use crate::world::link_table::LinkTable;
 use crate::world::stale_frames::StaleFrames;
-use muster_proto::rng::Rng;
 
 pub use bandwidth::{ChannelId, LinkChannels};
 pub use clock::HostClock;
@@ -212,6 +213,7 @@ struct HostDetails<B: RoleStateMachine> {
     backlog: Vec<ScheduledEvent>,
     /// Why it cannot run tasks, and until when.
     fault: Option<(Loss, Time)>,
+    stall: disk_stalls::DiskStall,
 }
 
 /// A process: everything that a crash loses.
@@ -341,6 +343,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 peer_channel: None,
                 backlog: Vec::new(),
                 fault: None,
+                stall: Default::default(),
             }),
         });
         actor
@@ -426,7 +429,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             && self.actors[actor.0].is_paused
         {
             self.actors[actor.0].details.backlog.push(event);
-        } else {
+        } else if let Some(event) = self.pass_disk(event) {
             self.apply_event(event);
         }
     }
@@ -503,6 +506,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 incarnation,
                 request,
             } => self.data_written(actor, incarnation, &request.frame),
+            ScheduledEvent::CheckDisk { actor } => self.check_disk(actor),
             ScheduledEvent::Restart { actor } => self.start_process(actor),
             ScheduledEvent::Resume { actor } => self.resume_process(actor),
             ScheduledEvent::Heal { from, to } => self.heal_direction(from, to),
@@ -514,6 +518,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         match *event {
             ScheduledEvent::Wake { actor, .. }
             | ScheduledEvent::Dial { actor, .. }
+            | ScheduledEvent::CheckDisk { actor }
             | ScheduledEvent::FetchStarted { actor, .. }
             | ScheduledEvent::FetchDone { actor, .. }
             | ScheduledEvent::FsyncDone { actor, .. }

@@ -1,6 +1,7 @@
 //! Tells the parent which tasks run and which are staged.
 
 use muster_proto::limits::{ACTIVE_TASKS_MAX, NAME_BYTES_MAX};
+use muster_proto::space::StalledDisk;
 use muster_proto::wire::{ActiveTask, Activity, WorkerActivity};
 use muster_proto::{LinkId, Resources, TaskKey, Time};
 use muster_sched::{Debounce, send_now};
@@ -16,6 +17,14 @@ pub(crate) struct ActivityReports {
     /// The link of the last report, and its tasks.
     sent: Option<(LinkId, Vec<ReportedTask>)>,
     copies_bytes: u64,
+    stalled_disks: Vec<StalledDisk>,
+    stalls_noted_at: Time,
+}
+
+impl ActivityReports {
+    pub fn set_stalled_disks(&mut self, now: Time, disks: Vec<StalledDisk>) {
+        (self.stalled_disks, self.stalls_noted_at, self.sent) = (disks, now, None);
+    }
 }
 
 /// A task, and the beginning of its run unless it is staged.
@@ -88,6 +97,11 @@ impl Worker {
             batch_job: activity.batch_job.clone(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             copies_bytes,
+            stalled_disks: activity
+                .stalled_disks
+                .iter()
+                .map(|disk| disk.after(now.since(activity.stalls_noted_at)))
+                .collect(),
         };
         out.push(send_now(link, Activity::Worker(report)));
     }

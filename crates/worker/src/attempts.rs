@@ -179,7 +179,7 @@ impl Worker {
     /// Starts the attempts that fit, in order; one that does not fit lets smaller ones pass. Nothing starts while too many
     /// results wait for a disconnected parent.
     pub(crate) fn start_runs(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.results.len() < RESULTS_HELD_MAX {
+        if self.results.len() < RESULTS_HELD_MAX && !self.is_stalled {
             self.fill_free_resources(now, out);
             self.fill_queues(now, out);
         }
@@ -335,8 +335,14 @@ impl Worker {
             self.cache.unpin(file.digest);
         }
         self.devices.release(run);
+        let abandoned = self.abandoned_in_place.remove(&run);
         let Some(key) = self.slots.remove(now, run) else {
             if let Some(AttemptEnd::Ran(ran)) = end {
+                if let Some(attempt) = abandoned
+                    && ran.has_overlapped()
+                {
+                    return self.report_run(attempt, ran);
+                }
                 // The run ended by itself before it was killed: no attempt needs its files.
                 ran.files().for_each(|file| self.add_unneeded_file(file));
             }
@@ -366,7 +372,7 @@ impl Worker {
             self.end_attempt(key);
         }
         match end {
-            AttemptEnd::Ran(ran) if stop == Some(StopCause::Vacated) => {
+            AttemptEnd::Ran(ran) if stop == Some(StopCause::Vacated) && !ran.has_overlapped() => {
                 self.report_vacated(id, ran)
             }
             AttemptEnd::Ran(ran) => self.report_run(id, ran),
@@ -412,6 +418,9 @@ impl Worker {
                 self.waiting.remove(&attempt.position(key));
             }
             AttemptStage::Running { run } => {
+                if attempt.template.in_place.is_some() {
+                    self.abandoned_in_place.insert(run, attempt.id(key));
+                }
                 // A queued run may start before the kill reaches its supervisor, so its inputs must
                 // not be evicted yet.
                 if self.slots.abandon(run) {

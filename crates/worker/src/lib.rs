@@ -23,6 +23,7 @@
 //! - GPUs and counted resources: `devices.rs`.
 //! - When a checkpoint is taken: `checkpoints.rs`.
 //! - Handling a full disk: `full_disk.rs`.
+//! - Handling a stalled disk: `stalls.rs`.
 //! - Live output: `live_output.rs`.
 //! - The reaction to SIGTERM: `Input::Drain` in this file.
 
@@ -37,6 +38,7 @@ mod replaced_project;
 mod runner;
 mod slot_queue;
 mod staging;
+mod stalls;
 
 pub use runner::{CheckpointRun, OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun};
 
@@ -45,8 +47,9 @@ use std::sync::Arc;
 
 use muster_proto::counted::{Counted, CountedWorker};
 use muster_proto::features::{FeaturedWorker, processor_level, within_offer};
-use muster_proto::machine::StoreEvent;
-use muster_proto::machine::{Deadline, FetchResult, Gate, Input, Machine, Never, Output, Relation};
+use muster_proto::machine::{
+    Deadline, FetchResult, Gate, Input, Machine, Never, Output, Relation, StoreEvent,
+};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, RunResult};
 use muster_proto::protection::{Protection, ProtectionCounts};
 use muster_proto::served_people::ServedPeople;
@@ -102,6 +105,8 @@ pub struct Worker {
     devices: Devices,
     /// The inputs of queued runs whose attempt was dropped: such a run may start before it is killed.
     abandoned_inputs: BTreeMap<RunId, Vec<FileRef>>,
+    /// The in-place attempts that are being killed. Each may still report an overlap.
+    abandoned_in_place: BTreeMap<RunId, AttemptId>,
     /// Results that the parent has not acknowledged.
     results: BTreeMap<AttemptId, Arc<RunResult>>,
     cache: Cache,
@@ -124,6 +129,7 @@ pub struct Worker {
     accepted_count: u64,
     outbox: Outbox,
     is_draining: bool,
+    is_stalled: bool,
     direct: replaced_project::DirectMasters,
     /// How it protects keys, if it serves a site.
     protection: ProtectionCounts,
@@ -157,6 +163,7 @@ impl Worker {
             slots: SlotQueues::new(config.shape),
             devices: Devices::new(config.shape.gpus),
             abandoned_inputs: BTreeMap::new(),
+            abandoned_in_place: BTreeMap::new(),
             results: BTreeMap::new(),
             admission: Admission::default(),
             parked_until: None,
@@ -170,6 +177,7 @@ impl Worker {
             accepted_count: 0,
             outbox: Outbox::default(),
             is_draining: false,
+            is_stalled: false,
             direct: replaced_project::DirectMasters::default(),
             protection: Vec::new(),
             search_paths: 0,
@@ -419,6 +427,7 @@ impl Worker {
             sites: Vec::new(),
             protection: self.protection.clone(),
             is_disk_full: false,
+            is_stalled: self.is_stalled,
             search_paths: self.search_paths,
             reserve: None,
         };
@@ -528,6 +537,7 @@ impl Machine for Worker {
             Input::Arriving { .. } | Input::Announced { .. } => {}
             Input::Missed { digest } => self.replace_missing_inputs(&[digest], out),
             Input::Store(StoreEvent::Measured(space)) => self.set_space(now, space, out),
+            Input::Store(StoreEvent::Stalls(stalls)) => self.set_stalls(now, stalls, out),
             Input::Store(StoreEvent::CleanRequested) => {
                 self.delete_idle_files(out);
             }

@@ -138,7 +138,13 @@ impl Worker {
     pub(crate) fn cancel_attempts(&mut self, cancel: &Cancel, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &cancel.attempts {
             let id = AttemptId::new(cancel.master, *task, *attempt_no);
-            self.drop_result(id);
+            if self
+                .results
+                .get(&id)
+                .is_some_and(|ran| !ran.has_overlapped())
+            {
+                self.drop_result(id);
+            }
             let attempt = self.attempts.get(&id.key);
             if attempt.is_some_and(|attempt| attempt.attempt_no == id.attempt_no) {
                 self.drop_attempt(id.key, out);

@@ -90,6 +90,7 @@ pub(crate) fn has_come_further(
         lease.attempt_no != attempt.attempt_no
             && lease.stage != LeaseStage::Arriving
             && lease.run_time(now) < run_time
+            && may_prefer_earlier(lease)
     };
     run_time >= KEPT_RUN_TIME_MIN
         && policy.rules.state != SiteState::Stopped
@@ -119,7 +120,8 @@ pub(crate) fn make_way(
         return Precedence::Stale;
     }
     let evicted = AttemptEnd::Lost(Loss::Evicted);
-    if !lease.is_revoked && held.run_time >= saved + KEPT_RUN_TIME_MIN {
+    if !lease.is_revoked && may_prefer_earlier(lease) && held.run_time >= saved + KEPT_RUN_TIME_MIN
+    {
         links.report(key, new.attempt_no, evicted);
         Precedence::Earlier(held)
     } else {
@@ -127,6 +129,13 @@ pub(crate) fn make_way(
         links.report(key, held.attempt.attempt_no, evicted);
         Precedence::New
     }
+}
+
+/// A lease that was adopted from a child has no template. Its master then applies the same rule.
+fn may_prefer_earlier(lease: &Lease) -> bool {
+    lease
+        .assigned()
+        .is_none_or(|task| muster_sched::may_prefer_earlier_attempt(&task.template))
 }
 
 /// Lists an attempt for its parent, which adopts or cancels it.

@@ -55,8 +55,19 @@ pub(crate) fn cancel_attempts(
         if leases.has_lease(attempt) {
             leases.cancel(cache, links, attempt.key);
         }
-        leases.arrivals.cancel(cache, links, attempt);
-        if journal.spool().results.contains_key(&attempt) {
+        if leases
+            .arrivals
+            .get(attempt)
+            .is_some_and(|result| !result.ran.has_overlapped())
+        {
+            leases.arrivals.cancel(cache, links, attempt);
+        }
+        if journal
+            .spool()
+            .results
+            .get(&attempt)
+            .is_some_and(|ran| !ran.has_overlapped())
+        {
             spooled.push(attempt);
         }
     }

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use muster_proto::counted::CountedWorker;
 use muster_proto::features::{FeaturedWorker, within_offer};
 use muster_proto::limits::{COUNTED_WORKERS_MAX, SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
-use muster_proto::wire::Offer;
-use muster_proto::wire::ReserveOffer;
+use muster_proto::wire::{Offer, ReserveOffer};
 use muster_proto::{Capabilities, LinkId, Resources, Time};
 use muster_sched::{Cache, ChildId, Scheduler};
 
@@ -29,6 +28,8 @@ pub(crate) struct ChildOffers {
     /// Whether that offer has said that the disk is full.
     is_disk_full: bool,
     reserve: Option<ReserveOffer>,
+    /// Whether the foreman's own disk has stalled.
+    is_stalled: bool,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +41,7 @@ struct ChildOffer {
     counted: Vec<(CountedWorker, u32)>,
     is_connected: bool,
     is_quarantined: bool,
+    is_stalled: bool,
 }
 
 impl ChildOffers {
@@ -49,6 +51,7 @@ impl ChildOffers {
             (offer.shapes, offer.processor_level) = (offered.shapes, offered.processor_level);
             (offer.capabilities, offer.featured) = (offered.capabilities, offered.featured);
             offer.counted = offered.counted;
+            offer.is_stalled = offered.is_stalled;
         });
     }
 
@@ -61,6 +64,16 @@ impl ChildOffers {
     pub fn set_reserve(&mut self, reserve: Option<ReserveOffer>) {
         self.has_changed |= self.reserve != reserve;
         self.reserve = reserve;
+    }
+
+    /// Asks parents for no new tasks during a stall.
+    pub fn set_stalled(&mut self, is_stalled: bool) {
+        self.has_changed |= self.is_stalled != is_stalled;
+        self.is_stalled = is_stalled;
+    }
+
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled
     }
 
     /// Returns the whole offer of each child.
@@ -92,7 +105,7 @@ impl ChildOffers {
         let offering = self
             .children
             .values()
-            .filter(|child| child.is_connected && !child.is_quarantined);
+            .filter(|child| child.is_connected && !child.is_quarantined && !child.is_stalled);
         for (worker, more) in offering.flat_map(|child| &child.counted) {
             let count = sum.entry(worker).or_default();
             *count = count.saturating_add(*more).min(WORKERS_PER_SHAPE_MAX);
@@ -227,6 +240,7 @@ impl ChildOffers {
             sites: links.sites_below(),
             protection: links.children.protection(),
             is_disk_full,
+            is_stalled: self.is_stalled,
             search_paths: 0,
             reserve: self.reserve.clone().map(Box::new),
         };
@@ -234,13 +248,13 @@ impl ChildOffers {
     }
 }
 
-/// Adds the offer of a connected child to the sum, or subtracts it. A child in quarantine adds nothing.
+/// Adds the offer of a connected child to the sum, or subtracts it. A stalled or quarantined child adds nothing.
 fn update_sum(
     sum: &mut BTreeMap<Resources, u64>,
     offer: &ChildOffer,
     change: impl Fn(u64, u64) -> u64,
 ) {
-    if !offer.is_connected || offer.is_quarantined {
+    if !offer.is_connected || offer.is_quarantined || offer.is_stalled {
         return;
     }
     for (shape, workers) in &offer.shapes {

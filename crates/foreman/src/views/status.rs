@@ -87,6 +87,11 @@ impl Foreman {
         let notes = (self.awaited.as_ref())
             .map(|awaited| NoteKind::Restarted(awaited.to_restart(now)))
             .into_iter()
+            .chain(
+                self.activity
+                    .iter()
+                    .flat_map(|activity| activity.table.stall_notes(now)),
+            )
             .chain(self.disk.is_full().then_some(NoteKind::ForemanDiskFull))
             .chain(self.policy.rules.note.clone())
             .chain(

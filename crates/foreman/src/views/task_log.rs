@@ -27,6 +27,8 @@ pub enum LocalRequest {
     Log(Box<SiteTask>),
     /// Answer the pools in this process.
     AnswerPools(Box<crate::SiteAnswer>),
+    /// Tell the foreman's own pools that they may have something to do.
+    WakePools,
 }
 
 /// Adds a leased task that has run to the site's log.

@@ -133,6 +133,7 @@ impl Harness {
                     LocalRequest::Log(_)
                     | LocalRequest::DataPaths(_)
                     | LocalRequest::AnswerPools(_)
+                    | LocalRequest::WakePools
                     | LocalRequest::Write(_)
                     | LocalRequest::AbortWrite(_),
                 ) => {}

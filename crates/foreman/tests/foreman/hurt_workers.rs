@@ -112,6 +112,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             sites: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            is_stalled: false,
             search_paths: 0,
             reserve: None,
         },

@@ -185,6 +185,7 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             sites: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            is_stalled: false,
             search_paths: 0,
             reserve: None,
         },

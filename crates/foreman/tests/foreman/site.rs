@@ -60,6 +60,7 @@ fn an_offer_of_too_many_shapes_is_folded_and_loses_no_worker() {
             sites: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            is_stalled: false,
             search_paths: 0,
             reserve: None,
         },

@@ -112,10 +112,23 @@ impl LiveTasks {
         if outdated.is_some_and(|last| attempt_no <= *last) {
             return false;
         }
+        let attempts = self.get(key.task).map_or(0, |live| live.attempts);
+        let is_superseded = attempts > 0
+            && attempt_no
+                < AttemptNo {
+                    epoch: state.epoch,
+                    n: attempts,
+                };
+        if is_superseded
+            && state
+                .described(key.task)
+                .is_some_and(|(template, _)| !muster_sched::may_prefer_earlier_attempt(template))
+        {
+            return false;
+        }
         if attempt_no.epoch < state.epoch {
             return state.accepts_earlier_attempt(key.task, attempt_no.epoch);
         }
-        let attempts = self.get(key.task).map_or(0, |live| live.attempts);
         attempt_no.epoch == state.epoch && attempt_no.n <= attempts
     }
 

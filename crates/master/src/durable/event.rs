@@ -4,6 +4,8 @@
 //! by hand. Records with tasks or results gain tagged fields, and `legacy` reads their earlier
 //! forms. Golden bytes of each are in the tests.
 
+use std::sync::Arc;
+
 use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::record::{PLAIN, TAGGED, read, write};
@@ -12,8 +14,6 @@ use muster_proto::wire::{DrainWindow, WorkKey};
 use muster_proto::{
     AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId, tagged_fields,
 };
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 
 use crate::durable::identity::NewIncarnation;
@@ -92,6 +92,8 @@ pub enum MasterEvent {
     Reserved(Peer, Vec<(TaskId, AttemptNo)>),
     /// These tasks have left their reserves.
     Unreserved(Vec<TaskId>),
+    /// An earlier in-place attempt went on after this task had succeeded.
+    Overlapped(TaskId),
     /// A part of the state, which a compaction has written in the place of all records before it.
     Restored(StatePart),
 }
@@ -184,6 +186,7 @@ impl Record for MasterEvent {
             MasterEvent::DataSite(digest, site) => write(buffer, 33, PLAIN, &(digest, site)),
             MasterEvent::Reserved(peer, tasks) => write(buffer, 34, PLAIN, &(peer, tasks)),
             MasterEvent::Unreserved(tasks) => write(buffer, 35, PLAIN, tasks),
+            MasterEvent::Overlapped(task) => write(buffer, 36, PLAIN, task),
             MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
@@ -231,6 +234,7 @@ impl Record for MasterEvent {
             (33, 1) => read(payload).map(|(digest, site)| MasterEvent::DataSite(digest, site)),
             (34, 1) => read(payload).map(|(peer, tasks)| MasterEvent::Reserved(peer, tasks)),
             (35, 1) => read(payload).map(MasterEvent::Unreserved),
+            (36, 1) => read(payload).map(MasterEvent::Overlapped),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
@@ -276,6 +280,7 @@ impl Record for MasterEvent {
             | MasterEvent::SiteForgotten(_)
             | MasterEvent::Reserved(..)
             | MasterEvent::Unreserved(_)
+            | MasterEvent::Overlapped(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::Drained(_) => Vec::new(),
         }

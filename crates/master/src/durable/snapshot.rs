@@ -65,6 +65,8 @@ pub enum StatePart {
     Keys(Vec<(TaskId, KeyEntry)>),
     /// The digests of the directories from which such tasks have come.
     KeyDirectories(Vec<(TaskId, u64)>),
+    /// A successful in-place task whose files may be corrupt.
+    Overlapped(TaskId),
 }
 
 /// The counters of a durable state.
@@ -181,6 +183,7 @@ impl DurableState {
                 .iter()
                 .for_each(|(task, outputs)| self.cache_outputs(*task, outputs)),
             StatePart::Readers(readers) => self.lineage.readers.extend(readers.iter().copied()),
+            StatePart::Overlapped(task) => drop(self.overlapped.insert(*task)),
             StatePart::Recomputed(task, changed) => self.recomputed.add(*task, changed.clone()),
             StatePart::Keys(keys) => keys
                 .iter()
@@ -269,6 +272,7 @@ impl DurableState {
                 .into_iter()
                 .map(StatePart::KeyDirectories),
         );
+        parts.extend(self.overlapped.iter().copied().map(StatePart::Overlapped));
         parts.extend(
             self.recomputed
                 .0

@@ -68,6 +68,8 @@ pub struct DurableState {
     /// The tasks that made the site outputs.
     pub lineage: Lineage,
     pub(crate) recomputed: RecomputedOutputs,
+    /// The successful in-place tasks whose files may be corrupt.
+    pub(crate) overlapped: BTreeSet<TaskId>,
     /// For open tasks that have got recomputed inputs, the last attempt with the lost ones.
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
     /// Each open task with one that was leased ahead of it.
@@ -190,6 +192,7 @@ impl DurableState {
             MasterEvent::SubmittedBy(first, last, name) => self.add_submitter(*first, *last, name),
             MasterEvent::StreamsPacked(digest, tasks) => self.strip_streams(*digest, tasks),
             MasterEvent::SiteLinked(site) => drop(self.known_sites.insert(site.clone())),
+            MasterEvent::Overlapped(task) => self.add_overlapped(*task),
             MasterEvent::SiteForgotten(site) => drop(self.known_sites.remove(site)),
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
             MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),
@@ -556,6 +559,13 @@ impl DurableState {
         }
         // Last, because a failed task that is kept needs the template.
         self.remove_user(task.template);
+    }
+
+    fn add_overlapped(&mut self, task: TaskId) {
+        self.overlapped.insert(task);
+        if self.overlapped.len() > muster_proto::limits::OVERLAPPED_TASKS_MAX {
+            self.overlapped.pop_first();
+        }
     }
 
     /// Gives up lost outputs that a recomputation did not give again. A site that returns with

@@ -70,8 +70,8 @@ impl Machine for Master {
         });
         [
             tick,
-            // A draining master places and recalls nothing, so this would stay due.
-            leases.placement_deadline().filter(|_| !self.is_draining),
+            // A draining or stalled master places and recalls nothing, so this would stay due.
+            leases.placement_deadline().filter(|_| self.may_lease()),
             leases.stopping().deadline(leases.tasks()),
             leases.children.deadline(),
             leases.writes.deadline(),
@@ -307,6 +307,7 @@ impl Master {
                 files.disk.set_space(now, journal.state(), space);
                 files.full_sites.mark_stale();
             }
+            StoreEvent::Stalls(stalls) => self.is_stalled = stalls.holds_work,
             // A master can fetch nothing again.
             StoreEvent::CleanRequested => {}
             StoreEvent::SenderGone { sender, may_return } => {

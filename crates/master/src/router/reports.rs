@@ -46,6 +46,12 @@ impl Master {
                 self.attempts.give_slot(now, &self.journal, task, out);
             }
             let loss = match end {
+                AttemptEnd::Ran(ran) if ran.has_overlapped() => {
+                    self.account(now, std::mem::take(&mut outcomes), out);
+                    self.note_overlap(now, attempt, out);
+                    self.attempts.leases.outbox.acknowledge(link, attempt);
+                    continue;
+                }
                 AttemptEnd::Ran(mut ran) => {
                     if !ran.stored_at.is_empty() {
                         // Only this master knows what has been written.

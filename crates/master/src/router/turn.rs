@@ -9,6 +9,7 @@ use crate::attempts::recall::recall_tasks;
 use crate::chains::dependents::{Released, fail_dependents, give_outputs};
 use crate::chains::leases_ahead::lease_ahead;
 use crate::files::site_data::insert_data_paths;
+use crate::views::demand::announce_demand;
 use crate::{Effect, Master, MasterEvent};
 
 impl Master {
@@ -52,7 +53,7 @@ impl Master {
         self.expire_kept_files(now, out);
 
         // 5. Ready tasks get slots. A lease ahead needs the site of its predecessors.
-        if !self.is_draining {
+        if self.may_lease() {
             self.place_tasks(now, out);
             self.lease_ahead(now, out);
             // Slots that are free now are free for long runs, too.
@@ -84,6 +85,7 @@ impl Master {
         self.needs_tick |= files.bring_outputs_home(now, journal.state(), sites, out);
 
         // 8. Views see the state at the end of the turn.
+        announce_demand(&mut self.views.pools, &leases.sched, &leases.children, out);
         self.sample_load(now, out);
         self.send_answers(now, out);
         self.schedule_heartbeat(now);
@@ -104,7 +106,7 @@ impl Master {
             return;
         }
         // Tasks that wait get the free slots first, so that chains do not keep a site to themselves.
-        if !self.is_draining {
+        if self.may_lease() {
             self.place_tasks(now, out);
         }
         self.attempts.start_successors(now, &self.journal, out);

@@ -30,6 +30,27 @@ pub(crate) fn answer_demand(
     out.push(send_now(link, demand));
 }
 
+/// Tells resting pools that tasks are waiting, so that they need not ask every second.
+pub(crate) fn announce_demand(
+    pools: &mut PoolTracker,
+    sched: &Scheduler,
+    children: &ChildRegistry,
+    out: &mut Vec<Effect>,
+) {
+    if sched.counts().ready == 0 {
+        return;
+    }
+    for link in pools.take_resting() {
+        let waiting = sched.waiting_tasks(children.child_at(link));
+        if !waiting.is_empty() {
+            out.push(send_now(
+                link,
+                pools.demand(link, &waiting, children, sched),
+            ));
+        }
+    }
+}
+
 /// Says why pools start no workers for the tasks that no present worker can take.
 pub(crate) fn pool_notes(pools: &PoolTracker, sched: &Scheduler) -> Vec<Sentence<Note>> {
     let excess = sched.excessive_request().map(|request| {

@@ -67,6 +67,13 @@ impl StatusView<'_> {
             .recovery
             .iter()
             .map(|recovery| NoteKind::Restarted(recovery.to_restart(now)))
+            .chain(overlap_notes(state))
+            .chain(
+                self.phases
+                    .activity
+                    .into_iter()
+                    .flat_map(|table| table.stall_notes(now)),
+            )
             .chain(leases.children.notes(now, &leases.sched))
             .chain(lost.map(|it| NoteKind::SiteLost {
                 site: it.site.clone(),
@@ -194,4 +201,15 @@ fn full_disk_note(arrivals: &Arrivals) -> Option<NoteKind> {
         .fetches
         .lacks_space()
         .then_some(NoteKind::MasterDiskFull)
+}
+
+/// Lists the tasks whose files may be corrupt, with few enough in each note to fit a line.
+fn overlap_notes(state: &DurableState) -> Vec<NoteKind> {
+    let tasks = Vec::from_iter(state.overlapped.iter().copied());
+    tasks
+        .chunks(64)
+        .map(|part| NoteKind::AttemptsOverlapped {
+            tasks: part.to_vec(),
+        })
+        .collect()
 }

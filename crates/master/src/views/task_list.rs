@@ -89,6 +89,8 @@ pub enum LogEvent {
     Ended(Vec<TaskWithOutcome>),
     /// Failed tasks run again under these numbers.
     Retried(Vec<(TaskId, TaskId)>),
+    /// The files of a successful in-place task may be corrupt.
+    Overlapped(TaskId),
     /// A worker, or the workers of a foreman, can run so many one-core tasks now; none if it has left.
     Slots {
         /// The worker or foreman.
@@ -215,6 +217,7 @@ impl LogEntry {
                 let tasks = tasks.filter_map(|outcome| TaskWithOutcome::new(state, outcome));
                 LogEvent::Ended(tasks.collect())
             }
+            MasterEvent::Overlapped(task) => LogEvent::Overlapped(*task),
             MasterEvent::Retried(tasks) => LogEvent::Retried(tasks.clone()),
             MasterEvent::Opened(_)
             | MasterEvent::NewIncarnation(_)

@@ -10,8 +10,7 @@ use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
 use muster_proto::submit::{RowRun, SubmitKey};
 use muster_proto::task::{Checkpoint, InputFile, InputKind, MadeInput, TaskBody};
-use muster_proto::wire::SubmitRecord;
-use muster_proto::wire::{DrainWindow, KnownState};
+use muster_proto::wire::{DrainWindow, KnownState, SubmitRecord};
 use muster_proto::{Epoch, Incarnation, RelPath, Role, Span, TaskId, TemplateId};
 use muster_testkit::golden::assert_records;
 use muster_testkit::samples::ran_with_measurements;
@@ -85,21 +84,21 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         )),
         MasterEvent::DataSite(..) => Some(reserved()),
         MasterEvent::Reserved(..) => Some(MasterEvent::Unreserved(vec![TaskId(300)])),
-        MasterEvent::Unreserved(_) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::Unreserved(_) => Some(MasterEvent::Overlapped(TaskId(2))),
+        MasterEvent::Overlapped(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
         master: MASTER,
         epoch: Epoch(3),
     });
-    NAMES
-        .into_iter()
-        .zip(std::iter::successors(Some(opened), next))
-        .collect()
+    let records = Vec::from_iter(std::iter::successors(Some(opened), next));
+    assert_eq!(records.len(), NAMES.len());
+    NAMES.into_iter().zip(records).collect()
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 54] = [
+const NAMES: [&str; 57] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -134,6 +133,7 @@ const NAMES: [&str; 54] = [
     "33-data-site.1",
     "34-reserved.1",
     "35-unreserved.1",
+    "36-overlapped.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",
@@ -154,6 +154,8 @@ const NAMES: [&str; 54] = [
     "11-restored-readers.9",
     "11-restored-recomputed.9",
     "11-restored-keys.9",
+    "11-restored-key-directories.9",
+    "11-restored-overlapped.9",
 ];
 
 fn saved_submit() -> SavedSubmit {
@@ -208,19 +210,22 @@ fn counters() -> StatePart {
     })
 }
 
-fn next_part(part: &StatePart) -> Option<StatePart> {
-    let template = Arc::new(template(3));
-    let task = OpenTask {
-        template: TemplateId(1),
-        body: TaskBody::default(),
-    };
-    let session = Session {
+fn session() -> Session {
+    Session {
         sequence: 2,
         first: TaskId(10),
         count: 2,
         template: TemplateId(1),
         last_used: 300,
+    }
+}
+
+fn next_part(part: &StatePart) -> Option<StatePart> {
+    let task = OpenTask {
+        template: TemplateId(1),
+        body: TaskBody::default(),
     };
+
     let output = SiteOutput {
         holder: peer(Role::Foreman, "f1"),
         bytes: 1_000,
@@ -232,7 +237,7 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
     };
     let outputs = ran(Ok(()), &[7]).outputs.clone();
     Some(match part {
-        StatePart::Counters(_) => StatePart::Templates(vec![(TemplateId(1), template)]),
+        StatePart::Counters(_) => StatePart::Templates(vec![(TemplateId(1), template(3).into())]),
         StatePart::Templates(_) => StatePart::Open(vec![(TaskId(300), task)]),
         StatePart::Open(_) => StatePart::Undelivered(vec![Outcome {
             task: TaskId(4),
@@ -244,12 +249,14 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
         }]),
         StatePart::Undelivered(_) => StatePart::Failed(vec![(TaskId(3), task)]),
         StatePart::Failed(_) => StatePart::Retried(vec![(TaskId(2), TaskId(300))]),
-        StatePart::Retried(_) => StatePart::Sessions(vec![(5, session)]),
+        StatePart::Retried(_) => StatePart::Sessions(vec![(5, session())]),
         StatePart::Sessions(_) => StatePart::SiteOutputs(vec![(digest(7), output)]),
         StatePart::SiteOutputs(_) => {
             StatePart::SurplusCopies(vec![(peer(Role::Foreman, "f2"), digest(7))])
         }
-        StatePart::SurplusCopies(_) => StatePart::Makers(template, vec![(TaskId(1), made)]),
+        StatePart::SurplusCopies(_) => {
+            StatePart::Makers(template(3).into(), vec![(TaskId(1), made)])
+        }
         StatePart::Makers(..) => StatePart::Recomputing(vec![(TaskId(299), vec![digest(8)])]),
         StatePart::Recomputing(_) => StatePart::Unsuccessful(vec![TaskId(2), TaskId(300)]),
         StatePart::Unsuccessful(_) => StatePart::Identity(
@@ -277,7 +284,8 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
         ),
         StatePart::Recomputed(..) => keys(),
         StatePart::Keys(_) => StatePart::KeyDirectories(vec![(TaskId(300), 77)]),
-        StatePart::KeyDirectories(_) => return None,
+        StatePart::KeyDirectories(_) => StatePart::Overlapped(TaskId(2)),
+        StatePart::Overlapped(_) => return None,
     })
 }
 

@@ -349,6 +349,7 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
             sites: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            is_stalled: false,
             reserve: None,
         },
     );

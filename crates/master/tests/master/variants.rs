@@ -35,6 +35,7 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             protection: Vec::new(),
             counted: Vec::new(),
             is_disk_full: false,
+            is_stalled: false,
             reserve: None,
         },
     );

@@ -107,6 +107,7 @@ impl Player {
                 | Event::PoolChanged { .. }
                 | Event::TasksRetried { .. }
                 | Event::LoadSampled(_)
+                | Event::AttemptsOverlapped { .. }
                 | Event::Other => None,
             };
             Some(format!("after {after}: {}", what?))

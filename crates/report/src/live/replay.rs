@@ -69,6 +69,7 @@ impl Replay {
             | Event::TasksRetried { .. }
             | Event::PoolChanged { .. }
             | Event::LoadSampled(_)
+            | Event::AttemptsOverlapped { .. }
             | Event::Other => {}
         }
     }

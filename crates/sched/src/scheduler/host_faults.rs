@@ -718,6 +718,7 @@ fn symptom_of_failure(failure: &Failure) -> Symptom {
         | Failure::OutputGone(..)
         | Failure::NoRoom(_)
         | Failure::DirectoryFull
+        | Failure::Overlapped
         | Failure::NotStored(..)
         | Failure::OutlastsJobs(_) => Symptom::Unrelated,
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_proto::limits::FOREMAN_GRACE;
 use muster_proto::outcome::Loss;
+use muster_proto::rng::Rng;
 use muster_proto::{Role, Span, Time};
 
 use crate::actor::{ActorId, Observer, SimulatedRun};
@@ -12,7 +13,6 @@ use crate::chaos_task::run_result;
 use crate::network::REDIAL_MAX;
 use crate::role_machine::RoleMachine;
 use crate::world::World;
-use muster_proto::rng::Rng;
 
 /// Picks faults at random and injects them.
 #[derive(Debug)]
@@ -76,7 +76,8 @@ impl FaultInjector {
             Some(FaultKind::CutLongRun) => self.cut_long_run(world),
             Some(FaultKind::FlappingLink) => self.plan_flapping(world),
             Some(FaultKind::LongAbsence) => self.part_site_and_master(world),
-            Some(FaultKind::Pause) => self.pause_process(world),
+            Some(FaultKind::Pause) => self.stall(world, World::pause_process),
+            Some(FaultKind::DiskStall) => self.stall(world, World::stall_disk),
             Some(FaultKind::StaleFrame) => world.replay_stale_frame(&mut self.rng),
             Some(FaultKind::CorruptContent) => self.corrupt_foreman_content(world),
             Some(FaultKind::LostSiteFiles) => lose_site_files(world),
@@ -297,12 +298,17 @@ impl FaultInjector {
         }
     }
 
-    fn pause_process<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
+    /// Stalls a whole node or its disk. Stalls overlap, and end at different times.
+    fn stall<O: Observer>(
+        &mut self,
+        world: &mut World<RoleMachine, O>,
+        begin: fn(&mut World<RoleMachine, O>, ActorId, Span),
+    ) {
         if let Some(victim) = self.pick_victim(world) {
             let (low, high) = *self
                 .rng
                 .pick(&[(20, 2_000), (2_000, 40_000), (40_000, 150_000)]);
-            world.pause_process(victim, Span::millis(self.rng.between(low, high)));
+            begin(world, victim, Span::millis(self.rng.between(low, high)));
         }
     }
 

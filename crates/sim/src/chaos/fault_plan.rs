@@ -8,7 +8,6 @@ use std::fmt;
 
 use muster_proto::Span;
 use muster_proto::limits::ELSEWHERE_BYTES_MIN;
-
 use muster_proto::rng::Rng;
 
 /// A kind of fault that is injected at one instant.
@@ -40,6 +39,8 @@ pub enum FaultKind {
     FullDisk,
     /// A worker starts again with the name of another one.
     SharedName,
+    /// A process's disk does not answer for a while.
+    DiskStall,
 }
 
 impl FaultKind {
@@ -65,6 +66,7 @@ impl FaultKind {
         FaultKind::FullDisk,
         FaultKind::SharedName,
         FaultKind::LongAbsence,
+        FaultKind::DiskStall,
     ];
 }
 

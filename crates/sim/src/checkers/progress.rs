@@ -52,7 +52,13 @@ impl ProgressChecker {
                 ..
             } if facts.actors.queue_of(from).is_some() => {
                 for attempt in self.master_sent(to, frame, queued_at) {
-                    if !failures.is_cancelled(attempt.key) && is_unchanged(facts, attempt) {
+                    if facts
+                        .book
+                        .get(attempt.key)
+                        .is_some_and(|task| task.description.template.in_place.is_none())
+                        && !failures.is_cancelled(attempt.key)
+                        && is_unchanged(facts, attempt)
+                    {
                         findings.add(
                             "progress",
                             format!("{attempt} is cancelled, and has run longest"),

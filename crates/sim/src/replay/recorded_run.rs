@@ -96,6 +96,7 @@ impl JournaledRun {
             | MasterEvent::SiteForgotten(_)
             | MasterEvent::Reserved(..)
             | MasterEvent::Unreserved(_)
+            | MasterEvent::Overlapped(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::Received(..)
             | MasterEvent::Checkpointed(..)
@@ -149,6 +150,7 @@ impl JournaledRun {
             | StatePart::Readers(_)
             | StatePart::Keys(_)
             | StatePart::KeyDirectories(_)
+            | StatePart::Overlapped(_)
             | StatePart::Recomputed(..)
             | StatePart::Submit(_) => {}
         }

@@ -13,6 +13,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn perform(&mut self, actor: ActorId, out: &mut Vec<Output<Vec<u8>, LocalEffect>>) {
         let mut has_written = false;
         for output in out.drain(..) {
+            self.check_stalled_output(actor, &output);
             match output {
                 Output::Record(record) => {
                     self.append_record(actor, record);

@@ -94,6 +94,8 @@ pub enum Mutant {
     PinSiteOutputs,
     /// A parent does not learn which tasks wait below a foreman, and recalls none of them.
     HideBacklog,
+    /// A process is not told that its disk has stalled.
+    IgnoreStall,
     /// A parent takes a missing program for a fault of the task.
     BlameForProgram,
 }

@@ -84,6 +84,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         host.is_paused = false;
         host.details.backlog.clear();
+        host.details.stall = Default::default();
         if let Some(processor) = &mut host.processor {
             processor.stop(now);
         }
@@ -235,6 +236,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         for actor in self.actors() {
             self.actors[actor.0].details.fault = None;
+            self.end_stall(actor);
             self.resume_process(actor);
             self.restart_process(actor);
         }

@@ -85,6 +85,9 @@ pub(super) enum ScheduledEvent {
         incarnation: u32,
         event: Box<muster_proto::machine::StoreEvent>,
     },
+    CheckDisk {
+        actor: ActorId,
+    },
     Restart {
         actor: ActorId,
     },

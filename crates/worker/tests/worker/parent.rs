@@ -44,6 +44,7 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             counted: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            is_stalled: false,
             search_paths: 0,
             reserve: None,
         })
@@ -194,6 +195,7 @@ fn only_the_parent_can_assign_and_cancel() {
             sites: Vec::new(),
             protection: Vec::new(),
             is_disk_full: false,
+            is_stalled: false,
             search_paths: 0,
             reserve: None,
         },

@@ -212,6 +212,11 @@ fn s2_charging_tasks_for_a_missing_program_is_caught() {
     caught_in(&sites, Mutant::BlameForProgram, 0..50, &["host_faults"]);
 }
 
+#[test]
+fn beginning_work_on_a_stalled_disk_is_caught() {
+    caught(Mutant::IgnoreStall, 40, &["stalls"]);
+}
+
 /// Runs seeds with `mutant` until the expected checker catches it; the same seed without the mutant passes.
 fn caught(mutant: Mutant, seeds_max: u64, by: &[&str]) {
     caught_in(&Profile::default(), mutant, 0..seeds_max, by);

@@ -1,0 +1,39 @@
+//! Handles the report that an in-place attempt went on after its claim had been taken over (W8).
+
+use muster_proto::outcome::{Failure, OutcomeKind};
+use muster_proto::wire::KnownState;
+use muster_proto::{AttemptId, Time};
+
+use super::Master;
+use crate::attempts::losses::outcome_without_site;
+use crate::{Effect, MasterEvent};
+
+impl Master {
+    /// Fails the task, or records that its accepted result may be corrupt. Reports may repeat.
+    pub(super) fn note_overlap(&mut self, now: Time, attempt: AttemptId, out: &mut Vec<Effect>) {
+        let (state, leases, task) = (
+            self.journal.state(),
+            &mut self.attempts.leases,
+            attempt.key.task,
+        );
+        if let Some((template, _)) = state.described(task) {
+            if template.in_place.is_some() && !state.is_dependent(task) {
+                let attempts = leases
+                    .tasks()
+                    .get(task)
+                    .map_or(0, |live| live.begun_attempts());
+                leases.cancel_attempt(state, task);
+                let kind = OutcomeKind::GivenUp(Failure::Overlapped);
+                self.give_up(now, Some(outcome_without_site(task, kind, attempts)), out);
+            }
+        } else if state.numbering.is_issued(task)
+            && matches!(
+                state.end_state(task),
+                KnownState::Done | KnownState::Forgotten
+            )
+            && !state.overlapped.contains(&task)
+        {
+            self.journal.record(MasterEvent::Overlapped(task), out);
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Checks that a master accepts only the latest attempt that it has leased at an in-place task (W8).
+//! A later attempt may already have overwritten the files of an earlier one.
+
+use std::collections::BTreeMap;
+
+use muster_master::MasterEvent;
+use muster_proto::machine::Record;
+use muster_proto::outcome::OutcomeKind;
+use muster_proto::wire::Frame;
+use muster_proto::{AttemptNo, TaskKey};
+
+use super::{Facts, Findings};
+use crate::actor::Observation;
+
+/// The latest attempt that the running masters have leased at each in-place task.
+#[derive(Debug, Default)]
+pub(super) struct InPlaceChecker(BTreeMap<TaskKey, AttemptNo>);
+
+impl InPlaceChecker {
+    pub fn observe(
+        &mut self,
+        facts: Facts<'_>,
+        observation: &Observation<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        match observation {
+            Observation::FrameSent {
+                from,
+                frame: Frame::Assign(assign),
+                ..
+            } => {
+                for task in &assign.tasks {
+                    if let Some(key) = facts.actors.task_key(*from, task.task)
+                        && facts
+                            .book
+                            .get(key)
+                            .is_some_and(|task| task.description.template.in_place.is_some())
+                    {
+                        self.0.insert(key, task.attempt_no);
+                    }
+                }
+            }
+            Observation::ProcessKilled { actor } => self
+                .0
+                .retain(|key, _| facts.actors.queue_of(*actor) != Some(key.master)),
+            Observation::RecordDurable { actor, record } if !self.0.is_empty() => {
+                let Some(master) = facts.actors.queue_of(*actor) else {
+                    return;
+                };
+                let Ok(MasterEvent::Accounted(outcomes)) = MasterEvent::decode(record) else {
+                    return;
+                };
+                for outcome in outcomes {
+                    let key = TaskKey {
+                        master,
+                        task: outcome.task,
+                    };
+                    if let (Some(latest), OutcomeKind::Ran { attempt_no, .. }) =
+                        (self.0.remove(&key), outcome.kind)
+                        && attempt_no < latest
+                    {
+                        findings.add(
+                            "in_place",
+                            format!(
+                                "{key} has the result of {attempt_no}, although {latest} was leased"
+                            ),
+                            vec![key],
+                        );
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Stalls the disk of a host. Its process keeps its links, but its syncs and downloads do not end.
+
+use muster_proto::limits::DISK_SILENCE_MAX;
+use muster_proto::machine::{Input, Output, StoreEvent};
+use muster_proto::space::DiskStalls;
+use muster_proto::wire::Frame;
+use muster_proto::{Role, Span, Time};
+
+use super::scheduled_event::ScheduledEvent;
+use super::{Mutant, World};
+use crate::actor::{ActorId, LocalEffect, Observer, RoleStateMachine};
+
+#[derive(Debug, Default)]
+pub(super) struct DiskStall {
+    /// The end of the stall, while there is one.
+    until: Option<Time>,
+    is_noticed: bool,
+    delayed: Vec<ScheduledEvent>,
+}
+
+impl<B: RoleStateMachine, O: Observer> World<B, O> {
+    /// Stalls a host's disk for `span`. Its driver notices that after a few seconds.
+    pub fn stall_disk(&mut self, actor: ActorId, span: Span) {
+        self.actors[actor.0].details.stall.until = Some(self.now + span);
+        for delay in [DISK_SILENCE_MAX, span] {
+            self.event_queue
+                .schedule(self.now + delay, ScheduledEvent::CheckDisk { actor });
+        }
+    }
+
+    pub(super) fn end_stall(&mut self, actor: ActorId) {
+        if let Some(until) = &mut self.actors[actor.0].details.stall.until {
+            *until = self.now;
+            self.event_queue
+                .schedule(self.now, ScheduledEvent::CheckDisk { actor });
+        }
+    }
+
+    /// Returns an event, unless it has to wait for a stalled disk.
+    pub(super) fn pass_disk(&mut self, event: ScheduledEvent) -> Option<ScheduledEvent> {
+        if let ScheduledEvent::FsyncDone { actor, .. }
+        | ScheduledEvent::FetchDone { actor, .. }
+        | ScheduledEvent::StoreAnswered { actor, .. } = event
+            && self.actors[actor.0].details.stall.until.is_some()
+        {
+            self.actors[actor.0].details.stall.delayed.push(event);
+            return None;
+        }
+        Some(event)
+    }
+
+    /// Ends a stall that is over, and tells the state machine of any change.
+    pub(super) fn check_disk(&mut self, actor: ActorId) {
+        let stall = &mut self.actors[actor.0].details.stall;
+        if stall.until.take_if(|until| *until <= self.now).is_some() {
+            for event in stall.delayed.drain(..) {
+                self.event_queue.schedule(self.now, event);
+            }
+        }
+        let holds_work = stall.until.is_some();
+        if std::mem::replace(&mut stall.is_noticed, holds_work) != holds_work
+            && !self.has_mutant(Mutant::IgnoreStall)
+        {
+            self.handle_input(
+                actor,
+                Input::Store(StoreEvent::Stalls(DiskStalls {
+                    disks: Vec::new(),
+                    holds_work,
+                })),
+            );
+        }
+    }
+
+    /// Checks that a master leases nothing, and a worker starts nothing, once it knows of its stall.
+    pub(super) fn check_stalled_output(
+        &mut self,
+        actor: ActorId,
+        output: &Output<Vec<u8>, LocalEffect>,
+    ) {
+        let host = &self.actors[actor.0];
+        let is_lease = host.role == Role::Master
+            && matches!(output, Output::Send { frame: Frame::Assign(assign), .. } if !assign.tasks.is_empty());
+        if (is_lease || matches!(output, Output::Local(LocalEffect::StartRun(_))))
+            && host.details.stall.is_noticed
+        {
+            self.report_violation(
+                "stalls",
+                format!("actor {} begins work on a stalled disk", actor.0),
+            );
+        }
+    }
+}
