@@ -134,7 +134,7 @@ impl Spread {
         credentials: &Arc<Credentials>,
         args: &MasterLocation,
     ) {
-        let ((sender, mut answers), mut tasks) = (mpsc::unbounded_channel(), Tasks::new());
+        let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
         for (name, texts) in targets {
             let (sender, credentials) = (sender.clone(), Arc::clone(credentials));
             tasks.spawn("tell", async move {
@@ -143,11 +143,14 @@ impl Spread {
                     if let Ok(Some(told)) =
                         timeout(TELL_TIMEOUT, tell(&credentials, *address)).await
                     {
-                        sender.send(Ok((told, *address))).ok();
+                        sender.send(Ok((told, *address))).await.ok();
                         return;
                     }
                 }
-                sender.send(Err((name, addresses.first().copied()))).ok();
+                sender
+                    .send(Err((name, addresses.first().copied())))
+                    .await
+                    .ok();
             });
         }
         drop(sender);

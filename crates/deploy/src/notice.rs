@@ -23,6 +23,11 @@ pub enum Notice {
         "muster: warning: the {name} limit is lower than in the shell that set up this service"
     )]
     LowerLimit { name: &'static str },
+    #[error(
+        "muster: warning: the limit on {option}, is {value} on this host, and will end a daemon that \
+         reaches it. Raise the limit and repeat this command, or use a host without it"
+    )]
+    FatalLimit { option: &'static str, value: u64 },
     #[error("muster: waiting for {event}")]
     Waiting { event: String },
     #[error("muster: warning: jobs with the earlier options are still in the batch queue")]

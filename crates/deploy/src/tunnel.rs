@@ -13,6 +13,7 @@
 mod entrance;
 pub(crate) mod far_end;
 pub(crate) mod keeper;
+mod known_daemons;
 mod legacy;
 mod mux;
 pub mod person;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_proto::Span;
 use muster_transport::clock::Clock;
+use muster_transport::runtime::limits::spawn_thread;
 
 use crate::notice::{Notice, notify};
 
@@ -19,7 +20,7 @@ impl Waiting {
     /// Starts the timer.
     pub fn for_event(event: &str) -> Waiting {
         let ((cancel, cancelled), event) = (mpsc::channel(), event.to_owned());
-        thread::spawn(move || {
+        spawn_thread(move || {
             if cancelled.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
                 notify(&Notice::Waiting { event });
             }

@@ -146,9 +146,7 @@ fn run(
     state: &QueueState,
     connected_sender: &mpsc::Sender<Result<(), QueueError>>,
 ) -> Result<(), QueueError> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = muster_transport::runtime::Runtime::new()?;
     runtime.block_on(async {
         let client =
             Client::connect_within(options.client.clone(), options.connect_timeout).await?;

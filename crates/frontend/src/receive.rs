@@ -9,6 +9,7 @@ pub mod download;
 pub mod failure_reports;
 pub mod notes;
 pub mod obstacles;
+pub mod overlaps;
 pub mod replacement;
 pub mod result_places;
 pub(crate) mod stream_contents;

@@ -34,19 +34,20 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use delivery::Delivery;
+use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::StatusReply;
+use submitter::Submitter;
 use tokio::sync::{mpsc, watch};
+use window::Window;
 
 use crate::describe::ensemble::Ensemble;
 use crate::receive::result_places::{ResultNotes, ResultPlaces};
 use crate::submit::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart};
 use crate::submit::task_rows::TaskRows;
 use crate::{Client, MasterUse, OutcomeWatch, TaskRange, WatchedOutcomes};
-use delivery::Delivery;
-use submitter::Submitter;
-use window::Window;
 
 pub use events::{DeliveredTask, RunEvent, RunObserver};
 pub use kept_tasks::KeptTasks;
@@ -358,6 +359,11 @@ impl<'a> Run<'a> {
         self.submitter
             .zip(exit)
             .map_or(Ok(()), |(submitter, exit)| submitter.end(exit))
+    }
+
+    /// Returns whether the result of a task has arrived.
+    pub fn has_received(&self, task: TaskId) -> bool {
+        self.delivery.received.contains(task)
     }
 
     fn ensemble(&self) -> Option<&Arc<Ensemble>> {

@@ -6,6 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_proto::{Span, Time};
 use muster_transport::clock::Clock;
+use muster_transport::runtime::log_queue::LogWriter;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Writes log lines to standard error.
@@ -57,13 +58,13 @@ impl Write for LineWriter<'_> {
         let now = self.0.clock.now();
         let text = String::from_utf8_lossy(line);
         if let Some(text) = self.0.lines().filter(now, &text) {
-            io::stderr().lock().write_all(text.as_bytes())?;
+            LogWriter.write_all(text.as_bytes())?;
         }
         Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        LogWriter.flush()
     }
 }
 

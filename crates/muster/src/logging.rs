@@ -1,8 +1,8 @@
 //! Sets up logging to standard error, as text or JSON lines.
 
 use std::env;
-use std::io;
 
+use muster_transport::runtime::log_queue::LogWriter;
 use tracing_subscriber::EnvFilter;
 
 use crate::log_repeats::RepeatFilter;
@@ -35,7 +35,7 @@ pub fn init(format: LogFormat) {
     // Fails only if logging is already set up.
     let _initialized = match format {
         LogFormat::Command => builder
-            .with_writer(io::stderr)
+            .with_writer(|| LogWriter)
             .without_time()
             .with_target(false)
             .try_init(),

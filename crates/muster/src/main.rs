@@ -308,10 +308,16 @@ fn main() -> process::ExitCode {
             error.exit_code()
         })
     });
+    // Simulations allocate on all cores.
+    if !matches!(muster.command, Command::Sim(_)) {
+        muster_transport::memory::limit_arenas();
+    }
     logging::init(muster.command.log_format());
     muster_deploy::notice::set_listener(output::print_notice);
     muster_deploy::tunnel::use_port_forward();
-    let exit = muster.command.run().unwrap_or_else(|error| {
+    let ended = muster.command.run();
+    muster_transport::runtime::log_queue::flush();
+    let exit = ended.unwrap_or_else(|error| {
         output::print_error(&*error);
         error.exit_code()
     });

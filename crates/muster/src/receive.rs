@@ -13,6 +13,7 @@ use std::time::Duration;
 use muster_frontend::Client;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::obstacles::{watch_blocked, watch_pools};
+use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::last_submit::LastWait;
 use muster_frontend::records::submitted_tasks::SubmitHistory;
@@ -24,6 +25,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_note};
 use crate::runtime::Interrupt;
+
 pub use selection::{People, WaitSelection, note_results_of_others};
 
 /// A run at a running master, with its printer.
@@ -114,10 +116,17 @@ impl<'a> Waiter<'a> {
         let complete = async {
             let selection = selection.await?;
             let name = |task| selection.watched.contains(task).then(|| task.to_string());
-            tokio::select! {
+            let exit = tokio::select! {
                 exit = complete(&selection, &mut self) => exit,
                 never = watch_blocked(client, &|| true, &name, print_note) => match never {},
+            }?;
+            let is_selected =
+                |task| selection.awaited.contains(task) || self.run.has_received(task);
+            if selection.all_of.is_some() {
+                // Results that an earlier command has fetched do not decide this command's exit status.
+                report_overlaps(client, exit, |task| !is_selected(task), print_note).await;
             }
+            Ok(report_overlaps(client, exit, is_selected, print_note).await)
         };
         let exit = tokio::select! {
             received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),

@@ -24,16 +24,16 @@ mod store_dir;
 mod task_log;
 mod worker;
 
-use std::fs;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{fs, io};
 
 use muster_proto::Role;
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::machine::{InvalidRecord, Relation};
 use muster_store::{ContentError, ContentStore, HostShare, JournalError, LockError};
+use muster_transport::runtime::{Runtime, limits, log_queue, spawn_long};
 
 use crate::driver::{Acceptor, DriverError};
 
@@ -141,7 +141,7 @@ pub enum DaemonError {
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
     /// The system does not provide a resource that the daemon needs.
-    #[error("cannot start: {0}")]
+    #[error("cannot start: {}", limits::describe(.0))]
     System(#[source] io::Error),
     /// The event loop ended.
     #[error(transparent)]
@@ -292,6 +292,8 @@ fn report_ready(
     credentials: &Credentials,
     listener: Option<&Listener>,
 ) -> Result<PortFile, DaemonError> {
+    // A command that waits for the daemon shows the warnings of its start.
+    log_queue::flush();
     let Some(listener) = listener else {
         service_dir::announce("");
         return Ok(PortFile(None));
@@ -305,15 +307,27 @@ fn report_ready(
 }
 
 /// Creates the single-threaded runtime of a daemon, which uses the calling thread.
-fn runtime() -> Result<tokio::runtime::Runtime, DaemonError> {
+///
+/// # Errors
+/// Fails if the process has no free descriptors.
+pub fn runtime() -> Result<Runtime, DaemonError> {
     muster_transport::memory::return_large_buffers();
+    log_queue::start();
+    preload_executable();
     embedded_runtime()
 }
 
 /// Creates the same within a user's program, whose allocator keeps its settings.
-fn embedded_runtime() -> Result<tokio::runtime::Runtime, DaemonError> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(DaemonError::System)
+fn embedded_runtime() -> Result<Runtime, DaemonError> {
+    Runtime::for_daemon().map_err(DaemonError::System)
+}
+
+/// Reads an executable on a file server into the page cache. Otherwise the event loop would wait for
+/// that server whenever it runs a function for the first time.
+fn preload_executable() {
+    if let Ok(mut file) = fs::File::open("/proc/self/exe")
+        && muster_store::FileSystem::of(&file).is_ok_and(|disk| disk.is_remote())
+    {
+        spawn_long("preload", move || io::copy(&mut file, &mut io::sink()));
+    }
 }

@@ -46,6 +46,7 @@ pub(crate) mod pending_effects;
 mod pushed_files;
 mod reconnect;
 mod shutdown_signals;
+mod stall_watch;
 mod status;
 mod store_tasks;
 mod submit_guard;
@@ -54,8 +55,8 @@ pub mod waiting_workers;
 pub use address_book::{AddressBook, ExpectedSites};
 pub use journal_writer::{JournalBackend, JournalLost};
 pub use mirror_feed::{MirrorFeed, SuccessorNotice};
-pub(crate) use shutdown_signals::ENDING_SIGNALS;
 pub use shutdown_signals::listen_for_shutdown;
+pub(crate) use shutdown_signals::{ENDING_SIGNALS, exit_after, listen_for_prompt_shutdown};
 pub use store_tasks::CLEAN_REQUEST_FILE;
 
 /// The environment in which a driver runs a state machine.
@@ -270,6 +271,11 @@ pub trait LocalEffects<C> {
 
     /// Starts the effects that have waited for the journal's records up to `lsn`. Is called after each turn.
     fn release(&mut self, _lsn: Lsn) {}
+
+    /// Returns whether so many log entries wait for the disk that no more tasks should start.
+    fn is_behind(&self) -> bool {
+        false
+    }
 }
 
 impl LocalEffects<Never> for () {
@@ -282,7 +288,7 @@ impl LocalEffects<Never> for () {
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
     /// The system provides no thread for the journal.
-    #[error("cannot start the journal's thread")]
+    #[error("cannot start the journal's thread: {}", muster_transport::runtime::limits::describe(.0))]
     Thread(#[source] io::Error),
     /// Another worker of this name is connected to the parent.
     #[error("another worker of this name is connected to the parent")]

@@ -6,19 +6,18 @@ mod features;
 mod gpu_features;
 mod node_disk;
 
-use std::env;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc;
-use std::thread;
 use std::time::Duration;
+use std::{env, fs};
 
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use muster_proto::Span;
 use muster_proto::text::quantity::parse_span;
 use muster_transport::clock::wall_ms;
+use muster_transport::runtime::limits::spawn_thread;
 use rustix::process::{Resource, getrlimit};
 
 pub use batch_program::{SLURM_COMMANDS, real_program};
@@ -44,7 +43,7 @@ pub fn job_time_left() -> Option<Span> {
     }
     let job = variable("SLURM_JOB_ID")?;
     let (sender, answer) = mpsc::channel();
-    thread::spawn(move || {
+    spawn_thread(move || {
         let mut command = Command::new(real_program("squeue", None).ok()?);
         command.args(["--noheader", "--format=%L", "--jobs", &job]);
         // If it took too long, nothing waits for this.

@@ -3,7 +3,7 @@
 use std::io;
 
 use muster_proto::diagnostic::Diagnostic;
-use tokio::runtime::{Builder, Runtime};
+use muster_transport::runtime::{Runtime, limits};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Creates a runtime on the calling thread.
@@ -11,8 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// # Errors
 /// Fails if the operating system refuses the request.
 pub fn runtime() -> Result<Runtime, SystemError> {
-    let mut builder = Builder::new_current_thread();
-    builder.enable_all().build().map_err(SystemError)
+    Runtime::new().map_err(SystemError)
 }
 
 /// Receives SIGINT and SIGTERM. SIGHUP keeps its default action, so that `nohup` works.
@@ -45,7 +44,7 @@ impl Interrupt {
 
 /// The operating system could not provide threads, signal handlers or sockets.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot start: {0}")]
+#[error("cannot start: {}", limits::describe(.0))]
 pub struct SystemError(#[source] pub io::Error);
 
 impl Diagnostic for SystemError {

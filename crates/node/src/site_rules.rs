@@ -6,9 +6,8 @@ mod watch;
 mod weight;
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use jiff::ZonedDateTime;
 use muster_proto::Span;
@@ -20,7 +19,8 @@ use serde::Deserialize;
 use crate::catalog::NamePattern;
 use crate::daemon::{ForemanRules, ProjectRules, SiteRules, SiteState};
 use crate::host::local_now;
-pub use watch::follow_rules;
+
+pub use watch::RulesWatch;
 pub use weight::{BadWeight, Weight};
 
 /// A site's rules as written in the rules file.

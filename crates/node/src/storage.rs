@@ -20,6 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::{fmt, io};
 
+use directory::Directory;
+use ledger::Ledger;
 use muster_foreman::WriteRequest;
 use muster_proto::task::{DataPlace, FileRef};
 use muster_proto::wire::{
@@ -28,10 +30,10 @@ use muster_proto::wire::{
 use muster_proto::{Digest, RelPath};
 use muster_store::ContentStore;
 use muster_store::content::FileUse;
+use muster_transport::runtime::ThreadPool;
+use muster_transport::runtime::stalls::Disk;
 use serde::{Deserialize, Serialize};
 
-use directory::Directory;
-use ledger::Ledger;
 pub use rclone::{Remote, rclone_configuration};
 
 /// A directory or object store that a foreman offers under a name.
@@ -64,6 +66,9 @@ pub(crate) struct SiteStorage {
 struct OpenOffer {
     backend: Box<dyn Backend>,
     is_writable: bool,
+    /// Each offer has its own threads, because it may be on a file system of its own.
+    threads: ThreadPool,
+    disk: Option<Disk>,
 }
 
 /// A kind of storage. Paths are relative to it.
@@ -157,6 +162,10 @@ struct NewFile<'a> {
     replaces: Option<&'a ExistingFile>,
 }
 
+/// Files of one offer that are read or written at once. Requests to a bucket mostly wait.
+const DIRECTORY_THREADS: usize = 4;
+const BUCKET_THREADS: usize = 8;
+
 impl SiteStorage {
     /// Creates a site's storage. `writer` distinguishes this foreman from other foremen that offer
     /// the same directories.
@@ -168,6 +177,10 @@ impl SiteStorage {
     ) -> SiteStorage {
         archive::remove_leftovers(store);
         let open = |(name, offer): (&String, &DataOffer)| {
+            let disk = match &offer.location {
+                DataLocation::Directory(root) => Some(Disk::of(root)),
+                DataLocation::Remote(_) => None,
+            };
             let backend: Box<dyn Backend> = match offer.location.clone() {
                 DataLocation::Directory(root) => Box::new(Directory {
                     root,
@@ -180,6 +193,15 @@ impl SiteStorage {
                 OpenOffer {
                     backend,
                     is_writable: offer.is_writable,
+                    threads: ThreadPool::new(
+                        "site data",
+                        if disk.is_some() {
+                            DIRECTORY_THREADS
+                        } else {
+                            BUCKET_THREADS
+                        },
+                    ),
+                    disk,
                 },
             )
         };
@@ -193,6 +215,24 @@ impl SiteStorage {
     /// Whether the site offers the storage that a path begins with.
     pub fn offers(&self, path: &RelPath) -> bool {
         self.locate(path).is_some()
+    }
+
+    /// Runs a read or write of `path` on the threads of its offer. Returns `None` if `work` panics.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        path: &RelPath,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        // A path outside all offers is refused without a call on a file.
+        let Some((offer, _)) = self.locate(path) else {
+            return Some(work());
+        };
+        let disk = offer.disk.clone();
+        let probed = move || {
+            disk.iter().for_each(Disk::probe);
+            work()
+        };
+        offer.threads.run(probed).await.ok()
     }
 
     /// Copies a file into the store, unless it differs from the `expected` one.

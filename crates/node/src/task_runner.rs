@@ -19,18 +19,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
+use free_numbers::FreeNumbers;
+use muster_executor::{ForkServer, SharedSpec, ToSupervisor};
 use muster_proto::Resources;
 use muster_proto::task::Template;
 use muster_proto::wire::{OutputChunk, OutputUnavailable};
+use muster_transport::runtime::ThreadPool;
+use muster_transport::tasks::Tasks;
 use muster_worker::{OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun};
 use tokio::sync::mpsc;
 
 use crate::driver::LocalEffects;
-use muster_executor::{ForkServer, SharedSpec, ToSupervisor};
-use muster_transfer::store_handle::blocking;
-use muster_transport::tasks::Tasks;
 
-use free_numbers::FreeNumbers;
 pub use gpus::Gpus;
 pub(crate) use left_results::RESULTS_DIR;
 pub use left_results::read_left_results;
@@ -54,6 +54,8 @@ pub struct TaskRunner {
     protection: Option<TaskProtection>,
     overlay: OverlayRule,
     gpus: Gpus,
+    /// Starts supervisors and reads live output, both of which wait for the worker's disk.
+    threads: ThreadPool,
     /// The CPUs not assigned to an attempt. Always empty if attempts are not pinned.
     processors: FreeNumbers,
     /// What the runs of recent templates have in common.
@@ -107,6 +109,7 @@ impl TaskRunner {
             base_env,
             protection: None,
             overlay: OverlayRule::NEVER,
+            threads: ThreadPool::new("slots", 2),
             gpus,
             processors: FreeNumbers::new(processors),
             shared: VecDeque::new(),
@@ -173,20 +176,21 @@ impl TaskRunner {
     fn read_live_output(&mut self, look: Box<OutputRead>) {
         let slot = self.busy.get(&look.run).copied();
         let (fork_server, seen) = (Arc::clone(&self.fork_server), self.ended.clone());
+        let threads = self.threads.clone();
         self.tasks.spawn("look", async move {
             let OutputRead { source, from, .. } = (*look).clone();
             let attempt_no = look.attempt.attempt_no;
-            let read = blocking(move || match slot {
+            let read = threads.run(move || match slot {
                 Some(slot) => fork_server.read_live_output(slot, &source, from),
                 None => Err(io::ErrorKind::NotFound.into()),
             });
             let output = match read.await {
-                Ok((at, bytes)) => Ok(OutputChunk {
+                Ok(Ok((at, bytes))) => Ok(OutputChunk {
                     attempt_no,
                     at,
                     bytes,
                 }),
-                Err(_) => Err(OutputUnavailable::NoFile),
+                Ok(Err(_)) | Err(_) => Err(OutputUnavailable::NoFile),
             };
             // If the worker has stopped, the output is not needed.
             seen.send(RunnerEvent::OutputRead(look, output)).await.ok();
@@ -241,6 +245,7 @@ impl TaskRunner {
             ended: self.ended.clone(),
             shares_signals: self.base_env.belongs_to_site(),
             overlay: self.overlay,
+            threads: self.threads.clone(),
             confinements: overlay::KnownConfinements::default(),
         };
         self.tasks.spawn("slot", slot.serve());

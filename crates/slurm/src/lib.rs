@@ -37,6 +37,7 @@ use std::path::Path;
 use anyhow::{Result, bail};
 use clap::Parser;
 use clap::error::{ContextKind, ErrorKind};
+
 pub use muster_node::host::SLURM_COMMANDS as NAMES;
 use muster_proto::text::escape::escape_lines;
 pub use sbatch::read_directives;
@@ -66,9 +67,7 @@ fn dispatch(name: &str, words: &[String]) -> Result<u8> {
     {
         return table::print(&format!("slurm {SLURM_VERSION}\n"));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
+    let runtime = muster_transport::runtime::Runtime::new()?;
     runtime.block_on(async {
         match name {
             "sbatch" => sbatch::sbatch(words).await,

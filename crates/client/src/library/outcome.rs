@@ -4,11 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fmt, io};
 
-use super::{Error, TaskNumber};
 use muster_frontend::StreamContents;
 use muster_frontend::queue::{EndedTask, StoredOutput, TaskError};
 use muster_proto::outcome::Failure;
 use muster_proto::wire::JobEndCause;
+
+use super::{Error, TaskNumber};
 
 /// The outcome of one task. It is `Ok` only if the program exited with code 0 and all its outputs
 /// are in place. A task that failed is [`Error::Task`].
@@ -183,7 +184,9 @@ impl TaskFailure {
                 | Failure::NotStored(..) => FailureKind::OutputMissing,
                 Failure::Dependency(_) => FailureKind::Dependency,
                 Failure::Cancelled => FailureKind::Cancelled,
-                Failure::TooMuchOutput | Failure::LostTooOften => FailureKind::Other,
+                Failure::TooMuchOutput | Failure::LostTooOften | Failure::Overlapped => {
+                    FailureKind::Other
+                }
             },
             TaskError::InputUnreadable(_) => FailureKind::Input,
             TaskError::PredecessorNotSubmitted(_) => FailureKind::Dependency,

@@ -238,6 +238,7 @@ fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec
 }
 
 fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
+    crate::services::environment::warn_of_fatal_limits();
     let (manager, project, catalog) = (Manager::lasting(), &wanted.project, Daemon::catalog()?);
     let mut steps = Vec::new();
     if wanted.has_replica || catalog.installed.is_some() {

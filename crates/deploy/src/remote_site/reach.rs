@@ -5,10 +5,11 @@
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use muster_node::catalog::addresses::{advertised_addresses, any_address};
+use muster_transport::runtime::limits::spawn_thread;
 use serde::{Deserialize, Serialize};
 
 /// A port at which a site waits for the test.
@@ -40,7 +41,7 @@ impl Responder {
         udp.set_nonblocking(true)?;
         let (local, number) = (udp.local_addr()?, super::random().to_le_bytes());
         let (stop, stopped) = mpsc::channel();
-        let thread = thread::spawn(move || {
+        let thread = spawn_thread(move || {
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // Errors are ignored, because usually no request is pending.
                 tcp.accept()
@@ -74,7 +75,7 @@ impl Listening {
         for address in self.addresses.iter().filter_map(|text| text.parse().ok()) {
             for ask in [ask_by_tcp, ask_by_udp] {
                 let sender = sender.clone();
-                thread::spawn(move || sender.send(ask(address).ok()));
+                spawn_thread(move || sender.send(ask(address).ok()));
             }
         }
         drop(sender);

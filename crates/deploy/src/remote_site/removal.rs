@@ -286,8 +286,8 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
     Ok(steps)
 }
 
-/// A foreman reads its stop order every second.
-const INTERVAL: Duration = Duration::from_millis(1_500);
+/// A foreman reads its stop order every two seconds.
+const INTERVAL: Duration = Duration::from_millis(2_500);
 const MESSAGE_INTERVAL: Span = Span::secs(30);
 /// The time in which a foreman that has just started reaches its masters.
 const BLOCKED_MAX: Span = Span::secs(20);

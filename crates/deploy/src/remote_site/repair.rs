@@ -1,7 +1,6 @@
 //! Starts the services of sites again, for `muster up` and for tunnels that reconnect.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::thread;
 use std::time::Duration;
 
 use muster_frontend::connect::find_master::MasterLocation;
@@ -14,6 +13,7 @@ use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
 use muster_transport::clock::Clock;
+use muster_transport::runtime::limits::spawn_thread;
 
 use super::protocol::{CurrentAddresses, Repaired, Request};
 use super::session::Session;
@@ -49,7 +49,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
             sender.clone(),
         );
         results.insert(site.clone(), Err("ssh does not answer".to_owned()));
-        thread::spawn(move || {
+        spawn_thread(move || {
             let result = repair(&site, record, addresses).map_err(|error| error.to_string());
             sender.send((site, result)).ok();
         });

@@ -57,6 +57,25 @@ impl ProcessSettings {
     }
 }
 
+/// Warns of this shell's limits that a service inherits, and that will end it sooner or later.
+pub fn warn_of_fatal_limits() {
+    for (resource, option, unit, needed) in FATAL_LIMITS {
+        if let Some(value) = getrlimit(resource).current.filter(|value| *value < needed) {
+            notify(&Notice::FatalLimit {
+                option,
+                value: value / unit,
+            });
+        }
+    }
+}
+
+/// Each limit with its `ulimit` option, the unit of that option, and the value that a daemon needs.
+const FATAL_LIMITS: [(Resource, &str, u64, u64); 3] = [
+    (Resource::Cpu, "CPU time, `ulimit -t`", 1, u64::MAX),
+    (Resource::As, "address space, `ulimit -v`", 1_024, 1 << 30),
+    (Resource::Fsize, "file size, `ulimit -f`", 1_024, 1 << 30),
+];
+
 /// Returns all variables of this process that are valid UTF-8.
 pub fn all_variables() -> Variables {
     env::vars_os()

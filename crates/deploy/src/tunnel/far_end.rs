@@ -12,6 +12,7 @@ use std::{io, thread};
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::route;
+use muster_transport::runtime::limits::spawn_thread;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -54,7 +55,7 @@ pub fn run_at_site(keys: &Path, repair: impl FnOnce() + Send) -> io::Result<()> 
 pub fn run_relay() -> io::Result<()> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let probe_port = listener.local_addr()?.port();
-    thread::spawn(move || drop(listener.accept()));
+    spawn_thread(move || drop(listener.accept()));
     let (pipes, _) = greet(probe_port)?;
     runtime()
         .map_err(io::Error::other)?

@@ -14,15 +14,15 @@ use clap::{Args, ValueEnum};
 use muster_frontend::FileError;
 use muster_frontend::connect::find_master::MasterLocation;
 use muster_node::daemon::service_dir;
-use muster_node::runtime::runtime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
 use serde::{Deserialize, Serialize};
 
 use super::entrance::Entrance;
 use super::far_end::Start;
+use super::known_daemons::Source;
 use super::mux::Pipes;
-use super::resolver::{Resolver, Source};
+use super::resolver::Resolver;
 use super::{PERSON_PREFIX, SITE_PREFIX, legacy, person};
 use crate::private_file;
 use crate::remote_site::protocol::{self, Hello};
@@ -160,7 +160,7 @@ impl Keeper<'_> {
         self.state.save(&self.service)?;
         self.ssh.variables = definition::open(self.service.name(), None)?.login_variables();
         let messages = self.service.log().with_file_name("ssh-messages");
-        let ended = runtime()?.block_on(self.run_session(&messages));
+        let ended = muster_node::daemon::runtime()?.block_on(self.run_session(&messages));
         let was_open = std::mem::take(&mut self.state.is_open);
         self.state.cancel_forward(&self.ssh);
         let messages =
@@ -215,7 +215,7 @@ impl Keeper<'_> {
         if let Some(proxy) = proxy {
             let resolver = self.site_resolver();
             self.mark_open()?;
-            let ended = muster_transport::tasks::spawn_blocking(move || {
+            let ended = muster_transport::runtime::spawn_blocking(move || {
                 io::copy(&mut input, &mut io::sink())
             });
             tokio::select! {

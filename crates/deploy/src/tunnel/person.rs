@@ -22,8 +22,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::entrance::Entrance;
 use super::keeper::TunnelState;
+use super::known_daemons::Source;
 use super::mux::{Opener, Pipes, splice};
-use super::resolver::{Resolver, Source};
+use super::resolver::Resolver;
 use crate::remote_site::ssh::Ssh;
 use crate::remote_site::{SiteError, install};
 use crate::services::Manager;

@@ -7,49 +7,36 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_frontend::connect::find_master::{MasterLocation, find_on_this_host, projects_here};
-use muster_frontend::connect::joined;
-use muster_frontend::user_credentials;
 use muster_node::catalog::CatalogClient;
-use muster_node::catalog::addresses::{near_address, resolve};
+use muster_node::catalog::addresses::resolve;
 use muster_node::catalog::watch::{KnownItems, watch_items};
 use muster_proto::catalog::{KeyKind, Value};
 use muster_proto::{Peer, Role, Span, Time};
 use muster_transport::certificates::peer_at;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
-use muster_transport::keys::KnownReplicas;
 use muster_transport::route;
 use muster_transport::route::{Destination, RouteReply, RouteRequest};
+use muster_transport::runtime::spawn_blocking;
 use muster_transport::tasks::Tasks;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::known_daemons::{KnownDaemons, Source, with_loopback};
 use super::mux::splice;
-use crate::cluster::catalog_addresses::replicas_of;
-use crate::cluster::daemon::Daemon;
 
 pub struct Resolver {
-    source: Source,
+    source: Arc<Source>,
+    known: watch::Sender<Arc<KnownDaemons>>,
+    /// Is held while the files are read.
+    reading: Arc<tokio::sync::Mutex<()>>,
     clock: Clock,
     state: Mutex<ResolverState>,
-}
-
-/// Where a resolver runs.
-pub enum Source {
-    /// On the first host, for a site. `addresses` are the values of `site add --address`.
-    FirstHost {
-        location: MasterLocation,
-        addresses: Vec<String>,
-    },
-    /// On the computer of a person with this key directory. Addresses are relative to the relay.
-    Person(PathBuf),
 }
 
 #[derive(Default)]
@@ -72,7 +59,9 @@ struct CatalogWatch {
 impl Resolver {
     pub fn new(source: Source) -> Arc<Resolver> {
         Arc::new(Resolver {
-            source,
+            source: Arc::new(source),
+            known: watch::Sender::default(),
+            reading: Arc::default(),
             clock: Clock::start(),
             state: Mutex::default(),
         })
@@ -102,10 +91,11 @@ impl Resolver {
     }
 
     async fn connect(&self, destination: &Destination) -> Option<TcpStream> {
-        if let (Source::Person(keys), Destination::Invited(index)) = (&self.source, destination) {
+        self.read_files().await;
+        if let Destination::Invited(index) = destination {
             // There are no keys yet to identify a daemon with.
-            let invitation = route::read_settings(keys)?.login?.invitation;
-            let addresses = Self::with_loopback(vec![invitation.get(*index)?.clone()]);
+
+            let addresses = with_loopback(vec![self.known().invitation.get(*index)?.clone()]);
             for address in self.in_order(&addresses).await {
                 if let Some(socket) = self.open(address).await {
                     return Some(socket);
@@ -116,8 +106,8 @@ impl Resolver {
         self.watch_catalog().await;
         let mut sources = [
             self.registered(destination),
-            self.local(destination),
-            self.given(destination),
+            self.known().local(destination),
+            self.known().given(destination),
         ];
         if matches!(destination, Destination::Catalog | Destination::Authority) {
             // The first host has the federation's key, and its replica is the nearest.
@@ -141,14 +131,15 @@ impl Resolver {
     /// Connects to the daemon that a site of release 0.5 knows by this address. An unknown address is
     /// taken for an earlier address of this host.
     pub async fn connect_by_address(&self, wanted: SocketAddr) -> Option<TcpStream> {
+        self.read_files().await;
         self.watch_catalog().await;
         let (any, mut address) = (&Destination::Authority, None);
-        for text in [self.registered(any), self.given(any)].concat() {
+        for text in [self.registered(any), self.known().given(any)].concat() {
             if resolve(&[text]).await.contains(&wanted) {
                 address = Some(wanted);
             }
         }
-        let local = resolve(&self.local(any))
+        let local = resolve(&self.known().local(any))
             .await
             .into_iter()
             .find(|local| local.port() == wanted.port());
@@ -158,6 +149,7 @@ impl Resolver {
     }
 
     async fn projects(&self) -> Vec<String> {
+        self.read_files().await;
         self.watch_catalog().await;
         let mut names = BTreeSet::new();
         if let Some(catalog) = &self.state().catalog {
@@ -170,9 +162,9 @@ impl Resolver {
                     .map(|(name, _)| name.clone()),
             );
         }
-        let mut addresses = self.local(&Destination::Authority);
+        let mut addresses = self.known().local(&Destination::Authority);
         if names.is_empty() {
-            addresses.extend(self.given(&Destination::Authority));
+            addresses.extend(self.known().given(&Destination::Authority));
         }
         for address in self.in_order(&addresses).await {
             let is_hopeless = !names.is_empty()
@@ -211,72 +203,9 @@ impl Resolver {
         addresses
     }
 
-    /// Returns the addresses of this host's daemons that may be the destination.
-    fn local(&self, destination: &Destination) -> Vec<String> {
-        if matches!(self.source, Source::Person(_)) {
-            return Vec::new();
-        }
-        let mut projects = projects_here().unwrap_or_default();
-        projects.retain(|name| {
-            *destination == Destination::Authority
-                || *destination == Destination::Project(name.clone())
-        });
-        let masters = projects
-            .iter()
-            .filter_map(|name| find_on_this_host(name).ok()?);
-        let replica = Daemon::catalog()
-            .ok()
-            .and_then(|daemon| daemon.installed?.last_address()?.parse().ok())
-            .map(near_address);
-        masters
-            .chain(replica)
-            .map(|address| address.to_string())
-            .collect()
-    }
-
-    /// Returns the addresses from options and invitations.
-    fn given(&self, destination: &Destination) -> Vec<String> {
-        let (mut addresses, replicas) = (
-            match &self.source {
-                Source::FirstHost {
-                    location,
-                    addresses,
-                } => Vec::from_iter(location.address.iter().chain(addresses).cloned()),
-                Source::Person(keys) => Self::with_loopback(
-                    joined::host(Some(keys))
-                        .map(|host| host.parents())
-                        .unwrap_or_default(),
-                ),
-            },
-            self.replicas(),
-        );
-        if !matches!(destination, Destination::Project(_)) {
-            addresses.extend(replicas);
-        }
-        addresses
-    }
-
-    fn replicas(&self) -> Vec<String> {
-        match &self.source {
-            Source::FirstHost { location, .. } => replicas_of(location).unwrap_or_default(),
-            Source::Person(keys) => Self::with_loopback(KnownReplicas::read(keys)),
-        }
-    }
-
-    /// Adds the same ports on the relay's own host, whose address may have changed.
-    fn with_loopback(addresses: Vec<String>) -> Vec<String> {
-        let mut loopback = BTreeSet::from_iter(
-            addresses
-                .iter()
-                .filter_map(|text| Some(format!("127.0.0.1:{}", text.rsplit_once(':')?.1))),
-        );
-        loopback.retain(|text| !addresses.contains(text));
-        addresses.into_iter().chain(loopback).collect()
-    }
-
     /// Starts to watch the catalog if it is new, and then waits briefly for its first answer.
     async fn watch_catalog(&self) -> Option<()> {
-        let (now, replicas) = (self.clock.now(), self.replicas());
+        let (now, replicas) = (self.clock.now(), self.known().replicas.clone());
         let is_current = |watch: &CatalogWatch| {
             now.since(watch.since) < WATCH_LIFETIME
                 && replicas.iter().any(|text| watch.replicas.contains(text))
@@ -287,7 +216,11 @@ impl Resolver {
                 state.catalog = if replicas.is_empty() {
                     None
                 } else {
-                    Some(CatalogWatch::start(now, replicas, self.credentials()?))
+                    Some(CatalogWatch::start(
+                        now,
+                        replicas,
+                        self.known().credentials.clone()?,
+                    ))
                 };
             }
             let watch = state.catalog.as_ref()?;
@@ -317,7 +250,11 @@ impl Resolver {
         }
         // TCP reports a closed port at once, whereas the probe would wait for its timeout.
         drop(self.open(address).await?);
-        let Ok(Ok(peer)) = timeout(PROBE_TIMEOUT, peer_at(&self.credentials()?, address)).await
+        let Ok(Ok(peer)) = timeout(
+            PROBE_TIMEOUT,
+            peer_at(&self.known().credentials.clone()?, address),
+        )
+        .await
         else {
             self.state().failed.insert(address);
             return None;
@@ -341,12 +278,27 @@ impl Resolver {
         socket
     }
 
-    fn credentials(&self) -> Option<Credentials> {
-        match &self.source {
-            Source::FirstHost { location, .. } => user_credentials(location.keys.clone()).ok(),
-            // The person's commands renew this certificate.
-            Source::Person(keys) => Some(joined::host(Some(keys))?.credentials),
-        }
+    /// Reads the host's files again. If the disk does not answer soon, the last reading stays in use.
+    async fn read_files(&self) {
+        let (source, known) = (Arc::clone(&self.source), self.known.clone());
+        let read = async {
+            let turn = Arc::clone(&self.reading).lock_owned().await;
+            spawn_blocking(move || {
+                known.send_replace(Arc::new(KnownDaemons::read(&source)));
+                drop(turn);
+            })
+            .await
+        };
+        let patience = if self.known().credentials.is_some() {
+            FILES_TIMEOUT
+        } else {
+            Duration::MAX
+        };
+        timeout(patience, read).await.ok();
+    }
+
+    fn known(&self) -> Arc<KnownDaemons> {
+        Arc::clone(&self.known.borrow())
     }
 
     fn state(&self) -> MutexGuard<'_, ResolverState> {
@@ -385,6 +337,7 @@ fn is_meant(destination: &Destination, peer: &Peer) -> bool {
     }
 }
 
+const FILES_TIMEOUT: Duration = Duration::from_millis(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

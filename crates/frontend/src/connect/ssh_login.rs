@@ -4,12 +4,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use muster_transport::clock::wall_ms;
 use muster_transport::keys::block_on;
 use muster_transport::route::{RouteRequest, SshRoute};
+use muster_transport::runtime::limits::spawn_thread;
 use tokio::time::sleep;
 
 /// Logs in unless the tunnel of these keys is open. Does nothing for other keys.
@@ -63,7 +63,7 @@ pub(super) async fn keep_open(route: SshRoute) {
                 tokio::sync::oneshot::channel::<()>(),
             );
             // A runtime would wait for a blocking task at exit, and so for an unanswered prompt.
-            thread::spawn(move || {
+            spawn_thread(move || {
                 ensure_open(&keys);
                 drop(sender);
             });

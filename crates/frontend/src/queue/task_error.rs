@@ -47,7 +47,7 @@ impl TaskError {
                 Failure::NotStored(..) => "not_brought",
                 Failure::Dependency(_) => "dependency",
                 Failure::TooMuchOutput => "too_much_output",
-                Failure::LostTooOften => "lost_too_often",
+                Failure::Overlapped | Failure::LostTooOften => "lost_too_often",
                 Failure::OutlastsJobs(job) if job.cause == JobEndCause::Memory => "exhausted",
                 Failure::OutlastsJobs(_) => "time_limit",
                 Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull => {
@@ -141,6 +141,9 @@ fn detail_of(failure: &Failure) -> String {
         Failure::OutlastsJobs(job) => format!("the {} of a whole job", job.time),
         Failure::NoRoom(bytes) => {
             format!("at least {bytes} disk bytes, more than any worker has free")
+        }
+        Failure::Overlapped => {
+            "two in-place attempts ran at once, so its files may be corrupt".to_owned()
         }
         Failure::DirectoryFull => {
             "all of the disk or quota of its directory, so its files may be truncated".to_owned()

@@ -206,7 +206,8 @@ impl Cause {
             | Failure::BadArchive { .. }
             | Failure::NoInterpreter(_)
             | Failure::Cancelled
-            | Failure::DirectoryFull => Cause::Exact(failure.clone()),
+            | Failure::DirectoryFull
+            | Failure::Overlapped => Cause::Exact(failure.clone()),
         }
     }
 }

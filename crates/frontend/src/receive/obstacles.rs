@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use muster_proto::TaskId;
+use muster_proto::reason::{Note, NoteKind};
 use muster_proto::text::escape::escape_control;
 use tokio::time::sleep;
 
@@ -72,9 +73,17 @@ pub async fn watch_pools(
             } else {
                 STATUS_INTERVAL
             };
-            for note in status.obstacles().map(ToString::to_string) {
-                if told.len() < NOTES_MAX && told.insert(note.clone()) {
-                    tell(&escape_control(&note));
+            for note in status.obstacles() {
+                // The text of a stall changes every second.
+                let subject = match note.typed() {
+                    Some(Note {
+                        origin,
+                        kind: NoteKind::DiskStalled { disk, .. },
+                    }) => format!("{origin:?} {}", disk.dir),
+                    Some(_) | None => note.to_string(),
+                };
+                if told.len() < NOTES_MAX && told.insert(subject) {
+                    tell(&escape_control(&note.to_string()));
                 }
             }
         }

@@ -12,7 +12,7 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
 use muster_transport::clock::wall_ms;
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::runtime::spawn_blocking;
 use tokio::sync::Mutex;
 
 use super::adoption::AdoptedTask;

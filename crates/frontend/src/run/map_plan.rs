@@ -10,7 +10,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::Resumed;
 use muster_proto::task::InPlace;
 use muster_transport::clock::wall_ms;
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::runtime::spawn_blocking;
 
 use super::{LoggedEnds, MapRun, Resume, RunEvent, RunObserver, RunPlan, adoption};
 use crate::Client;

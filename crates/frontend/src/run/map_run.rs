@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::Outcome;
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::runtime::spawn_blocking;
 
 use super::adoption::AdoptedTask;
 use super::end_recorder::EndRecorder;

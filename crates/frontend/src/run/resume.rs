@@ -12,7 +12,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 use muster_proto::task_set::{TaskSet, describe_tasks, tasks_of};
 use muster_proto::wire::KnownState;
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::runtime::spawn_blocking;
 
 use super::adoption::{AdoptedTask, Adoption};
 use super::changes::Comparison;

@@ -18,7 +18,7 @@ use muster_proto::sort::IndexSort as _;
 use muster_proto::task_set::{TaskSet, describe_tasks, tasks_of};
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::OptionChanges;
-use tokio::runtime::Runtime;
+use muster_transport::runtime::Runtime;
 
 use super::{RunPlan, describe_stored_again, store_again};
 use crate::records::recorded_tasks::RecordedTasks;
@@ -27,6 +27,7 @@ use crate::records::run_record::RunStart;
 use crate::records::submitted_tasks::{RunPart, SubmitDescription, SubmitRecorder, add_to_run};
 use crate::records::superseded::Superseded;
 use crate::{Client, TaskRange, to_ranges};
+
 pub use predecessors::redirect;
 pub use read_again::Reading;
 

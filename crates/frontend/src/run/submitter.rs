@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::runtime::spawn_blocking;
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::adoption::AdoptedTask;

@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::{BATCH_MAX, UNNEEDED_GRACE};
 use muster_proto::task::Template;
 use muster_proto::task_set::tasks_of;
 use muster_proto::{Digest, Span, TaskId};
 use muster_transport::clock::Clock;
-use muster_transport::tasks::{BlockingTask, spawn_blocking};
+use muster_transport::runtime::{BlockingTask, spawn_blocking};
 use tokio::sync::{Mutex, mpsc, watch};
 
 use super::input_groups::InputGroups;
@@ -20,7 +21,6 @@ use super::small_master::InputBudget;
 use crate::describe::ensemble::{Ensemble, InputFiles, Prepared, ReadableTasks};
 use crate::run::PlanRecorder;
 use crate::{Client, ClientError, TaskRange};
-use muster_proto::diagnostic::CommandError;
 
 /// A submitted part of an ensemble.
 #[derive(Debug, Default)]
@@ -320,7 +320,7 @@ fn prepare(
 pub(crate) async fn join_blocking<T: 'static>(task: BlockingTask<T>) -> T {
     match task.await {
         Ok(value) => value,
-        Err(error) => std::panic::resume_unwind(error.into_panic()),
+        Err(error) => std::panic::resume_unwind(Box::new(error)),
     }
 }
 

@@ -180,7 +180,9 @@ fn numbers(error: Option<&TaskError>, is_output_missing: bool) -> (i32, i32) {
             Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull,
         )) => (RESOURCE_EXHAUSTION, KILLED),
         Some(TaskError::Failed(Failure::TooMuchOutput)) => (STDOUT_MISSING, KILLED),
-        Some(TaskError::Failed(Failure::LostTooOften)) => (MAX_RETRIES, NOT_RUN),
+        Some(TaskError::Failed(Failure::LostTooOften | Failure::Overlapped)) => {
+            (MAX_RETRIES, NOT_RUN)
+        }
         Some(TaskError::Failed(Failure::CannotStart(_))) => (FORSAKEN, NOT_RUN),
         Some(TaskError::NotDownloaded { code, .. }) => (OUTPUT_TRANSFER_ERROR, *code),
         _ => (UNKNOWN, NOT_RUN),

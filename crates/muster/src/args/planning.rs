@@ -12,7 +12,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::earlier_work::Resumed;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::OptionChanges;
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::runtime::spawn_blocking;
 
 use super::{AfterArgs, MasterAddressArgs, TaskHosts};
 use crate::error::SystemError;

@@ -8,7 +8,7 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::runtime::spawn_blocking;
 
 use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, describe_tasks};
 use crate::output::{confirm, print};

@@ -8,7 +8,7 @@ use muster_node::catalog::NamePattern;
 use muster_node::catalog::addresses::any_address;
 use muster_node::daemon::{self, ForemanOptions, UrlPolicy};
 use muster_node::pools::{PoolParent, pools_of};
-use muster_node::site_rules::{Weight, follow_rules};
+use muster_node::site_rules::{RulesWatch, Weight};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 
@@ -88,7 +88,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         Some(dir) => dir.clone(),
         None => dirs::state()?.join("foremen").join(&args.site),
     };
-    let rules = follow_rules(state_dir.clone(), args.weight.clone())?;
+    let rules = RulesWatch::open(state_dir.clone(), args.weight.clone())?;
     let listen = any_address(FOREMAN_PORT);
     let options = args.daemon.options_with_scratch(state_dir, listen)?;
     let place = options

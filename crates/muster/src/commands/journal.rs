@@ -143,6 +143,7 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
         master::MasterEvent::Restored(part) => event_json("restored", part),
         master::MasterEvent::SiteLinked(site) => event_json("site_linked", site),
         master::MasterEvent::DataSite(digest, site) => event_json("data_site", &(digest, site)),
+        master::MasterEvent::Overlapped(task) => event_json("overlapped", task),
         master::MasterEvent::SiteForgotten(site) => event_json("site_forgotten", site),
         master::MasterEvent::Drained(windows) => event_json("drained", windows),
         master::MasterEvent::Ready(tasks) => event_json("ready", tasks),

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_frontend::local::embedded::{ChildProcesses, FederationPlan};
 use muster_proto::diagnostic::CommandError;
+use muster_transport::runtime::limits::spawn_thread;
 use tokio::sync::oneshot;
 
 use crate::args::exit_with_parent;
@@ -80,7 +81,7 @@ pub fn local_cluster(args: &LocalClusterArgs) -> Result<(), CommandError> {
 /// Reads a line from standard input, or its end; tells whether the children are to be killed.
 async fn read_command() -> bool {
     let (sender, receiver) = oneshot::channel();
-    std::thread::spawn(move || {
+    spawn_thread(move || {
         let mut text = String::new();
         // A read error counts as the end.
         let _read = std::io::stdin().lock().take(16).read_line(&mut text);

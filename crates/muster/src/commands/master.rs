@@ -19,6 +19,7 @@ use muster_node::daemon::{self, DaemonError, MasterOptions, MasterStart};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::OPEN_TASKS_MAX;
 use muster_proto::wire::QueueSize;
+use muster_transport::runtime::limits::spawn_thread;
 
 use crate::args::values::{parse_memory, parse_name};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, counted_resources, default_state_dir};
@@ -169,7 +170,7 @@ fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), Co
     web.arg("--keys").arg(keys);
     web.args(["--with-parent", &std::process::id().to_string()]);
     // The process ends with the thread that has started it.
-    thread::spawn(move || {
+    spawn_thread(move || {
         for _ in 0..WEB_TRIES {
             // The master has to listen first.
             thread::park_timeout(WEB_WAIT);

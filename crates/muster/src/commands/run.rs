@@ -13,11 +13,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use failure_limit::{AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt};
+use job_log::{JobLog, JobLogPath};
 use muster_frontend::describe::ensemble::EnsembleSpec;
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::notes::{RunNotes, Syntax};
+use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::records::dirs;
 use muster_frontend::records::left_results::note_job_log;
 use muster_frontend::records::run_record::RunStart;
@@ -27,6 +30,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
 use muster_transport::clock::Clock;
+use result_files::ResultFiles;
 
 use crate::args::values::{os_text_parser, parse_span};
 use crate::args::{
@@ -39,9 +43,6 @@ use crate::output::{
     run_on_done, warn_of_late_option, warn_of_variables, write_page,
 };
 use crate::runtime::{Interrupt, runtime};
-use failure_limit::{AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt};
-use job_log::{JobLog, JobLogPath};
-use result_files::ResultFiles;
 use supervisor::{Completion, RunOutput, Supervisor};
 
 /// Run a program for many inputs. Put options first, then -- and the command, then ::: and the
@@ -235,10 +236,15 @@ async fn execute(
         eprintln!(" logs and journals: {}", scratch.path().display());
     }
     printer.summarize(&run.report(), args.quiet);
-    let exit = end.as_ref().ok().map(|end| {
+    let mut exit = end.as_ref().ok().map(|end| {
         summary::print_summary(args, *end, &printer, kept);
         report_kept(kept, end.exit_code(&printer))
     });
+    if let Some(code @ (ExitCode::Success | ExitCode::Failed)) = exit
+        && args.tasks.in_place
+    {
+        exit = Some(report_overlaps(client, code, |task| run.has_received(task), print_note).await);
+    }
     let number = run.number();
     let mut recorded = run.finish(exit).await;
     if matches!(end, Ok(Completion::Interrupted)) && !args.quiet {

@@ -18,7 +18,9 @@ use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
+use muster_proto::reason::NoteKind;
 use muster_proto::sort::IndexSort as _;
+use muster_proto::wire::StatusReply;
 use muster_report::live::LiveProject;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Authority;
@@ -80,7 +82,12 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
                 .notes
                 .extend(muster_deploy::tunnel::notes().into_iter().map(Into::into));
             live.add(clock.now().0 / 1_000, status);
-            add_reasons(client, &mut live).await?;
+            if !has_stalled_disk(&live.status) {
+                tokio::select! {
+                    added = add_reasons(client, &mut live) => added?,
+                    stalled = wait_for_stall(client) => live.add(clock.now().0 / 1_000, stalled?),
+                }
+            }
             let text = if args.json {
                 to_json(&master, &live)
             } else {
@@ -101,6 +108,24 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             sleep(WATCH_INTERVAL).await;
         }
     })
+}
+
+/// Returns whether a disk of the daemon itself has stalled, so that it may not read its event log.
+fn has_stalled_disk(status: &StatusReply) -> bool {
+    let mut notes = status.notes.iter().filter_map(|note| note.typed());
+    notes.any(|note| {
+        note.origin.is_none() && matches!(note.kind, NoteKind::DiskStalled { worker: None, .. })
+    })
+}
+
+async fn wait_for_stall(client: &Client) -> Result<StatusReply, CommandError> {
+    loop {
+        sleep(WATCH_INTERVAL / 2).await;
+        let status = client.status().await?;
+        if has_stalled_disk(&status) {
+            return Ok(status);
+        }
+    }
 }
 
 /// Asks a master why tasks wait and why they have failed, if any do or have.

@@ -48,6 +48,7 @@ pub struct UpArgs {
 
 /// Starts what is missing, and changes what differs.
 pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
+    muster_deploy::services::environment::warn_of_fatal_limits();
     let (name, choice) = (&args.name, args.system.unwrap_or(PoolChoice::Auto));
     if account::is_only_site(name)? {
         return up_without_master(&joined_site::plan(

@@ -53,7 +53,7 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
         Err(error) => return Err(error),
     };
     let runtime = runtime()?;
-    LocalSet::new().block_on(&runtime, async {
+    runtime.block_on(LocalSet::new().run_until(async {
         let mut interrupt = Interrupt::listen()?;
         let failed = |source| FileError::new(args.listen.to_string(), source);
         let (earlier_address, earlier_token) = earlier_link()
@@ -77,7 +77,7 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
             () = interrupt.received() => {}
         }
         Ok(ExitCode::Success)
-    })
+    }))
 }
 
 /// Returns the address and the token that the service had, if this process is one. Its link stays valid.

@@ -4,8 +4,6 @@ mod named_master;
 mod timed_exit;
 
 use std::collections::BTreeSet;
-use std::env;
-use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -13,6 +11,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use std::{env, fs};
 
 use clap::Args;
 use muster_deploy::defaults::KEPT_SANDBOXES;
@@ -176,7 +175,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let cache_bytes_max = args
         .cache
         .unwrap_or_else(|| muster_deploy::defaults::cache_bytes(&state_dir));
-    muster_executor::save_address_space();
+
     let ends = args.time_left().map(|left| clock.now() + left);
     let parent = args.parent()?;
     let identity = args.identity(&parent)?;

@@ -1,6 +1,6 @@
 //! Resolves addresses, and chooses the addresses to advertise.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use muster_proto::Role;
@@ -10,8 +10,8 @@ use muster_proto::wire::CloseCode;
 use muster_transport::endpoint::{LinkKind, dial, remember_host_name};
 use muster_transport::identity::Credentials;
 use muster_transport::route;
+use muster_transport::runtime::spawn_blocking;
 use muster_transport::tasks::Tasks;
-use tokio::net::lookup_host;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
@@ -19,9 +19,10 @@ use tokio::time::{sleep, timeout};
 pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
     let mut addresses = Vec::new();
     for text in texts.iter().take(ADDRESSES_MAX) {
+        let name = text.clone();
         if let Some(address) = text.parse().ok().or_else(|| route::resolve(text)) {
             addresses.push(address);
-        } else if let Ok(found) = lookup_host(text.as_str()).await {
+        } else if let Ok(Ok(found)) = spawn_blocking(move || name.to_socket_addrs()).await {
             addresses.extend(found.inspect(|address| remember_host_name(text, *address)));
         }
     }
@@ -128,7 +129,7 @@ pub async fn first_that_answers(
     if addresses.len() <= 1 {
         return addresses.first().copied();
     }
-    let ((sender, mut answers), mut tasks) = (mpsc::unbounded_channel(), Tasks::new());
+    let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
     for (&address, turn) in addresses.iter().take(ADDRESSES_MAX).zip(0..) {
         let (sender, credentials) = (sender.clone(), credentials.clone());
         tasks.spawn("probe", async move {
@@ -136,7 +137,7 @@ pub async fn first_that_answers(
             if let Ok(link) = dial(address, &credentials, LinkKind::Certificates, roles).await {
                 link.close(CloseCode::Done);
                 // The receiver is gone if another address was faster.
-                sender.send(address).ok();
+                sender.try_send(address).ok();
             }
         });
     }

@@ -25,10 +25,11 @@ use muster_transport::frames::{FrameReader, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::KnownReplicas;
 use muster_transport::route::{Destination, SshRoute};
+use muster_transport::runtime::next_slow_tick;
 use muster_transport::tasks::Tasks;
 use quinn::SendStream;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::addresses::resolve;
 use super::seen_members;
@@ -77,14 +78,14 @@ type Dialled = (Link, (SendStream, FrameReader));
 /// The dials that have not ended. A distant replica answers when later rounds have begun.
 struct OpenDials {
     tasks: Tasks,
-    sender: mpsc::UnboundedSender<(usize, Result<Dialled, String>)>,
-    results: mpsc::UnboundedReceiver<(usize, Result<Dialled, String>)>,
+    sender: mpsc::Sender<(usize, Result<Dialled, String>)>,
+    results: mpsc::Receiver<(usize, Result<Dialled, String>)>,
     count: usize,
 }
 
 impl Default for OpenDials {
     fn default() -> OpenDials {
-        let (sender, results) = mpsc::unbounded_channel();
+        let (sender, results) = mpsc::channel(1);
         OpenDials {
             tasks: Tasks::new(),
             sender,
@@ -113,6 +114,8 @@ pub(super) struct ClientConnection {
     unsent: Vec<PendingRequest>,
     sent: BTreeMap<u64, SentRequest>,
     next_request: u64,
+    /// No request that was sent times out before this time.
+    next_timeout: Time,
     dials: OpenDials,
     /// The time after which the next round of dials begins.
     dial_timeout: Duration,
@@ -166,6 +169,7 @@ impl ClientConnection {
             unsent: Vec::new(),
             sent: BTreeMap::new(),
             next_request: 1,
+            next_timeout: Time(0),
             dials: OpenDials::default(),
             dial_timeout: DIAL_MIN,
             leader_timeout: DIAL_MIN,
@@ -275,6 +279,7 @@ impl ClientConnection {
                 // The receiver is gone if another address was faster.
                 sender
                     .send((replica, connect_to(address, &credentials).await))
+                    .await
                     .ok();
             });
         }
@@ -306,9 +311,8 @@ impl ClientConnection {
         let round_trip = to_span(link.statistics().rtt);
         self.learned.round_trip.send_replace(round_trip);
         let mut bytes = Vec::new();
-        let mut look = interval(TIMEOUT_CHECK_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut next_listing = self.ask_for_members(&mut bytes);
+        let mut tick = Box::pin(sleep_until(next_slow_tick()));
+        self.ask_for_members(&mut bytes);
         for request in std::mem::take(&mut self.unsent) {
             self.send_request(request, &mut bytes);
         }
@@ -339,10 +343,12 @@ impl ClientConnection {
                         return ConnectionClosed::ConnectionLost;
                     }
                 },
-                _ = look.tick() => {
-                    if self.clock.now() >= next_listing {
-                        next_listing = self.ask_for_members(&mut bytes);
-                    }
+                () = &mut tick => {
+                    tick.set(sleep_until(next_slow_tick()));
+                    self.cancel_abandoned(&mut bytes);
+                    self.ask_for_members(&mut bytes);
+                }
+                () = sleep(self.clock.until(self.next_timeout + TIMEOUT_SLACK)), if !self.sent.is_empty() => {
                     if self.has_timed_out(&mut bytes) {
                         self.last_error = "a replica does not answer".to_owned();
                         return ConnectionClosed::ConnectionLost;
@@ -364,8 +370,8 @@ impl ClientConnection {
             .send_replace(told.seen_from.parse().ok());
     }
 
-    /// Asks for the members, if this client follows them. Returns the time of the next question.
-    fn ask_for_members(&self, bytes: &mut Vec<u8>) -> Time {
+    /// Asks for the members, if this client follows them.
+    fn ask_for_members(&self, bytes: &mut Vec<u8>) {
         let is_daemon = matches!(self.credentials.peer().role, Role::Master | Role::Foreman);
         if is_daemon || self.known.is_some() || self.learned.members.receiver_count() > 0 {
             let query = Query::List {
@@ -379,12 +385,11 @@ impl ClientConnection {
             let operation = CatalogOperation::Query(query, Freshness::Stale);
             Frame::from(CatalogRequest {
                 id: MEMBERS_REQUEST,
-                timeout: MEMBERS_INTERVAL,
+                timeout: MEMBERS_TIMEOUT,
                 operation,
             })
             .encode(bytes);
         }
-        self.clock.now() + MEMBERS_INTERVAL
     }
 
     fn learn_members(&mut self, response: Response) {
@@ -452,6 +457,11 @@ impl ClientConnection {
             operation,
         })
         .encode(bytes);
+        self.next_timeout = if self.sent.is_empty() {
+            deadline
+        } else {
+            self.next_timeout.min(deadline)
+        };
         self.sent.insert(request, SentRequest { deadline, reply });
     }
 
@@ -490,15 +500,23 @@ impl ClientConnection {
         !is_useless
     }
 
-    /// Returns whether a request has timed out. Cancels requests whose callers are gone.
-    fn has_timed_out(&mut self, bytes: &mut Vec<u8>) -> bool {
+    /// Cancels the requests whose callers are gone.
+    fn cancel_abandoned(&mut self, bytes: &mut Vec<u8>) {
         let gone = self.sent.iter().filter(|(_, open)| open.reply.is_closed());
         for request in gone.map(|(request, _)| *request).collect::<Vec<_>>() {
             self.sent.remove(&request);
             Frame::from(CatalogCancel { id: request }).encode(bytes);
         }
-        let now = self.clock.now();
-        self.sent.values().any(|open| open.deadline <= now)
+    }
+
+    /// Returns whether a request has timed out, and sets the time of the next check.
+    fn has_timed_out(&mut self, bytes: &mut Vec<u8>) -> bool {
+        self.cancel_abandoned(bytes);
+        let Some(first) = self.sent.values().map(|open| open.deadline).min() else {
+            return false;
+        };
+        self.next_timeout = first;
+        first <= self.clock.now()
     }
 
     /// Returns the requests that were sent on a lost connection.
@@ -576,7 +594,7 @@ pub(super) fn to_span(patience: Duration) -> Span {
 
 /// The request number used to list the members. Callers' requests are numbered from 1.
 const MEMBERS_REQUEST: u64 = 0;
-const MEMBERS_INTERVAL: Span = Span::secs(5);
+const MEMBERS_TIMEOUT: Span = Span::secs(8);
 /// More than a catalog has.
 const MEMBERS_MAX: u32 = 32;
 /// The longest time on the network that time-outs follow.
@@ -592,7 +610,8 @@ const STAGGER: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A connection that lasted this long resets the back-off.
 const STABLE_AFTER: Span = Span::secs(5);
-/// The interval at which time-outs and cancelled requests are checked.
-const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The time in which a replica's own answer to a timeout may still arrive.
+const TIMEOUT_SLACK: Span = Span::millis(125);
+
 /// The most bytes of requests written at once.
 const BURST_BYTES: usize = 64 << 10;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use muster_proto::catalog::{CatalogCommand, Freshness, Key, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, Span};
+use muster_transport::runtime::next_tick;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -123,7 +124,7 @@ fn set_addresses(value: &mut Value, addresses: &[String]) {
 /// Completes when the daemon has other addresses than the `registered` ones.
 async fn wait_for_move(own: Option<&OwnAddresses>, registered: Option<Vec<String>>) {
     loop {
-        tokio::time::sleep(RETRY_PAUSE).await;
+        next_tick().await;
         if own.map(OwnAddresses::current) != registered {
             return;
         }
@@ -237,7 +238,13 @@ impl Registration {
 /// Waits up to `pause` for a change of the value. Changes in quick succession are combined. Returns whether the
 /// sender was dropped.
 async fn wait_for_change(values: &mut watch::Receiver<Value>, pause: Duration) -> bool {
-    match timeout(pause, values.changed()).await {
+    // A renewal shares its wake-up and its packet with the other periodic work.
+    let due = if pause == RENEW_INTERVAL {
+        muster_transport::runtime::next_slow_tick()
+    } else {
+        tokio::time::Instant::now() + pause
+    };
+    match tokio::time::timeout_at(due, values.changed()).await {
         Ok(Err(_)) => true,
         Ok(Ok(())) => {
             let end = async { while values.changed().await.is_ok() {} };
@@ -252,7 +259,7 @@ async fn wait_for_change(values: &mut watch::Receiver<Value>, pause: Duration) -
 /// The time that a name stays registered without a renewal.
 const LEASE: Span = Span::secs(30);
 /// The interval between renewals.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The shortest interval between two updates.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// The tries to claim a name that follow each other quickly, and the pause between them.

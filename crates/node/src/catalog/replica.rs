@@ -15,7 +15,7 @@ use muster_catalog::{
     CatalogReplica, HaltReason, IncomingRequest, ReplicaInput, ReplicaOutput, RequestId,
 };
 use muster_proto::catalog::raft::Message;
-use muster_proto::catalog::{NodeId, RequestError, Response};
+use muster_proto::catalog::{Freshness, NodeId, RequestError, Response};
 use muster_proto::limits::INPUTS_PER_TURN_MAX;
 use muster_proto::machine::{Gate, Machine as _, Record as _};
 use muster_proto::wire::{
@@ -23,6 +23,11 @@ use muster_proto::wire::{
     TENTH_VERSION,
 };
 use muster_proto::{Lsn, Peer, Span, Time};
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::Listener;
+use muster_transport::identity::Credentials;
+use muster_transport::outbox::LinkOutbox;
+use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -30,11 +35,6 @@ use super::links::{self, CatalogLinkEvent, ClientId, LinkContext, ReplicaLink, R
 use crate::driver::journal_writer::JournalWriter;
 use crate::driver::pending_effects::PendingEffects;
 use crate::driver::{DriverError, JournalBackend, JournalLost};
-use muster_transport::clock::Clock;
-use muster_transport::endpoint::Listener;
-use muster_transport::identity::Credentials;
-use muster_transport::outbox::LinkOutbox;
-use muster_transport::tasks::Tasks;
 
 /// The environment of a replica.
 pub struct ReplicaResources {
@@ -274,7 +274,16 @@ impl Replica {
         }
     }
 
+    /// Returns whether this replica keeps out of the others' way because its disk has stalled. A
+    /// leader that still sent heartbeats would never be replaced. A replica that the majority needs stays.
+    fn is_withdrawn(&self) -> bool {
+        self.catalog.membership().voters.len() > 2 && self.journal.is_stalled()
+    }
+
     fn send_message(&mut self, node: NodeId, message: Message) {
+        if self.is_withdrawn() {
+            return;
+        }
         self.replica_links
             .send(node, &Frame::from(RaftMessage { message }));
     }
@@ -296,7 +305,7 @@ impl Replica {
                 link,
                 message,
             } => {
-                if self.replica_links.is_current(node, link) {
+                if self.replica_links.is_current(node, link) && !self.is_withdrawn() {
                     let from = node;
                     self.handle_input(ReplicaInput::Message { from, message });
                 }
@@ -420,6 +429,10 @@ impl Replica {
             client.requests.insert(*number, request);
         }
         self.requesters.insert(request, asker);
+        let needs_quorum = !matches!(operation, CatalogOperation::Query(_, Freshness::Stale));
+        if needs_quorum && self.is_withdrawn() {
+            return self.respond(request, Response::Error(RequestError::NoQuorum));
+        }
         self.handle_input(ReplicaInput::Request(IncomingRequest {
             id: request,
             requester,

@@ -9,6 +9,11 @@ use muster_proto::catalog::{
     Filter, Freshness, KeyKind, Member, MembershipChange, NodeId, Pattern, Value,
 };
 use muster_proto::{Lsn, Role};
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::trust_exchange::keep_exchanging;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::keep_renewed;
+use muster_transport::tasks::Tasks;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -18,12 +23,7 @@ use crate::catalog::command_version::raise_when_upgraded;
 use crate::catalog::moved_replica::{ReplicaPlace, keep_addresses_current};
 use crate::catalog::replica::{self, ReplicaResources};
 use crate::catalog::{CatalogClient, CatalogError, gateway};
-use crate::driver::listen_for_shutdown;
-use muster_transport::clock::Clock;
-use muster_transport::endpoint::trust_exchange::keep_exchanging;
-use muster_transport::identity::Credentials;
-use muster_transport::keys::keep_renewed;
-use muster_transport::tasks::Tasks;
+use crate::driver::listen_for_prompt_shutdown;
 
 /// The options of a replica.
 #[derive(Clone, Debug)]
@@ -88,7 +88,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         let config = replica_config(&credentials, next, role);
         let catalog = CatalogReplica::new(clock.now(), config, events);
         let catalog = catalog.map_err(|_| DaemonError::Misfit(common.state_dir.clone()))?;
-        let stop = listen_for_shutdown().map_err(DaemonError::System)?;
+        let stop = listen_for_prompt_shutdown().map_err(DaemonError::System)?;
         let mut tasks = start_upkeep(options, &credentials, address).await;
         let place = ReplicaPlace {
             node: catalog.id(),

@@ -138,6 +138,10 @@ impl<S: RecordedState> CompactingJournal<S> {
 }
 
 impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
+    fn dir(&self) -> &Path {
+        self.journal.dir()
+    }
+
     fn append(&mut self, record: &[u8]) {
         self.journal.append(record);
     }

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use muster_proto::catalog::{Item, Key, KeyKind, Value};
 use muster_proto::{Peer, Role, Span, Time};
+use muster_transport::clock::Clock;
+use muster_transport::identity::Credentials;
+use muster_transport::runtime::next_tick;
+use muster_transport::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -17,9 +21,6 @@ use crate::catalog::register::{Claim, keep_registered};
 use crate::catalog::watch::{KnownItems, watch_items};
 use crate::catalog::{CatalogClient, NamePattern};
 use crate::driver::{AddressBook, ExpectedSites, Parent, Parents};
-use muster_transport::clock::Clock;
-use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 
 /// A daemon's use of the catalog while it runs.
 #[derive(Debug, Default)]
@@ -202,6 +203,7 @@ impl ParentSearch {
                     wanted.send_if_modified(|wanted| replace(wanted, parent));
                 }
             }
+            let is_searching = self.linked.borrow().is_empty();
             let ParentSearch {
                 foremen,
                 masters,
@@ -214,7 +216,8 @@ impl ParentSearch {
                 Ok(()) = masters.changed() => {}
                 Ok(()) = linked.changed() => {}
                 Ok(()) = idle.changed() => {}
-                () = sleep(RETRY_INTERVAL) => {}
+                () = sleep(RETRY_INTERVAL), if is_searching => {}
+                () = next_tick() => {}
             }
         }
     }
@@ -414,7 +417,9 @@ pub(super) async fn open(
 async fn expect_sites(foremen: watch::Receiver<KnownItems>, own: OwnAddresses, book: AddressBook) {
     let mut before = BTreeSet::new();
     loop {
-        sleep(EXPECT_INTERVAL).await;
+        for _ in 0..EXPECT_TICKS {
+            next_tick().await;
+        }
         let translated = own.translated();
         let is_expected = |item: &Item| matches!(&item.value, Value::Foreman(it) if it.projects == 0 || translated.is_some());
         let now: BTreeSet<String> = {
@@ -434,8 +439,8 @@ async fn expect_sites(foremen: watch::Receiver<KnownItems>, own: OwnAddresses, b
     }
 }
 
-/// The time for which a site is registered before a master expects its link.
-const EXPECT_INTERVAL: Duration = Duration::from_secs(10);
+/// The ticks of four seconds for which a site is registered before a master expects its link.
+const EXPECT_TICKS: u32 = 2;
 /// The time that a daemon that shuts down waits until its registration is removed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The interval at which a worker without a parent searches again.

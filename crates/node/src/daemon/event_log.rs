@@ -195,75 +195,71 @@ impl EventLog {
     /// Adds an event that took place at `at_ms`.
     pub(super) fn add(&mut self, entry: &LogEntry, at_ms: u64) -> io::Result<()> {
         self.begin_record(entry.lsn);
-        let (lsn, now_ms) = (entry.lsn.0, (!entry.is_replayed).then_some(at_ms));
-        match &entry.event {
+        self.append_entry(entry, (!entry.is_replayed).then_some(at_ms));
+        self.write()
+    }
+
+    fn append_entry(&mut self, entry: &LogEntry, now_ms: Option<u64>) {
+        let lsn = entry.lsn.0;
+        let event = match &entry.event {
             LogEvent::Submitted {
                 first,
                 count,
                 submitter,
             } => {
                 self.index.add_submit(*first, *count, now_ms);
-                let event = Event::TasksSubmitted {
+                Event::TasksSubmitted {
                     first: Some(*first),
                     count: *count,
                     submitted_ms: now_ms,
                     submitter: submitter.clone(),
-                };
-                self.append(lsn, &event);
+                }
             }
-            LogEvent::Started { peer, tasks } => {
-                let event = Event::TasksStarted {
-                    site: peer.site.clone(),
-                    name: peer.name.clone(),
-                    ids: tasks.clone(),
-                    at_ms: now_ms,
-                };
-                self.append(lsn, &event);
-            }
-            LogEvent::Pools(pools) => self.append_pools(lsn, pools, now_ms),
-            LogEvent::Sampled(sample) => self.append_sample(lsn, sample),
+            LogEvent::Started { peer, tasks } => Event::TasksStarted {
+                site: peer.site.clone(),
+                name: peer.name.clone(),
+                ids: tasks.clone(),
+                at_ms: now_ms,
+            },
+            LogEvent::Pools(pools) => return self.append_pools(lsn, pools, now_ms),
+            LogEvent::Sampled(sample) => return self.append_sample(lsn, sample),
             LogEvent::Ended(tasks) => {
                 for ended in tasks {
                     self.append_ended(lsn, ended, now_ms);
                 }
+                return;
             }
             LogEvent::Retried(tasks) => {
-                let retried_ms = now_ms;
-                self.append(
-                    lsn,
-                    &Event::TasksRetried {
-                        tasks: tasks.clone(),
-                        retried_ms,
-                    },
-                );
                 self.index.add_retried(tasks, now_ms);
                 self.summary.failures.add_retries(tasks);
+                Event::TasksRetried {
+                    tasks: tasks.clone(),
+                    retried_ms: now_ms,
+                }
             }
             LogEvent::Slots {
                 peer,
                 slots,
                 workers,
-            } => {
-                let event = Event::SlotsChanged {
-                    site: peer.site.clone(),
-                    name: peer.name.clone(),
-                    role: peer.role.as_str().to_owned(),
-                    slots: *slots,
-                    workers: workers.clone(),
-                    at_ms: now_ms,
-                };
-                self.append(lsn, &event);
-            }
-            LogEvent::Repeated { task, cause } => {
-                let event = Event::AttemptRepeated {
-                    task: *task,
-                    cause: (*cause).to_owned(),
-                    at_ms: now_ms,
-                };
-                self.append(lsn, &event);
-            }
-        }
-        self.write()
+            } => Event::SlotsChanged {
+                site: peer.site.clone(),
+                name: peer.name.clone(),
+                role: peer.role.as_str().to_owned(),
+                slots: *slots,
+                workers: workers.clone(),
+                at_ms: now_ms,
+            },
+            &LogEvent::Overlapped(task) => Event::AttemptsOverlapped {
+                task,
+                at_ms: now_ms,
+            },
+            LogEvent::Repeated { task, cause } => Event::AttemptRepeated {
+                task: *task,
+                cause: (*cause).to_owned(),
+                at_ms: now_ms,
+            },
+        };
+        self.append(lsn, &event);
     }
 
     /// Adds the end of a task, unless the log has it.
@@ -522,7 +518,12 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let open = || EventLog::open(dir.path(), BYTES_MAX).expect("a log");
         let (replies, _receiver) = tokio::sync::mpsc::channel(1);
-        let (mut handle, thread) = EventLogHandle::start(Some(open()), replies).expect("a thread");
+        let (mut handle, thread) = EventLogHandle::start(
+            Some(open()),
+            muster_transport::runtime::stalls::Disk::of(".".as_ref()),
+            replies,
+        )
+        .expect("a thread");
 
         handle.perform(LogRequest::Add(ended(3, 1..3)));
         handle.perform(LogRequest::Add(ended(4, 3..5)));

@@ -8,26 +8,27 @@ use muster_foreman::{Foreman, ForemanConfig, ForemanInput, SiteRules, Spool};
 use muster_proto::Role;
 use muster_proto::catalog::Value;
 use muster_proto::machine::Relation;
+use muster_transfer::StoreHandle;
+use muster_transport::clock::Clock;
+use muster_transport::identity::Credentials;
+use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
 
 use super::compacting_journal::{JournalHistory, open_state};
 use super::foreman_discovery::{ForemanDiscovery, FoundInCatalog};
 use super::offered_data::{ForemanEffects, OfferedData};
-use super::store_dir;
 use super::task_log::TaskLog;
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, runtime,
-    state,
+    state, store_dir,
 };
 use crate::catalog::NamePattern;
 use crate::catalog::watch::KnownItems;
-use crate::driver::{self, DriverConfig, GivenAddress, Parents, ProjectRules, listen_for_shutdown};
-use crate::pools::{PoolParent, start_keeper};
+use crate::driver::{
+    self, DriverConfig, GivenAddress, Parents, ProjectRules, listen_for_prompt_shutdown,
+};
+use crate::pools::{OwnPools, PoolParent};
 use crate::storage::{DataOffer, SiteStorage};
-use muster_transfer::StoreHandle;
-use muster_transport::clock::Clock;
-use muster_transport::identity::Credentials;
-use muster_transport::tasks::Tasks;
 
 /// Options of a foreman.
 #[derive(Clone, Debug)]
@@ -52,7 +53,7 @@ pub struct ForemanOptions {
     /// The source of large files that have a URL.
     pub urls: UrlPolicy,
     /// What the site allows.
-    pub rules: watch::Receiver<ForemanRules>,
+    pub rules: crate::site_rules::RulesWatch,
     /// The data that it offers, by name.
     pub data: BTreeMap<String, DataOffer>,
     /// Where its pools are, if it keeps any.
@@ -74,11 +75,12 @@ pub struct ForemanRules {
 /// Sends the site's rules to the foreman as inputs, and returns the project rules for its parent
 /// links.
 fn follow_rules(
-    rules: watch::Receiver<ForemanRules>,
+    rules: crate::site_rules::RulesWatch,
     weights: watch::Receiver<KnownItems>,
     tasks: &mut Tasks,
     inputs: mpsc::Sender<ForemanInput>,
 ) -> watch::Receiver<ProjectRules> {
+    let rules = rules.follow(tasks);
     let (projects, project_rules) = watch::channel(rules.borrow().projects.clone());
     tasks.spawn(
         "site rules",
@@ -180,7 +182,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         .with_site_grace(options.site_grace.clone());
     runtime()?.block_on(async {
         let acceptor = open_acceptor(common, &credentials, &RELATIONS, None)?;
-        let shutdown = listen_for_shutdown().map_err(DaemonError::System)?;
+        let shutdown = listen_for_prompt_shutdown().map_err(DaemonError::System)?;
         let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
         let mut tasks = Tasks::new();
         let (inputs, local_inputs) = mpsc::channel(LOCAL_INPUTS_MAX);
@@ -240,7 +242,7 @@ fn start_effects(
         pools: options
             .pools
             .clone()
-            .map(|parent| start_keeper(parent, inputs.clone())),
+            .map(|parent| OwnPools::start(parent, inputs.clone())),
         data: OfferedData::new(
             SiteStorage::new(&options.data, store, state_dir, identity),
             inputs,

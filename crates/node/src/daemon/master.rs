@@ -12,7 +12,12 @@ use muster_proto::machine::Relation;
 use muster_proto::wire::QueueSize;
 use muster_proto::{Lsn, MasterId, Role};
 use muster_standby::PrimaryConfig;
-use muster_transport::tasks::spawn_blocking;
+use muster_store::ContentStore;
+use muster_transfer::StoreHandle;
+use muster_transport::clock::{Clock, wall_ms};
+use muster_transport::identity::Credentials;
+use muster_transport::runtime::spawn_blocking;
+use muster_transport::runtime::stalls::Disk;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -30,10 +35,6 @@ use crate::catalog::addresses::advertised_addresses;
 use crate::driver::{
     self, Acceptor, Copies, DriverConfig, DriverError, JournalBackend, Observer, Parents,
 };
-use muster_store::ContentStore;
-use muster_transfer::StoreHandle;
-use muster_transport::clock::{Clock, wall_ms};
-use muster_transport::identity::Credentials;
 
 /// Options of a master.
 #[derive(Clone, Debug)]
@@ -267,7 +268,8 @@ async fn serve(
     process.report(report_ready(common, &credentials, listener)?, address);
     let (listed, local_inputs) = mpsc::channel(LISTS_MAX);
     let (effects, log_thread) =
-        EventLogHandle::start(opened.event_log, listed).map_err(DaemonError::System)?;
+        EventLogHandle::start(opened.event_log, Disk::of(&common.state_dir), listed)
+            .map_err(DaemonError::System)?;
     let setup = DriverConfig {
         clock: opened.clock,
         credentials,

@@ -9,14 +9,14 @@ use super::master::{MasterOptions, MasterStart, PrimaryEnd, PrimaryStart, run_pr
 use super::standby_driver::copy_role::{CopyRole, RoleFile};
 use super::standby_driver::standby::run_standby;
 use super::{DaemonError, PortFile, embedded_runtime, runtime, state};
-use crate::driver::listen_for_shutdown;
+use crate::driver::listen_for_prompt_shutdown;
 
 /// Runs a master until it is told to stop by a signal.
 ///
 /// # Errors
 /// See [`DaemonError`].
 pub fn run_master(options: &MasterOptions) -> Result<(), DaemonError> {
-    let shutdown = || listen_for_shutdown().map_err(DaemonError::System);
+    let shutdown = || listen_for_prompt_shutdown().map_err(DaemonError::System);
     run(
         options,
         MasterKind::Daemon,
@@ -57,7 +57,7 @@ pub(super) enum MasterKind {
 }
 
 impl MasterKind {
-    fn runtime(self) -> Result<tokio::runtime::Runtime, DaemonError> {
+    fn runtime(self) -> Result<muster_transport::runtime::Runtime, DaemonError> {
         match self {
             Self::Daemon => runtime(),
             Self::Embedded => embedded_runtime(),

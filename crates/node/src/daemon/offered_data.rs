@@ -9,8 +9,8 @@ use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, DataWritten, WriteFailure};
 use muster_proto::{Digest, RelPath};
 use muster_transfer::fetch::OwnSource;
-use muster_transport::tasks::{Tasks, spawn_blocking};
-use tokio::sync::{Semaphore, mpsc};
+use muster_transport::tasks::{BoxFuture, Tasks};
+use tokio::sync::mpsc;
 
 use super::task_log::TaskLog;
 use crate::driver::LocalEffects;
@@ -21,10 +21,14 @@ use crate::storage::SiteStorage;
 pub(super) struct ForemanEffects {
     pub data: OfferedData,
     pub log: Option<TaskLog>,
-    pub pools: Option<mpsc::Sender<muster_foreman::SiteAnswer>>,
+    pub pools: Option<crate::pools::OwnPools>,
 }
 
 impl LocalEffects<LocalRequest> for ForemanEffects {
+    fn is_behind(&self) -> bool {
+        self.log.as_ref().is_some_and(TaskLog::is_behind)
+    }
+
     fn perform(&mut self, request: LocalRequest) {
         match (request, &self.log) {
             (LocalRequest::Data(request), _) => self.data.find(request),
@@ -37,10 +41,11 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
             }
             (LocalRequest::Log(task), Some(log)) => log.add(*task),
             (LocalRequest::Log(_), None) => {}
+            (LocalRequest::WakePools, _) => self.pools.iter().for_each(|pools| pools.pace.wake()),
             (LocalRequest::AnswerPools(answer), _) => {
                 if let Some(keeper) = &self.pools {
                     // The channel is never full, because the keeper waits for each answer.
-                    keeper.try_send(*answer).ok();
+                    keeper.answers.try_send(*answer).ok();
                 }
             }
         }
@@ -65,7 +70,6 @@ struct SharedData {
     is_closed: AtomicBool,
     /// Writes of one path take turns by one of these.
     path_locks: [tokio::sync::Mutex<()>; 256],
-    writers: Semaphore,
 }
 
 impl OfferedData {
@@ -76,7 +80,6 @@ impl OfferedData {
             aborts: Mutex::default(),
             is_closed: AtomicBool::new(false),
             path_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
-            writers: Semaphore::new(WRITERS_MAX),
         });
         OfferedData {
             shared,
@@ -94,9 +97,7 @@ impl OfferedData {
         let (shared, inputs) = (Arc::clone(&self.shared), self.inputs.clone());
         self.tasks.spawn("offered data", async move {
             let path = request.path.clone();
-            let found =
-                spawn_blocking(move || shared.storage.import(&path, None, &shared.is_closed)).await;
-            let found = found.unwrap_or(Err(DataUnavailable::NoFile));
+            let found = shared.read(path, None).await;
             // If the foreman has stopped, the answer is not needed.
             inputs.send(ForemanInput::Found(request, found)).await.ok();
         });
@@ -117,13 +118,14 @@ impl OfferedData {
                 let _turn = shared.path_locks[usize::from(hash.as_bytes()[0])]
                     .lock()
                     .await;
-                let (_permit, own) = (shared.writers.acquire().await, Arc::clone(&shared));
+                let (path, own) = (request.frame.place.path.clone(), Arc::clone(&shared));
                 let write = move || {
                     (!abort.load(Ordering::Relaxed)).then(|| own.storage.write(&request, &abort))
                 };
-                spawn_blocking(write)
+                shared
+                    .storage
+                    .run(&path, write)
                     .await
-                    .ok()
                     .flatten()
                     .unwrap_or(Err(WriteFailure::Storage))
             };
@@ -146,6 +148,19 @@ impl Drop for OfferedData {
 }
 
 impl SharedData {
+    async fn read(
+        self: Arc<Self>,
+        path: RelPath,
+        expected: Option<FileRef>,
+    ) -> Result<FileRef, DataUnavailable> {
+        let (shared, wanted) = (Arc::clone(&self), path.clone());
+        let import = move || shared.storage.import(&wanted, expected, &shared.is_closed);
+        self.storage
+            .run(&path, import)
+            .await
+            .unwrap_or(Err(DataUnavailable::NoFile))
+    }
+
     fn add_paths(&self, files: Vec<(Digest, RelPath)>) {
         let [recent, earlier] = &mut *lock(&self.paths);
         recent.extend(
@@ -166,15 +181,12 @@ impl SharedData {
 }
 
 impl OwnSource for SharedData {
-    fn may_have(&self, digest: Digest) -> bool {
-        self.path_of(digest).is_some()
-    }
-
-    fn import(&self, file: FileRef) -> bool {
-        self.path_of(file.digest).is_some_and(|path| {
-            self.storage
-                .import(&path, Some(file), &self.is_closed)
-                .is_ok()
+    fn import(self: Arc<Self>, file: FileRef) -> BoxFuture<'static, bool> {
+        Box::pin(async move {
+            match self.path_of(file.digest) {
+                Some(path) => self.read(path, Some(file)).await.is_ok(),
+                None => false,
+            }
         })
     }
 }
@@ -184,7 +196,5 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Files that are written at once.
-const WRITERS_MAX: usize = 8;
 /// Paths of inputs that are remembered at least: one for each lease of a site.
 const PATHS_MAX: usize = muster_proto::limits::LEASES_PER_CHILD_MAX as usize;

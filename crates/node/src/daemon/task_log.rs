@@ -5,17 +5,16 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 
 use muster_proto::logs::site_task::SiteTask;
 use muster_proto::sort::IndexSort as _;
 use muster_transport::clock::wall_ms;
+use tokio::sync::mpsc::{self, Receiver, Sender};
 
 /// Hands tasks to the thread that writes them.
 #[derive(Debug)]
 pub(super) struct TaskLog {
-    /// Without a bound: tasks end no faster than the journal, on the same disk, takes their results.
     tasks: Sender<SiteTask>,
     site: String,
 }
@@ -23,24 +22,32 @@ pub(super) struct TaskLog {
 impl TaskLog {
     /// Starts the thread for the log in a state directory. It ends when the log is dropped.
     pub(super) fn start(dir: &Path, site: String) -> io::Result<TaskLog> {
-        let (tasks, receiver) = mpsc::channel();
+        let (tasks, receiver) = mpsc::channel(QUEUED_MAX);
         let path = dir.join(TASK_LOG);
         let thread = thread::Builder::new().name("task log".to_owned());
-        thread.spawn(move || write_all(&path, &receiver))?;
+        thread.spawn(move || write_all(&path, receiver))?;
         Ok(TaskLog { tasks, site })
     }
 
     /// Adds a task that has just ended.
     pub(super) fn add(&self, task: SiteTask) {
         let (ended_ms, site) = (wall_ms(), self.site.clone());
-        // The thread ends only after this.
-        self.tasks
-            .send(SiteTask {
+        if self
+            .tasks
+            .try_send(SiteTask {
                 ended_ms,
                 site,
                 ..task
             })
-            .ok();
+            .is_err()
+        {
+            tracing::warn!("the task log is too far behind; some tasks will be missing from it");
+        }
+    }
+
+    /// Returns whether the site should start no more tasks, so that the queue does not fill up.
+    pub(super) fn is_behind(&self) -> bool {
+        self.tasks.capacity() < QUEUED_MAX / 4 * 3
     }
 }
 
@@ -78,11 +85,11 @@ fn rotate(path: &Path, now_ms: u64) -> io::Result<()> {
     Ok(())
 }
 
-fn write_all(path: &Path, tasks: &Receiver<SiteTask>) {
-    let mut is_failing = false;
-    while let Ok(first) = tasks.recv() {
+fn write_all(path: &Path, mut tasks: Receiver<SiteTask>) {
+    let (mut is_failing, mut batch) = (false, Vec::new());
+    while tasks.blocking_recv_many(&mut batch, BATCH_MAX) > 0 {
         let mut lines = Vec::new();
-        for task in [first].into_iter().chain(tasks.try_iter().take(BATCH_MAX)) {
+        for task in batch.drain(..) {
             // Plain data always has a form in JSON.
             serde_json::to_writer(&mut lines, &task).ok();
             lines.push(b'\n');
@@ -116,6 +123,9 @@ const FULL_FILES_MAX: usize = 64;
 const AGE_MAX_S: u64 = 90 * 24 * 60 * 60;
 /// Tasks that are written at once.
 const BATCH_MAX: usize = 1_000;
+
+/// Tasks that may wait for the disk.
+const QUEUED_MAX: usize = 1 << 18;
 
 #[cfg(test)]
 mod tests {

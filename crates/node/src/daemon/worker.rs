@@ -6,13 +6,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use muster_executor::{Confinement, ForkServer, ForkServerConfig};
 use muster_proto::counted::Counted;
 use muster_proto::limits::RUNS_MAX;
 use muster_proto::machine::Relation;
 use muster_proto::served_people::ServedPeople;
 use muster_proto::{Resources, Role, Time};
 use muster_store::{ContentStore, DirLock};
+use muster_transfer::{SitePeers, StoreHandle};
+use muster_transport::clock::Clock;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::recover;
+use muster_transport::runtime::stalls;
+use muster_transport::tasks::Tasks;
 use muster_worker::{Worker, WorkerConfig};
 use tokio::sync::{mpsc, watch};
 
@@ -28,12 +36,6 @@ use crate::driver::{
 use crate::task_runner::{
     BaseEnv, EnvSource, Gpus, Overlay, OverlayRule, RESULTS_DIR, TaskProtection, TaskRunner,
 };
-use muster_executor::{Confinement, ForkServer, ForkServerConfig};
-use muster_transfer::{SitePeers, StoreHandle};
-use muster_transport::clock::Clock;
-use muster_transport::identity::Credentials;
-use muster_transport::keys::recover;
-use muster_transport::tasks::Tasks;
 
 /// Options of a worker.
 #[derive(Debug)]
@@ -396,6 +398,9 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             drain_timeout,
         };
         driver::run(worker, setup).await?;
+        if !stalls::stalled_disks().is_empty() {
+            driver::exit_after(Duration::from_secs(5));
+        }
         session.leave().await;
         Ok(())
     })

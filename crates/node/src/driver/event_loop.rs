@@ -11,6 +11,8 @@
 //! record that is not yet durable is queued in [`PendingEffects`], and `apply_durable` performs it
 //! in a later turn.
 
+mod shutdown;
+
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,21 +34,23 @@ use muster_transport::clock::Clock;
 use muster_transport::endpoint::trust_exchange::keep_exchanging;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::keep_renewed;
+use muster_transport::runtime::next_tick;
 use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::child_links::ChildLinks;
 use super::journal_writer::JournalWriter;
 use super::link_table::{LinkTable, NewLink};
-use super::link_task::{self, LinkContext, LinkEvent};
+use super::link_task::{LinkContext, LinkEvent};
 use super::linked_masters::LinkedMasters;
 use super::mirror_feed::{MirrorFeed, SuccessorNotice};
 use super::pending_effects::{Effect, PendingEffects};
 use super::pushed_files::{may_name_files, push_files};
+use super::stall_watch::StallWatch;
 use super::store_tasks::{self, SpaceNote};
 use super::submit_guard::SubmitGuard;
-use super::{DriverConfig, DriverError, JournalLost, LocalEffects, Observer, reconnect, status};
+use super::{DriverConfig, DriverError, JournalLost, LocalEffects, Observer, status};
 
 /// A state machine with everything that it is connected to.
 pub(super) struct Driver<M, L, E, C, H> {
@@ -65,6 +69,7 @@ pub(super) struct Driver<M, L, E, C, H> {
     journal: Option<JournalWriter>,
     journal_error: Option<String>,
     space_note: SpaceNote,
+    stall_watch: StallWatch,
     /// A master's connection to its standby and its backups.
     feed: Option<Arc<MirrorFeed>>,
     submit_guard: SubmitGuard,
@@ -76,6 +81,8 @@ pub(super) struct Driver<M, L, E, C, H> {
     observer: Option<Observer<M>>,
     /// The time at which the observer is called next.
     next_observation: Time,
+    /// Whether the machine has had an input since the observer was last called.
+    is_unobserved: bool,
     transfers: Tasks,
     link_tasks: Tasks,
     /// Whether a parent knows another process by this one's name.
@@ -129,7 +136,9 @@ where
         let journal = journal.transpose().map_err(DriverError::Thread)?;
         let (sender, events) = mpsc::channel(INPUTS_PER_TURN_MAX);
         let (shutdown_sender, shutting_down) = watch::channel(false);
+        let stall_watch = StallWatch::default();
         let context = LinkContext {
+            is_journal_full: stall_watch.is_journal_full.subscribe(),
             events: sender.clone(),
             connections: Arc::new(ConnectionPool::default()),
             children: ChildLinks::default(),
@@ -143,19 +152,10 @@ where
             shutting_down,
             open_links: watch::Sender::default(),
         };
-        let open_links = context.open_links.clone();
-        let connections = Arc::clone(&context.connections);
-        let (credentials, addresses) =
-            (Arc::clone(&context.credentials), context.addresses.clone());
-        let mut link_tasks = Tasks::new();
-        let parents = reconnect::maintain_parents(context.clone(), setup.parents);
-        link_tasks.spawn("parents", parents);
-        if let Some(acceptor) = setup.acceptor {
-            link_tasks.spawn("acceptor", link_task::accept_links(context, acceptor));
-        }
+        let link_tasks = context.start(setup.parents, setup.acceptor);
         Ok(Driver {
             machine,
-            addresses,
+            addresses: context.addresses,
             effects: setup.effects,
             clock: setup.clock,
             queued_inputs: VecDeque::new(),
@@ -167,11 +167,12 @@ where
             journal,
             journal_error: None,
             space_note: SpaceNote::default(),
+            stall_watch,
             feed: setup.copies.map(|copies| copies.feed),
             submit_guard: SubmitGuard::default(),
             store: setup.store,
-            connections,
-            credentials,
+            connections: context.connections,
+            credentials: context.credentials,
             inputs: Inputs {
                 events,
                 event_sender: sender,
@@ -183,10 +184,11 @@ where
                 drain_timeout: setup.drain_timeout,
                 deadline: None,
                 shutting_down: shutdown_sender,
-                open_links,
+                open_links: context.open_links,
             },
             observer: setup.observer,
             next_observation: Time(0),
+            is_unobserved: true,
             transfers: Tasks::new(),
             link_tasks,
             is_name_taken: false,
@@ -210,6 +212,7 @@ where
                 return Err(error);
             }
             self.handle_waiting();
+            self.check_disks();
             self.tick();
             self.flush()?;
             self.observe();
@@ -230,7 +233,8 @@ where
     /// Waits for something to do; cancel safe in every arm.
     async fn wait(&mut self) -> Result<WakeReason<L>, JournalLost> {
         let due = self.machine.deadline().map(|deadline| deadline.at);
-        let observed = self.observer.as_ref().map(|_| self.next_observation);
+        let observed =
+            (self.is_unobserved && self.observer.is_some()).then_some(self.next_observation);
         let due = due
             .into_iter()
             .chain(self.shutdown.deadline)
@@ -238,14 +242,11 @@ where
             .min();
         let is_staying = self.shutdown.deadline.is_none();
         let sleep_max = if is_staying {
-            SLEEP_MAX
+            self.stall_watch.poll_interval().unwrap_or(SLEEP_MAX)
         } else {
             SHUTDOWN_POLL_INTERVAL
         };
         let sleep_time = due.map_or(sleep_max, |at| self.clock.until(at).min(sleep_max));
-        // Back pressure: while the journal is behind, links are not read, so their frames make no
-        // further records.
-        let is_full = self.journal.as_ref().is_some_and(JournalWriter::is_full);
         let has_forgotten = self.fetch_queue.has_forgotten() && self.may_delete();
         let durable = async {
             match &mut self.journal {
@@ -265,7 +266,7 @@ where
                 changed?;
                 WakeReason::Journal
             }
-            Some(event) = self.inputs.events.recv(), if !is_full => WakeReason::Link(event),
+            Some(event) = self.inputs.events.recv() => WakeReason::Link(event),
             Some(local) = self.inputs.local.recv() => WakeReason::Local(local),
             () = self.store.wait_for_room(), if has_forgotten => WakeReason::StoreHasRoom,
             () = self.store.wait_for_event() => WakeReason::Store,
@@ -331,14 +332,9 @@ where
 
     /// Handles what has arrived in the meantime, alternating between both sources so that neither starves.
     fn handle_waiting(&mut self) {
-        let is_full = self.journal.as_ref().is_some_and(JournalWriter::is_full);
         for _ in 0..INPUTS_PER_TURN_MAX / 2 {
             let local = self.inputs.local.try_recv().ok();
-            let event = if is_full {
-                None
-            } else {
-                self.inputs.events.try_recv().ok()
-            };
+            let event = self.inputs.events.try_recv().ok();
             if local.is_none() && event.is_none() {
                 return;
             }
@@ -348,6 +344,16 @@ where
             if let Some(event) = event {
                 self.handle_link_event(event);
             }
+        }
+    }
+
+    fn check_disks(&mut self) {
+        let (store, journal) = (&self.store.threads().disk, self.journal.as_ref());
+        if let Some(stalls) =
+            self.stall_watch
+                .check(self.clock.now(), store, journal, self.effects.is_behind())
+        {
+            self.handle(Input::Store(StoreEvent::Stalls(stalls)));
         }
     }
 
@@ -481,6 +487,7 @@ where
             self.perform(output);
         }
         self.outputs = outputs;
+        self.is_unobserved = true;
     }
 
     /// Starts to perform an output, without waiting.
@@ -536,6 +543,7 @@ where
                 .map(|feed| feed.excluding_sites(self.clock.now()));
             status::add_missing_sites(reply, &self.addresses, excluding.unwrap_or_default());
             status::add_certificates(reply, &self.credentials);
+            status::add_stalled_disks(reply);
             status::fill_status(
                 reply,
                 &self.links,
@@ -719,54 +727,11 @@ where
         let now = self.clock.now();
         if let Some(observer) = &mut self.observer
             && now >= self.next_observation
+            && std::mem::take(&mut self.is_unobserved)
         {
             (observer.observe)(&self.machine);
             self.next_observation = now + span(observer.interval);
         }
-    }
-
-    /// Returns whether it is time to shut down.
-    fn is_finished(&self) -> bool {
-        let Some(deadline) = self.shutdown.deadline else {
-            return false;
-        };
-        let is_journal_durable = self.journal.as_ref().is_none_or(JournalWriter::is_durable);
-        let is_done = (self.shutdown.is_drained)(&self.machine)
-            && is_journal_durable
-            && self.pending_effects.is_empty()
-            && self.links.is_flushed();
-        is_done || self.clock.now() >= deadline
-    }
-
-    /// Closes all links, ends all tasks, and waits for the journal.
-    async fn shut_down(mut self) -> M {
-        for link in self.links.ids() {
-            self.links.close_after_flush(link, CloseCode::Leaving);
-        }
-        self.shutdown.shutting_down.send_replace(true);
-        // Events are still received, so that no reader waits for the loop when it should be closing.
-        let drain = async { while self.inputs.events.recv().await.is_some() {} };
-        let close = async {
-            // Peers that are still receiving their last frames get the rest of the drain time.
-            let (deadline, now) = (self.shutdown.deadline, self.clock.now());
-            let rest = Duration::from_micros(deadline.map_or(0, |end| end.since(now).0));
-            timeout(rest, self.shutdown.open_links.closed()).await.ok();
-            timeout(CLOSE_TIMEOUT, self.link_tasks.join()).await.ok();
-        };
-        tokio::select! {
-            () = drain => {}
-            () = close => {}
-        }
-        self.connections.close(CloseCode::Leaving);
-        self.link_tasks.stop().await;
-        self.transfers.stop().await;
-        if let Some(journal) = self.journal {
-            let closed = timeout(JOURNAL_CLOSE_TIMEOUT, journal.close()).await;
-            if closed.is_err() {
-                tracing::warn!("exiting although the journal's disk does not respond");
-            }
-        }
-        self.machine
     }
 }
 
@@ -778,6 +743,13 @@ fn start_upkeep(credentials: &Credentials, store: &StoreHandle) -> Tasks {
         tasks.spawn("trusted keys", keep_exchanging(credentials.clone()));
     }
     tasks.spawn("disk space", store_tasks::watch_space(store.clone()));
+    let store = store.clone();
+    tasks.spawn("stalls", async move {
+        loop {
+            next_tick().await;
+            store.wake();
+        }
+    });
     tasks
 }
 
@@ -792,9 +764,5 @@ const SLEEP_MAX: Duration = Duration::from_secs(3_600);
 /// The interval at which a process that shuts down checks whether everything has been sent, because writers do not notify the
 /// loop.
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time that a process that shuts down waits for its peers.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The time that it then waits for its disk. With a drain timeout of 8 seconds it ends within 10 (D2).
-const JOURNAL_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause before the next transfer after the disk was full.
 const DISK_FULL_PAUSE: Duration = Duration::from_secs(1);

@@ -7,21 +7,19 @@
 //! first (X10).
 
 use std::collections::BTreeSet;
-use std::io;
-use std::iter;
-use std::mem;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::thread::{self, Thread};
 use std::time::Duration;
+use std::{io, iter, mem};
 
-use muster_proto::Digest;
-use muster_proto::Lsn;
 use muster_proto::machine::Record;
-use muster_store::ContentStore;
-use muster_store::Journal;
+use muster_proto::{Digest, Lsn};
 use muster_store::content::RedoLog;
+use muster_store::{ContentStore, Journal};
+use muster_transport::runtime::stalls::Disk;
 use tokio::sync::{oneshot, watch};
 
 /// Stores records durably: the store's journal, or a test's.
@@ -49,9 +47,16 @@ pub trait JournalBackend: Send + 'static {
     fn maintain(&mut self) -> bool {
         false
     }
+
+    /// Returns the directory of the journal.
+    fn dir(&self) -> &Path;
 }
 
 impl JournalBackend for Journal {
+    fn dir(&self) -> &Path {
+        Journal::dir(self)
+    }
+
     fn append(&mut self, record: &[u8]) {
         Journal::append(self, record);
     }
@@ -108,6 +113,8 @@ pub(crate) struct JournalState {
     pub(crate) durable: Lsn,
     /// The reason why nothing can be written, for people.
     pub(crate) error: Option<String>,
+    /// The size of the records that this process has made durable.
+    durable_bytes: usize,
 }
 
 /// Hands records to the journal's thread.
@@ -116,6 +123,9 @@ pub(crate) struct JournalWriter {
     pending: Batch,
     /// The last record passed to [`JournalWriter::record`].
     last: Lsn,
+    /// The size of all records so far.
+    recorded_bytes: usize,
+    disk: Disk,
     jobs: SyncSender<Job>,
     state: watch::Receiver<JournalState>,
     /// Tells the thread not to wait for a disk that fails.
@@ -144,13 +154,17 @@ impl JournalWriter {
         let (sender, state) = watch::channel(JournalState {
             durable: last,
             error: None,
+            durable_bytes: 0,
         });
         let is_closing = Arc::new(AtomicBool::new(false));
         let thread_closing = Arc::clone(&is_closing);
+        let disk = Disk::of(backend.dir());
+        let thread_disk = disk.clone();
         let builder = thread::Builder::new().name("journal".to_owned());
         let thread = builder.spawn(move || {
             write_batches(
                 backend,
+                &thread_disk,
                 store.as_deref(),
                 &receiver,
                 &sender,
@@ -159,6 +173,8 @@ impl JournalWriter {
         })?;
         Ok(JournalWriter {
             pending: Batch::default(),
+            recorded_bytes: 0,
+            disk,
             last,
             jobs,
             state,
@@ -169,7 +185,9 @@ impl JournalWriter {
 
     /// Adds a record, which gets the next number.
     pub(crate) fn record(&mut self, record: &impl Record) {
+        let before = self.pending.bytes.len();
         self.pending.push(record);
+        self.recorded_bytes += self.pending.bytes.len() - before;
         self.last.0 += 1;
     }
 
@@ -242,7 +260,21 @@ impl JournalWriter {
 
     /// Returns whether so many records wait that no more input should be accepted.
     pub(crate) fn is_full(&self) -> bool {
-        self.pending.bytes.len() > PENDING_BYTES_MAX
+        self.waiting_bytes() > PENDING_BYTES_MAX
+    }
+
+    /// Returns whether so many records wait that no more tasks should start.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.waiting_bytes() > PENDING_BYTES_MAX / 3
+    }
+
+    /// Returns whether the journal's disk does not answer.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.disk.is_stalled()
+    }
+
+    fn waiting_bytes(&self) -> usize {
+        self.recorded_bytes - self.state.borrow().durable_bytes
     }
 
     /// Ends the thread when it has written everything, or when the disk has failed.
@@ -259,23 +291,35 @@ impl JournalWriter {
     }
 }
 
+/// The disks on which the journal's thread may stall.
+struct Disks<'a> {
+    journal: &'a Disk,
+    store: Disk,
+}
+
 /// Writes batches until the [`JournalWriter`] is dropped.
 fn write_batches(
     mut backend: Box<dyn JournalBackend>,
+    disk: &Disk,
     store: Option<&ContentStore>,
     jobs: &Receiver<Job>,
     state: &watch::Sender<JournalState>,
     is_closing: &AtomicBool,
 ) {
     let mut redo_log = store.map(RedoLog::new);
-    while let Some(first) = next_job(backend.as_mut(), redo_log.as_mut(), jobs) {
-        let mut records = 0;
+    let disks = Disks {
+        journal: disk,
+        store: store.map_or_else(|| disk.clone(), |store| Disk::of(store.root())),
+    };
+    while let Some(first) = next_job(backend.as_mut(), &disks, redo_log.as_mut(), jobs) {
+        let (mut records, mut bytes) = (0, 0);
         let mut rewrite = None;
         let mut batches = Vec::new();
         for job in iter::once(first).chain(jobs.try_iter()) {
             match job {
                 Job::Batch(batch) => {
                     records += batch.ends.len() as u64;
+                    bytes += batch.bytes.len();
                     batches.push(batch);
                 }
                 Job::Rewrite(facts, done) => {
@@ -284,7 +328,13 @@ fn write_batches(
                 }
             }
         }
-        while let Err(why) = commit(backend.as_mut(), store, redo_log.as_mut(), &mut batches) {
+        while let Err(why) = commit(
+            backend.as_mut(),
+            &disks,
+            store,
+            redo_log.as_mut(),
+            &mut batches,
+        ) {
             report_error(state, why);
             if is_closing.load(Ordering::Relaxed) || state.is_closed() {
                 return;
@@ -299,6 +349,7 @@ fn write_batches(
                 tracing::info!("the journal can be written again");
             }
             state.durable.0 += records;
+            state.durable_bytes += bytes;
         });
         if let Some((facts, done)) = rewrite {
             rewrite_journal(backend.as_mut(), facts, done, state);
@@ -311,6 +362,7 @@ fn write_batches(
 /// the backend does not have yet remain.
 fn commit(
     backend: &mut dyn JournalBackend,
+    disks: &Disks<'_>,
     store: Option<&ContentStore>,
     redo_log: Option<&mut RedoLog<'_>>,
     batches: &mut Vec<Batch>,
@@ -321,12 +373,12 @@ fn commit(
         .copied()
         .collect();
     redo_log
-        .map_or(Ok(()), |log| log.make_durable(&files))
+        .map_or(Ok(()), |log| disks.store.watch(|| log.make_durable(&files)))
         .map_err(|error| error.to_string())?;
     for batch in batches.drain(..) {
         batch.records().for_each(|record| backend.append(record));
     }
-    backend.commit().or_else(|why| {
+    disks.journal.watch(|| backend.commit()).or_else(|why| {
         let has_room = store.is_some_and(|store| store.note_full_disk() && store.release_reserve());
         if has_room { backend.commit() } else { Err(why) }
     })
@@ -336,12 +388,15 @@ fn commit(
 /// [`JournalWriter`] is gone.
 fn next_job(
     backend: &mut dyn JournalBackend,
+    disks: &Disks<'_>,
     mut redo_log: Option<&mut RedoLog<'_>>,
     jobs: &Receiver<Job>,
 ) -> Option<Job> {
     loop {
-        let is_trimming = redo_log.as_mut().is_some_and(|log| log.trim());
-        let is_busy = backend.maintain() || is_trimming;
+        let is_trimming = redo_log
+            .as_mut()
+            .is_some_and(|log| disks.store.watch(|| log.trim()));
+        let is_busy = disks.journal.watch(|| backend.maintain()) || is_trimming;
         let wait = if is_busy {
             MAINTENANCE_INTERVAL
         } else if redo_log.as_ref().is_some_and(|log| !log.is_empty()) {
@@ -399,5 +454,6 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(20);
 const REDO_LOG_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The time after which a failed commit is retried (M6: work resumes without a restart).
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Bytes of records that wait while the disk fails, before links are no longer read: a million small records.
-const PENDING_BYTES_MAX: usize = 128 << 20;
+/// Bytes of records that may wait for the disk before results and submits are held back. Each byte
+/// takes about three bytes of memory, because the state and the replies have copies.
+const PENDING_BYTES_MAX: usize = 16 << 20;

@@ -78,6 +78,7 @@ pub(super) struct LinkContext {
     pub(super) next_link_id: Arc<AtomicU32>,
     /// Rate limit for file contents on links to other sites.
     pub(super) bulk_rate: Option<LinkRate>,
+    pub(super) is_journal_full: watch::Receiver<bool>,
     /// Whether the process is shutting down.
     pub(super) shutting_down: watch::Receiver<bool>,
     /// Each open control link holds a receiver, so that a shutdown can wait for the last link.
@@ -181,6 +182,19 @@ fn with_rights(link: Link, context: &LinkContext, owner: Option<&str>) -> Link {
 }
 
 impl LinkContext {
+    /// Starts the tasks that dial parents and accept connections.
+    pub(super) fn start(&self, parents: super::Parents, acceptor: Option<Acceptor>) -> Tasks {
+        let mut tasks = Tasks::new();
+        tasks.spawn(
+            "parents",
+            super::reconnect::maintain_parents(self.clone(), parents),
+        );
+        if let Some(acceptor) = acceptor {
+            tasks.spawn("acceptor", accept_links(self.clone(), acceptor));
+        }
+        tasks
+    }
+
     fn pass_on_copy_link(&self, link: Link) {
         match self
             .copies
@@ -312,6 +326,15 @@ impl LinkContext {
                 Ok(frame) => {
                     if let (Frame::MasterProcess(process), Role::Master) = (&frame, peer.role) {
                         self.masters.note(link, *process);
+                    }
+                    if matches!(frame, Frame::Reports(_) | Frame::Submit(_))
+                        && *self.is_journal_full.borrow()
+                    {
+                        let mut is_full = self.is_journal_full.clone();
+                        tokio::select! {
+                            _ = is_full.wait_for(|is_full| !is_full) => {}
+                            _ = link.closed() => return,
+                        }
                     }
                     if self
                         .events

@@ -1,11 +1,12 @@
 //! The signals that shut a daemon down gracefully.
 
-use std::fs;
 use std::future::{Future, poll_fn};
-use std::io;
 use std::pin::Pin;
 use std::task::Poll;
+use std::time::Duration;
+use std::{fs, io, thread};
 
+use muster_transport::runtime::spawn_long;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -23,16 +24,41 @@ pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Sen
     let ignored = ignored_signals(&status);
     let signals = ENDING_SIGNALS.map(Signal::as_raw).into_iter();
     let signals = signals.filter(|number| ignored & (1 << (number - 1)) == 0);
-    let signals = signals.map(|number| signal(SignalKind::from_raw(number)));
+    let signals = signals.map(|number| Ok((number, signal(SignalKind::from_raw(number))?)));
     let mut signals: Vec<_> = signals.collect::<io::Result<_>>()?;
     Ok(Box::pin(poll_fn(move |context| {
-        let mut signals = signals.iter_mut();
-        if signals.any(|signal| signal.poll_recv(context).is_ready()) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
+        for (number, signal) in &mut signals {
+            if signal.poll_recv(context).is_ready() {
+                if *number == Signal::XCPU.as_raw() {
+                    tracing::warn!("this process has reached its CPU time limit (`ulimit -t`)");
+                }
+                return Poll::Ready(());
+            }
         }
+        Poll::Pending
     })))
+}
+
+/// Like [`listen_for_shutdown`], but also ends the process if its shutdown is stuck on a stalled
+/// disk after ten seconds (D2). That is as safe as a crash.
+///
+/// # Errors
+/// Fails if the signal handlers cannot be installed.
+pub(crate) fn listen_for_prompt_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Send>>> {
+    let signal = listen_for_shutdown()?;
+    Ok(Box::pin(async {
+        signal.await;
+        exit_after(Duration::from_millis(9_800));
+    }))
+}
+
+/// Ends the process after `delay`. Its clean-up takes that long only on a stalled disk.
+pub(crate) fn exit_after(delay: Duration) {
+    spawn_long("exit", move || {
+        // The event loop and its timers may be gone by the deadline. Nothing unparks this thread.
+        thread::park_timeout(delay);
+        std::process::exit(0)
+    });
 }
 
 /// Returns the ignored signals of a process from its `/proc/PID/status`: a set of bits, the lowest for signal 1.

@@ -5,13 +5,14 @@ use std::fs;
 use muster_proto::reason::{NoteKind, OmittedItems, Sentence};
 use muster_proto::wire::{Answer, Frame, LinkStatus, StatusReply};
 use muster_proto::{Peer, Span, Time};
-
-use super::address_book::NAMED_SITES_MAX;
-use super::link_table::LinkTable;
 use muster_transfer::ConnectionPool;
 use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::{Carrier, Link};
 use muster_transport::identity::Credentials;
+use muster_transport::runtime::stalls;
+
+use super::address_book::NAMED_SITES_MAX;
+use super::link_table::LinkTable;
 
 /// Returns the status that a frame has.
 pub(super) fn status_in(frame: &mut Frame) -> Option<&mut StatusReply> {
@@ -166,6 +167,14 @@ fn rss_bytes() -> u64 {
             .ok()
     });
     kib.unwrap_or(0) * 1_024
+}
+
+/// Names this process's stalled disks first, because a parent passes on only the first notes.
+pub(super) fn add_stalled_disks(reply: &mut StatusReply) {
+    let notes = stalls::stalled_disks()
+        .into_iter()
+        .map(|disk| NoteKind::DiskStalled { worker: None, disk });
+    reply.notes.splice(..0, notes.map(Sentence::from));
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Store operations other than transfers: measuring disk space, and saving and loading files for
 //! the state machine. The results reach the state machine as [`StoreEvent`]s.
 
+use std::fs::{File, FileTimes};
 use std::io::{self, Read};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use muster_proto::machine::{StoreEvent, StoreRequest};
 use muster_proto::reason::NoteKind;
@@ -12,9 +13,8 @@ use muster_proto::task::FileRef;
 use muster_proto::{Digest, Span, Time};
 use muster_store::{ContentError, ContentStore};
 use muster_transfer::StoreHandle;
-use muster_transfer::store_handle::blocking;
 use muster_transport::clock::wall_ms;
-use tokio::time::sleep;
+use muster_transport::runtime::{housekeeping, next_tick};
 
 /// The file in a store by which `muster disk --clean` asks its daemon. The daemon removes it.
 pub const CLEAN_REQUEST_FILE: &str = "clean-requested";
@@ -51,22 +51,11 @@ impl SpaceNote {
 
 /// Reports the space of the store's disk whenever it has changed, and requests to clean it.
 pub(super) async fn watch_space(store: StoreHandle) {
-    let is_remote = store.contents().file_system().is_remote();
-    let (mut reported, mut since_ms) = (DiskSpace::UNKNOWN, wall_ms());
-    loop {
-        let (contents, before_ms) = (
-            Arc::clone(store.contents()),
-            std::mem::replace(&mut since_ms, wall_ms()),
-        );
-        let look = move || {
-            let request = contents.root().join(CLEAN_REQUEST_FILE);
-            Ok((
-                contents.measure_space(before_ms)?,
-                request.exists() && std::fs::remove_file(request).is_ok(),
-            ))
-        };
-        // A disk that does not answer also fails the transfers, which report it.
-        if let Ok((space, is_clean_requested)) = blocking(look).await {
+    let (mut reported, mut since_ms, mut touched_ms) = (DiskSpace::UNKNOWN, wall_ms(), wall_ms());
+    let disk = store.threads().disk.clone();
+    let poll = move || {
+        let contents = store.contents();
+        if let Ok(space) = contents.measure_space(std::mem::replace(&mut since_ms, wall_ms())) {
             let has_changed =
                 space.free_bytes.abs_diff(reported.free_bytes) > reported.free_bytes / 64;
             if has_changed
@@ -77,12 +66,28 @@ pub(super) async fn watch_space(store: StoreHandle) {
                 reported = space;
                 store.report(StoreEvent::Measured(space));
             }
-            if is_clean_requested {
-                store.report(StoreEvent::CleanRequested);
-            }
         }
-        sleep(if is_remote { REMOTE_INTERVAL } else { INTERVAL }).await;
-    }
+        let request = contents.root().join(CLEAN_REQUEST_FILE);
+        if request.exists() && std::fs::remove_file(request).is_ok() {
+            store.report(StoreEvent::CleanRequested);
+        }
+        // A disk may answer reads from its cache while all writes hang.
+        if since_ms.abs_diff(touched_ms) >= TOUCH_INTERVAL_MS {
+            touched_ms = since_ms;
+            let times = FileTimes::new().set_accessed(UNIX_EPOCH + Duration::from_millis(since_ms));
+            File::open(contents.root())
+                .and_then(|root| root.set_times(times))
+                .ok();
+        }
+        if contents.file_system().is_remote() {
+            REMOTE_INTERVAL
+        } else if reported.free_bytes < AMPLE_BYTES || reported.was_full {
+            SHORT_INTERVAL
+        } else {
+            housekeeping::INTERVAL
+        }
+    };
+    housekeeping::repeat(disk, poll).await;
 }
 
 /// Carries out a request of the state machine.
@@ -90,17 +95,23 @@ pub(super) async fn perform(store: StoreHandle, request: StoreRequest) {
     let event = match request {
         StoreRequest::Save(bytes) => {
             let contents = Arc::clone(store.contents());
-            StoreEvent::Saved(blocking(move || Ok(save(&contents, &bytes)?)).await.ok())
+            StoreEvent::Saved(
+                store
+                    .threads()
+                    .run(move || Ok(save(&contents, &bytes)?))
+                    .await
+                    .ok(),
+            )
         }
         StoreRequest::Load(digest) => loop {
             let contents = Arc::clone(store.contents());
-            match blocking(move || load(&contents, digest)).await {
+            match store.threads().run(move || load(&contents, digest)).await {
                 Ok(bytes) => break StoreEvent::Loaded(digest, bytes),
                 Err(why) => {
                     tracing::warn!(%digest, %why, "a stored file cannot be read; trying again")
                 }
             }
-            sleep(REMOTE_INTERVAL).await;
+            next_tick().await;
         },
     };
     store.report(event);
@@ -123,11 +134,15 @@ fn load(store: &ContentStore, digest: Digest) -> io::Result<Option<Vec<u8>>> {
     Ok((*blake3::hash(&contents).as_bytes() == digest.0).then_some(contents))
 }
 
-/// The time between two measurements of a disk.
-const INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two measurements of a disk with less than [`AMPLE_BYTES`] of free space.
+const SHORT_INTERVAL: Span = Span::secs(1);
+const AMPLE_BYTES: u64 = 4 << 30;
 
-/// The same for a file server, which thousands of workers may ask.
-const REMOTE_INTERVAL: Duration = Duration::from_secs(5);
+/// The time between two measurements of a file server, which thousands of workers may ask.
+const REMOTE_INTERVAL: Span = Span::secs(4);
+
+/// The time between two writes that test whether the disk answers.
+const TOUCH_INTERVAL_MS: u64 = 10_000;
 
 /// The time for which a status mentions an exceeded quota.
 const QUOTA_SHOWN: Span = Span::secs(60);

@@ -41,6 +41,16 @@ impl PoolDir {
         self.0.join(DEFINITION).exists()
     }
 
+    /// Returns when the definition was last written.
+    pub(super) fn defined_at(&self) -> Option<std::time::SystemTime> {
+        fs::File::open(self.0.join(DEFINITION))
+            .ok()?
+            .metadata()
+            .ok()?
+            .modified()
+            .ok()
+    }
+
     /// Reads the pool's definition.
     pub fn definition(&self) -> Result<Definition, FileError> {
         read(&self.0.join(DEFINITION))

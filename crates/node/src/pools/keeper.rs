@@ -1,24 +1,25 @@
 //! The pool keeper, which manages the pools of a foreman or master.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::{fs, thread};
 
 use muster_pool::systems::ListCommand;
 use muster_pool::{
     BatchSystem, Definition, Desired, Job, JobListing, JobRequest, ListedJob, Pool, PoolPlan,
 };
+use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
-use muster_proto::{Role, Span};
 use muster_store::{DirLock, FileError, create_private};
-use muster_transport::clock::{Clock, wall_ms};
+use muster_transport::clock::wall_ms;
+use muster_transport::runtime::limits::spawn_thread;
 
 use super::job_output::explain_starts;
 use super::job_watch::JobWatch;
+use super::pace::Pace;
 use super::site_state::SiteLoad;
 use super::{PoolDir, Ran, SiteAnswer, Submitter, excluded_nodes, run_command, trial};
 use crate::catalog::addresses::{addresses_for_nodes, near_address};
@@ -83,12 +84,18 @@ pub trait ParentLink {
         room: u32,
         pools: Pools,
     ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
+
+    /// Returns the pace of the pools, if the parent wakes them for new tasks so that they may rest.
+    fn pace(&self) -> Option<Arc<Pace>> {
+        None
+    }
 }
 
 type SharedSite = Arc<Mutex<SiteLoad>>;
 
 /// Manages all pools below a directory, including pools defined later, until `is_over`.
 pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl Fn() -> bool) {
+    let pace = link.pace().unwrap_or_default();
     let _lock = loop {
         // `muster pool` holds it for a moment to learn whether anyone keeps the pools.
         match create_private(&parent.pools).map(|()| DirLock::acquire(&parent.pools)) {
@@ -99,9 +106,10 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
         if is_over() {
             return;
         }
-        pause();
+        pace.pause();
     };
     let site_state = SharedSite::default();
+    lock(&site_state).pace = Arc::clone(&pace);
     let mut keepers: BTreeMap<PathBuf, thread::JoinHandle<()>> = BTreeMap::new();
     let Ok(runtime) = runtime() else {
         return tracing::error!("pools start no workers: cannot create an async runtime");
@@ -114,7 +122,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
             if !keepers.contains_key(dir.path()) {
                 let (path, site_state) = (dir.path().to_owned(), Arc::clone(&site_state));
                 let parent = parent.clone();
-                let keeper = thread::spawn(move || keep(&parent, &dir, &site_state));
+                let keeper = spawn_thread(move || keep(&parent, &dir, &site_state));
                 keepers.insert(path, keeper);
             }
         }
@@ -128,7 +136,12 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
                 failures.note(runtime.block_on(update(parent, &site_state, &mut link)));
             }
         }
-        pause();
+        if link.pace().is_some() && lock(&site_state).is_idle() {
+            pace.note_idle_round();
+        } else {
+            pace.wake();
+        }
+        pace.pause();
     }
 }
 
@@ -173,15 +186,6 @@ impl Failures {
     }
 }
 
-/// Waits for an interval. A request for a certificate may have unparked this thread.
-fn pause() {
-    let clock = Clock::start();
-    let until = clock.now() + INTERVAL;
-    while clock.now() < until {
-        thread::park_timeout(clock.until(until));
-    }
-}
-
 fn lock(site_state: &SharedSite) -> MutexGuard<'_, SiteLoad> {
     site_state.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -208,6 +212,7 @@ fn try_keep(
     let mut pool = dir.state()?;
     pool.restart();
     let mut watch = JobWatch::default();
+    let pace = Arc::clone(&lock(site_state).pace);
     while dir.exists() {
         let definition = dir.definition()?;
         definition.name.clone_into(name);
@@ -230,7 +235,7 @@ fn try_keep(
         if is_over {
             return dir.delete(&definition);
         }
-        pause();
+        pace.pause();
     }
     Ok(())
 }
@@ -347,9 +352,6 @@ fn list(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> 
     }
     Ok(listing)
 }
-
-/// The time between two looks at tasks, workers and definitions.
-const INTERVAL: Span = Span::secs(1);
 
 /// Questions without a back-off: a master that starts does not listen yet.
 const QUICK_TRIES: u32 = 5;

@@ -2,6 +2,7 @@
 //! jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use muster_foreman::SiteAnswer;
 use muster_pool::{Definition, Desired, Pool, PoolPlan, WallMs, WorkerUse};
@@ -26,9 +27,21 @@ pub struct SiteLoad {
     pools: BTreeMap<String, (Definition, Pool)>,
     /// The most jobs that the site allows all pools together.
     pub jobs_max: Option<u32>,
+    pub(super) pace: Arc<super::pace::Pace>,
 }
 
 impl SiteLoad {
+    /// Returns whether no pool has a job or a reason to submit one.
+    pub fn is_idle(&self) -> bool {
+        let rests = |(definition, pool): &(Definition, Pool)| {
+            pool.jobs.is_empty()
+                && !pool.hold.is_on(muster_transport::clock::wall_ms())
+                && definition.min_workers == 0
+                && matches!(definition.desired, Desired::Running | Desired::Paused)
+        };
+        self.waiting.is_empty() && self.pools.values().all(rests)
+    }
+
     /// Lets a pool decide, with the tasks that no other pool has workers for. Without a recent answer of the foreman, a pool only
     /// cancels jobs, if it is paused or being removed.
     pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> PoolPlan {

@@ -1,54 +1,79 @@
 //! Keeps a foreman informed of the rules of its site.
 
 use std::path::PathBuf;
-use std::thread;
-use std::time::Duration;
 
 use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_transport::runtime::housekeeping;
+use muster_transport::runtime::stalls::Disk;
+use muster_transport::tasks::Tasks;
 use tokio::sync::watch;
 
 use super::{RulesFile, StopOrder, Weight, drains};
 use crate::daemon::ForemanRules;
 
-/// Reads the rules of the site every second. The first reading must succeed; later, the last valid ones apply.
-pub fn follow_rules(
+/// The last valid rules and drains in a foreman's state directory.
+#[derive(Clone, Debug)]
+pub struct RulesWatch {
     state_dir: PathBuf,
     weights: Vec<(String, Weight)>,
-) -> Result<watch::Receiver<ForemanRules>, CommandError> {
-    let read = move |dir: &PathBuf| {
-        let mut rules = RulesFile::read(dir)?;
-        rules.weights.extend(weights.iter().cloned());
-        Ok(rules)
-    };
-    let first = read(&state_dir).map_err(BadRules)?;
-    let mut known_drains = drains::read(&state_dir)
-        .map_err(|error| BadRules(format!("the drains in {}: {error}", state_dir.display())))?;
-    let mut present = move |known: &RulesFile, dir: &PathBuf| {
-        if let Ok(read) = drains::read(dir) {
-            known_drains = read;
-        }
-        let mut rules = known.now(StopOrder::read(dir).as_ref());
-        rules.site.drains.clone_from(&known_drains);
-        rules
-    };
-    let (sender, rules) = watch::channel(present(&first, &state_dir));
-    thread::spawn(move || {
-        let mut last_error = String::new();
-        let mut known = first;
-        while !sender.is_closed() {
-            thread::park_timeout(RULES_INTERVAL);
-            match read(&state_dir) {
-                Ok(rules) => known = rules,
+    file: RulesFile,
+    current: ForemanRules,
+}
+
+impl RulesWatch {
+    /// Reads the rules, and adds the weights from the command line.
+    ///
+    /// # Errors
+    /// Fails if a file cannot be read or is invalid.
+    pub fn open(
+        state_dir: PathBuf,
+        weights: Vec<(String, Weight)>,
+    ) -> Result<RulesWatch, CommandError> {
+        let file = RulesFile::read(&state_dir).map_err(BadRules)?;
+        drains::read(&state_dir)
+            .map_err(|error| BadRules(format!("the drains in {}: {error}", state_dir.display())))?;
+        let mut watch = RulesWatch {
+            state_dir,
+            weights,
+            file,
+            current: ForemanRules::default(),
+        };
+        watch.update();
+        Ok(watch)
+    }
+
+    /// Reads the files every two seconds, and publishes each change.
+    pub(crate) fn follow(mut self, tasks: &mut Tasks) -> watch::Receiver<ForemanRules> {
+        let (sender, rules) = watch::channel(self.current.clone());
+        let (disk, mut last_error) = (Disk::of(&self.state_dir), String::new());
+        let poll = move || {
+            match RulesFile::read(&self.state_dir) {
+                Ok(file) => self.file = file,
                 Err(error) if error != last_error => {
                     tracing::warn!(%error, "cannot read the site's rules; keeping the previous rules");
                     last_error = error;
                 }
                 Err(_) => {}
             }
-            sender.send_replace(present(&known, &state_dir));
-        }
-    });
-    Ok(rules)
+            if self.update() {
+                sender.send_replace(self.current.clone());
+            }
+            housekeeping::INTERVAL
+        };
+        tasks.spawn("rule files", housekeeping::repeat(disk, poll));
+        rules
+    }
+
+    /// Works out the rules that apply at this time, and returns whether they have changed.
+    fn update(&mut self) -> bool {
+        self.file.weights.extend(self.weights.iter().cloned());
+        let mut rules = self.file.now(StopOrder::read(&self.state_dir).as_ref());
+        rules.site.drains =
+            drains::read(&self.state_dir).unwrap_or_else(|_| self.current.site.drains.clone());
+        let before = std::mem::replace(&mut self.current, rules);
+        before.site != self.current.site
+            || before.projects.for_tasks() != self.current.projects.for_tasks()
+    }
 }
 
 /// The file with the rules of the site cannot be used.
@@ -61,6 +86,3 @@ impl Diagnostic for BadRules {
         "MU0101"
     }
 }
-
-/// The interval at which the rules of the site are read.
-const RULES_INTERVAL: Duration = Duration::from_secs(1);

@@ -6,9 +6,14 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_executor::{
+    Confinement, Decoder, ForkServer, FromSupervisor, SharedSpec, ToSupervisor, UserNamespace,
+    encode,
+};
 use muster_proto::Digest;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss};
 use muster_proto::task::InputFile;
+use muster_transport::runtime::ThreadPool;
 use muster_worker::{RunId, RunnerEvent};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -18,11 +23,6 @@ use tokio::time::sleep;
 use super::overlay::{KnownConfinements, OverlayRule};
 use super::translate::run_end;
 use crate::driver::ENDING_SIGNALS;
-use muster_executor::{
-    Confinement, Decoder, ForkServer, FromSupervisor, SharedSpec, ToSupervisor, UserNamespace,
-    encode,
-};
-use muster_transfer::store_handle::blocking;
 
 /// Bytes read from a supervisor at once. An ordinary result takes a few hundred.
 const READ_BYTES: usize = 16 << 10;
@@ -37,6 +37,7 @@ pub(super) struct SlotTask {
     /// Whether a signal that has ended a run may have been meant for the whole batch job of this worker.
     pub(super) shares_signals: bool,
     pub(super) overlay: OverlayRule,
+    pub(super) threads: ThreadPool,
     pub(super) confinements: KnownConfinements,
 }
 
@@ -268,7 +269,12 @@ impl SlotTask {
     /// Finds out whether the host or the task has killed a supervisor that `server` has started.
     async fn explain_death(&self, server: u32) -> Loss {
         let fork_server = Arc::clone(&self.fork_server);
-        match blocking(move || fork_server.check_host(server)).await {
+        match self
+            .threads
+            .run(move || fork_server.check_host(server))
+            .await
+            .unwrap_or(Ok(()))
+        {
             Err(error) if is_no_space(&error) => Loss::DiskFull,
             Err(_) => Loss::HostFault,
             Ok(()) => Loss::WorkerFault,
@@ -293,7 +299,10 @@ impl SlotTask {
         namespace: UserNamespace,
     ) -> io::Result<(UnixStream, u32, Confinement)> {
         let (fork_server, number) = (Arc::clone(&self.fork_server), self.number);
-        let link = blocking(move || fork_server.start_supervisor(number, namespace)).await?;
+        let link = self
+            .threads
+            .run(move || fork_server.start_supervisor(number, namespace))
+            .await??;
         link.stream.set_nonblocking(true)?;
         Ok((
             UnixStream::from_std(link.stream)?,

@@ -4,16 +4,15 @@ use std::env;
 use std::ffi::OsString;
 use std::sync::Arc;
 
+use muster_executor::{
+    CheckpointSpec, ExitReason, FinishedRun, MissingOutput, MissingReason, RunInPlace, RunSpec,
+    SharedSpec,
+};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, ResourceUsage, RunResult};
 use muster_proto::task::{Argv, InputFile};
 use muster_proto::{Digest, RelPath, Resources, TaskKey, os_text};
 use muster_worker::StartRun;
 use rustix::io::Errno;
-
-use muster_executor::{
-    CheckpointSpec, ExitReason, FinishedRun, MissingOutput, MissingReason, RunInPlace, RunSpec,
-    SharedSpec,
-};
 
 use super::parallel_programs::{Launchers, THREAD_COUNTS, remove_launcher};
 
@@ -142,7 +141,11 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
     run.in_place = start.in_place.clone().map(|place| {
         let TaskKey { master, task } = start.attempt.key;
         let task = format!("{:016x}-{}", master.0, task.0);
-        RunInPlace { place, task }
+        RunInPlace {
+            attempt_no: start.attempt.attempt_no,
+            place,
+            task,
+        }
     });
     run.inputs.clone_from(&start.inputs);
     run.direct_inputs.clone_from(&start.direct_inputs);
@@ -295,6 +298,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         ExitReason::Cancelled => return Some(AttemptEnd::Lost(Loss::Evicted)),
         ExitReason::Recalled => return None,
         ExitReason::NoSpace => return Some(AttemptEnd::TooLarge(finished.disk_bytes)),
+        ExitReason::Overlapped => Err(Failure::Overlapped),
         ExitReason::DirectoryFull => Err(Failure::DirectoryFull),
         ExitReason::DiskFull => return Some(AttemptEnd::Lost(Loss::DiskFull)),
         ExitReason::StagingFailed { name, reason: why } => {

@@ -399,6 +399,10 @@ struct Stalled {
 }
 
 impl JournalBackend for Stalled {
+    fn dir(&self) -> &std::path::Path {
+        ".".as_ref()
+    }
+
     fn append(&mut self, record: &[u8]) {
         self.batch.extend_from_slice(record);
     }

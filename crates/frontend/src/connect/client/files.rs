@@ -303,7 +303,7 @@ pub(super) enum TransferFailure {
 impl From<TransferError> for TransferFailure {
     fn from(stop: TransferError) -> TransferFailure {
         match stop {
-            TransferError::Stalled | TransferError::ConnectionLost => {
+            TransferError::BUSY | TransferError::Stalled | TransferError::ConnectionLost => {
                 TransferFailure::Connection(stop)
             }
             TransferError::Refused(_) | TransferError::Protocol => {
@@ -324,6 +324,11 @@ impl From<ClientError> for TransferFailure {
 /// # Errors
 /// Returns the failure if it is permanent or no retry is left.
 async fn count_failure(failure: TransferFailure, tries: u32) -> Result<u32, ClientError> {
+    // The master waits for its disk, so this try does not count.
+    if matches!(failure, TransferFailure::Connection(TransferError::BUSY)) {
+        sleep(muster_transfer::fetch::BUSY_PAUSE).await;
+        return Ok(tries);
+    }
     match failure {
         TransferFailure::Connection(stop) if tries > 1 => {
             tracing::debug!(why = %stop, "a transfer was interrupted; trying again");

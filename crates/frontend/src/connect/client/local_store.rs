@@ -15,10 +15,11 @@ use muster_node::driver::CLEAN_REQUEST_FILE;
 use muster_proto::Digest;
 use muster_store::ContentStore;
 use muster_store::content::{BUFFER_BYTES, READ_BYTES};
-use muster_transport::tasks::{BlockingTask, spawn_blocking};
+use muster_store::helper_threads::in_parallel;
+use muster_transfer::store_handle::blocking;
+use muster_transport::runtime::{BlockingTask, spawn_blocking};
 
 use super::write_files::{DownloadDir, ResultFile, TempFile, next_batch, publish_all};
-use muster_transfer::store_handle::blocking;
 
 /// The store of a master on this host.
 #[derive(Clone, Debug)]
@@ -103,10 +104,8 @@ fn threads() -> usize {
 }
 
 async fn finish(copy: BlockingTask<()>) {
-    if let Err(error) = copy.await
-        && error.is_panic()
-    {
-        resume_unwind(error.into_panic());
+    if let Err(error) = copy.await {
+        resume_unwind(Box::new(error));
     }
 }
 
@@ -167,19 +166,8 @@ fn copy_group(
     root: &DownloadDir,
     group: &[ResultFile],
 ) -> Vec<io::Result<TempFile>> {
-    let Some((first, others)) = group.split_first() else {
-        return Vec::new();
-    };
-    thread::scope(|scope| {
-        let begin = |target| {
-            let copy = move || copy_from_store(store, root, target);
-            thread::Builder::new().spawn_scoped(scope, copy)
-        };
-        let others: Vec<_> = others.iter().map(begin).collect();
-        let first = copy_from_store(store, root, first);
-        let others = others.into_iter();
-        let others = others.map(|it| it?.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        std::iter::once(first).chain(others).collect()
+    in_parallel(group, group.len(), |target| {
+        copy_from_store(store, root, target)
     })
 }
 

@@ -13,7 +13,7 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::submit::{RowRun, SubmitKey};
 use muster_proto::task_set::TaskSet;
-use muster_transport::tasks::spawn_blocking;
+use muster_transport::runtime::spawn_blocking;
 
 use super::resume_file::ResumeFile;
 use crate::Client;

@@ -163,7 +163,7 @@ async fn known_names(client: &Client) -> Option<BTreeSet<String>> {
     Some(names)
 }
 
-/// Waits until a foreman, which reads its file every second, names the drains that have begun.
+/// Waits until a foreman, which reads its file every two seconds, names the drains that have begun.
 async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
     for _ in 0..LOOKS_MAX {
         let Ok(status) = client.status().await else {

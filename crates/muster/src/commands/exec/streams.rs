@@ -8,7 +8,7 @@ use std::path::Path;
 use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
-use muster_transport::tasks::{BlockingTask, spawn_blocking};
+use muster_transport::runtime::{BlockingTask, spawn_blocking};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
 
 /// The paths that the command's process opens as its standard streams.

@@ -21,6 +21,7 @@ use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::text::shell::quote;
 use muster_transport::clock::wall_ms;
+use muster_transport::runtime::limits::spawn_thread;
 
 use super::WorkQueueFactoryArgs;
 
@@ -97,7 +98,7 @@ impl FactoryPool {
         dir.define(&definition)?;
         let is_over = Arc::new(AtomicBool::new(false));
         let (lock, ends) = (lock.transpose().map_err(failed)?, Arc::clone(&is_over));
-        thread::spawn(move || {
+        spawn_thread(move || {
             keep_pools(&parent, ClientLink::default(), || {
                 ends.load(Ordering::Relaxed)
             })

@@ -10,6 +10,7 @@ use muster_node::daemon::ParentSource;
 use muster_node::driver::Parent;
 use muster_proto::Role;
 use muster_transport::keys::block_on;
+use muster_transport::runtime::limits::spawn_thread;
 use tokio::sync::watch;
 
 /// Looks the name up every second, as a user's command would, for as long as the worker runs.
@@ -20,7 +21,7 @@ pub fn follow(name: &str, keys: PathBuf) -> ParentSource {
         ..MasterLocation::default()
     };
     let (sender, parents) = watch::channel(Vec::new());
-    thread::spawn(move || {
+    spawn_thread(move || {
         let mut has_waited = false;
         while !sender.is_closed() {
             if let Ok(Ok(address)) = block_on(location.address()) {

@@ -1,11 +1,11 @@
 //! Stops a worker at its idle timeout, parent timeout or time limit.
 
-use std::fs;
-use std::thread;
 use std::time::Duration;
+use std::{fs, thread};
 
 use muster_proto::{Span, Time};
 use muster_transport::clock::Clock;
+use muster_transport::runtime::limits::spawn_thread;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
 /// Sends SIGTERM to this process when `is_needed` has been false for `timeout`.
@@ -13,11 +13,13 @@ pub fn exit_after(
     timeout: impl Fn() -> Span + Send + 'static,
     is_needed: impl Fn() -> bool + Send + 'static,
 ) {
-    thread::spawn(move || {
+    spawn_thread(move || {
         let mut idle = Duration::ZERO;
         while idle < Duration::from_micros(timeout().0) {
             thread::park_timeout(INTERVAL);
             idle = if is_needed() {
+                // The worker exits at most a twentieth later for this, and wakes up less often.
+                thread::park_timeout(Duration::from_micros(timeout().0 / 20).min(20 * INTERVAL));
                 Duration::ZERO
             } else {
                 idle + INTERVAL
@@ -29,7 +31,7 @@ pub fn exit_after(
 
 /// Sends SIGTERM to this process at `ends`.
 pub fn exit_at(clock: Clock, ends: Time) {
-    thread::spawn(move || {
+    spawn_thread(move || {
         while clock.now() < ends {
             thread::park_timeout(clock.until(ends));
         }
@@ -40,7 +42,7 @@ pub fn exit_at(clock: Clock, ends: Time) {
 /// Sends SIGTERM to this process when a file is no longer locked. The worker then keeps a shared
 /// lock until it has exited, so that the file's owner can wait for that.
 pub fn exit_when_unlocked(path: std::path::PathBuf) {
-    thread::spawn(move || {
+    spawn_thread(move || {
         if let Ok(file) = fs::File::open(path) {
             while file
                 .lock_shared()

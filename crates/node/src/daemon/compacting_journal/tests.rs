@@ -90,6 +90,10 @@ struct LateCompaction {
 }
 
 impl JournalBackend for LateCompaction {
+    fn dir(&self) -> &std::path::Path {
+        ".".as_ref()
+    }
+
     fn append(&mut self, record: &[u8]) {
         self.journal.append(record);
     }

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
 use muster_master::{LISTED_MAX, LogQuestion, LogReply, LogRequest};
@@ -12,6 +11,8 @@ use muster_proto::reason::Sentence;
 use muster_proto::wire::{Answer, ExplainReply, Frame, InspectReply};
 use muster_proto::{Lsn, TaskId};
 use muster_transport::clock::wall_ms;
+use muster_transport::runtime::stalls::Disk;
+use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use super::{EventLog, to_line};
 use crate::driver::LocalEffects;
@@ -25,28 +26,64 @@ type TimedRequest = (LogRequest, u64);
 /// logged, a second time. A question waits for the events before it.
 #[derive(Debug)]
 pub(in crate::daemon) struct EventLogHandle {
-    /// Without a bound: tasks end no faster than the journal, on the same disk, takes their outcomes.
     requests: Sender<TimedRequest>,
     held: VecDeque<TimedRequest>,
+    replies: Sender<LogReply>,
+    disk: Disk,
 }
 
 impl EventLogHandle {
     /// Starts the thread. It ends when the handle is dropped and all is written.
     pub(in crate::daemon) fn start(
         log: Option<EventLog>,
-        replies: tokio::sync::mpsc::Sender<LogReply>,
+        disk: Disk,
+        replies: Sender<LogReply>,
     ) -> io::Result<(EventLogHandle, JoinHandle<()>)> {
-        let (requests, receiver) = mpsc::channel();
+        let (requests, receiver) = mpsc::channel(QUEUED_MAX);
         let thread = thread::Builder::new().name("event log".to_owned());
-        let thread = thread.spawn(move || run(log, &receiver, &replies))?;
+        let (thread_replies, thread_disk) = (replies.clone(), disk.clone());
+        let thread = thread.spawn(move || run(log, &thread_disk, receiver, &thread_replies))?;
         let held = VecDeque::new();
-        Ok((EventLogHandle { requests, held }, thread))
+        Ok((
+            EventLogHandle {
+                requests,
+                held,
+                replies,
+                disk,
+            },
+            thread,
+        ))
     }
 }
 
 impl LocalEffects<LogRequest> for EventLogHandle {
     fn perform(&mut self, request: LogRequest) {
-        self.held.push_back((request, wall_ms()));
+        if let LogRequest::Answer {
+            link,
+            ask,
+            question: LogQuestion::Failures | LogQuestion::History(_),
+        } = request
+            && self.disk.is_stalled()
+        {
+            // Views can do without these summaries, and have to show the stall.
+            let frame = InspectReply {
+                ask,
+                answer: Answer::Unavailable,
+            }
+            .into();
+            if self.replies.try_send(LogReply { link, frame }).is_ok() {
+                return;
+            }
+        }
+        if self.held.len() < self.requests.capacity() {
+            self.held.push_back((request, wall_ms()));
+        } else {
+            tracing::warn!("the event log is too far behind; task lists will be incomplete");
+        }
+    }
+
+    fn is_behind(&self) -> bool {
+        self.requests.capacity().saturating_sub(self.held.len()) < QUEUED_MAX / 8 * 7
     }
 
     fn release(&mut self, lsn: Lsn) {
@@ -56,23 +93,26 @@ impl LocalEffects<LogRequest> for EventLogHandle {
         };
         let count = self.held.iter().take_while(is_due).count();
         for request in self.held.drain(..count) {
-            // The thread ends only after this handle.
-            self.requests.send(request).ok();
+            // `perform` has left room for all held requests.
+            self.requests.try_send(request).ok();
         }
     }
 }
 
 fn run(
     mut log: Option<EventLog>,
-    requests: &Receiver<TimedRequest>,
-    replies: &tokio::sync::mpsc::Sender<LogReply>,
+    disk: &Disk,
+    mut requests: Receiver<TimedRequest>,
+    replies: &Sender<LogReply>,
 ) {
     let mut is_failing = false;
     // Fails when the master has ended.
     let reply = |link, frame: Frame| replies.blocking_send(LogReply { link, frame }).ok();
-    for (request, at_ms) in requests {
+    while let Some((request, at_ms)) = requests.blocking_recv() {
         let error = match request {
-            LogRequest::Add(entry) => log.as_mut().and_then(|log| log.add(&entry, at_ms).err()),
+            LogRequest::Add(entry) => log
+                .as_mut()
+                .and_then(|log| disk.watch(|| log.add(&entry, at_ms)).err()),
             LogRequest::List {
                 link,
                 first,
@@ -186,3 +226,6 @@ pub(super) fn to_lines(records: impl IntoIterator<Item = TaskRecord>) -> Vec<Str
 fn to_json(record: &TaskRecord) -> String {
     to_line(record).trim_end().to_owned()
 }
+
+/// Requests that may wait for the disk. The master stops leasing at an eighth of this.
+const QUEUED_MAX: usize = 1 << 18;

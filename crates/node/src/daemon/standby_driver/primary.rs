@@ -17,9 +17,10 @@ use muster_standby::{
     Backlog, CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput,
 };
 use muster_store::{ContentStore, LockWatch};
-use muster_transfer::store_handle::blocking;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
+use muster_transport::runtime::stalls::Disk;
+use muster_transport::runtime::{ThreadPool, housekeeping, next_tick};
 use muster_transport::tasks::Tasks;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
@@ -69,6 +70,9 @@ pub(super) struct PrimaryContext {
     pub own_key: Option<Digest>,
     pub events: mpsc::Sender<Event>,
     settings: Mutex<ProjectSettings>,
+    /// Writes the role and the settings, one change at a time.
+    pub writer: ThreadPool,
+    pub backups: ThreadPool,
     role: Mutex<RoleFile>,
     is_handing_over: AtomicBool,
 }
@@ -81,7 +85,7 @@ pub(super) enum Event {
         link: LinkId,
         host: String,
         position: Option<MirrorPosition>,
-        orders: mpsc::UnboundedSender<Order>,
+        orders: mpsc::Sender<Order>,
     },
     /// The owner asks for a hand-over. The sender gets a refusal, or is dropped with the process's role.
     HandOver(oneshot::Sender<CopyRefusal>),
@@ -118,13 +122,14 @@ impl PrimaryContext {
         change: impl FnOnce(&CopyRole) -> CopyRole + Send + 'static,
     ) -> bool {
         let context = Arc::clone(self);
-        let changed = blocking(move || {
+        let changed = self.writer.run(move || {
             let mut file = context.role.lock().unwrap_or_else(PoisonError::into_inner);
             let role = change(file.role());
             file.set(role)
         });
         changed
             .await
+            .unwrap_or_else(|panicked| Err(panicked.into()))
             .inspect_err(
                 |error| tracing::warn!(%error, "the role of the state directory cannot be written"),
             )
@@ -171,19 +176,17 @@ impl PrimaryTasks {
             own_key: setup.credentials.keys().last().copied(),
             events,
             settings: Mutex::new(settings),
+            backups: ThreadPool::new("backup", 2),
+            writer: ThreadPool::new("settings", 1),
             role: Mutex::new(setup.role),
             is_handing_over: AtomicBool::new(false),
         });
         let ((name_lost, refusals), mut tasks) = (mpsc::channel(1), Tasks::new());
         tasks.spawn(
             "successor",
-            watch_for_successor(
-                Arc::clone(&feed),
-                setup.lock,
-                refusals,
-                setup.catalog.is_some(),
-            ),
+            watch_for_successor(Arc::clone(&feed), refusals, setup.catalog.is_some()),
         );
+        tasks.spawn("lock", watch_lock(&context, setup.lock));
         let (links, accepted) = mpsc::channel(EVENTS_MAX);
         tasks.spawn(
             "copy requests",
@@ -191,7 +194,7 @@ impl PrimaryTasks {
         );
         // Without the task, its channel is closed, and standbys are refused.
         if let Some(client) = setup.catalog {
-            let (jobs, queued) = mpsc::unbounded_channel();
+            let (jobs, queued) = mpsc::channel(EVENTS_MAX);
             tasks.spawn(
                 "primary's record",
                 run_jobs(Arc::clone(&context), client, queued),
@@ -246,27 +249,30 @@ impl PrimaryTasks {
     }
 }
 
-/// Stops the master when its lock or its name is taken. The master of a program needs no name, and waits until it is free.
+/// Stops the master when its name is taken. The master of a program needs no name, and waits until it is free.
 async fn watch_for_successor(
     feed: Arc<MirrorFeed>,
-    lock: LockWatch,
     mut refusals: mpsc::Receiver<NameRefusal>,
     needs_name: bool,
 ) {
-    loop {
-        tokio::select! {
-            Some(refusal) = refusals.recv() => if refusal == NameRefusal::Outdated {
-                return feed.fence(SuccessorNotice::Catalog(None));
-            } else if needs_name {
-                return feed.fence(SuccessorNotice::Name);
-            },
-            () = sleep(LOCK_INTERVAL) => {}
-        }
-        let lock = lock.clone();
-        if let Ok(Err(error)) = blocking(move || Ok(lock.check())).await {
-            return feed.fence(SuccessorNotice::Lock(error.to_string()));
+    while let Some(refusal) = refusals.recv().await {
+        if refusal == NameRefusal::Outdated {
+            return feed.fence(SuccessorNotice::Catalog(None));
+        } else if needs_name {
+            return feed.fence(SuccessorNotice::Name);
         }
     }
+}
+
+/// Stops an idle master when another process has taken its lock. Each commit checks the lock too.
+fn watch_lock(context: &PrimaryContext, lock: LockWatch) -> impl Future<Output = ()> + use<> {
+    let feed = Arc::clone(&context.feed);
+    housekeeping::repeat(Disk::of(&context.dir), move || {
+        if let Err(error) = lock.check() {
+            feed.fence(SuccessorNotice::Lock(error.to_string()));
+        }
+        housekeeping::INTERVAL
+    })
 }
 
 /// Work that has to be done in order.
@@ -278,7 +284,7 @@ enum Job {
 async fn run_jobs(
     context: Arc<PrimaryContext>,
     client: CatalogClient,
-    mut jobs: mpsc::UnboundedReceiver<Job>,
+    mut jobs: mpsc::Receiver<Job>,
 ) {
     while let Some(job) = jobs.recv().await {
         let Job::Call(call) = job else {
@@ -304,10 +310,10 @@ async fn run_jobs(
 struct PrimaryDriver {
     machine: Primary,
     context: Arc<PrimaryContext>,
-    /// Without a bound: the machine makes one call at a time.
-    jobs: mpsc::UnboundedSender<Job>,
+    /// Never full, because the machine makes one call at a time.
+    jobs: mpsc::Sender<Job>,
     /// The host of each standby's link, and the way to its task.
-    links: BTreeMap<LinkId, (String, mpsc::UnboundedSender<Order>)>,
+    links: BTreeMap<LinkId, (String, mpsc::Sender<Order>)>,
     hand_overs: Vec<oneshot::Sender<CopyRefusal>>,
     stops: Vec<oneshot::Sender<()>>,
     /// The standby may not take over before this time, because the owner stops the project.
@@ -320,7 +326,7 @@ impl PrimaryDriver {
     fn new(
         context: Arc<PrimaryContext>,
         config: PrimaryConfig,
-        jobs: mpsc::UnboundedSender<Job>,
+        jobs: mpsc::Sender<Job>,
     ) -> PrimaryDriver {
         let machine = Primary::new(context.clock.now(), config);
         PrimaryDriver {
@@ -337,16 +343,26 @@ impl PrimaryDriver {
 
     async fn run(mut self, mut events: mpsc::Receiver<Event>, is_stopping: watch::Receiver<bool>) {
         let (clock, feed) = (self.context.clock, Arc::clone(&self.context.feed));
+        let mut last_at_tick = Lsn(0);
         loop {
+            // A master without a standby and without new records has nothing at stake before the next tick.
+            let is_idle = self.links.is_empty()
+                && !self.machine.may_be_taken_over()
+                && feed.lock().last == last_at_tick;
             let pause = self
                 .machine
                 .deadline()
-                .map_or(LOCK_INTERVAL, |due| clock.until(due.at));
-            let input = match tokio::time::timeout(pause, events.recv())
-                .await
-                .ok()
-                .flatten()
-            {
+                .map_or(Duration::MAX, |due| clock.until(due.at));
+            let event = tokio::select! {
+                biased;
+                event = events.recv() => event,
+                () = sleep(pause), if !is_idle || pause < Duration::from_secs(1) => None,
+                () = next_tick() => {
+                    last_at_tick = feed.lock().last;
+                    None
+                }
+            };
+            let input = match event {
                 None => PrimaryInput::Tick,
                 Some(Event::Input(input)) => input,
                 Some(Event::Connected {
@@ -413,8 +429,8 @@ impl PrimaryDriver {
 
     fn perform(&mut self, output: PrimaryOutput, state: &mut FeedState) {
         match output {
-            PrimaryOutput::Catalog(call) => drop(self.jobs.send(Job::Call(call))),
-            PrimaryOutput::Alone => drop(self.jobs.send(Job::MarkAlone)),
+            PrimaryOutput::Catalog(call) => drop(self.jobs.try_send(Job::Call(call))),
+            PrimaryOutput::Alone => drop(self.jobs.try_send(Job::MarkAlone)),
             PrimaryOutput::Begin(link, mirror) => {
                 state.is_standby_denied = false;
                 state.backlog = Some(Backlog::after(state.last));
@@ -449,7 +465,7 @@ impl PrimaryDriver {
     fn order(&self, link: LinkId, order: Order) {
         if let Some((_, orders)) = self.links.get(&link) {
             // A link that has ended reports that by itself.
-            orders.send(order).ok();
+            orders.try_send(order).ok();
         }
     }
 
@@ -484,9 +500,7 @@ impl PrimaryDriver {
 }
 
 /// Events and new connections that wait for their task.
-const EVENTS_MAX: usize = 256;
-/// The interval at which an idle master reads its lock file. Each commit reads it too.
-const LOCK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const EVENTS_MAX: usize = 256;
 /// The interval at which a master that cannot acknowledge makes its users ask the catalog.
 const REDIRECT_INTERVAL: Span = Span::secs(5);
 /// The time after which the standby counts again, if an announced stop has not come.

@@ -13,10 +13,10 @@ use muster_proto::wire::copies::{
 use muster_proto::wire::{CloseCode, MasterProcess, RunningMaster};
 use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, Role};
 use muster_standby::PrimaryInput;
-use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, TransferError};
 use muster_transport::endpoint::{Link, LinkKind, dial};
 use muster_transport::keys::Keys;
+use muster_transport::runtime::{key_files, spawn_long};
 use muster_transport::tasks::Tasks;
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{mpsc, oneshot};
@@ -188,7 +188,12 @@ impl Connection {
         );
         let (output, send) = pipe::to_stream(sending);
         let (read, sent) = tokio::join!(
-            blocking(move || sender::send_backup(&context, output)),
+            async {
+                self.context
+                    .backups
+                    .run(move || sender::send_backup(&context, output))
+                    .await?
+            },
             send
         );
         sent?;
@@ -277,22 +282,23 @@ impl Connection {
         change: impl FnOnce(&mut ProjectSettings) + Send + 'static,
     ) -> Result<Reply, CopyRefusal> {
         let context = Arc::clone(&self.context);
-        let changed = blocking(move || {
-            let mut current = context.settings();
+        let changed = self.context.writer.run(move || {
+            // The event loop reads the settings, so they are not locked during the write.
+            let current = context.settings().clone();
             let mut new = current.clone();
             change(&mut new);
             new.deputies.retain(|key| new.standby_hosts.contains(key));
             if new.standby_hosts.len() > STANDBY_HOSTS_MAX {
-                return Ok(Err(CopyRefusal::TooManyHosts));
+                return Err(CopyRefusal::TooManyHosts);
             }
-            if new != *current {
-                settings::save(&context.dir, &new)?;
+            if new != current {
+                settings::save(&context.dir, &new).map_err(|_| CopyRefusal::Disk)?;
                 context
                     .feed
                     .change(|feed| feed.deputies.clone_from(&new.deputies));
-                *current = new;
+                *context.settings() = new.clone();
             }
-            Ok(Ok(Reply::StandbyHosts(current.standby_hosts.clone())))
+            Ok(Reply::StandbyHosts(new.standby_hosts))
         });
         changed.await.unwrap_or(Err(CopyRefusal::Disk))
     }
@@ -341,7 +347,7 @@ impl Connection {
                 .is_ok_and(|all| all.iter().all(|member| member.key != key)),
             Ok(Keys::Joined(_)) | Err(_) => false,
         };
-        self.link.host_key().is_none() && blocking(move || Ok(is_direct())).await.unwrap_or(false)
+        self.link.host_key().is_none() && key_files::pool().run(is_direct).await.unwrap_or(false)
     }
 
     async fn mirror(
@@ -352,7 +358,7 @@ impl Connection {
         receiving: &mut RecvStream,
     ) -> Result<(), Failure> {
         let (context, link) = (&self.context, self.id);
-        let (orders, mut ordered) = mpsc::unbounded_channel();
+        let (orders, mut ordered) = mpsc::channel(super::primary::EVENTS_MAX);
         context
             .events
             .send(Event::Connected {
@@ -398,7 +404,7 @@ impl Connection {
     async fn send_signals(
         &self,
         sending: &mut SendStream,
-        mut orders: mpsc::UnboundedReceiver<Order>,
+        mut orders: mpsc::Receiver<Order>,
     ) -> Result<(), TransferError> {
         // They must not wait behind a large file.
         sending.set_priority(1).ok();
@@ -432,7 +438,12 @@ impl Connection {
         let context = Arc::clone(&self.context);
         let (output, send) = pipe::to_stream(&mut sending);
         let (read, sent) = tokio::join!(
-            blocking(move || sender::send_mirror(&context, resumed, held, output)),
+            async {
+                spawn_long("mirror", move || {
+                    sender::send_mirror(&context, resumed, held, output)
+                })
+                .await?
+            },
             send
         );
         if let (Err(error), Ok(())) = (read, sent) {

@@ -1,0 +1,122 @@
+//! What the files of this host say about the daemons of its federation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use muster_frontend::connect::find_master::{MasterLocation, find_on_this_host, projects_here};
+use muster_frontend::connect::joined;
+use muster_frontend::user_credentials;
+use muster_node::catalog::addresses::near_address;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::KnownReplicas;
+use muster_transport::route;
+use muster_transport::route::Destination;
+
+use crate::cluster::catalog_addresses::replicas_of;
+use crate::cluster::daemon::Daemon;
+
+/// Where a resolver runs.
+pub enum Source {
+    /// On the first host, for a site. `addresses` are the values of `site add --address`.
+    FirstHost {
+        location: MasterLocation,
+        addresses: Vec<String>,
+    },
+    /// On the computer of a person with this key directory. Addresses are relative to the relay.
+    Person(PathBuf),
+}
+
+/// One reading of the files. A resolver keeps the last one, for when the home directory stalls.
+#[derive(Default)]
+pub struct KnownDaemons {
+    pub credentials: Option<Credentials>,
+    pub replicas: Vec<String>,
+    /// The addresses of the invitation that a person is redeeming.
+    pub invitation: Vec<String>,
+    given: Vec<String>,
+    local_masters: BTreeMap<String, SocketAddr>,
+    local_replica: Option<SocketAddr>,
+}
+
+impl KnownDaemons {
+    /// Reads the files. This call blocks.
+    pub fn read(source: &Source) -> KnownDaemons {
+        match source {
+            Source::FirstHost {
+                location,
+                addresses,
+            } => {
+                let with_address = |name: String| {
+                    find_on_this_host(&name)
+                        .ok()?
+                        .map(|address| (name, address))
+                };
+                KnownDaemons {
+                    credentials: user_credentials(location.keys.clone()).ok(),
+                    replicas: replicas_of(location).unwrap_or_default(),
+                    invitation: Vec::new(),
+                    given: location.address.iter().chain(addresses).cloned().collect(),
+                    local_masters: projects_here()
+                        .unwrap_or_default()
+                        .into_iter()
+                        .filter_map(with_address)
+                        .collect(),
+                    local_replica: Daemon::catalog()
+                        .ok()
+                        .and_then(|daemon| daemon.installed?.last_address()?.parse().ok())
+                        .map(near_address),
+                }
+            }
+            Source::Person(keys) => {
+                let (host, login) = (
+                    joined::host(Some(keys)),
+                    route::read_settings(keys).and_then(|settings| settings.login),
+                );
+                KnownDaemons {
+                    given: with_loopback(
+                        host.as_ref().map(|host| host.parents()).unwrap_or_default(),
+                    ),
+                    // The person's commands renew this certificate.
+                    credentials: host.map(|host| host.credentials),
+                    replicas: with_loopback(KnownReplicas::read(keys)),
+                    invitation: login.map(|login| login.invitation).unwrap_or_default(),
+                    ..KnownDaemons::default()
+                }
+            }
+        }
+    }
+
+    /// Returns the addresses of this host's daemons that may be the destination.
+    pub fn local(&self, destination: &Destination) -> Vec<String> {
+        let masters = self.local_masters.iter().filter(|(name, _)| {
+            *destination == Destination::Authority
+                || *destination == Destination::Project((*name).clone())
+        });
+        masters
+            .map(|(_, address)| address)
+            .chain(&self.local_replica)
+            .map(ToString::to_string)
+            .collect()
+    }
+
+    /// Returns the addresses from options and invitations.
+    pub fn given(&self, destination: &Destination) -> Vec<String> {
+        if matches!(destination, Destination::Project(_)) {
+            self.given.clone()
+        } else {
+            [&self.given[..], &self.replicas].concat()
+        }
+    }
+}
+
+/// Adds the same ports on the relay's own host, whose address may have changed.
+pub fn with_loopback(addresses: Vec<String>) -> Vec<String> {
+    let mut loopback = BTreeSet::from_iter(
+        addresses
+            .iter()
+            .filter_map(|text| Some(format!("127.0.0.1:{}", text.rsplit_once(':')?.1))),
+    );
+    loopback.retain(|text| !addresses.contains(text));
+    addresses.into_iter().chain(loopback).collect()
+}

@@ -1,0 +1,45 @@
+//! Asks the master for successful in-place tasks whose files may be corrupt (W8).
+
+use std::time::Duration;
+
+use muster_proto::TaskId;
+use muster_proto::diagnostic::ExitCode;
+use muster_proto::reason::{Note, NoteKind, Sentence};
+use tokio::time::timeout;
+
+use crate::connect::client::Client;
+
+/// Tells the user of such tasks among the selected ones, and then turns a success into a failure.
+pub async fn report_overlaps(
+    client: &Client,
+    exit: ExitCode,
+    is_selected: impl Fn(TaskId) -> bool,
+    tell: fn(&str),
+) -> ExitCode {
+    // A command that has all its results does not wait for a master that has just gone away.
+    let overview = timeout(Duration::from_secs(5), client.overview()).await;
+    let Ok(Ok(Some(overview))) = overview else {
+        return exit;
+    };
+    let mut selected = Vec::new();
+    for note in overview.status.notes.iter().filter_map(Sentence::typed) {
+        if let NoteKind::AttemptsOverlapped { tasks } = &note.kind {
+            selected.extend(tasks.iter().filter(|task| is_selected(**task)));
+        }
+    }
+    if selected.is_empty() {
+        return exit;
+    }
+    tell(&format!(
+        "warning: {}",
+        Note {
+            origin: None,
+            kind: NoteKind::AttemptsOverlapped { tasks: selected }
+        }
+    ));
+    if exit == ExitCode::Success {
+        ExitCode::Failed
+    } else {
+        exit
+    }
+}

@@ -1,0 +1,73 @@
+//! Tells a state machine when disks stall or the journal falls behind, and when they have recovered.
+
+use std::time::Duration;
+
+use muster_proto::space::DiskStalls;
+use muster_proto::{Span, Time};
+use muster_transport::runtime::stalls::{self, Disk};
+use tokio::sync::watch;
+
+use super::journal_writer::JournalWriter;
+
+/// What the state machine has last been told.
+#[derive(Debug, Default)]
+pub(super) struct StallWatch {
+    told: DiskStalls,
+    was_behind: bool,
+    next_check: Time,
+    /// Makes links hold back results and submits. Questions such as `status` still pass.
+    pub is_journal_full: watch::Sender<bool>,
+}
+
+impl StallWatch {
+    /// Returns the condition of the disks if it has changed.
+    pub fn check(
+        &mut self,
+        now: Time,
+        store: &Disk,
+        journal: Option<&JournalWriter>,
+        is_log_behind: bool,
+    ) -> Option<DiskStalls> {
+        let is_full = journal.is_some_and(JournalWriter::is_full);
+        if *self.is_journal_full.borrow() != is_full {
+            self.is_journal_full.send_replace(is_full);
+        }
+        let is_behind = is_log_behind || journal.is_some_and(JournalWriter::is_behind);
+        if std::mem::replace(&mut self.was_behind, is_behind) == is_behind && now < self.next_check
+        {
+            return None;
+        }
+        self.next_check = now + CHECK_INTERVAL;
+        let found = DiskStalls {
+            disks: stalls::stalled_disks(),
+            holds_work: is_behind
+                || store.is_stalled()
+                || journal.is_some_and(JournalWriter::is_stalled),
+        };
+        let mut has_changed = found.holds_work != self.told.holds_work;
+        for dir in dirs_only_in(&found, &self.told) {
+            tracing::warn!(dir, "a disk does not answer; waiting for it");
+            has_changed = true;
+        }
+        for dir in dirs_only_in(&self.told, &found) {
+            tracing::info!(dir, "the disk answers again");
+            has_changed = true;
+        }
+        self.told = found;
+        has_changed.then(|| self.told.clone())
+    }
+
+    /// Returns how soon to check again while something is wrong.
+    pub fn poll_interval(&self) -> Option<Duration> {
+        (self.told != DiskStalls::default()).then(|| Duration::from_micros(CHECK_INTERVAL.0))
+    }
+}
+
+fn dirs_only_in<'a>(one: &'a DiskStalls, other: &DiskStalls) -> impl Iterator<Item = &'a str> {
+    one.disks
+        .iter()
+        .map(|disk| disk.dir.as_str())
+        .filter(|dir| other.disks.iter().all(|disk| disk.dir != *dir))
+}
+
+const CHECK_INTERVAL: Span = Span::millis(250);

@@ -1,0 +1,50 @@
+//! Sets how often pools look at tasks and jobs: every second, or seldom while there are neither.
+
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The pace that the threads of a site's pools share.
+#[derive(Debug, Default)]
+pub struct Pace {
+    /// The rounds in a row without a job or a waiting task.
+    idle_rounds: Mutex<u32>,
+    woken: Condvar,
+}
+
+impl Pace {
+    /// Notes a round in which the pools had nothing to do.
+    pub(super) fn note_idle_round(&self) {
+        let mut rounds = self.lock();
+        *rounds = rounds.saturating_add(1);
+    }
+
+    /// Returns to the full pace, for example because tasks are waiting or a pool was changed.
+    pub(crate) fn wake(&self) {
+        if std::mem::take(&mut *self.lock()) >= IDLE_ROUNDS_MIN {
+            self.woken.notify_all();
+        }
+    }
+
+    /// Blocks until the next round.
+    pub(super) fn pause(&self) {
+        let rounds = self.lock();
+        let is_idle = *rounds >= IDLE_ROUNDS_MIN;
+        let interval = if is_idle { IDLE_INTERVAL } else { INTERVAL };
+        drop(self.woken.wait_timeout_while(rounds, interval, |rounds| {
+            !is_idle || *rounds >= IDLE_ROUNDS_MIN
+        }));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, u32> {
+        self.idle_rounds
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+const IDLE_ROUNDS_MIN: u32 = 5;
+
+/// The longest delay if a parent does not announce new tasks, as one of an earlier release.
+const IDLE_INTERVAL: Duration = Duration::from_secs(9);
