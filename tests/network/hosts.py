@@ -98,7 +98,8 @@ def kill_all(namespace: str) -> None:
 class World:
     """Namespaces around one router, `net`. Network N has the addresses 10.200.N.0/24 and fd00:N::/64."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, first_user: int = 61_000) -> None:
+        self.first_user = first_user
         self.directory = directory
         self.prefix = f"fed{os.getpid()}"
         self.namespaces: list[str] = []
@@ -149,7 +150,7 @@ class World:
         """Adds a host without a network."""
         self.add_namespace(name)
         other = self.hosts[shares_home_with] if shares_home_with else None
-        home, user = (other.home, other.user) if other else (self.directory / name, 61_000 + len(self.hosts))
+        home, user = (other.home, other.user) if other else (self.directory / name, self.first_user + len(self.hosts))
         for made in (home, home / "tmp"):
             made.mkdir(mode=0o700, exist_ok=True)
             os.chown(made, user, user)

@@ -191,40 +191,40 @@ fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
 
 #[test]
 fn ssh_sites_share_an_account_with_its_own_federation() {
-    run_ssh_story("accounts");
+    run_story("routes.py", "accounts");
 }
 
 #[test]
 fn ssh_sites_keep_their_executable_unless_a_new_one_runs() {
-    run_ssh_story("executables");
+    run_story("routes.py", "executables");
 }
 
 #[test]
 fn ssh_sites_are_repaired_by_up_unless_they_were_stopped() {
-    run_ssh_story("repairs");
+    run_story("routes.py", "repairs");
 }
 
 #[test]
 fn ssh_colleague_reaches_all_projects_with_one_login() {
-    run_ssh_story("colleague");
+    run_story("routes.py", "colleague");
 }
 
 #[test]
 fn ssh_sites_follow_a_replaced_laptop() {
-    run_ssh_story("replace_laptop");
+    run_story("routes.py", "replace_laptop");
 }
 
 #[test]
 fn ssh_deputy_works_until_the_first_host_is_replaced() {
-    run_ssh_story("replace_server");
+    run_story("routes.py", "replace_server");
 }
 
-/// Runs a story of `tests/network/routes.py`.
-fn run_ssh_story(story: &str) {
+/// Runs a story of a script in `tests/network`.
+pub(crate) fn run_story(script: &str, story: &str) {
     if !require_root("creating networks") {
         return;
     }
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/routes.py");
+    let script = &format!("{}/network/{script}", env!("CARGO_MANIFEST_DIR"));
     let ended = Command::new("unshare")
         .args(["--mount", "python3", "-B", script])
         .arg(Fixture::binary())

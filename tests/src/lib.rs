@@ -76,6 +76,8 @@ mod like_parallel;
 #[path = "../../crates/sim/src/catalog/linear.rs"]
 mod linear;
 #[cfg(test)]
+mod login_node;
+#[cfg(test)]
 mod logs;
 #[cfg(test)]
 mod made_inputs;
