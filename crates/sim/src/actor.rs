@@ -194,6 +194,11 @@ pub enum Observation<'a> {
         /// The actor.
         actor: ActorId,
     },
+    /// A process noticed that its disk has stalled.
+    DiskStalled {
+        /// The actor.
+        actor: ActorId,
+    },
     /// A host lost its disk while its process was down.
     DiskLost {
         /// The actor.

@@ -171,6 +171,7 @@ impl Observer for EventHash {
                 self.add_attempt_of(12, *actor, 0, *attempt);
             }
             Observation::Operated { actor, .. } => self.add_pair(15, *actor, 0),
+            Observation::DiskStalled { actor } => self.add_pair(16, *actor, 0),
             Observation::DiskLost { actor } => self.add_pair(13, *actor, 0),
             Observation::InvariantBroken {
                 checker,

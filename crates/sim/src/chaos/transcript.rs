@@ -205,6 +205,7 @@ impl Observer for Transcript {
                 self.of_actor(*actor, &format!("starts, life {incarnation}"))
             }
             Observation::ProcessKilled { actor } => self.of_actor(*actor, "is killed"),
+            Observation::DiskStalled { actor } => self.of_actor(*actor, "notices a stalled disk"),
             Observation::DiskLost { actor } => self.of_actor(*actor, "loses its disk"),
             Observation::LinkUp { actor, peer } => self
                 .is_relevant(&[*actor, *peer])

@@ -60,6 +60,7 @@ struct Lease {
     /// The tasks for which it waits at its site.
     predecessors: Vec<TaskKey>,
     certainty: Certainty,
+    has_started: bool,
 }
 
 /// Whether a lease is known to be active.
@@ -204,6 +205,8 @@ impl CacheChecker {
             Observation::LinkDown { actor, .. } if self.foremen.contains(actor) => {
                 self.mark_uncertain(*actor, |_| true);
             }
+            Observation::RunStarted { actor, run } => self.run_started(*actor, run.attempt),
+            Observation::DiskStalled { actor } => self.disk_stalled(*actor),
             Observation::Operated { actor, action } => self.operated(*actor, action),
             Observation::ProcessKilled { actor } => self.killed(actor),
             Observation::RecordDurable { actor, record } if self.foremen.contains(actor) => {
@@ -217,6 +220,19 @@ impl CacheChecker {
                 self.check_deletion(*actor, *digest, findings)
             }
             _ => {}
+        }
+    }
+
+    fn run_started(&mut self, actor: ActorId, attempt: AttemptId) {
+        if let Some(lease) = self.leases.get_mut(&(actor, attempt.key)) {
+            lease.has_started |= lease.attempt_no == attempt.attempt_no;
+        }
+    }
+
+    /// A worker returns the leases that have not started. It cannot report that while its link is down.
+    fn disk_stalled(&mut self, actor: ActorId) {
+        if self.workers.contains(&actor) {
+            self.mark_uncertain(actor, |lease| !lease.has_started);
         }
     }
 
@@ -435,6 +451,7 @@ impl CacheChecker {
             let inputs = template.files().chain(task.body.files());
             let awaited = task.body.dependencies.iter();
             let lease = Lease {
+                has_started: false,
                 attempt_no: task.attempt_no,
                 inputs: inputs.map(|input| input.file.digest).collect(),
                 predecessors: awaited

@@ -28,6 +28,9 @@ pub struct OutcomeChecker {
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
     /// Attempts that may run again although they were acknowledged.
     movable: BTreeSet<AttemptId>,
+    /// The entries of each site's reserve that the master has neither leased nor acknowledged. The
+    /// master may lease one before it hears that the site has run it. The site must not hand it down.
+    reserved: BTreeSet<(ActorId, AttemptId)>,
     /// The outputs that are delivered to a user. Other outputs may stay at their sites.
     result_files: BTreeSet<Digest>,
     /// The outputs that may stay at their sites. A snapshot may also contain them.
@@ -158,11 +161,18 @@ impl OutcomeChecker {
     ) {
         match (frame, facts.actors.queue_of(from)) {
             (Frame::Assign(assign), master) => {
-                self.check_repetition(facts.book, assign, queued_at, findings);
+                self.check_repetition(facts.book, to, assign, queued_at, findings);
                 if master.is_some() {
                     check_assign(facts.book, assign, queued_at, findings);
                 }
             }
+            (Frame::Reserve(reserve), Some(master)) => self.reserved.extend(
+                reserve
+                    .added
+                    .tasks
+                    .iter()
+                    .map(|entry| (to, AttemptId::new(master, entry.task, entry.attempt_no))),
+            ),
             (Frame::Submit(submit), _) => self.submit_sent(from, submit),
             (Frame::Submitted(answer), Some(master)) => {
                 self.check_answer(facts.book, master, to, answer, findings)
@@ -178,6 +188,7 @@ impl OutcomeChecker {
             ),
             (Frame::Ack(ack), _) => {
                 for attempt in ended_attempts(facts, ack) {
+                    self.reserved.remove(&(to, attempt));
                     self.acknowledged_runs
                         .entry(attempt)
                         .or_insert(findings.now);
@@ -260,8 +271,9 @@ impl OutcomeChecker {
 
     /// Compares with the time at which the frame was sent: it may have waited for a record that makes it obsolete.
     fn check_repetition(
-        &self,
+        &mut self,
         book: &TaskBook,
+        to: ActorId,
         assign: &Assign,
         sent: Time,
         findings: &mut Findings<'_>,
@@ -271,7 +283,9 @@ impl OutcomeChecker {
             // A speculative run at another site has the number of its original, which may just have ended.
             let may_speculate =
                 (book.get(attempt.key)).is_some_and(|it| it.description.template.speculation);
+            let was_reserved = self.reserved.remove(&(to, attempt));
             if !may_speculate
+                && !was_reserved
                 && !self.movable.contains(&attempt)
                 && self
                     .acknowledged_runs

@@ -493,6 +493,7 @@ impl Observer for RunMetrics {
                 description,
             } => panic!("{checker}: {description}"),
             Observation::DiskLost { .. }
+            | Observation::DiskStalled { .. }
             | Observation::Operated { .. }
             | Observation::LinkUp { .. }
             | Observation::LinkDown { .. }

@@ -8,7 +8,7 @@ use muster_proto::{Role, Span, Time};
 
 use super::scheduled_event::ScheduledEvent;
 use super::{Mutant, World};
-use crate::actor::{ActorId, LocalEffect, Observer, RoleStateMachine};
+use crate::actor::{ActorId, LocalEffect, Observation, Observer, RoleStateMachine};
 
 #[derive(Debug, Default)]
 pub(super) struct DiskStall {
@@ -61,6 +61,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if std::mem::replace(&mut stall.is_noticed, holds_work) != holds_work
             && !self.has_mutant(Mutant::IgnoreStall)
         {
+            if holds_work {
+                self.observe(&Observation::DiskStalled { actor });
+            }
             self.handle_input(
                 actor,
                 Input::Store(StoreEvent::Stalls(DiskStalls {

@@ -380,6 +380,7 @@ impl Observer for EventRecorder {
             | Observation::ProcessKilled { .. }
             | Observation::Operated { .. }
             | Observation::DiskLost { .. }
+            | Observation::DiskStalled { .. }
             | Observation::DataWritten { .. }
             | Observation::ContentDeleted { .. }
             | Observation::RunStarted { .. }
