@@ -174,6 +174,13 @@ impl Master {
         self
     }
 
+    /// Makes the master tell resting pools when tasks begin to wait.
+    #[must_use]
+    pub fn with_resting_pools(mut self) -> Self {
+        self.views.announces_demand = true;
+        self
+    }
+
     /// Makes `policy` choose the child of each task.
     pub fn set_placement_policy(
         &mut self,

@@ -32,6 +32,8 @@ use crate::views::load_samples::ProjectActivity;
 pub(crate) struct Views {
     pub queries: UserQueries,
     pub pools: PoolTracker,
+    /// Whether pools may rest while no task waits. Simulated pools keep asking.
+    pub announces_demand: bool,
     pub logged_slots: LoggedSlots,
     /// `None` where no view reads it, as in simulations.
     pub activity: Option<Box<ProjectActivity>>,

@@ -85,7 +85,9 @@ impl Master {
         self.needs_tick |= files.bring_outputs_home(now, journal.state(), sites, out);
 
         // 8. Views see the state at the end of the turn.
-        announce_demand(&mut self.views.pools, &leases.sched, &leases.children, out);
+        if self.views.announces_demand {
+            announce_demand(&mut self.views.pools, &leases.sched, &leases.children, out);
+        }
         self.sample_load(now, out);
         self.send_answers(now, out);
         self.schedule_heartbeat(now);
