@@ -147,11 +147,11 @@ class Stories:
         self.lab.must("muster run --on lab --input b:results/genome --output-to copy=b:results/ cp genome copy")
         self.start_worker(self.node, "second")
         self.lab.must("muster status --on lab && muster report --on lab && muster master backup lab.backup && muster key revoke carol")
-        # Links time out, and connect again.
-        self.world.ip("lab", "route add blackhole 10.200.2.2")
+        # Links time out, and connect again. The standby keeps its link, because a takeover is a start-up.
+        self.world.ip("lab", "route add blackhole 10.200.3.2")
         kill_processes(self.lab, "muster catalog")
         time.sleep(15)
-        self.world.ip("lab", "route del blackhole 10.200.2.2")
+        self.world.ip("lab", "route del blackhole 10.200.3.2")
         self.lab.must("muster up lab && muster run --on lab --array 1-8 sleep 1")
         calls = []
         for tracer, (process, name) in zip(tracers, daemons.items(), strict=True):
