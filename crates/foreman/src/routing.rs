@@ -251,12 +251,12 @@ impl Foreman {
         }
     }
 
-    /// Notes a parent's waiting tasks, and announces them to the resting pools of foremen below.
+    /// Notes a parent's waiting tasks, and announces them to the idle pools of foremen below.
     fn accept_demand(&mut self, link: LinkId, demand: Demand, out: &mut Vec<Effect>) {
-        let resting = if demand.tasks.is_empty() {
+        let idle = if demand.tasks.is_empty() {
             Vec::new()
         } else {
-            self.pools.take_resting()
+            self.pools.take_idle()
         };
         demand::set_demand(
             &self.pools,
@@ -266,7 +266,7 @@ impl Foreman {
             link,
             demand.tasks,
         );
-        for child in resting {
+        for child in idle {
             let demand = demand::current_demand(
                 &mut self.pools,
                 &self.leases.sched,
@@ -374,7 +374,7 @@ impl Foreman {
     }
 }
 
-/// Returns whether an input may bring demand to pools that rest.
+/// Returns whether an input may bring demand to idle pools.
 fn may_concern_pools(input: &Input<ForemanInput>) -> bool {
     matches!(
         input,

@@ -174,9 +174,9 @@ impl Master {
         self
     }
 
-    /// Makes the master tell resting pools when tasks begin to wait.
+    /// Makes the master tell idle pools when tasks begin to wait.
     #[must_use]
-    pub fn with_resting_pools(mut self) -> Self {
+    pub fn with_idle_pools(mut self) -> Self {
         self.views.announces_demand = true;
         self
     }

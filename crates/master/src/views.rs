@@ -32,7 +32,7 @@ use crate::views::load_samples::ProjectActivity;
 pub(crate) struct Views {
     pub queries: UserQueries,
     pub pools: PoolTracker,
-    /// Whether pools may rest while no task waits. Simulated pools keep asking.
+    /// Whether idle pools poll seldom, and so must be told of new tasks. Simulated pools poll steadily.
     pub announces_demand: bool,
     pub logged_slots: LoggedSlots,
     /// `None` where no view reads it, as in simulations.

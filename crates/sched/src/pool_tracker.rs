@@ -13,7 +13,7 @@ use crate::{ChildRegistry, PoolRooms, PoolTable, Scheduler};
 #[derive(Debug, Default)]
 pub struct PoolTracker {
     /// The foremen that were last told that no task waits. Their pools ask seldom.
-    resting: std::collections::BTreeSet<LinkId>,
+    idle: std::collections::BTreeSet<LinkId>,
     rooms: PoolRooms,
     samples: WorkerSamples,
     /// The size that the pools behind each link may reach.
@@ -55,8 +55,8 @@ impl PoolTracker {
     }
 
     /// Takes the foremen that have to be told when tasks are waiting again.
-    pub fn take_resting(&mut self) -> Vec<LinkId> {
-        std::mem::take(&mut self.resting).into_iter().collect()
+    pub fn take_idle(&mut self) -> Vec<LinkId> {
+        std::mem::take(&mut self.idle).into_iter().collect()
     }
 
     /// Returns the waiting tasks for which the pools behind a link may start workers.
@@ -73,7 +73,7 @@ impl PoolTracker {
     ) -> Demand {
         let is_own = children.child_at(link).is_none();
         if !is_own && waiting.is_empty() {
-            self.resting.insert(link);
+            self.idle.insert(link);
         }
         let site = children.child_at(link).and_then(|it| children.peer_of(it));
         let is_wanted = |tasks: &&WaitingTasks| {
@@ -155,7 +155,7 @@ impl PoolTracker {
 
     /// Forgets a link. Returns whether that may have changed the total capacity of the pools.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
-        self.resting.remove(&link);
+        self.idle.remove(&link);
         self.operators.remove(&link);
         self.has_changed |= self
             .limits

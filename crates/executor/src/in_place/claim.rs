@@ -235,7 +235,7 @@ impl RunClaim {
             let _ = rustix::fs::mkdirat(&self.marker, REPEATED_DIR, Mode::RWXU);
             let _ = rustix::fs::unlinkat(&self.marker, &path, AtFlags::empty());
             let _ = rustix::fs::symlinkat(own, &self.marker, &path);
-            // One task in a hundred clears up for the others.
+            // One task in a hundred deletes the old files of all tasks.
             if self.name.ends_with("01") {
                 let _ = self.remove_old_numbers();
             }
@@ -340,7 +340,7 @@ static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
 
 /// Interval at which a run renews its file.
 const RENEW_INTERVAL: Span = Span::secs(10);
-/// The time without changes after which the file of another attempt counts as that of an ended one.
+/// The time without changes after which another attempt counts as ended.
 const STILL_SPAN: Span = Span::secs(60);
 /// More than a run writes to its file.
 const CLAIM_BYTES_MAX: u64 = 256;

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use crate::connect::client::Client;
 
-/// Tells the user of such tasks among the selected ones, and then turns a success into a failure.
+/// Reports the selected tasks whose attempts overlapped, and then turns a success into a failure.
 pub async fn report_overlaps(
     client: &Client,
     exit: ExitCode,

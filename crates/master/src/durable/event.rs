@@ -92,7 +92,7 @@ pub enum MasterEvent {
     Reserved(Peer, Vec<(TaskId, AttemptNo)>),
     /// These tasks have left their reserves.
     Unreserved(Vec<TaskId>),
-    /// An earlier in-place attempt went on after this task had succeeded.
+    /// An earlier in-place attempt continued after this task had succeeded.
     Overlapped(TaskId),
     /// A part of the state, which a compaction has written in the place of all records before it.
     Restored(StatePart),

@@ -1,4 +1,4 @@
-//! Handles the report that an in-place attempt went on after its claim had been taken over (W8).
+//! Handles the report that an in-place attempt continued after its claim had been taken over (W8).
 
 use muster_proto::outcome::{Failure, OutcomeKind};
 use muster_proto::wire::KnownState;

@@ -30,7 +30,7 @@ pub(crate) fn answer_demand(
     out.push(send_now(link, demand));
 }
 
-/// Tells resting pools that tasks are waiting, so that they need not ask every second.
+/// Tells idle pools that tasks are waiting, so that they need not ask every second.
 pub(crate) fn announce_demand(
     pools: &mut PoolTracker,
     sched: &Scheduler,
@@ -40,7 +40,7 @@ pub(crate) fn announce_demand(
     if sched.counts().ready == 0 {
         return;
     }
-    for link in pools.take_resting() {
+    for link in pools.take_idle() {
         let waiting = sched.waiting_tasks(children.child_at(link));
         if !waiting.is_empty() {
             out.push(send_now(

@@ -432,7 +432,7 @@ fn configure(
         .with_project(options.project.clone(), owner)
         .with_pool_table()
         .with_activity()
-        .with_resting_pools()
+        .with_idle_pools()
         .with_site_grace(clock.now(), options.site_grace.clone())
         .with_output_cache(options.output_cache_bytes)
         .with_reserves(options.reserves)

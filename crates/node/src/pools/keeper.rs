@@ -85,7 +85,7 @@ pub trait ParentLink {
         pools: Pools,
     ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
 
-    /// Returns the pace of the pools, if the parent wakes them for new tasks so that they may rest.
+    /// Returns the pace of the pools, if the parent wakes them for new tasks so that they may poll seldom.
     fn pace(&self) -> Option<Arc<Pace>> {
         None
     }

@@ -46,5 +46,5 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 const IDLE_ROUNDS_MIN: u32 = 5;
 
-/// The longest delay if a parent does not announce new tasks, as one of an earlier release.
+/// The longest delay if a parent does not announce new tasks, for example in release 0.5.
 const IDLE_INTERVAL: Duration = Duration::from_secs(9);

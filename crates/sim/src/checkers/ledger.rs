@@ -29,7 +29,7 @@ pub struct OutcomeChecker {
     /// Attempts that may run again although they were acknowledged.
     movable: BTreeSet<AttemptId>,
     /// The entries of each site's reserve that the master has neither leased nor acknowledged. The
-    /// master may lease one before it hears that the site has run it. The site must not hand it down.
+    /// master may lease an entry before it hears that the site has run it. The site must not run it again.
     reserved: BTreeSet<(ActorId, AttemptId)>,
     /// The outputs that are delivered to a user. Other outputs may stay at their sites.
     result_files: BTreeSet<Digest>,

@@ -345,7 +345,7 @@ impl PrimaryDriver {
         let (clock, feed) = (self.context.clock, Arc::clone(&self.context.feed));
         let mut last_at_tick = Lsn(0);
         loop {
-            // A master without a standby and without new records has nothing at stake before the next tick.
+            // A master without a standby and without new records can wait for the next tick.
             let is_idle = self.links.is_empty()
                 && !self.machine.may_be_taken_over()
                 && feed.lock().last == last_at_tick;
