@@ -89,7 +89,12 @@ class Stories:
 
     @contextlib.contextmanager
     def stalled(self, directory: Path) -> Iterator[None]:
-        """Stalls a disk."""
+        """Stalls a disk. First evicts the executables on it from the page cache, as memory pressure would."""
+        for process in self.daemons():
+            executable = Path(f"/proc/{process}/exe")
+            if executable.readlink().is_relative_to(directory):
+                # bindfs drops the cached pages of a file whenever it is opened.
+                executable.open("rb").close()
         self.disks[directory].send_signal(signal.SIGSTOP)
         try:
             yield
@@ -105,7 +110,7 @@ class Stories:
         self.lab.must(f"{prefix} muster up lab --pool none && muster up second --pool none && muster down second")
         self.lab.must(f"{prefix} muster site add d --ssh closed --tunnel --pool none")
         self.lab.must(f"muster site add b --ssh b {options_of_b}")
-        for host, role in ((self.carol, "submitter --name carol"), (self.node, "worker --site lab")):
+        for host, role in ((self.carol, "submitter --name carol"), (self.node, "observer --name dana"), (self.node, "worker --site lab")):
             host.must(f"echo {self.lab.must(f'muster key invite --role {role}').strip()} | muster join")
 
     def start_worker(self, host: Host, name: str, cores: int = 2) -> None:
@@ -195,6 +200,7 @@ class Stories:
         with self.stalled(self.b.home):
             kill_processes(self.b, "muster foreman", signal.SIGTERM)
             until("the foreman exits during the stall", lambda: "b foreman" not in processes(self.b).values())
+            until("its worker connects to the master", lambda: "b/worker/third" in self.carol.must("muster status --verbose --on lab"))
 
     def stalled_replica(self) -> None:
         """The other replicas of the catalog go on while the leader's disk stalls."""

@@ -17,6 +17,7 @@ mod master_roles;
 mod offered_data;
 mod project_name;
 mod read_journal;
+mod resident_code;
 pub mod service_dir;
 mod standby_driver;
 mod state;
@@ -33,7 +34,7 @@ use muster_proto::Role;
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::machine::{InvalidRecord, Relation};
 use muster_store::{ContentError, ContentStore, HostShare, JournalError, LockError};
-use muster_transport::runtime::{Runtime, limits, log_queue, spawn_long};
+use muster_transport::runtime::{Runtime, limits, log_queue};
 
 use crate::driver::{Acceptor, DriverError};
 
@@ -312,22 +313,12 @@ fn report_ready(
 /// Fails if the process has no free descriptors.
 pub fn runtime() -> Result<Runtime, DaemonError> {
     muster_transport::memory::return_large_buffers();
+    resident_code::load();
     log_queue::start();
-    preload_executable();
     embedded_runtime()
 }
 
 /// Creates the same within a user's program, whose allocator keeps its settings.
 fn embedded_runtime() -> Result<Runtime, DaemonError> {
     Runtime::for_daemon().map_err(DaemonError::System)
-}
-
-/// Reads an executable on a file server into the page cache. Otherwise the event loop would wait for
-/// that server whenever it runs a function for the first time.
-fn preload_executable() {
-    if let Ok(mut file) = fs::File::open("/proc/self/exe")
-        && muster_store::FileSystem::of(&file).is_ok_and(|disk| disk.is_remote())
-    {
-        spawn_long("preload", move || io::copy(&mut file, &mut io::sink()));
-    }
 }
