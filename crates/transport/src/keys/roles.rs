@@ -12,6 +12,7 @@ use muster_proto::sort::IndexSort as _;
 
 use super::JoinedHost;
 use crate::identity::{Credentials, IdentityError};
+use crate::runtime::key_files;
 
 /// Opens all roles, starting with the role that gives commands the most permissions.
 pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
@@ -59,7 +60,8 @@ pub(super) fn make_place(root: &Path, new: &Credentials) -> Result<PathBuf, Iden
 pub(super) fn root_of(dir: &Path) -> &Path {
     let roles = dir.parent().filter(|it| it.ends_with(ROLES));
     let root = roles.and_then(Path::parent);
-    root.filter(|it| it.join("identity.pem").exists())
+    // Event loops call this whenever they dial.
+    root.filter(|root| key_files::read(&root.join("identity.pem")).is_some())
         .unwrap_or(dir)
 }
 
