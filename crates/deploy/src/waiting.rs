@@ -13,13 +13,13 @@ use crate::notice::{Notice, notify};
 /// Prints "waiting for ..." to standard error, unless it is dropped within three seconds.
 #[must_use]
 pub struct Waiting {
-    _cancel: mpsc::Sender<()>,
+    _cancel: mpsc::SyncSender<()>,
 }
 
 impl Waiting {
     /// Starts the timer.
     pub fn for_event(event: &str) -> Waiting {
-        let ((cancel, cancelled), event) = (mpsc::channel(), event.to_owned());
+        let ((cancel, cancelled), event) = (mpsc::sync_channel(1), event.to_owned());
         spawn_thread(move || {
             if cancelled.recv_timeout(PATIENCE) == Err(RecvTimeoutError::Timeout) {
                 notify(&Notice::Waiting { event });

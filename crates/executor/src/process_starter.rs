@@ -4,7 +4,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
 
 use rustix::net::SocketType;
@@ -14,12 +14,12 @@ use super::fork_server::socket_pair;
 /// The thread that starts fork servers. Dropping this value ends it.
 #[derive(Debug)]
 pub(super) struct ProcessStarter {
-    requests: Option<Sender<Request>>,
+    requests: Option<SyncSender<Request>>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// The standard input of a process to be started, and where the process is wanted.
-type Request = (OwnedFd, Sender<io::Result<Child>>);
+type Request = (OwnedFd, SyncSender<io::Result<Child>>);
 
 /// A fork server process. Dropping this value kills its supervisors with all processes of tasks, and returns when they are
 /// dead.
@@ -32,7 +32,7 @@ pub(super) struct ServerProcess {
 impl ProcessStarter {
     /// Starts the thread, which runs `program` for each fork server.
     pub fn new(mut program: Command) -> io::Result<Self> {
-        let (requests, receiver) = channel::<Request>();
+        let (requests, receiver) = sync_channel::<Request>(1);
         let thread = thread::Builder::new().name("fork server".to_owned());
         let thread = thread.spawn(move || {
             for (stdin, started) in receiver {
@@ -53,7 +53,7 @@ impl ProcessStarter {
     /// Starts a fork server.
     pub fn start(&self) -> io::Result<ServerProcess> {
         let (local, remote) = socket_pair(SocketType::SEQPACKET)?;
-        let (sender, started) = channel();
+        let (sender, started) = sync_channel(1);
         let requests = self.requests.as_ref().ok_or(io::ErrorKind::NotConnected)?;
         let sent = requests.send((remote, sender));
         sent.map_err(|_| io::ErrorKind::NotConnected)?;

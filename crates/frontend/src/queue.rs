@@ -103,7 +103,7 @@ impl QueueConnection {
     /// # Errors
     /// Fails if the master cannot be reached, or a file or thread cannot be created.
     fn start(options: QueueOptions, state: Arc<QueueState>) -> Result<QueueConnection, QueueError> {
-        let (connected_sender, connected) = mpsc::channel();
+        let (connected_sender, connected) = mpsc::sync_channel(1);
         let thread_state = Arc::clone(&state);
         let thread = thread::Builder::new().name("muster-line".to_owned());
         let thread = thread.spawn(move || {
@@ -144,7 +144,7 @@ impl Drop for QueueConnection {
 fn run(
     options: QueueOptions,
     state: &QueueState,
-    connected_sender: &mpsc::Sender<Result<(), QueueError>>,
+    connected_sender: &mpsc::SyncSender<Result<(), QueueError>>,
 ) -> Result<(), QueueError> {
     let runtime = muster_transport::runtime::Runtime::new()?;
     runtime.block_on(async {

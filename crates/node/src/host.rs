@@ -42,7 +42,7 @@ pub fn job_time_left() -> Option<Span> {
         return Some(Span::millis(ends_ms.saturating_sub(wall_ms())));
     }
     let job = variable("SLURM_JOB_ID")?;
-    let (sender, answer) = mpsc::channel();
+    let (sender, answer) = mpsc::sync_channel(1);
     spawn_thread(move || {
         let mut command = Command::new(real_program("squeue", None).ok()?);
         command.args(["--noheader", "--format=%L", "--jobs", &job]);

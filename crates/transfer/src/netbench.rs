@@ -292,7 +292,7 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
     let authority = Authority::ephemeral()?;
     let master = issue(&authority, Role::Master)?;
     let worker = issue(&authority, Role::Worker)?;
-    let (sender, receiver) = mpsc::channel();
+    let (sender, receiver) = mpsc::sync_channel(1);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let server = thread::spawn(move || -> Result<(), BenchError> {
         Runtime::new()?.block_on(async {

@@ -25,7 +25,7 @@ pub struct Listening {
 
 /// The thread that answers.
 pub(super) struct Responder {
-    stop: mpsc::Sender<()>,
+    stop: mpsc::SyncSender<()>,
     thread: JoinHandle<()>,
 }
 
@@ -40,7 +40,7 @@ impl Responder {
         tcp.set_nonblocking(true)?;
         udp.set_nonblocking(true)?;
         let (local, number) = (udp.local_addr()?, super::random().to_le_bytes());
-        let (stop, stopped) = mpsc::channel();
+        let (stop, stopped) = mpsc::sync_channel(1);
         let thread = spawn_thread(move || {
             while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // Errors are ignored, because usually no request is pending.
@@ -71,7 +71,7 @@ impl Responder {
 impl Listening {
     /// Returns whether this host gets the site's answer at any of the addresses.
     pub fn is_reachable(&self) -> bool {
-        let (sender, answers) = mpsc::channel();
+        let (sender, answers) = mpsc::sync_channel(1);
         for address in self.addresses.iter().filter_map(|text| text.parse().ok()) {
             for ask in [ask_by_tcp, ask_by_udp] {
                 let sender = sender.clone();

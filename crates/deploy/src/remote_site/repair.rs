@@ -32,7 +32,7 @@ use crate::{private_file, services, tunnel};
 /// Repairs all recorded sites at once, and waits for them to connect to the master at `location`.
 /// Returns a step for each site that was started or is not ready.
 pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> {
-    let (records, (sender, answers)) = (SiteRecord::all()?, std::sync::mpsc::channel());
+    let (records, (sender, answers)) = (SiteRecord::all()?, std::sync::mpsc::sync_channel(1));
     if records.is_empty() || site_keys::selected().is_some() {
         return Ok(Vec::new());
     }

@@ -80,7 +80,7 @@ impl EmbeddedMaster {
             }),
         };
         let (stop_sender, stop_receiver) = oneshot::channel::<()>();
-        let (started_sender, started) = mpsc::channel();
+        let (started_sender, started) = mpsc::sync_channel(2);
         let thread = thread::Builder::new().name("muster-home".to_owned());
         let thread = thread.spawn(move || {
             let ready_sender = started_sender.clone();

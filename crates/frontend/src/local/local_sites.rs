@@ -73,7 +73,7 @@ impl LocalSites {
         fs::create_dir_all(&plan.dir)?;
         let control = Arc::new(Control::default());
         let shared = Arc::clone(&control);
-        let (started_sender, started) = mpsc::channel();
+        let (started_sender, started) = mpsc::sync_channel(1);
         let thread = thread::Builder::new().name("muster-sites".to_owned());
         let thread = thread.spawn(move || supervise(&plan, &shared, &started_sender))?;
         started.recv().map_err(|_| io::ErrorKind::BrokenPipe)??;
@@ -136,7 +136,7 @@ impl Control {
 fn supervise(
     plan: &LocalSitesPlan,
     control: &Control,
-    started_sender: &mpsc::Sender<io::Result<()>>,
+    started_sender: &mpsc::SyncSender<io::Result<()>>,
 ) {
     loop {
         let child = start_process(plan, control);

@@ -135,3 +135,28 @@ fn s4_every_site_that_is_not_drained_hears_of_all_waiting_tasks() {
     drain(&mut harness, DrainChange::Add, &window);
     assert_eq!(ask(&mut harness), [30, 0]);
 }
+
+#[test]
+fn idle_pools_hear_of_new_tasks_once_without_asking() {
+    let mut harness = Harness::new();
+    harness.master = harness.master.with_idle_pools();
+    let site = harness.connect(&Peer {
+        role: Role::Foreman,
+        site: "lab".to_owned(),
+        name: "f1".to_owned(),
+    });
+    harness.receive(site, PoolCapacity { workers: 10 });
+    harness.take_frames(site);
+
+    harness.submit_tasks(template(0), 30);
+    harness.advance(Span::secs(3));
+
+    let demands = harness
+        .take_frames(site)
+        .into_iter()
+        .filter_map(|frame| match frame {
+            Frame::Demand(demand) => Some(demand.tasks[0].count),
+            _ => None,
+        });
+    assert_eq!(Vec::from_iter(demands), [30]);
+}
