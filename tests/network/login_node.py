@@ -200,7 +200,7 @@ class Stories:
         with self.stalled(self.b.home):
             kill_processes(self.b, "muster foreman", signal.SIGTERM)
             until("the foreman exits during the stall", lambda: "b foreman" not in processes(self.b).values())
-            until("its worker connects to the master", lambda: "b/worker/third" in self.carol.must("muster status --verbose --on lab"))
+            until("its worker connects to the master", lambda: "b/worker/third side=Child" in self.lab.must("cat .local/state/muster/services/muster-master-lab/log"))
 
     def stalled_replica(self) -> None:
         """The other replicas of the catalog go on while the leader's disk stalls."""
