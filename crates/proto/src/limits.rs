@@ -194,6 +194,12 @@ pub const UNNEEDED_GRACE: Span = Span::secs(60);
 pub const ANNOUNCED_GRACE: Span = Span::secs(24 * 3_600);
 /// The unit in which caches count the size of a file: a block of the usual file systems.
 pub const DISK_BLOCK_BYTES: u64 = 4_096;
+/// The largest contents that a store keeps in a segment instead of a separate file.
+pub const SMALL_FILE_BYTES_MAX: u64 = 64 << 10;
+/// The unused files that a cache keeps, which bounds the memory of its index.
+pub const CACHE_FILES_MAX: usize = 200_000;
+/// The unused files above [`SMALL_FILE_BYTES_MAX`] that a cache keeps. Each needs an inode.
+pub const CACHE_LARGE_FILES_MAX: usize = 10_000;
 /// The time that an output stays at its site after the last reference to it: a working day in which a user looks at results before
 /// submitting the next tasks, and the night after it.
 pub const SITE_OUTPUT_GRACE: Span = Span::secs(24 * 3_600);

@@ -10,7 +10,9 @@ mod spare;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::limits::{BUSIEST_MAX, DISK_BLOCK_BYTES};
+use muster_proto::limits::{
+    BUSIEST_MAX, CACHE_FILES_MAX, CACHE_LARGE_FILES_MAX, DISK_BLOCK_BYTES, SMALL_FILE_BYTES_MAX,
+};
 use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::reason::{CacheState, Explanation, FileInCache};
 use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
@@ -67,16 +69,20 @@ struct StoredSize {
     bytes: u64,
     /// Their bytes in whole disk blocks, to which the limit applies.
     disk_bytes: u64,
+    /// The number of files that are too large for a segment.
+    large_files: usize,
 }
 
 impl StoredSize {
     fn add(&mut self, bytes: u64) {
         self.bytes += bytes;
+        self.large_files += usize::from(bytes > SMALL_FILE_BYTES_MAX);
         self.disk_bytes += bytes.next_multiple_of(DISK_BLOCK_BYTES);
     }
 
     fn remove(&mut self, bytes: u64) {
         self.bytes -= bytes;
+        self.large_files -= usize::from(bytes > SMALL_FILE_BYTES_MAX);
         self.disk_bytes -= bytes.next_multiple_of(DISK_BLOCK_BYTES);
     }
 }
@@ -513,7 +519,7 @@ impl Cache {
         }
     }
 
-    /// Evicts idle files until the byte limit is kept, as far as pins allow; returns them, for the store to delete.
+    /// Evicts idle files until the limits on bytes and files are kept, as far as pins allow; returns them, for the store to delete.
     pub fn evict(&mut self) -> Vec<Digest> {
         self.evict_beyond(self.limit.bytes_max())
     }
@@ -522,6 +528,8 @@ impl Cache {
         self.limit.note_size(self.stored.disk_bytes);
         let mut evicted = Vec::new();
         while self.stored.disk_bytes > bytes_max
+            || self.idle.len() > CACHE_FILES_MAX
+            || self.idle.len().min(self.stored.large_files) > CACHE_LARGE_FILES_MAX
             || self.idle.first().is_some_and(|(used, _)| *used == OBSOLETE)
         {
             let Some((_, digest)) = self.idle.pop_first() else {

@@ -218,3 +218,20 @@ fn an_output_that_equals_a_missing_input_is_evicted_in_time() {
     cache.check();
     assert_eq!(cache.evict(), [file(1).digest]);
 }
+
+#[test]
+fn cache_limits_its_number_of_files() {
+    for (bytes, limit) in [
+        (SMALL_FILE_BYTES_MAX, CACHE_FILES_MAX),
+        (SMALL_FILE_BYTES_MAX + 1, CACHE_LARGE_FILES_MAX),
+    ] {
+        let file = |number: usize| {
+            let mut digest = Digest([0; 32]);
+            digest.0[..8].copy_from_slice(&(number as u64).to_le_bytes());
+            FileRef { digest, bytes }
+        };
+        let mut cache = Cache::new(1 << 50, (0..limit + 2).map(file));
+
+        assert_eq!(cache.evict(), [file(0).digest, file(1).digest]);
+    }
+}
