@@ -203,7 +203,13 @@ impl Sink for Direction<SendStream> {
         let Some(tcp) = &mut self.tcp else {
             return self.quic.write_some(bytes).await;
         };
-        if let Ok(count @ 1..) = tcp.write(bytes).await {
+        // If TCP has stalled, the receiver can only say so over QUIC.
+        let written = tokio::select! {
+            biased;
+            written = tcp.write(bytes) => written.ok(),
+            _ = self.quic.stopped() => None,
+        };
+        if let Some(count @ 1..) = written {
             bytes.advance(count);
             return Ok(());
         }

@@ -68,7 +68,7 @@ enum SegmentEnd {
     Received,
     /// The peer does not have the contents.
     Absent,
-    /// No TCP stream could be connected.
+    /// No TCP stream could be connected, or it has failed or is too slow.
     NoTcp,
 }
 
@@ -196,8 +196,10 @@ impl Segment {
         match received {
             Err(ReceiveError::WrongContents) => streams.refuse(RefusalReason::WrongContents),
             Err(ReceiveError::Disk) => streams.refuse(RefusalReason::Disk),
-            Err(ReceiveError::Stream(error)) => drop(streams.fall_back_after(error)),
-            Ok(_) => {}
+            Err(ReceiveError::Stream(error)) if streams.fall_back_after(error) => {
+                return Ok(SegmentEnd::NoTcp);
+            }
+            Err(ReceiveError::Stream(_)) | Ok(_) => {}
         }
         received
     }

@@ -14,6 +14,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd as _;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -23,7 +24,7 @@ use quinn::{Connection, RecvStream, SendStream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 use super::dial::{connect_tcp, ssh_tunnel_of};
 use super::tls::{self, TlsOverTcp};
@@ -38,7 +39,16 @@ pub struct TcpTransfer {
     /// The link's connection. The stream fails when that is closed, for example after a revocation.
     connection: Connection,
     path: Arc<TcpPath>,
+    /// `None` if QUIC's packets go through TCP too, so that there is no better path.
+    pace: Option<Pace>,
     _permit: SemaphorePermit<'static>,
+}
+
+/// The deadline by which a stream has to bring its next [`PACE_BYTES`].
+#[derive(Debug)]
+struct Pace {
+    deadline: Pin<Box<Sleep>>,
+    bytes: usize,
 }
 
 /// What the TCP streams of one link share.
@@ -104,6 +114,7 @@ impl Link {
             stream,
             connection: self.connection.clone(),
             path: Arc::clone(&self.tcp),
+            pace: (self.carrier() == Carrier::Udp).then(Pace::start),
             _permit: permit,
         })
     }
@@ -166,10 +177,14 @@ impl TcpTransfer {
     /// Appends up to `most` bytes to `contents`, and returns their number; cancel safe.
     ///
     /// # Errors
-    /// Fails if the connection was closed or broken.
+    /// Fails if the connection was closed or broken, or if the stream is so slow that QUIC should take over.
     pub async fn read(&mut self, most: u64, contents: &mut Vec<u8>) -> io::Result<usize> {
         let mut stream = (&mut self.stream).take(most);
-        let count = while_open(&self.connection, stream.read_buf(contents)).await?;
+        let read = while_open(&self.connection, stream.read_buf(contents));
+        let count = match &mut self.pace {
+            Some(pace) => pace.enforce(read).await?,
+            None => read.await?,
+        };
         self.path.received_bytes.fetch_add(count as u64, Relaxed);
         Ok(count)
     }
@@ -188,6 +203,31 @@ impl TcpTransfer {
     /// Makes the link's next transfers use QUIC, because this stream has failed.
     pub fn pause_path(&self, why: &dyn std::fmt::Display) {
         self.path.pause(why);
+    }
+}
+
+impl Pace {
+    fn start() -> Pace {
+        Pace {
+            deadline: Box::pin(sleep(PACE_INTERVAL)),
+            bytes: 0,
+        }
+    }
+
+    async fn enforce(
+        &mut self,
+        read: impl Future<Output = io::Result<usize>>,
+    ) -> io::Result<usize> {
+        let count = tokio::select! {
+            biased;
+            count = read => count?,
+            () = &mut self.deadline => return Err(io::ErrorKind::TimedOut.into()),
+        };
+        self.bytes += count;
+        if self.bytes >= PACE_BYTES {
+            *self = Pace::start();
+        }
+        Ok(count)
     }
 }
 
@@ -302,6 +342,10 @@ const DISTANT_BYTES_MIN: u64 = 32 << 20;
 /// The time that a firewall costs if it drops packets. The peer's kernel answers even under load.
 const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 const NEAR_TLS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A stream has to bring this much in each [`PACE_INTERVAL`]. TCP only saves CPU time, which does
+/// not matter at lower rates, so nothing is lost if the slow part turns out to be a disk.
+const PACE_BYTES: usize = 16 << 20;
+const PACE_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which a link does not try TCP after a failure.
 const PAUSE: Duration = Duration::from_secs(300);
 /// A path is lossy if QUIC has lost more than this share of at least [`PACKETS_MIN`] packets.
