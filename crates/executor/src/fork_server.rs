@@ -228,7 +228,11 @@ impl ForkServer {
                     });
                 }
                 Some(FromSupervisor::Refused(reason)) => return Err(io::Error::other(reason)),
-                Some(FromSupervisor::Finished(_) | FromSupervisor::CopiesKept(_)) => {
+                Some(
+                    FromSupervisor::Finished(_)
+                    | FromSupervisor::CopiesKept(_)
+                    | FromSupervisor::SmallOutputs(_),
+                ) => {
                     return Err(io::ErrorKind::InvalidData.into());
                 }
             }

@@ -18,11 +18,12 @@ use muster_proto::task::{
     Argv, Checkpoint, DirectInput, InPlace, InputFile, MadeInput, OutputFile,
 };
 use muster_proto::{Digest, RelPath, Span};
+use muster_store::content::EntryLocation;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Greatest length of a frame: the largest task, whose made inputs are listed twice.
-pub const FRAME_BYTES_MAX: usize = 2 * muster_proto::limits::TASK_FRAME_BYTES_MAX;
+/// Greatest length of a frame: the largest task, whose inputs are listed up to three times.
+pub const FRAME_BYTES_MAX: usize = 4 * muster_proto::limits::TASK_FRAME_BYTES_MAX;
 /// Runs that may wait in a supervisor behind the running one. A worker that sends more is in error.
 pub const RUNS_QUEUED_MAX: usize = 1_024;
 
@@ -64,6 +65,8 @@ pub enum FromSupervisor {
     /// The supervisor cannot run tasks, or no longer; the text is for the log. The socket closes, and all its
     /// processes are killed.
     Refused(String),
+    /// The small outputs of the run that is reported next, which the worker has to store.
+    SmallOutputs(Vec<(Digest, Vec<u8>)>),
     /// A run has ended and all its processes are dead.
     Finished(Box<FinishedRun>),
     /// The slot keeps so many bytes of copies of inputs for later runs.
@@ -108,6 +111,10 @@ pub struct RunSpec {
     pub software: Option<InputFile>,
     /// Files placed from the content store before the program starts.
     pub inputs: Vec<InputFile>,
+    /// The locations of the small inputs in the worker's segments.
+    pub small_inputs: Vec<(Digest, EntryLocation)>,
+    /// The bytes of small outputs that may be returned as [`FromSupervisor::SmallOutputs`].
+    pub small_output_bytes_max: u64,
     /// Files that are moved into the sandbox from the shared `direct_dir`.
     pub direct_inputs: Vec<DirectInput>,
     /// Outputs of other tasks. Nothing of `inputs` is unpacked at their names.
@@ -199,6 +206,8 @@ impl RunSpec {
             user_environment: Vec::new(),
             software: None,
             inputs: Vec::new(),
+            small_inputs: Vec::new(),
+            small_output_bytes_max: 0,
             direct_inputs: Vec::new(),
             made_inputs: Vec::new(),
             checkpoint: None,

@@ -36,6 +36,11 @@ impl ResultLog {
         }
     }
 
+    /// Returns whether results are being logged.
+    pub fn is_open(&self) -> bool {
+        self.file.is_some()
+    }
+
     /// Adds the result of the program `argv`. A full disk ends the log.
     pub fn add(&mut self, argv: &Argv, finished: &FinishedRun) {
         let Some(file) = &mut self.file else { return };

@@ -195,9 +195,23 @@ impl<'a> SlotSupervisor<'a> {
     fn serve(&mut self) -> io::Result<()> {
         loop {
             while let Some(run) = self.queue.pop_front() {
+                // A logged result is only useful if its files are on disk when the worker is killed.
+                let is_logged = run.call.is_none() && self.results.is_open();
+                self.store.begin_attempt(
+                    &run.small_inputs,
+                    if is_logged {
+                        0
+                    } else {
+                        run.small_output_bytes_max
+                    },
+                );
                 let Some(finished) = self.execute(&run)? else {
                     return Ok(());
                 };
+                let outputs = self.store.end_attempt();
+                if !outputs.is_empty() {
+                    encode(&FromSupervisor::SmallOutputs(outputs), &mut self.unsent);
+                }
                 self.disarm_if_childless()?;
                 // A call has no command line of its own, by which a later command could recognise it.
                 if run.call.is_none() {

@@ -105,7 +105,11 @@ impl SoftwareDir {
         if !is_image(object).map_err(|error| failed(&error))? {
             return self.prepare_environment(store, input);
         }
-        let software = Software::Image(store.path(digest));
+        let software = Software::Image(
+            store
+                .separate_path(digest)
+                .map_err(|error| failed(&error))?,
+        );
         self.current = Some((digest, software.clone(), None));
         Ok(Preparation::Ready(software))
     }

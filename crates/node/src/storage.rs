@@ -93,6 +93,11 @@ trait Backend: fmt::Debug + Send + Sync {
     /// Returns the files below a directory by their paths there.
     fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>>;
 
+    /// Looks up the mode of a file that was listed without one, and has no downloaded copy.
+    fn is_executable(&self, _path: &Path, _abort: &AtomicBool) -> io::Result<bool> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Copies a whole directory to a local one, if that is faster than reading its files one by one.
     fn download(&self, _dir: &Path, _target: &Path, _abort: &AtomicBool) -> io::Result<()> {
         Ok(())
@@ -114,7 +119,8 @@ trait Backend: fmt::Debug + Send + Sync {
 /// A file in the listing of a directory.
 struct ListedFile {
     bytes: u64,
-    is_executable: bool,
+    /// `None` if the listing has no modes. A downloaded copy then has the mode.
+    is_executable: Option<bool>,
 }
 
 /// A file in a storage.
@@ -373,7 +379,7 @@ impl SiteStorage {
             return Err(WriteFailure::NoContents);
         }
         let new = NewFile {
-            source: &self.store.path(file.digest),
+            source: &self.store.separate_path(file.digest).map_err(failed)?,
             executable: write.executable,
             mark: &mark,
             replaces: existing.as_ref(),

@@ -24,6 +24,7 @@ use muster_executor::{ForkServer, SharedSpec, ToSupervisor};
 use muster_proto::Resources;
 use muster_proto::task::Template;
 use muster_proto::wire::{OutputChunk, OutputUnavailable};
+use muster_transfer::StoreHandle;
 use muster_transport::runtime::ThreadPool;
 use muster_transport::tasks::Tasks;
 use muster_worker::{OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun};
@@ -60,6 +61,7 @@ pub struct TaskRunner {
     processors: FreeNumbers,
     /// What the runs of recent templates have in common.
     shared: VecDeque<KnownShared>,
+    store: StoreHandle,
     tasks: Tasks,
     slots: Vec<SlotHandle>,
     idle: Vec<usize>,
@@ -100,7 +102,7 @@ impl TaskRunner {
         base_env: BaseEnv,
         gpus: Gpus,
         processors: Vec<u32>,
-        tasks: Tasks,
+        store: StoreHandle,
         ended: mpsc::Sender<RunnerEvent>,
     ) -> Self {
         let (free, freed) = mpsc::channel(muster_proto::limits::RUNS_MAX + 1);
@@ -113,7 +115,8 @@ impl TaskRunner {
             gpus,
             processors: FreeNumbers::new(processors),
             shared: VecDeque::new(),
-            tasks,
+            store,
+            tasks: Tasks::new(),
             slots: Vec::new(),
             idle: Vec::new(),
             busy: BTreeMap::new(),
@@ -241,6 +244,7 @@ impl TaskRunner {
             number: u32::try_from(number).unwrap_or(u32::MAX),
             fork_server: Arc::clone(&self.fork_server),
             requests: requests_receiver,
+            store: self.store.clone(),
             free: self.free.clone(),
             ended: self.ended.clone(),
             shares_signals: self.base_env.belongs_to_site(),

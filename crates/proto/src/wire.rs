@@ -102,6 +102,8 @@ pub const KEYS_VERSION: u16 = TENTH_VERSION;
 pub const TENTH_VERSION: u16 = 10;
 /// The first version with reserves.
 pub const RESERVES_VERSION: u16 = 12;
+/// The first version whose masters resume a user's interrupted upload.
+pub const RESUME_VERSION: u16 = 12;
 
 /// The reason why a link is closed; the numbers are a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,7 +1,8 @@
 //! The content store: files named by the digest of their bytes. In this crate, "object" and
 //! "contents" both mean such a stored file.
 //!
-//! - `objects/a/<digest>`: the file, read-only.
+//! - `segment-N`: many small contents, which only the store's owner writes; see `small_files`.
+//! - `objects/a/<digest>`: a separate file, read-only.
 //! - `objects-x/a/<digest>`: an executable variant of the file.
 //! - `tmp/`: files that are being written.
 //! - `partial/`: files that are arriving in parts.
@@ -12,18 +13,18 @@
 //!
 //! A file that also exists elsewhere is not synced, so a power cut may truncate it.
 //! [`ContentStore::verify`] detects this. If the store holds the only copy, the file is synced
-//! before a journal refers to it; see `durable` and `redo_log`.
+//! before a journal refers to it; see `durable`.
 //!
 //! Other crates decide which files to keep, track their use, and transfer them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_proto::Digest;
@@ -43,8 +44,13 @@ mod proof;
 mod redo_log;
 mod reserve;
 mod seal;
+mod segment_format;
+mod segments;
+mod slot_files;
+mod small_files;
 mod store_copy;
 mod tree_hasher;
+mod upload;
 mod user_attributes;
 mod verified_write;
 mod writer;
@@ -59,8 +65,11 @@ pub use list::{Listing, StoredFile};
 pub(crate) use parallel_hash::copy as copy_contents;
 pub use partial::Partial;
 pub use proof::{HashTree, PartsReader};
-pub use redo_log::RedoLog;
+pub use segment_format::EntryLocation;
+pub use segments::CompactionNeed;
+pub use small_files::SmallFiles;
 pub use store_copy::LinkPolicy;
+pub use upload::Upload;
 pub use user_attributes::times_of;
 pub use verified_write::{VerifiedWriter, WriteProgress};
 pub use writer::Writer;
@@ -79,6 +88,13 @@ pub struct ContentStore {
     file_system: FileSystem,
     durability: Durability,
     sync_state: Mutex<durable::SyncState>,
+    /// `None` unless this process owns the store.
+    segments: Option<segments::Segments>,
+    small_files: SmallFiles,
+    separate_files: Mutex<small_files::SeparateFiles>,
+    slot_files: Mutex<slot_files::SlotFiles>,
+    /// The contents for which an [`Upload`] is open.
+    uploads: Mutex<BTreeSet<Digest>>,
     /// Whether the file that keeps space for the journal is there.
     has_reserve: Mutex<bool>,
     full_disk: FullDiskTime,
@@ -106,6 +122,11 @@ impl ContentStore {
             file_system: FileSystem::of(File::open(dir)?)?,
             durability: Durability::Unsynced,
             sync_state: Mutex::default(),
+            segments: None,
+            small_files: SmallFiles::Separate,
+            separate_files: Mutex::default(),
+            slot_files: Mutex::default(),
+            uploads: Mutex::default(),
             has_reserve: Mutex::new(false),
             full_disk: FullDiskTime::open(dir)?,
             corrupt_found: AtomicU64::new(0),
@@ -144,13 +165,16 @@ impl ContentStore {
         &self.root
     }
 
-    /// Returns a file's length if it is in the store. Makes one system call and does not read the
-    /// file.
+    /// Returns a file's length if it is in the store. Does not read the file.
     pub fn contains(&self, digest: Digest) -> Option<u64> {
+        if let Some(location) = self.locate(digest) {
+            return Some(location.length.into());
+        }
         self.path(digest)
             .symlink_metadata()
             .ok()
             .filter(fs::Metadata::is_file)
+            .inspect(|_| self.note_separate(digest))
             .map(|metadata| metadata.len())
     }
 
@@ -197,7 +221,7 @@ impl ContentStore {
         Ok(())
     }
 
-    /// Returns the path of the file with this digest, whether or not it exists.
+    /// Returns the path of the separate file with this digest, whether or not it exists.
     pub fn path(&self, digest: Digest) -> PathBuf {
         self.path_for(digest, FileUse::Data)
     }
@@ -207,7 +231,10 @@ impl ContentStore {
     /// # Errors
     /// Returns [`ContentError::Absent`] if the store lacks the object. Also fails on an IO error.
     pub fn open_object(&self, digest: Digest) -> Result<File, ContentError> {
-        Ok(self.open_source(digest)?.file)
+        match self.open_small(digest)? {
+            Some(file) => Ok(file),
+            None => Ok(self.open_source(digest)?.file),
+        }
     }
 
     /// Starts receiving a file of at most `bytes_max` bytes.
@@ -263,6 +290,10 @@ impl ContentStore {
             // The program may have ignored the error of its `close`. A sync reports it once more.
             source.file.sync_data()?;
         }
+        if let Some(digest) = self.hold_output(&source)? {
+            fs::remove_file(path)?;
+            return Ok((digest, source.stamp.size));
+        }
         // NFS refuses to lock a file that is open for reading only. What cannot be locked is copied.
         let is_alone =
             source.file.metadata()?.nlink() == 1 && try_lock(&source.file).unwrap_or(false);
@@ -289,7 +320,8 @@ impl ContentStore {
     /// # Errors
     /// Fails if the directory cannot be changed.
     pub fn remove(&self, digest: Digest) -> Result<bool, ContentError> {
-        let mut was_there = false;
+        let mut was_there = self.remove_small(digest);
+        self.forget_separate(digest);
         for usage in [FileUse::Program, FileUse::Data] {
             let removed = remove(&self.path_for(digest, usage))?;
             was_there |= removed == Removed::Something;
@@ -305,6 +337,11 @@ impl ContentStore {
     /// Returns [`ContentError::Absent`] if the store lacks the object. A read error does not mean
     /// that the object is corrupt.
     pub fn verify(&self, digest: Digest) -> Result<bool, ContentError> {
+        let is_small = self.locate(digest).is_some();
+        let is_intact = self.read_small(digest)?.is_some();
+        if is_small || is_intact {
+            return Ok(is_intact);
+        }
         for usage in [FileUse::Data, FileUse::Program] {
             let path = self.path_for(digest, usage);
             let found = match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK) {
@@ -427,6 +464,11 @@ pub fn hash_open_file(file: File) -> Result<(Digest, u64), ContentError> {
     let (path, stamp) = (PathBuf::new(), Stamp::of(&file.metadata()?));
     let mut source = SourceFile { path, file, stamp };
     Ok((source.hash()?.digest, stamp.size))
+}
+
+/// Locks a mutex whose value stays consistent after a panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The path of an object in the store at `root`, whether it exists or not.

@@ -1,6 +1,7 @@
 //! Spreads syncs, copies and hashes over a few short-lived threads. All callers share one budget.
 
 use std::panic::resume_unwind;
+use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
@@ -35,6 +36,14 @@ pub fn in_parallel<T: Sync, R: Send>(
         }
         results
     })
+}
+
+/// Adds threads for a user's command, which works on many separate files of a slow file server.
+pub fn extend_budget() {
+    static EXTENDED: Once = Once::new();
+    EXTENDED.call_once(|| {
+        FREE.fetch_add(8, Relaxed);
+    });
 }
 
 impl Permit {

@@ -12,7 +12,7 @@
 //!
 //! - Verifying received files: `content/writer.rs` and `content/verified_write.rs`.
 //! - When a file is synced: `publish.rs`, and inside a store `content/durable.rs` and
-//!   `content/redo_log.rs`.
+//!   `content/segments.rs`.
 
 pub mod archive;
 pub mod content;

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{AtFlags, StatxFlags, fstat, makedev, statx};
 use rustix::io::Errno;
 
 use crate::disk;
@@ -59,8 +59,7 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
     let renamed: Vec<_> = drafts.iter().zip(flushed).map(rename).collect();
     let mut directories = BTreeMap::new();
     let mut sync_once = |dir: &File| {
-        let found = dir.metadata()?;
-        let synced = directories.entry((found.dev(), found.ino()));
+        let synced = directories.entry(identify(dir)?);
         (*synced.or_insert_with(|| sync(dir).map_err(|error| error.kind())))
             .map_err(io::Error::from)
     };
@@ -131,6 +130,25 @@ pub fn sync(file: &File) -> io::Result<()> {
         Some(Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
         Some(_) | None => Err(error),
     })
+}
+
+/// Returns the device and inode of an open file. These never change, so a file server is not asked.
+///
+/// # Errors
+/// Fails if the descriptor is stale.
+pub fn identify(file: impl AsFd) -> io::Result<(u64, u64)> {
+    match statx(
+        &file,
+        c"",
+        AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC,
+        StatxFlags::INO,
+    ) {
+        Ok(found) => Ok((
+            makedev(found.stx_dev_major, found.stx_dev_minor),
+            found.stx_ino,
+        )),
+        Err(_) => Ok(fstat(file).map(|found| (found.st_dev, found.st_ino))?),
+    }
 }
 
 /// Applies `sync` to all items. A file system merges concurrent syncs into one commit.

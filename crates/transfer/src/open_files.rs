@@ -6,20 +6,22 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use muster_proto::Digest;
-use muster_store::content::Writer;
+use muster_proto::task::FileRef;
+use muster_store::content::Upload;
 use muster_store::{ContentError, ContentStore};
 use muster_transport::runtime::DropOn;
 
+use crate::RefusalReason;
 use crate::store_handle::{StoreResult, store_result};
 use crate::store_threads::StoreThreads;
 use crate::{SMALL_BYTES, StoreHandle};
 
-/// A large file that a user is uploading. It is removed if it is dropped before it is published.
+/// A large file that a user is uploading. If it is dropped, a later upload can resume it.
 #[derive(Debug)]
 pub struct IncomingFile {
     store: StoreHandle,
     digest: Digest,
-    writer: Result<DropOn<Writer<Arc<ContentStore>>>, ContentError>,
+    writer: Result<DropOn<Upload>, ContentError>,
 }
 
 /// The disk is full or failed. [`IncomingFile::publish`] returns the same.
@@ -47,18 +49,40 @@ pub struct FileReader {
 }
 
 impl IncomingFile {
-    /// Starts receiving a file of `bytes` bytes.
-    pub async fn create(store: &StoreHandle, digest: Digest, bytes: u64) -> IncomingFile {
+    /// Starts receiving a file from its first byte.
+    ///
+    /// # Errors
+    /// Fails while another upload of the same contents is open. The peer then asks again.
+    pub async fn create(store: &StoreHandle, file: FileRef) -> Result<IncomingFile, RefusalReason> {
+        IncomingFile::open(store, file, Upload::start).await
+    }
+
+    /// Continues an interrupted upload, with the errors of [`IncomingFile::create`].
+    pub async fn resume(store: &StoreHandle, file: FileRef) -> Result<IncomingFile, RefusalReason> {
+        IncomingFile::open(store, file, Upload::resume).await
+    }
+
+    async fn open(
+        store: &StoreHandle,
+        file: FileRef,
+        open: fn(Arc<ContentStore>, FileRef) -> Result<Upload, ContentError>,
+    ) -> Result<IncomingFile, RefusalReason> {
         let contents = Arc::clone(store.contents());
-        let writer = store
-            .threads()
-            .open(move || Writer::new(contents, bytes))
-            .await;
-        IncomingFile {
-            store: store.clone(),
-            digest,
-            writer,
+        match store.threads().open(move || open(contents, file)).await {
+            Err(ContentError::Busy { .. }) => Err(RefusalReason::Busy),
+            writer => Ok(IncomingFile {
+                store: store.clone(),
+                digest: file.digest,
+                writer,
+            }),
         }
+    }
+
+    /// Returns the offset at which the upload continues.
+    pub fn received_bytes(&self) -> u64 {
+        self.writer
+            .as_ref()
+            .map_or(0, |upload| upload.received_bytes())
     }
 
     /// Appends `chunk`, and waits for the disk.
@@ -85,16 +109,12 @@ impl IncomingFile {
 
     /// Verifies and publishes the file.
     pub async fn publish(self) -> StoreResult {
-        let IncomingFile {
-            store,
-            digest,
-            writer,
-        } = self;
+        let IncomingFile { store, writer, .. } = self;
         let contents = Arc::clone(store.contents());
         let finish = move || {
             store_result(
                 &contents,
-                writer.and_then(|writer| writer.into_inner().finish(Some(digest))),
+                writer.and_then(|writer| writer.into_inner().finish()),
             )
         };
         store
@@ -111,6 +131,9 @@ impl OutgoingFile {
         threads: &Arc<StoreThreads>,
         digest: Digest,
     ) -> Result<OutgoingFile, ContentError> {
+        if let Some(contents) = store.read_small(digest)? {
+            return Ok(OutgoingFile::Small(contents));
+        }
         let mut file = match store.open_object(digest) {
             Err(ContentError::Absent { .. }) => return Ok(OutgoingFile::Absent(digest)),
             opened => opened?,

@@ -49,6 +49,12 @@ impl RangeReader {
         }
     }
 
+    /// Skips the bytes that an interrupted transfer has brought.
+    #[must_use]
+    pub fn starting_at(self, offset: u64) -> RangeReader {
+        RangeReader { offset, ..self }
+    }
+
     /// Returns the next bytes, which are empty at the end; none if the peer lacks the file.
     ///
     /// # Errors

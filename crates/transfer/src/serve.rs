@@ -11,6 +11,7 @@ use muster_proto::wire::bulk::{
     ABSENT, BulkRequest, GROUP_BYTES, Groups, PUSHED, SitePeer, encode_proof, encode_source_url,
 };
 use muster_proto::{Digest, Peer, Role};
+use muster_store::content::Upload;
 use muster_transport::endpoint::{CloseReason, Link, RateLimiter, SendCredit, on_transfer_thread};
 use muster_transport::tasks::{BoxFuture, Tasks};
 use quinn::{RecvStream, SendStream};
@@ -206,6 +207,9 @@ impl RequestHandler {
                 self.receive_offered(file).await?;
                 Ok(stream::write(sending, &[1]).await?)
             }
+            BulkRequest::Resume(file) if role.may_submit() => {
+                self.resume_upload(file, sending).await
+            }
             BulkRequest::Have(digests) => self.answer_have(digests, sending).await,
             BulkRequest::SitePeers { digest, port } if role == Role::Worker => {
                 let named = SitePeer::encode(&connections.site_peers(link, digest, port));
@@ -233,6 +237,7 @@ impl RequestHandler {
             | BulkRequest::OverTcp
             | BulkRequest::Put(_)
             | BulkRequest::Offer(_)
+            | BulkRequest::Resume(_)
             | BulkRequest::SourceUrl(_)
             | BulkRequest::Proof { .. }
             | BulkRequest::PutSourceUrl(..) => Err(TransferError::Protocol.into()),
@@ -291,8 +296,44 @@ impl RequestHandler {
 
     async fn receive_offered(&self, offered: FileRef) -> Result<(), RequestError> {
         self.sender.await_room(&self.store, offered.bytes).await?;
-        let mut file = IncomingFile::create(&self.store, offered.digest, offered.bytes).await;
-        let mut ranges = RangeReader::new(&self.link, offered);
+        let file = IncomingFile::create(&self.store, offered)
+            .await
+            .map_err(RequestError::Local)?;
+        self.receive_ranges(file, offered).await
+    }
+
+    async fn resume_upload(
+        &self,
+        offered: FileRef,
+        sending: &mut Direction<SendStream>,
+    ) -> Result<(), RequestError> {
+        let contents = Arc::clone(self.store.contents());
+        let exists = self
+            .store
+            .threads()
+            .run(move || Ok(Upload::exists(&contents, offered.digest)));
+        if exists.await.unwrap_or(false) {
+            let file = IncomingFile::resume(&self.store, offered)
+                .await
+                .map_err(RequestError::Local)?;
+            if let offset @ 1.. = file.received_bytes() {
+                self.sender
+                    .await_room(&self.store, offered.bytes - offset)
+                    .await?;
+                stream::write(sending, &offset.to_le_bytes()).await?;
+                self.receive_ranges(file, offered).await?;
+                return Ok(stream::write(sending, &[1]).await?);
+            }
+        }
+        Ok(stream::write(sending, &0_u64.to_le_bytes()).await?)
+    }
+
+    async fn receive_ranges(
+        &self,
+        mut file: IncomingFile,
+        offered: FileRef,
+    ) -> Result<(), RequestError> {
+        let mut ranges = RangeReader::new(&self.link, offered).starting_at(file.received_bytes());
         loop {
             let chunk = ranges.read().await?.ok_or(TransferError::Protocol)?;
             if chunk.is_empty() || file.write(chunk).await.is_err() {
@@ -446,7 +487,9 @@ async fn receive_files(
         }
         if bytes > SMALL_BYTES {
             sender.await_room(store, bytes).await?;
-            let mut file = IncomingFile::create(store, digest, bytes).await;
+            let mut file = IncomingFile::create(store, FileRef { digest, bytes })
+                .await
+                .map_err(RequestError::Local)?;
             receive(receiving, bytes, &mut file)
                 .await
                 .map_err(|broken| match broken {

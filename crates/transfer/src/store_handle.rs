@@ -6,6 +6,8 @@
 //! need no further ordering, because they are looked up here first and are removed only when
 //! complete.
 
+mod jobs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -16,17 +18,19 @@ use muster_proto::{Digest, Peer};
 use muster_store::content::{FileUse, HashTree};
 use muster_store::{ContentError, ContentStore, FetchClaim, HostShare, ShareResult};
 use muster_transport::clock::wall_ms;
-use muster_transport::runtime::stalls::Disk;
 use muster_transport::runtime::{DropOn, spawn_blocking};
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use self::jobs::{Job, run_jobs};
+use super::SitePeers;
 use super::fetch::OwnSource;
 use super::parts::{IncomingParts, PartsSource};
 use super::url_source::UrlSources;
-use super::{SMALL_BYTES, SitePeers};
 use crate::host_share::entry_name;
 use crate::open_files::OutgoingFile;
-use crate::store_threads::{StoreThreads, with_descriptors};
+use crate::store_threads::StoreThreads;
+
+pub(crate) use jobs::store_result;
 
 /// A handle to the store and its thread. The thread exits when the last handle is dropped.
 #[derive(Clone, Debug)]
@@ -95,21 +99,6 @@ pub enum StoreResult {
     WrongContents,
     /// The disk is full or failed.
     DiskFailed,
-}
-
-/// The stores of this host, and the name under which a peer's store would be registered.
-type PeerStore = (Arc<HostShare>, String);
-
-#[derive(Debug)]
-enum Job {
-    Contains(Vec<Digest>, oneshot::Sender<Vec<bool>>),
-    FindLocal(Vec<HashTree>, Option<PeerStore>, oneshot::Sender<Vec<bool>>),
-    Store(Vec<(Digest, Vec<u8>)>, oneshot::Sender<Vec<StoreResult>>),
-    Publish(
-        Arc<IncomingParts>,
-        oneshot::Sender<Result<(), ContentError>>,
-    ),
-    Forget(Vec<Digest>),
 }
 
 impl StoreHandle {
@@ -506,94 +495,9 @@ pub async fn blocking<T: Send + 'static>(
     spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiver<Job>) {
-    while let Some(job) = jobs.blocking_recv() {
-        // A request whose sender has gone needs no answer.
-        match job {
-            Job::Contains(digests, answer) => {
-                let held = digests
-                    .iter()
-                    .map(|digest| store.has_intact(*digest))
-                    .collect();
-                answer.send(held).ok();
-            }
-            Job::FindLocal(wanted, peer_store, answer) => {
-                let found = wanted.into_iter().map(|wanted| {
-                    let is_small = wanted.bytes <= SMALL_BYTES;
-                    store.has_intact(wanted.digest)
-                        || peer_store.as_ref().filter(|_| is_small).is_some_and(
-                            |(host_share, name)| host_share.copy_from(name, store, wanted),
-                        )
-                });
-                answer.send(found.collect()).ok();
-            }
-            Job::Store(files, answer) => {
-                let stored = files
-                    .iter()
-                    .map(|(digest, contents)| {
-                        disk.watch(|| store_contents(store, *digest, contents))
-                    })
-                    .collect();
-                answer.send(stored).ok();
-            }
-            Job::Publish(incoming, answer) => {
-                answer
-                    .send(
-                        with_descriptors(|| store.publish(incoming.partial()))
-                            .inspect_err(|error| store.note_error(error)),
-                    )
-                    .ok();
-            }
-            Job::Forget(digests) => {
-                store.note_full_disk();
-                digests.into_iter().for_each(|digest| remove(store, digest));
-            }
-        }
-    }
-}
-
 fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     // The protected values change in one step, so a poisoned lock is still consistent.
     of.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn remove(store: &ContentStore, digest: Digest) {
-    let removed = store
-        .remove(digest)
-        .and_then(|_| store.remove_partial(digest));
-    if let Err(why) = removed {
-        tracing::warn!(%digest, %why, "cannot remove a file from the content store");
-    }
-}
-
-fn store_contents(store: &ContentStore, digest: Digest, contents: &[u8]) -> StoreResult {
-    let stored = with_descriptors(|| {
-        let mut writer = store.writer(contents.len() as u64)?;
-        writer.write_all(contents)?;
-        writer.finish(Some(digest))
-    });
-    store_result(store, stored)
-}
-
-pub(crate) fn store_result(
-    store: &ContentStore,
-    stored: Result<(Digest, u64), ContentError>,
-) -> StoreResult {
-    match stored.inspect_err(|error| store.note_error(error)) {
-        Ok(_) => StoreResult::Stored,
-        Err(ContentError::WrongDigest { .. } | ContentError::TooLong { .. }) => {
-            StoreResult::WrongContents
-        }
-        Err(
-            ContentError::Full(_)
-            | ContentError::Disk(_)
-            | ContentError::Changed { .. }
-            | ContentError::NotAFile { .. }
-            | ContentError::Absent { .. }
-            | ContentError::NotProved { .. }
-            | ContentError::Busy { .. },
-        ) => StoreResult::DiskFailed,
-    }
 }
 
 /// Greatest age of another process's claim, since its last renewal.

@@ -266,7 +266,7 @@ fn open_store(
     if let Some(scratch) = &common.scratch_dir {
         store_dir::relocate_store(&common.state_dir, scratch, &spooled)?;
     }
-    let (store, files) = store_dir::open_store(&common.state_dir, common.durability)?;
+    let (store, files) = store_dir::open_journaled_store(&common.state_dir, common.durability)?;
     store.distrust(
         files
             .iter()

@@ -171,7 +171,8 @@ pub(super) async fn run_primary(
     let role = open_role(options, start, &known.events)?;
     let credentials = Arc::new(load_identity(options)?);
     let owner = state::project_owner(common)?;
-    let (store, files) = super::store_dir::open_store(&common.state_dir, common.durability)?;
+    let (store, files) =
+        super::store_dir::open_journaled_store(&common.state_dir, common.durability)?;
     let event_log = open_event_log(options)?;
     let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
     let address = acceptor.as_ref().map(|it| it.listener.local_address());

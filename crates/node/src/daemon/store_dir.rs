@@ -13,6 +13,8 @@ use muster_foreman::{Spool, SpoolEvent};
 use muster_proto::Digest;
 use muster_proto::task::FileRef;
 use muster_proto::text::failure_text::binary_bytes;
+use muster_store::content::{CompactionNeed, SmallFiles};
+use muster_store::journal::require_segment_support;
 use muster_store::publish::{create_dirs, sync};
 use muster_store::{ContentError, ContentStore, Durability, FileSystemKind};
 
@@ -32,6 +34,7 @@ pub const OWNER_LINK: &str = "state";
 pub(super) fn open_store(
     dir: &Path,
     durability: Durability,
+    small_files: SmallFiles,
 ) -> Result<(Arc<ContentStore>, Vec<FileRef>), DaemonError> {
     finish_relocation(dir).map_err(ContentError::from)?;
     // A scratch directory may have been purged. The store is then created again, behind its link.
@@ -42,6 +45,7 @@ pub(super) fn open_store(
     if let Err(why) = store.replay_redo_log() {
         tracing::warn!(%why, "cannot restore the last small files from the store's redo log");
     }
+    let store = store.into_owned(small_files).map_err(ContentError::from)?;
     let mut files = Vec::new();
     for stored in store.list() {
         let stored = stored.and_then(|stored| store.unseal(&stored).map(|()| stored));
@@ -55,6 +59,20 @@ pub(super) fn open_store(
         });
     }
     Ok((Arc::new(store), files))
+}
+
+/// Opens the store of a master or foreman, whose journal the caller has opened.
+pub(super) fn open_journaled_store(
+    dir: &Path,
+    durability: Durability,
+) -> Result<(Arc<ContentStore>, Vec<FileRef>), DaemonError> {
+    open_store(dir, durability, allow_segments(dir))
+}
+
+/// Makes older daemons refuse the state. If the disk is too full for that, the next start does it.
+fn allow_segments(dir: &Path) -> SmallFiles {
+    require_segment_support(&dir.join(state::JOURNAL_DIR))
+        .map_or(SmallFiles::Separate, |()| SmallFiles::InSegments)
 }
 
 /// Gives a state directory a store below `scratch`, unless it has a link already. Of a store that
@@ -83,12 +101,17 @@ pub(super) fn relocate_store(
         symlink(std::path::absolute(dir)?, target.join(OWNER_LINK))?;
         if !needed.is_empty() {
             let (old, new) = (
-                ContentStore::open(&link)?,
-                ContentStore::open(&target)?.with_durability(Durability::Synced),
+                ContentStore::open(&link)?.into_owned(SmallFiles::Separate)?,
+                ContentStore::open(&target)?
+                    .with_durability(Durability::Synced)
+                    .into_owned(allow_segments(dir))?,
             );
             old.replay_redo_log()?;
             for digest in needed.iter().filter(|it| old.contains(**it).is_some()) {
-                new.import(&old.path(*digest))?;
+                match old.read_small(*digest)? {
+                    Some(contents) => drop(new.store_all(&[(*digest, contents)])?),
+                    None => drop(new.import(&old.path(*digest))?),
+                }
             }
             new.make_durable(needed)?;
         }
@@ -154,11 +177,17 @@ pub fn clean_stopped_foreman(dir: &Path) -> Result<(), DaemonError> {
     let opened = state::open_journal::<SpoolEvent>(dir)?;
     let (needed, (store, files)) = (
         spooled_files(&opened.events),
-        open_store(dir, Durability::Unsynced)?,
+        open_store(dir, Durability::Synced, SmallFiles::Separate)?,
     );
     for file in files.iter().filter(|it| !needed.contains(&it.digest)) {
-        store.remove(file.digest)?;
+        if !store.remove_small(file.digest) {
+            store.remove(file.digest)?;
+        }
     }
+    while store
+        .compact(CompactionNeed::Urgent)
+        .map_err(ContentError::from)?
+    {}
     Ok(())
 }
 

@@ -14,13 +14,13 @@ use muster_proto::limits::RUNS_MAX;
 use muster_proto::machine::Relation;
 use muster_proto::served_people::ServedPeople;
 use muster_proto::{Resources, Role, Time};
+use muster_store::content::SmallFiles;
 use muster_store::{ContentStore, DirLock};
 use muster_transfer::{SitePeers, StoreHandle};
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::recover;
 use muster_transport::runtime::stalls;
-use muster_transport::tasks::Tasks;
 use muster_worker::{Worker, WorkerConfig};
 use tokio::sync::{mpsc, watch};
 
@@ -343,8 +343,11 @@ fn observe_parent(
 /// Runs a worker with this identity.
 fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), DaemonError> {
     let common = &options.common;
-    let (store, files) =
-        super::store_dir::open_store(&common.state_dir, muster_store::Durability::Unsynced)?;
+    let (store, files) = super::store_dir::open_store(
+        &common.state_dir,
+        muster_store::Durability::Unsynced,
+        SmallFiles::InSegments,
+    )?;
     super::store_dir::warn_of_network(&store, Some(options.cache_bytes_max));
     let host_share = common.host_share(&store, &credentials);
     let worker = new_worker(options, &credentials, files);
@@ -376,7 +379,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             clock: options.clock,
             credentials,
             journal: None,
-            store: store.with_host_share(host_share, true),
+            store: store.clone().with_host_share(host_share, true),
             link_rate: common.link_rate,
             parents,
             acceptor,
@@ -387,7 +390,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
                 base_env,
                 options.gpus.clone(),
                 options.processors(),
-                Tasks::new(),
+                store,
                 results,
             )
             .with_protection(options.protection.clone())

@@ -17,7 +17,7 @@ use std::{io, iter, mem};
 
 use muster_proto::machine::Record;
 use muster_proto::{Digest, Lsn};
-use muster_store::content::RedoLog;
+
 use muster_store::{ContentStore, Journal};
 use muster_transport::runtime::stalls::Disk;
 use tokio::sync::{oneshot, watch};
@@ -306,12 +306,11 @@ fn write_batches(
     state: &watch::Sender<JournalState>,
     is_closing: &AtomicBool,
 ) {
-    let mut redo_log = store.map(RedoLog::new);
     let disks = Disks {
         journal: disk,
         store: store.map_or_else(|| disk.clone(), |store| Disk::of(store.root())),
     };
-    while let Some(first) = next_job(backend.as_mut(), &disks, redo_log.as_mut(), jobs) {
+    while let Some(first) = next_job(backend.as_mut(), disk, jobs) {
         let (mut records, mut bytes) = (0, 0);
         let mut rewrite = None;
         let mut batches = Vec::new();
@@ -328,20 +327,13 @@ fn write_batches(
                 }
             }
         }
-        while let Err(why) = commit(
-            backend.as_mut(),
-            &disks,
-            store,
-            redo_log.as_mut(),
-            &mut batches,
-        ) {
+        while let Err(why) = commit(backend.as_mut(), &disks, store, &mut batches) {
             report_error(state, why);
             if is_closing.load(Ordering::Relaxed) || state.is_closed() {
                 return;
             }
             // Background work may have filled the disk. Stopping that work frees the space.
             backend.maintain();
-            redo_log.iter_mut().for_each(RedoLog::clear);
             thread::park_timeout(RETRY_INTERVAL);
         }
         state.send_modify(|state| {
@@ -355,7 +347,6 @@ fn write_batches(
             rewrite_journal(backend.as_mut(), facts, done, state);
         }
     }
-    redo_log.iter_mut().for_each(RedoLog::clear);
 }
 
 /// Makes the files of `batches` durable, and then their records. After an error, the batches that
@@ -364,7 +355,6 @@ fn commit(
     backend: &mut dyn JournalBackend,
     disks: &Disks<'_>,
     store: Option<&ContentStore>,
-    redo_log: Option<&mut RedoLog<'_>>,
     batches: &mut Vec<Batch>,
 ) -> Result<(), String> {
     let files: BTreeSet<Digest> = batches
@@ -372,8 +362,10 @@ fn commit(
         .flat_map(|batch| &batch.files)
         .copied()
         .collect();
-    redo_log
-        .map_or(Ok(()), |log| disks.store.watch(|| log.make_durable(&files)))
+    store
+        .map_or(Ok(()), |store| {
+            disks.store.watch(|| store.make_durable(&files))
+        })
         .map_err(|error| error.to_string())?;
     for batch in batches.drain(..) {
         batch.records().for_each(|record| backend.append(record));
@@ -384,33 +376,15 @@ fn commit(
     })
 }
 
-/// Waits for a job, and does the work in the background meanwhile. Returns none if the
-/// [`JournalWriter`] is gone.
-fn next_job(
-    backend: &mut dyn JournalBackend,
-    disks: &Disks<'_>,
-    mut redo_log: Option<&mut RedoLog<'_>>,
-    jobs: &Receiver<Job>,
-) -> Option<Job> {
-    loop {
-        let is_trimming = redo_log
-            .as_mut()
-            .is_some_and(|log| disks.store.watch(|| log.trim()));
-        let is_busy = disks.journal.watch(|| backend.maintain()) || is_trimming;
-        let wait = if is_busy {
-            MAINTENANCE_INTERVAL
-        } else if redo_log.as_ref().is_some_and(|log| !log.is_empty()) {
-            REDO_LOG_IDLE_MAX
-        } else {
-            return jobs.recv().ok();
-        };
-        match (jobs.recv_timeout(wait), &mut redo_log) {
-            (Ok(job), _) => return Some(job),
-            (Err(RecvTimeoutError::Timeout), Some(log)) if !is_busy => log.close_segment(),
-            (Err(RecvTimeoutError::Timeout), _) => {}
-            (Err(RecvTimeoutError::Disconnected), _) => return None,
+/// Waits for a job, and maintains the journal meanwhile. Returns `None` if the [`JournalWriter`] is gone.
+fn next_job(backend: &mut dyn JournalBackend, disk: &Disk, jobs: &Receiver<Job>) -> Option<Job> {
+    while disk.watch(|| backend.maintain()) {
+        match jobs.recv_timeout(MAINTENANCE_INTERVAL) {
+            Err(RecvTimeoutError::Timeout) => {}
+            received => return received.ok(),
         }
     }
+    jobs.recv().ok()
 }
 
 /// Rewrites the journal. If the disk fails, `done` is dropped without an answer.
@@ -450,8 +424,6 @@ fn report_error(state: &watch::Sender<JournalState>, why: String) {
 const BATCHES_MAX: usize = 8;
 /// The interval at which the end of work in the background is checked.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(20);
-/// The time without a record after which the redo log returns its space.
-const REDO_LOG_IDLE_MAX: Duration = Duration::from_secs(1);
 /// The time after which a failed commit is retried (M6: work resumes without a restart).
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Bytes of records that may wait for the disk before results and submits are held back. Each byte

@@ -11,6 +11,7 @@ use muster_proto::reason::NoteKind;
 use muster_proto::space::DiskSpace;
 use muster_proto::task::FileRef;
 use muster_proto::{Digest, Span, Time};
+use muster_store::content::CompactionNeed;
 use muster_store::{ContentError, ContentStore};
 use muster_transfer::StoreHandle;
 use muster_transport::clock::wall_ms;
@@ -50,11 +51,19 @@ impl SpaceNote {
 }
 
 /// Reports the space of the store's disk whenever it has changed, and requests to clean it.
+/// Also compacts the store's segments.
 pub(super) async fn watch_space(store: StoreHandle) {
     let (mut reported, mut since_ms, mut touched_ms) = (DiskSpace::UNKNOWN, wall_ms(), wall_ms());
     let disk = store.threads().disk.clone();
     let poll = move || {
         let contents = store.contents();
+        let need = if reported.is_short() || reported.was_full {
+            CompactionNeed::Urgent
+        } else {
+            CompactionNeed::Periodic
+        };
+        // After a failure, the next poll tries again.
+        contents.compact(need).ok();
         if let Ok(space) = contents.measure_space(std::mem::replace(&mut since_ms, wall_ms())) {
             let has_changed =
                 space.free_bytes.abs_diff(reported.free_bytes) > reported.free_bytes / 64;

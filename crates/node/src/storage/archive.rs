@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Seek as _};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path};
 use std::sync::atomic::AtomicBool;
 
@@ -73,18 +74,25 @@ fn pack(
     let mut archive = tar::Builder::new(file);
     for (name, listed) in files {
         check_abort(abort)?;
-        let mut header = tar::Header::new_gnu();
-        header.set_mode(if listed.is_executable { 0o755 } else { 0o644 });
-        header.set_mtime(MODIFIED_S);
-        let mut entry = archive.append_writer(&mut header, &name)?;
         let copy = copies.path().join(&name);
         // rclone renames an object whose name has unusual characters. Its copy is then not found
         // here, and the object is downloaded separately.
-        if name
+        let has_copy = name
             .components()
             .all(|part| matches!(part, Component::Normal(_)))
-            && copy.is_file()
-        {
+            && copy.is_file();
+        let is_executable = match listed.is_executable {
+            Some(is_executable) => is_executable,
+            None if has_copy => copy.metadata()?.permissions().mode() & 0o100 != 0,
+            None => backend.is_executable(&dir.join(&name), abort)?,
+        };
+        let mut header = tar::Header::new_gnu();
+        header.set_mode(if is_executable { 0o755 } else { 0o644 });
+        header.set_mtime(MODIFIED_S);
+        let mut entry = archive.append_writer(&mut header, &name)?;
+        if has_copy {
+            // The object's mode may forbid reading.
+            fs::set_permissions(&copy, fs::Permissions::from_mode(0o600)).ok();
             io::copy(&mut File::open(&copy)?, &mut entry)?;
             fs::remove_file(copy)?;
         } else {

@@ -105,7 +105,7 @@ impl Backend for Directory {
                     path.to_owned(),
                     ListedFile {
                         bytes: found.len(),
-                        is_executable: found.mode() & 0o100 != 0,
+                        is_executable: Some(found.mode() & 0o100 != 0),
                     },
                 );
             }

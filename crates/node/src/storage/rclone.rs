@@ -152,25 +152,18 @@ impl Backend for Remote {
     }
 
     fn find(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<ExistingFile>> {
-        let words = ["lsjson", "--stat", "--files-only", "--metadata"];
-        let printed = match output_of(rclone().args(words).arg(self.object(path)), abort) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            printed => printed?,
-        };
-        Ok(
-            serde_json::from_slice::<Option<Listed>>(&printed)?.map(|listed| {
-                let json = listed
-                    .metadata
-                    .get(MARK_KEY)
-                    .and_then(|it| URL_SAFE_NO_PAD.decode(it).ok());
-                let mark = json.and_then(|it| serde_json::from_slice::<Mark>(&it).ok());
-                ExistingFile {
-                    bytes: listed.size,
-                    stamp: format!("{} {}", listed.size, listed.mod_time),
-                    mark: mark.filter(|it| it.version.file.bytes == listed.size),
-                }
-            }),
-        )
+        Ok(self.stat(path, abort)?.map(|listed| {
+            let json = listed
+                .metadata
+                .get(MARK_KEY)
+                .and_then(|it| URL_SAFE_NO_PAD.decode(it).ok());
+            let mark = json.and_then(|it| serde_json::from_slice::<Mark>(&it).ok());
+            ExistingFile {
+                bytes: listed.size,
+                stamp: format!("{} {}", listed.size, listed.mod_time),
+                mark: mark.filter(|it| it.version.file.bytes == listed.size),
+            }
+        }))
     }
 
     fn read(&self, path: &Path, out: &mut dyn io::Write, abort: &AtomicBool) -> io::Result<()> {
@@ -182,28 +175,55 @@ impl Backend for Remote {
     }
 
     fn list(&self, dir: &Path, abort: &AtomicBool) -> io::Result<BTreeMap<PathBuf, ListedFile>> {
-        let words = ["lsjson", "--recursive", "--files-only", "--metadata"];
+        // Times, types and modes would each cost one request for every object.
+        let words = [
+            "lsjson",
+            "--recursive",
+            "--files-only",
+            "--no-modtime",
+            "--no-mimetype",
+        ];
         let printed = output_of(rclone().args(words).arg(self.object(dir)), abort)?;
         let files = serde_json::from_slice::<Vec<Listed>>(&printed)?.into_iter();
-        let is_executable =
-            |mode: &String| u32::from_str_radix(mode, 8).is_ok_and(|it| it & 0o100 != 0);
         Ok(files
             .map(|file| {
                 (
                     file.path,
                     ListedFile {
                         bytes: file.size,
-                        is_executable: file.metadata.get("mode").is_some_and(is_executable),
+                        is_executable: None,
                     },
                 )
             })
             .collect())
     }
 
+    fn is_executable(&self, path: &Path, abort: &AtomicBool) -> io::Result<bool> {
+        let mode = self
+            .stat(path, abort)?
+            .and_then(|listed| u32::from_str_radix(listed.metadata.get("mode")?, 8).ok());
+        Ok(mode.is_some_and(|mode| mode & 0o100 != 0))
+    }
+
     fn download(&self, dir: &Path, target: &Path, abort: &AtomicBool) -> io::Result<()> {
         let mut command = rclone();
         command
-            .args(["copy", "--transfers=16", "--use-server-modtime"])
+            .args([
+                "copy",
+                "--transfers=16",
+                "--use-server-modtime",
+                "--metadata",
+            ])
+            // The copies get the modes of their objects. Only root could give them their owners too.
+            .arg(format!(
+                "--metadata-set=uid={}",
+                rustix::process::geteuid().as_raw()
+            ))
+            .arg(format!(
+                "--metadata-set=gid={}",
+                rustix::process::getegid().as_raw()
+            ))
+            .env("RCLONE_DISABLE", "ReadDirMetadata,WriteDirMetadata")
             .arg(self.object(dir))
             .arg(std::path::absolute(target)?);
         run(&mut command, abort, &mut |_| Ok(()))
@@ -249,6 +269,15 @@ impl Remote {
             ])
             .arg(self.to_string());
         output_of(&mut command, &AtomicBool::new(false)).map(drop)
+    }
+
+    fn stat(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<Listed>> {
+        let words = ["lsjson", "--stat", "--files-only", "--metadata"];
+        let printed = match output_of(rclone().args(words).arg(self.object(path)), abort) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            printed => printed?,
+        };
+        Ok(serde_json::from_slice(&printed)?)
     }
 
     fn object(&self, path: &Path) -> OsString {

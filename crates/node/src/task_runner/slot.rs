@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_executor::{
-    Confinement, Decoder, ForkServer, FromSupervisor, SharedSpec, ToSupervisor, UserNamespace,
-    encode,
+    Confinement, Decoder, ExitReason, ForkServer, FromSupervisor, RunSpec, SharedSpec,
+    ToSupervisor, UserNamespace, encode,
 };
 use muster_proto::Digest;
 use muster_proto::outcome::{AttemptEnd, Failure, Loss};
 use muster_proto::task::InputFile;
+use muster_transfer::store_handle::{StoreHandle, StoreResult};
 use muster_transport::runtime::ThreadPool;
 use muster_worker::{RunId, RunnerEvent};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -26,6 +27,8 @@ use crate::driver::ENDING_SIGNALS;
 
 /// Bytes read from a supervisor at once. An ordinary result takes a few hundred.
 const READ_BYTES: usize = 16 << 10;
+/// The small outputs of one run that pass through memory. Further outputs become separate files.
+const SMALL_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// The task that serves one slot.
 pub(super) struct SlotTask {
@@ -38,6 +41,7 @@ pub(super) struct SlotTask {
     pub(super) shares_signals: bool,
     pub(super) overlay: OverlayRule,
     pub(super) threads: ThreadPool,
+    pub(super) store: StoreHandle,
     pub(super) confinements: KnownConfinements,
 }
 
@@ -59,6 +63,8 @@ struct SupervisorConnection {
     shared: Arc<SharedSpec>,
     /// Runs that the supervisor was given and has not reported as finished.
     runs: VecDeque<AssignedRun>,
+    /// Whether the small outputs of the next finished run could not be stored.
+    has_lost_outputs: bool,
 }
 
 struct AssignedRun {
@@ -142,8 +148,10 @@ impl SlotTask {
                     frame: Vec::new(),
                     shared: Arc::default(),
                     runs: VecDeque::new(),
+                    has_lost_outputs: false,
                 });
-                connection.send(request).await.map(Ok)
+                connection.send(request, &self.store).await?;
+                self.handle_messages(connection).await
             }
             Err(error) => {
                 tracing::warn!(slot = self.number, %error, "a slot supervisor cannot be started; an attempt is lost");
@@ -194,16 +202,32 @@ impl SlotTask {
                     connection.unsuited = Some(request);
                     return Ok(Ok(()));
                 }
-                return connection.send(request).await.map(Ok);
+                connection.send(request, &self.store).await?;
             }
         }
+        self.handle_messages(connection).await
+    }
+
+    /// Handles the messages that have arrived from the supervisor.
+    async fn handle_messages(
+        &mut self,
+        connection: &mut SupervisorConnection,
+    ) -> io::Result<Result<(), RunnerGone>> {
         while let Some(message) = connection
             .decoder
             .next_message()
             .map_err(io::Error::other)?
         {
             match message {
-                FromSupervisor::Finished(finished) => {
+                FromSupervisor::SmallOutputs(files) => {
+                    let results = self.store.store_small(files).await;
+                    connection.has_lost_outputs =
+                        results.iter().any(|result| *result != StoreResult::Stored);
+                }
+                FromSupervisor::Finished(mut finished) => {
+                    if std::mem::take(&mut connection.has_lost_outputs) {
+                        finished.reason = ExitReason::DiskFull;
+                    }
                     let Some(assigned) = connection.remove_run(RunId(finished.run_id)) else {
                         return Err(io::Error::other(
                             "the slot supervisor reported the end of an unknown run",
@@ -346,8 +370,24 @@ fn is_no_space(error: &io::Error) -> bool {
     )
 }
 
+/// Returns all files that a run reads from the store.
+fn all_inputs(run: &RunSpec) -> Vec<InputFile> {
+    let packs = run.made_inputs.iter().filter_map(|made| made.pack.as_ref());
+    let saved = run
+        .checkpoint
+        .iter()
+        .flat_map(|spec| spec.previous.all_files());
+    run.inputs
+        .iter()
+        .chain(&run.software)
+        .chain(packs)
+        .chain(saved)
+        .cloned()
+        .collect()
+}
+
 impl SupervisorConnection {
-    async fn send(&mut self, request: ToSupervisor) -> io::Result<()> {
+    async fn send(&mut self, mut request: ToSupervisor, store: &StoreHandle) -> io::Result<()> {
         self.frame.clear();
         if let ToSupervisor::Run(run) = &request
             && !Arc::ptr_eq(&run.shared, &self.shared)
@@ -358,26 +398,32 @@ impl SupervisorConnection {
                 &mut self.frame,
             );
         }
-        encode(&request, &mut self.frame);
-        if let ToSupervisor::Run(run) = request {
-            let packs = run.made_inputs.into_iter().filter_map(|made| made.pack);
-            let saved = run
-                .checkpoint
-                .iter()
-                .flat_map(|it| it.previous.all_files())
-                .cloned();
+        if let ToSupervisor::Run(run) = &mut request {
+            let inputs = all_inputs(run);
+            let locate = |input: &InputFile| {
+                Some((
+                    input.file.digest,
+                    store.contents().locate(input.file.digest)?,
+                ))
+            };
+            run.small_inputs = inputs.iter().filter_map(locate).collect();
+            run.small_output_bytes_max = SMALL_OUTPUT_BYTES_MAX;
             self.runs.push_back(AssignedRun {
                 run: RunId(run.run_id),
-                inputs: run
-                    .inputs
-                    .into_iter()
-                    .chain(run.software)
-                    .chain(packs)
-                    .chain(saved)
-                    .collect(),
+                inputs,
             });
         }
-        self.stream.write_all(&self.frame).await
+        encode(&request, &mut self.frame);
+        // A supervisor reads nothing while it sends outputs, so both sides could wait for each other.
+        let (mut reader, mut writer) = self.stream.split();
+        let mut write = std::pin::pin!(writer.write_all(&self.frame));
+        loop {
+            tokio::select! {
+                biased;
+                written = &mut write => return written,
+                Ok(read @ 1..) = reader.read(&mut self.buffer) => self.decoder.push(&self.buffer[..read]),
+            }
+        }
     }
 
     fn remove_run(&mut self, run: RunId) -> Option<AssignedRun> {

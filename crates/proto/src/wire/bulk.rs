@@ -20,6 +20,8 @@
 //!   0.
 //! - `Range`: the length of the whole file as for `Get`, and the part of the range that exists.
 //! - `Offer`: one byte, 1, when the file is verified and visible.
+//! - `Resume`: the number of bytes that the server already has, as `u64`. Unless that is 0, the
+//!   rest follows as for `Offer`.
 
 use core::net::SocketAddr;
 
@@ -104,6 +106,8 @@ pub enum BulkRequest {
     Offer(FileRef),
     /// Both sides connect a TCP stream. The next request follows, and its contents use that stream.
     OverTcp,
+    /// Offers the rest of large contents, if their upload was interrupted. Since version 12.
+    Resume(FileRef),
 }
 
 /// A worker that has a file or is about to download it, as seen by its parent.
@@ -176,7 +180,7 @@ impl BulkRequest {
             | BulkRequest::Range { .. }
             | BulkRequest::OverTcp
             | BulkRequest::Push => true,
-            BulkRequest::Offer(file) => file.bytes <= FILE_BYTES_MAX,
+            BulkRequest::Offer(file) | BulkRequest::Resume(file) => file.bytes <= FILE_BYTES_MAX,
         };
         (left == 0 && is_within).then_some(request)
     }

@@ -18,7 +18,7 @@ use super::{ContentError, ContentStore, SourceFile, Stamp, parallel_hash};
 
 /// Contents up to this length are copied into sandboxes even if they could be linked. A small copy costs little more
 /// than a link, and no task can touch the store's file.
-pub const COPIED_BYTES_MAX: u64 = 64 << 10;
+pub const COPIED_BYTES_MAX: u64 = muster_proto::limits::SMALL_FILE_BYTES_MAX;
 
 /// How a stored file is placed at a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,6 +136,16 @@ impl ContentStore {
         placement: CheckoutMode,
         usage: FileUse,
     ) -> Result<(), ContentError> {
+        if let Some(contents) = self.read_small(digest)? {
+            let writable = if placement == CheckoutMode::Copy {
+                OWNER_MAY_WRITE
+            } else {
+                0
+            };
+            return self.create_copy(target, usage.mode() | writable, |mut file| {
+                Ok(io::Write::write_all(&mut file, &contents)?)
+            });
+        }
         match placement {
             CheckoutMode::Copy => self.copy_to(digest, target, usage.mode() | OWNER_MAY_WRITE),
             CheckoutMode::HardLink => match self.link_to(digest, target, usage) {
@@ -169,6 +179,9 @@ impl ContentStore {
     /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
     /// if it is corrupt.
     pub fn ensure_verified(&self, digest: Digest, usage: FileUse) -> Result<(), ContentError> {
+        if self.read_small(digest)?.is_some() {
+            return Ok(());
+        }
         let mut source = self.open_source_for(digest, usage)?;
         let remembered = self.verified().get(&(digest, usage)).copied();
         if source.is_sealed(digest) || remembered == Some(source.stamp) {
@@ -204,25 +217,35 @@ impl ContentStore {
     /// Copies an object and verifies it on the way.
     fn copy_to(&self, digest: Digest, target: &Path, mode: u32) -> Result<(), ContentError> {
         let mut source = self.open_source(digest)?;
+        self.create_copy(target, mode, |file| {
+            if !source.is_sealed(digest) {
+                return copy_verified(&mut source, file, digest);
+            }
+            // A valid seal proves the contents, so the kernel may copy them. Another process may have set a
+            // new seal meanwhile.
+            parallel_hash::copy(&source.file, file, source.stamp.size)?;
+            source.stamp = Stamp::of(&source.file.metadata()?);
+            if source.is_sealed(digest) {
+                Ok(())
+            } else {
+                Err(source.changed_error())
+            }
+        })
+    }
+
+    /// Creates the file `target` with what `fill` writes. No file is left after an error.
+    fn create_copy(
+        &self,
+        target: &Path,
+        mode: u32,
+        fill: impl FnOnce(&File) -> Result<(), ContentError>,
+    ) -> Result<(), ContentError> {
         let file = OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(0o600)
             .open(target)?;
-        // A valid seal proves the contents, so the kernel may copy them. Another process may have set a new one meanwhile.
-        let copied = if source.is_sealed(digest) {
-            parallel_hash::copy(&source.file, &file, source.stamp.size).and_then(|()| {
-                source.stamp = Stamp::of(&source.file.metadata()?);
-                if source.is_sealed(digest) {
-                    Ok(())
-                } else {
-                    Err(source.changed_error())
-                }
-            })
-        } else {
-            copy_verified(&mut source, &file, digest)
-        };
-        let copied = copied.and_then(|()| Ok(flush(&file, Durability::Unsynced)?));
+        let copied = fill(&file).and_then(|()| Ok(flush(&file, Durability::Unsynced)?));
         let copied = copied.and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));
         copied.inspect_err(|_| {
             self.note_full_disk();

@@ -20,7 +20,7 @@ use crate::publish::{Durability, in_parallel, sync};
 /// What a process knows of the durability of its store.
 #[derive(Debug, Default)]
 pub(super) struct SyncState {
-    /// The files that were synced or logged lately. Many records name the same inputs.
+    /// The files that were synced lately. Many records name the same inputs.
     synced: BTreeMap<Digest, Stamp>,
     /// The directories whose own names are durable.
     directories: BTreeSet<PathBuf>,
@@ -39,16 +39,25 @@ impl ContentStore {
         if self.durability == Durability::Unsynced || digests.is_empty() {
             return Ok(());
         }
-        self.sync_files(self.find_unsynced(digests)?)
+        self.sync_files(self.find_unsynced(digests)?)?;
+        Ok(self
+            .segments
+            .iter()
+            .try_for_each(|segments| segments.make_durable(digests))?)
     }
 
-    /// Returns the given files that are in the store and may not be durable yet.
-    pub(super) fn find_unsynced(
+    /// Returns the separate files among `digests` that may not be durable yet.
+    fn find_unsynced(
         &self,
         digests: &BTreeSet<Digest>,
     ) -> Result<Vec<(Digest, Stamp)>, ContentError> {
         self.rewrite_failed()?;
-        let mut files = self.with_stamps(digests.iter().copied());
+        let mut files = self.with_stamps(
+            digests
+                .iter()
+                .copied()
+                .filter(|digest| self.locate(*digest).is_none()),
+        );
         let state = self.sync_state();
         files.retain(|(digest, stamp)| state.synced.get(digest) != Some(stamp));
         Ok(files)
@@ -100,7 +109,7 @@ impl ContentStore {
     }
 
     /// Notes that files need no further sync while they keep these stamps.
-    pub(super) fn note_durable(&self, files: Vec<(Digest, Stamp)>) {
+    fn note_durable(&self, files: Vec<(Digest, Stamp)>) {
         let mut state = self.sync_state();
         if state.synced.len() > SYNCED_MAX {
             state.synced.clear();
@@ -110,13 +119,17 @@ impl ContentStore {
 
     /// Makes [`ContentStore::has_intact`] read these files once.
     pub fn distrust(&self, digests: impl IntoIterator<Item = Digest>) {
-        self.sync_state().distrusted.extend(digests);
+        self.sync_state().distrusted.extend(
+            digests
+                .into_iter()
+                .filter(|digest| self.locate(*digest).is_none()),
+        );
     }
 
     /// Returns whether the store has these contents, so that their sender need not send them.
     pub fn has_intact(&self, digest: Digest) -> bool {
         let is_distrusted = self.sync_state().distrusted.remove(&digest);
-        if is_distrusted {
+        if is_distrusted || self.locate(digest).is_some() {
             self.verify(digest).unwrap_or(false)
         } else {
             self.contains(digest).is_some()

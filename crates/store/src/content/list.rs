@@ -1,11 +1,13 @@
 //! Lists the files in a store, for the scan at worker startup.
 
+use std::collections::BTreeMap;
 use std::fs::{self, ReadDir};
 use std::io;
 use std::path::PathBuf;
 
 use muster_proto::Digest;
 
+use super::segments::Segments;
 use super::{ContentStore, FileUse, Stamp};
 
 /// An object of a store, not verified.
@@ -15,13 +17,16 @@ pub struct StoredFile {
     pub digest: Digest,
     /// Their length in bytes.
     pub size: u64,
-    /// The time of their last change in nanoseconds since 1970.
+    /// The time of their last change in nanoseconds since 1970, or 0 for an entry of a segment.
     pub mtime_ns: i128,
 }
 
-/// Iterates over a store's files, ordered by the first digit of their digests.
+/// Iterates over a store's separate files, and then over the contents of its segments.
 #[derive(Debug)]
-pub struct Listing {
+pub struct Listing<'a> {
+    store: &'a ContentStore,
+    /// The contents in segments, which come last, with their lengths.
+    small: BTreeMap<Digest, u64>,
     objects: PathBuf,
     /// Subdirectories that are yet to be read.
     dirs: std::ops::RangeInclusive<u8>,
@@ -30,8 +35,14 @@ pub struct Listing {
 
 impl ContentStore {
     /// Lists the stored files without reading them. Files not named by a digest are skipped.
-    pub fn list(&self) -> Listing {
+    pub fn list(&self) -> Listing<'_> {
         Listing {
+            store: self,
+            small: self
+                .segments
+                .as_ref()
+                .map(Segments::list)
+                .unwrap_or_default(),
             objects: self.objects(FileUse::Data),
             dirs: 0..=0xf,
             open: None,
@@ -39,19 +50,32 @@ impl ContentStore {
     }
 }
 
-impl Iterator for Listing {
+impl Iterator for Listing<'_> {
     type Item = io::Result<StoredFile>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             match self.open.as_mut().and_then(Iterator::next) {
                 Some(entry) => match entry.and_then(|entry| stored(&entry)).transpose() {
-                    Some(found) => return Some(found),
+                    Some(found) => {
+                        return Some(found.inspect(|file| {
+                            self.store.note_separate(file.digest);
+                            self.small.remove(&file.digest);
+                        }));
+                    }
                     None => continue,
                 },
                 None => self.open = None,
             }
-            let dir = self.objects.join(format!("{:x}", self.dirs.next()?));
+            let Some(digit) = self.dirs.next() else {
+                let (digest, size) = self.small.pop_first()?;
+                return Some(Ok(StoredFile {
+                    digest,
+                    size,
+                    mtime_ns: 0,
+                }));
+            };
+            let dir = self.objects.join(format!("{digit:x}"));
             match fs::read_dir(dir) {
                 Ok(entries) => self.open = Some(entries),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}

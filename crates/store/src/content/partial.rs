@@ -316,6 +316,7 @@ impl ContentStore {
         if partial.is_untouched() {
             self.seal(&partial.contents, tree.digest);
         }
+        self.note_separate(tree.digest);
         let [name, pairs_name] = partial_names(tree.digest);
         for (file, from, to, mode) in [
             (
@@ -343,6 +344,7 @@ impl ContentStore {
     /// Fails if the directory cannot be changed.
     pub fn remove_partial(&self, digest: Digest) -> Result<(), ContentError> {
         let dir = DirFd::open(&self.partial_dir())?;
+        dir.remove(&super::upload::file_name(digest))?;
         for name in partial_names(digest) {
             dir.remove(&name)?;
         }

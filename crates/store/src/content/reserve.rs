@@ -24,6 +24,14 @@ impl ContentStore {
         fs::remove_file(self.root.join(FILE_NAME)).is_ok()
     }
 
+    /// Lends the reserved space to `work`, which frees more than it takes. New files wait meanwhile.
+    pub(super) fn without_reserve<T>(&self, work: impl FnOnce() -> T) -> T {
+        let mut has_reserve = super::lock(&self.has_reserve);
+        *has_reserve = false;
+        fs::remove_file(self.root.join(FILE_NAME)).ok();
+        work()
+    }
+
     /// Takes that space, unless the store has it or has no durable journal beside it.
     pub(super) fn restore_reserve(&self) -> io::Result<()> {
         let mut has_reserve = self

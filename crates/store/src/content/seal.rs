@@ -39,6 +39,9 @@ impl ContentStore {
     /// # Errors
     /// Fails if the file's attributes cannot be changed.
     pub fn unseal(&self, stored: &StoredFile) -> io::Result<()> {
+        if self.locate(stored.digest).is_some() {
+            return Ok(());
+        }
         let second = stored.mtime_ns.div_euclid(SECOND_NS) as i64;
         for usage in [FileUse::Data, FileUse::Program] {
             let path = self.path_for(stored.digest, usage);

@@ -94,6 +94,7 @@ impl ContentStore {
         }
         // By descriptor: links the file that was hashed, whatever has its name now.
         let file = format!("/proc/self/fd/{}", source.file.as_raw_fd());
+        self.note_separate(digest);
         let target = self.path(digest);
         let (dir, name) = open_target_dir(&target)?;
         match linkat(CWD, &file, &dir, name, AtFlags::SYMLINK_FOLLOW) {

@@ -27,7 +27,7 @@ use crate::sparse::write_sparse_at;
 pub struct Writer<S> {
     /// A reference to the store, or an `Arc` if the writer moves between threads.
     store: S,
-    temp: TempFile,
+    destination: Destination,
     tree_hasher: TreeHasher,
     /// The hash of contents that were copied in parallel.
     hashed: Option<TreeHash>,
@@ -37,6 +37,13 @@ pub struct Writer<S> {
     has_holes: bool,
 }
 
+#[derive(Debug)]
+enum Destination {
+    /// Small contents wait in memory until they are verified.
+    Segment(Vec<u8>),
+    File(TempFile),
+}
+
 impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
     /// Starts a file of at most `bytes_max` bytes.
     ///
@@ -44,10 +51,14 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
     /// Fails if the file cannot be created.
     pub fn new(store: S, bytes_max: u64) -> Result<Self, ContentError> {
         store.restore_reserve()?;
-        let temp = TempFile::create(&store.temp_dir())?;
+        let destination = if store.appends(bytes_max) {
+            Destination::Segment(Vec::new())
+        } else {
+            Destination::File(TempFile::create(&store.temp_dir())?)
+        };
         Ok(Self {
             store,
-            temp,
+            destination,
             tree_hasher: TreeHasher::new(bytes_max),
             hashed: None,
             bytes: 0,
@@ -67,7 +78,12 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
                 bytes_max: self.bytes_max,
             });
         }
-        self.has_holes |= write_sparse_at(&self.temp.file, bytes, self.bytes)?;
+        match &mut self.destination {
+            Destination::Segment(contents) => contents.extend_from_slice(bytes),
+            Destination::File(temp) => {
+                self.has_holes |= write_sparse_at(&temp.file, bytes, self.bytes)?
+            }
+        }
         self.tree_hasher.update(bytes);
         self.bytes += bytes.len() as u64;
         Ok(())
@@ -84,12 +100,14 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         bytes: u64,
         on_progress: OnProgress<'_>,
     ) -> Result<(), ContentError> {
-        if bytes > self.bytes_max {
-            return Err(ContentError::TooLong {
-                bytes_max: self.bytes_max,
-            });
-        }
-        let target = &self.temp.file;
+        let target = match &self.destination {
+            Destination::File(temp) if bytes <= self.bytes_max => &temp.file,
+            Destination::File(_) | Destination::Segment(_) => {
+                return Err(ContentError::TooLong {
+                    bytes_max: self.bytes_max,
+                });
+            }
+        };
         let hashed = parallel_hash::hash(file, bytes, &|piece, at| {
             on_progress();
             Ok(write_sparse_at(target, piece, at).map(drop)?)
@@ -119,10 +137,17 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
         {
             return Err(ContentError::WrongDigest { wanted, found });
         }
+        let temp = match self.destination {
+            Destination::File(temp) => temp,
+            Destination::Segment(contents) => {
+                self.store.append(&[(found, &contents)])?;
+                return Ok((found, self.bytes));
+            }
+        };
         if self.has_holes {
-            self.temp.file.set_len(self.bytes)?;
+            temp.file.set_len(self.bytes)?;
         }
-        self.temp.publish(&self.store, found, usage)?;
+        temp.publish(&self.store, found, usage)?;
         if usage == FileUse::Data {
             self.store.store_pairs(&hashed);
         }
@@ -183,6 +208,7 @@ impl TempFile {
         // NFS sets the time of a file when the last bytes arrive, so the seal comes after this.
         flush(&self.file, store.durability_of_new(digest, &self.file)?)?;
         store.seal(&self.file, digest);
+        store.note_separate(digest);
         self.rename_to(&store.path_for(digest, usage), usage.mode())
     }
 

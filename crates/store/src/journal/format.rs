@@ -32,9 +32,13 @@ pub(super) enum FileKind {
 
 impl FileHeader {
     pub(super) fn encode(self, kind: FileKind) -> [u8; FILE_HEADER_BYTES] {
+        self.encode_as(kind, VERSION)
+    }
+
+    pub(super) fn encode_as(self, kind: FileKind, version: u16) -> [u8; FILE_HEADER_BYTES] {
         let mut bytes = [0; FILE_HEADER_BYTES];
         bytes[0..8].copy_from_slice(kind.magic());
-        bytes[8..10].copy_from_slice(&VERSION.to_le_bytes());
+        bytes[8..10].copy_from_slice(&version.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.salt.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.generation.to_le_bytes());
         bytes[24..32].copy_from_slice(&self.number.to_le_bytes());
@@ -50,7 +54,7 @@ impl FileHeader {
             return Err(JournalError::Foreign { file: file.into() });
         }
         let version = u16::from_le_bytes(array(bytes, 8));
-        if version > VERSION {
+        if version > VERSION_WITH_SEGMENTS {
             return Err(JournalError::Newer {
                 file: file.into(),
                 version,
@@ -229,6 +233,9 @@ fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 
 /// The format that this program writes, and the only one it reads.
 pub(super) const VERSION: u16 = 1;
+/// The manifest's version if the daemon's store may have segments. The layout is the same, but
+/// releases that would miss the contents of those segments refuse the state.
+pub(super) const VERSION_WITH_SEGMENTS: u16 = 2;
 /// Magic 8, version 2, zero 2, salt 4, generation 8, number 8, lsn 8, checksum 4.
 pub(super) const FILE_HEADER_BYTES: usize = 44;
 /// Length 4, checksum 4, lsn 8, durable 8.

@@ -212,7 +212,7 @@ impl Replay {
     }
 }
 
-fn read_manifest(dir: &Path) -> Result<FileHeader, JournalError> {
+pub(super) fn read_manifest(dir: &Path) -> Result<FileHeader, JournalError> {
     let path = manifest_path(dir);
     let mut bytes = Vec::with_capacity(FILE_HEADER_BYTES);
     open_file(&path)?

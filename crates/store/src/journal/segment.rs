@@ -5,9 +5,10 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use super::error::JournalError;
 use super::format::{
-    FILE_HEADER_BYTES, FileHeader, FileKind, FileName, list_files, manifest_path, segment_path,
-    temporary_path,
+    FILE_HEADER_BYTES, FileHeader, FileKind, FileName, VERSION, VERSION_WITH_SEGMENTS, list_files,
+    manifest_path, segment_path, temporary_path,
 };
 use super::replay::Replay;
 use super::scan::SegmentReader;
@@ -95,9 +96,39 @@ impl SegmentWriter {
     }
 }
 
-/// Writes the next manifest beside the current one.
+/// Writes the next manifest beside the current manifest, and keeps its format version.
 pub(super) fn write_new_manifest(dir: &Path, header: FileHeader) -> io::Result<()> {
-    write_temporary(&manifest_path(dir), &header.encode(FileKind::Manifest)).map(drop)
+    write_temporary(
+        &manifest_path(dir),
+        &header.encode_as(FileKind::Manifest, manifest_version(dir)?),
+    )
+    .map(drop)
+}
+
+/// Makes releases that cannot read a store's segments refuse the journal in `dir`. The caller has
+/// opened the journal, and does not write to it during this call.
+///
+/// # Errors
+/// Fails if the manifest cannot be replaced. The store must then get no segments.
+pub fn require_segment_support(dir: &Path) -> Result<(), JournalError> {
+    if manifest_version(dir)? < VERSION_WITH_SEGMENTS {
+        let header = super::replay::read_manifest(dir)?;
+        write_temporary(
+            &manifest_path(dir),
+            &header.encode_as(FileKind::Manifest, VERSION_WITH_SEGMENTS),
+        )?;
+        activate_manifest(dir)?;
+    }
+    Ok(())
+}
+
+fn manifest_version(dir: &Path) -> io::Result<u16> {
+    let mut version = VERSION.to_le_bytes();
+    match File::open(manifest_path(dir)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        opened => opened?.read_exact_at(&mut version, 8)?,
+    }
+    Ok(u16::from_le_bytes(version))
 }
 
 /// Activates the next manifest. After an error it is unknown which one a crash would leave.

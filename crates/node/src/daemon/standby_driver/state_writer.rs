@@ -10,6 +10,7 @@ use muster_master::{DurableState, MasterEvent};
 use muster_proto::machine::Record;
 use muster_proto::wire::copies::CopyItem;
 use muster_proto::{Digest, Lsn};
+use muster_store::content::{CompactionNeed, SmallFiles};
 use muster_store::{ContentError, ContentStore};
 
 use super::items::{ItemReader, malformed};
@@ -39,7 +40,12 @@ impl StateWriter {
         let opened = state::open_journal::<MasterEvent>(dir)?;
         let writer = StateWriter {
             dir: dir.to_owned(),
-            store: crate::daemon::store_dir::open_store(dir, muster_store::Durability::Synced)?.0,
+            store: crate::daemon::store_dir::open_store(
+                dir,
+                muster_store::Durability::Synced,
+                SmallFiles::Separate,
+            )?
+            .0,
             unsynced: BTreeSet::new(),
             last: opened.journal.durable(),
             journal: CompactingJournal::new(opened.journal, Some(dir.join(event_log::FILE_NAME))),
@@ -112,6 +118,8 @@ impl StateWriter {
         self.unsynced.clear();
         self.journal.commit().map_err(io::Error::other)?;
         self.journal.maintain();
+        // A former primary still has segments. After a failure, the next commit tries again.
+        self.store.compact(CompactionNeed::Periodic).ok();
         Ok(self.journal.durable())
     }
 

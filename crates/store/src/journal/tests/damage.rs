@@ -280,11 +280,11 @@ fn a_later_version_is_refused_as_such() {
     for file in [manifest_path(dir.path()), last_segment(dir.path())] {
         let good = fs::read(&file).unwrap();
         let mut later = good.clone();
-        later[8] = 2;
+        later[8] = 3;
         fs::write(&file, later).unwrap();
         assert!(matches!(
             refused(dir.path()),
-            JournalError::Newer { version: 2, .. }
+            JournalError::Newer { version: 3, .. }
         ));
         fs::write(&file, good).unwrap();
     }

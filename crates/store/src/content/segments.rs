@@ -1,0 +1,346 @@
+//! Append-only files that hold a store's small contents, with an index in memory.
+//!
+//! On a cluster's file system, each create, rename and sync takes milliseconds. A batch of small
+//! contents therefore costs one write, and one sync if a journal record refers to it.
+//!
+//! A removal only changes the index. A compaction later copies a segment's live entries to the
+//! newest segment, and deletes the old segment. Until then, a restart finds removed contents again,
+//! and the daemon treats them like any other file that no record refers to.
+
+mod compact;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use muster_proto::Digest;
+
+use super::lock;
+use super::segment_format::{
+    EntryLocation, HEADER_BYTES, SEGMENT_BYTES, encode_entry, list_segments, open_segment, scan,
+    segment_path,
+};
+use super::writer::open_or_create;
+use crate::disk;
+use crate::publish::{Durability, flush, sync};
+
+pub use compact::CompactionNeed;
+
+/// The segments of a store, as its owner sees them.
+#[derive(Debug)]
+pub(super) struct Segments {
+    root: PathBuf,
+    durability: Durability,
+    /// Never held during a call on a file, so an event loop may take this lock.
+    index: Mutex<Index>,
+    /// Held while segments are written or synced. The kernel reports a failed write only once, and
+    /// the caller that made the write has to see it.
+    appender: Mutex<Appender>,
+    /// Recently used segments, newest first.
+    open_files: Mutex<VecDeque<(u64, Arc<File>)>>,
+}
+
+#[derive(Debug, Default)]
+struct Index {
+    entries: BTreeMap<Digest, EntryLocation>,
+    segments: BTreeMap<u64, Segment>,
+}
+
+#[derive(Debug, Default)]
+struct Segment {
+    bytes: u64,
+    live_bytes: u64,
+    synced_bytes: u64,
+    /// The digests that were appended, including removed contents.
+    digests: Vec<Digest>,
+    /// Whether a sync has failed or the file was deleted. Its entries then have to be copied,
+    /// because a second sync would succeed without writing them.
+    is_broken: bool,
+}
+
+#[derive(Debug)]
+struct Appender {
+    /// The number of the newest segment. Numbers are not reused while the process runs.
+    number: u64,
+    /// That segment, while it accepts entries.
+    file: Option<Arc<File>>,
+}
+
+/// The result of reading contents.
+pub(super) enum Lookup {
+    Found(Vec<u8>),
+    Absent,
+    /// The entry was damaged, and has been removed.
+    Corrupt,
+}
+
+impl Segments {
+    /// Reads and verifies all segments in `root`. This needs no free space.
+    pub(super) fn load(root: &Path, durability: Durability) -> io::Result<Segments> {
+        let (mut index, numbers) = (Index::default(), list_segments(root)?);
+        for &number in &numbers {
+            let Some(file) = open_segment(root, number)? else {
+                continue;
+            };
+            let bytes = file.metadata()?.len();
+            // A killed process may have left entries in the page cache. They must be durable before
+            // a compaction deletes another copy.
+            let is_broken = durability == Durability::Synced && disk::sync_data(&file).is_err();
+            let synced_bytes = if is_broken { 0 } else { bytes };
+            index.segments.insert(
+                number,
+                Segment {
+                    bytes,
+                    synced_bytes,
+                    is_broken,
+                    ..Segment::default()
+                },
+            );
+            for (digest, location) in scan(&file, number)? {
+                if !is_broken || !index.entries.contains_key(&digest) {
+                    index.insert(digest, location);
+                }
+            }
+        }
+        Ok(Segments {
+            root: root.to_owned(),
+            durability,
+            index: Mutex::new(index),
+            appender: Mutex::new(Appender {
+                number: numbers.last().copied().unwrap_or(0),
+                file: None,
+            }),
+            open_files: Mutex::default(),
+        })
+    }
+
+    pub(super) fn locate(&self, digest: Digest) -> Option<EntryLocation> {
+        lock(&self.index).entries.get(&digest).copied()
+    }
+
+    /// Returns the digests and lengths of all contents.
+    pub(super) fn list(&self) -> BTreeMap<Digest, u64> {
+        lock(&self.index)
+            .entries
+            .iter()
+            .map(|(digest, location)| (*digest, location.length.into()))
+            .collect()
+    }
+
+    /// Removes contents from the index, and returns whether they were there.
+    pub(super) fn remove(&self, digest: Digest) -> bool {
+        lock(&self.index).remove(digest)
+    }
+
+    /// Reads and verifies contents.
+    pub(super) fn read(&self, digest: Digest) -> io::Result<Lookup> {
+        while let Some(location) = self.locate(digest) {
+            let read = self.read_at(digest, location);
+            let mut index = lock(&self.index);
+            match read {
+                Ok(Some(contents)) => return Ok(Lookup::Found(contents)),
+                // A compaction has moved the entry during the read.
+                _ if index.entries.get(&digest) != Some(&location) => {}
+                Ok(None) => {
+                    index.remove(digest);
+                    return Ok(Lookup::Corrupt);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Lookup::Absent)
+    }
+
+    /// Appends verified contents. After an error, some of them may have been stored.
+    pub(super) fn append(&self, files: &[(Digest, &[u8])]) -> io::Result<()> {
+        let mut appender = lock(&self.appender);
+        let (mut new, mut seen) = (Vec::new(), BTreeSet::new());
+        for file in files {
+            // An existing entry stays, because a record may rely on its sync.
+            if seen.insert(file.0) && !matches!(self.read(file.0)?, Lookup::Found(_)) {
+                new.push(*file);
+            }
+        }
+        let mut rest = &new[..];
+        while !rest.is_empty() {
+            let locations = self.write(&mut appender, rest)?;
+            let mut index = lock(&self.index);
+            for ((digest, _), location) in rest.iter().zip(&locations) {
+                index.insert(*digest, *location);
+            }
+            rest = &rest[locations.len()..];
+        }
+        Ok(())
+    }
+
+    /// Syncs the segments that hold any of these contents. After an error, the call may be repeated.
+    pub(super) fn make_durable(&self, digests: &BTreeSet<Digest>) -> io::Result<()> {
+        if lock(&self.index).find_unsynced(digests).is_empty() {
+            return Ok(());
+        }
+        let mut appender = lock(&self.appender);
+        let unsynced = lock(&self.index).find_unsynced(digests);
+        for number in unsynced {
+            if self.with_segment(number, |segment| segment.is_broken) {
+                self.evacuate(&mut appender, number, compact::SMALL_STEP_BYTES)?;
+            } else {
+                self.sync_segment(number)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the first of `files` that fit into one segment, and returns their locations.
+    fn write(
+        &self,
+        appender: &mut Appender,
+        files: &[(Digest, &[u8])],
+    ) -> io::Result<Vec<EntryLocation>> {
+        let is_closed = |segment: &mut Segment| segment.is_broken || segment.bytes >= SEGMENT_BYTES;
+        let file = match &appender.file {
+            Some(file) if !self.with_segment(appender.number, is_closed) => Arc::clone(file),
+            Some(_) | None => self.create_segment(appender)?,
+        };
+        let (segment, start) = (
+            appender.number,
+            self.with_segment(appender.number, |segment| segment.bytes),
+        );
+        let (mut buffer, mut locations, mut end) = (Vec::new(), Vec::new(), start);
+        let mut write = || {
+            for (digest, contents) in files {
+                if end >= SEGMENT_BYTES {
+                    break;
+                }
+                if buffer.len() + HEADER_BYTES + contents.len() > WRITE_BYTES {
+                    disk::write_at(&file, &buffer, end - buffer.len() as u64)?;
+                    buffer.clear();
+                }
+                let location = EntryLocation {
+                    segment,
+                    offset: end as u32,
+                    length: contents.len() as u32,
+                };
+                encode_entry(*digest, contents, &mut buffer);
+                locations.push(location);
+                end = location.end();
+            }
+            disk::write_at(&file, &buffer, end - buffer.len() as u64)?;
+            // NFS reports an exceeded quota only now. The senders still have their copies.
+            flush(&file, Durability::Unsynced)
+        };
+        if let Err(error) = write() {
+            if disk::set_len(&file, start).is_err() || !disk::is_full(&error) {
+                appender.file = None;
+            }
+            return Err(error);
+        }
+        self.with_segment(segment, |segment| segment.bytes = end);
+        Ok(locations)
+    }
+
+    /// Starts a new segment, whose name is durable.
+    fn create_segment(&self, appender: &mut Appender) -> io::Result<Arc<File>> {
+        appender.file = None;
+        open_or_create(&self.root)?;
+        let file = Arc::new(disk::create(&segment_path(
+            &self.root,
+            appender.number + 1,
+        ))?);
+        if self.durability == Durability::Synced {
+            sync(&File::open(&self.root)?)?;
+            sync(&File::open(self.root.join(".."))?)?;
+        }
+        appender.number += 1;
+        lock(&self.index)
+            .segments
+            .insert(appender.number, Segment::default());
+        self.keep_open(appender.number, &file);
+        Ok(Arc::clone(appender.file.insert(file)))
+    }
+
+    /// Syncs a segment. The caller holds the appender's lock.
+    fn sync_segment(&self, number: u64) -> io::Result<()> {
+        let synced = self
+            .open(number)?
+            .map_or(Ok(()), |file| disk::sync_data(&file));
+        self.with_segment(number, |segment| match synced {
+            Ok(()) => segment.synced_bytes = segment.bytes,
+            Err(_) => segment.is_broken = true,
+        });
+        synced
+    }
+
+    fn read_at(&self, digest: Digest, location: EntryLocation) -> io::Result<Option<Vec<u8>>> {
+        self.open(location.segment)?
+            .map_or(Ok(None), |file| location.read(&file, digest))
+    }
+
+    /// Returns a segment's descriptor, or `None` if the file is gone.
+    fn open(&self, number: u64) -> io::Result<Option<Arc<File>>> {
+        if let Some((_, file)) = lock(&self.open_files)
+            .iter()
+            .find(|(open, _)| *open == number)
+        {
+            return Ok(Some(Arc::clone(file)));
+        }
+        let file = open_segment(&self.root, number)?.map(Arc::new);
+        match &file {
+            Some(file) => self.keep_open(number, file),
+            None => self.with_segment(number, |segment| segment.is_broken = true),
+        }
+        Ok(file)
+    }
+
+    fn keep_open(&self, number: u64, file: &Arc<File>) {
+        let mut open_files = lock(&self.open_files);
+        open_files.push_front((number, Arc::clone(file)));
+        open_files.truncate(OPEN_FILES_MAX);
+    }
+
+    /// Reads or changes a segment's state. Returns the default if the segment has been deleted.
+    fn with_segment<T: Default>(&self, number: u64, access: impl FnOnce(&mut Segment) -> T) -> T {
+        lock(&self.index)
+            .segments
+            .get_mut(&number)
+            .map(access)
+            .unwrap_or_default()
+    }
+}
+
+impl Index {
+    fn insert(&mut self, digest: Digest, location: EntryLocation) {
+        self.remove(digest);
+        self.entries.insert(digest, location);
+        let segment = self.segments.entry(location.segment).or_default();
+        segment.live_bytes += location.entry_bytes();
+        segment.digests.push(digest);
+    }
+
+    fn remove(&mut self, digest: Digest) -> bool {
+        let Some(location) = self.entries.remove(&digest) else {
+            return false;
+        };
+        self.segments
+            .entry(location.segment)
+            .and_modify(|segment| segment.live_bytes -= location.entry_bytes());
+        true
+    }
+
+    fn find_unsynced(&self, digests: &BTreeSet<Digest>) -> BTreeSet<u64> {
+        digests
+            .iter()
+            .filter_map(|digest| self.entries.get(digest))
+            .filter(|location| self.segments[&location.segment].synced_bytes < location.end())
+            .map(|location| location.segment)
+            .collect()
+    }
+}
+
+const OPEN_FILES_MAX: usize = 8;
+/// The longest write. The allocator would map a larger buffer anew for each batch.
+const WRITE_BYTES: usize = 128 << 10;
+
+#[cfg(test)]
+mod tests;

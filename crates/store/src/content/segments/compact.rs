@@ -1,0 +1,171 @@
+//! Returns the space of removed entries.
+//!
+//! A segment is emptied from its end: some live entries are copied and synced, and then the segment
+//! is truncated. With small steps, this needs very little free space.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::MetadataExt;
+
+use muster_proto::Digest;
+
+use super::{Appender, Segment, Segments};
+use crate::content::lock;
+use crate::content::segment_format::{EntryLocation, SEGMENT_BYTES, segment_path};
+use crate::disk;
+use crate::publish::Durability;
+
+/// How much copying the space of removed contents is worth.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CompactionNeed {
+    /// After each removal: the compaction frees more than it copies, and at least half a segment.
+    Routine,
+    /// Every few seconds: the compaction frees more than it copies.
+    Periodic,
+    /// The disk is short of space, so every byte counts.
+    Urgent,
+}
+
+impl Segments {
+    /// Returns the segment whose compaction frees the most, if any is worth it.
+    pub(in crate::content) fn choose_for_compaction(&self, need: CompactionNeed) -> Option<u64> {
+        let dead_bytes = |segment: &Segment| segment.bytes.saturating_sub(segment.live_bytes);
+        let is_worthwhile = |segment: &Segment| match need {
+            CompactionNeed::Routine => {
+                dead_bytes(segment) > segment.live_bytes.max(SEGMENT_BYTES / 2)
+            }
+            _ if segment.is_broken => true,
+            CompactionNeed::Periodic => dead_bytes(segment) >= segment.live_bytes,
+            CompactionNeed::Urgent => dead_bytes(segment) > 0,
+        };
+        let index = lock(&self.index);
+        let candidates = index
+            .segments
+            .iter()
+            .filter(|(_, segment)| is_worthwhile(segment));
+        // A segment without live entries comes first, because deleting it needs no free space.
+        candidates
+            .max_by_key(|(_, segment)| (segment.live_bytes == 0, dead_bytes(segment)))
+            .map(|(number, _)| *number)
+    }
+
+    /// Marks open segments that have been deleted, for example by the purge of a scratch disk.
+    pub(in crate::content) fn detect_deleted(&self) {
+        let open_files = lock(&self.open_files).clone();
+        for (number, file) in open_files {
+            let is_stale = |error: io::Error| error.kind() == io::ErrorKind::StaleNetworkFileHandle;
+            if file
+                .metadata()
+                .map_or_else(is_stale, |metadata| metadata.nlink() == 0)
+            {
+                self.with_segment(number, |segment| segment.is_broken = true);
+            }
+        }
+    }
+
+    pub(in crate::content) fn compact(&self, number: u64, need: CompactionNeed) -> io::Result<()> {
+        let step_bytes = if need == CompactionNeed::Urgent {
+            SMALL_STEP_BYTES
+        } else {
+            STEP_BYTES
+        };
+        self.evacuate(&mut lock(&self.appender), number, step_bytes)
+    }
+
+    /// Moves a segment's live entries to the newest segment, and deletes it.
+    pub(super) fn evacuate(
+        &self,
+        appender: &mut Appender,
+        number: u64,
+        step_bytes: u64,
+    ) -> io::Result<()> {
+        if appender.number == number {
+            appender.file = None;
+        }
+        let (file, mut live) = (self.open(number)?, self.live_entries(number));
+        loop {
+            let end = live.last().map_or(0, |(_, location)| location.end());
+            match file.as_ref().map(|file| disk::set_len(file, end)) {
+                Some(Err(error)) if error.kind() != io::ErrorKind::StaleNetworkFileHandle => {
+                    return Err(error);
+                }
+                _ => self.with_segment(number, |segment| segment.bytes = end),
+            }
+            if live.is_empty() {
+                break;
+            }
+            let (mut step, mut bytes) = (Vec::new(), 0);
+            while bytes < step_bytes
+                && let Some((digest, location)) = live.pop()
+            {
+                bytes += location.entry_bytes();
+                step.push((digest, location));
+            }
+            self.move_entries(appender, &step)?;
+        }
+        drop(file);
+        lock(&self.index).segments.remove(&number);
+        lock(&self.open_files).retain(|(open, _)| *open != number);
+        // The file is empty, and the next start deletes it if this fails.
+        disk::remove(&segment_path(&self.root, number)).ok();
+        Ok(())
+    }
+
+    /// Returns a segment's live entries, ordered by their offsets.
+    fn live_entries(&self, number: u64) -> Vec<(Digest, EntryLocation)> {
+        let index = lock(&self.index);
+        let mut by_offset = BTreeMap::new();
+        for digest in index
+            .segments
+            .get(&number)
+            .iter()
+            .flat_map(|segment| &segment.digests)
+        {
+            if let Some(location) = index.entries.get(digest)
+                && location.segment == number
+            {
+                by_offset.insert(location.offset, (*digest, *location));
+            }
+        }
+        by_offset.into_values().collect()
+    }
+
+    /// Copies entries, and updates the index once the copies are durable. Damaged entries are dropped.
+    fn move_entries(
+        &self,
+        appender: &mut Appender,
+        entries: &[(Digest, EntryLocation)],
+    ) -> io::Result<()> {
+        let mut intact = Vec::new();
+        for &(digest, location) in entries {
+            match self.read_at(digest, location)? {
+                Some(contents) => intact.push((digest, contents)),
+                None => drop(self.remove(digest)),
+            }
+        }
+        let files = Vec::from_iter(
+            intact
+                .iter()
+                .map(|(digest, contents)| (*digest, &contents[..])),
+        );
+        let mut rest = &files[..];
+        while !rest.is_empty() {
+            let locations = self.write(appender, rest)?;
+            if self.durability == Durability::Synced {
+                self.sync_segment(appender.number)?;
+            }
+            let mut index = lock(&self.index);
+            for ((digest, _), location) in rest.iter().zip(&locations) {
+                if index.entries.contains_key(digest) {
+                    index.insert(*digest, *location);
+                }
+            }
+            rest = &rest[locations.len()..];
+        }
+        Ok(())
+    }
+}
+
+const STEP_BYTES: u64 = 1 << 20;
+/// With one more entry, this fits into the space that a store reserves for its journal.
+pub(super) const SMALL_STEP_BYTES: u64 = 64 << 10;

@@ -1,0 +1,207 @@
+//! Compares segments with a map in memory, under disk errors, crashes and power cuts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::Path;
+
+use muster_proto::Digest;
+use rustix::io::Errno;
+
+use super::CompactionNeed;
+use crate::content::segment_format::{HEADER_BYTES, digest_of, list_segments, segment_path};
+use crate::content::{ContentStore, SmallFiles, lock};
+use crate::disk::fault::{self, Plan};
+use crate::publish::Durability;
+
+#[test]
+fn x10_segments_equal_a_map_under_faults_and_power_cuts() {
+    for seed in 0..40_u64 {
+        let dir = tempfile::tempdir().unwrap();
+        let mut random = blake3::Hasher::new()
+            .update(&seed.to_le_bytes())
+            .finalize_xof();
+        let mut draw = |below: u8| {
+            let mut byte = [0];
+            random.fill(&mut byte);
+            byte[0] % below
+        };
+        let (mut store, mut stored, mut durable) =
+            (open(dir.path()), BTreeMap::new(), BTreeSet::new());
+        for step in 0..80 {
+            let files = Vec::from_iter((0..=draw(4)).map(|_| file(draw(24))));
+            let digests = BTreeSet::from_iter(files.iter().map(|(digest, _)| *digest));
+            let plan = [Plan::Once, Plan::From][usize::from(draw(2))](draw(16).into());
+            let errno = [Errno::IO, Errno::NOSPC][usize::from(draw(2))];
+            match draw(9) {
+                0..3 if fault::with(plan, errno, || store.store_all(&files))
+                    .0
+                    .is_ok() =>
+                {
+                    stored.extend(files)
+                }
+                3..5 if fault::with(plan, errno, || store.make_durable(&digests))
+                    .0
+                    .is_ok() =>
+                {
+                    durable.extend(
+                        digests
+                            .into_iter()
+                            .filter(|digest| stored.contains_key(digest)),
+                    );
+                }
+                5 => {
+                    for digest in &digests {
+                        store.remove(*digest).unwrap();
+                        stored.remove(digest);
+                        durable.remove(digest);
+                    }
+                }
+                6..8 => drop(fault::with(plan, errno, || {
+                    store.compact(CompactionNeed::Urgent)
+                })),
+                8 => {
+                    cut_power(&store);
+                    store = open(dir.path());
+                    stored.retain(|digest, _| durable.contains(digest));
+                }
+                _ => {}
+            }
+            for (digest, contents) in &stored {
+                assert!(
+                    store.read_small(*digest).unwrap().as_ref() == Some(contents),
+                    "seed {seed}, step {step}"
+                );
+            }
+        }
+        let store = open(dir.path());
+        while store.compact(CompactionNeed::Urgent).unwrap() {}
+        let needed: u64 = store
+            .list()
+            .map(|file| file.unwrap().size + HEADER_BYTES as u64)
+            .sum();
+        assert_eq!(segment_bytes(dir.path()), needed, "seed {seed}");
+    }
+}
+
+#[test]
+fn x5_damage_to_any_byte_costs_only_its_entry() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = [b"one", b"two", b"six"].map(|contents| (digest_of(contents), contents.to_vec()));
+    open(dir.path()).store_all(&files).unwrap();
+    let path = segment_path(dir.path(), 1);
+    let whole = fs::read(&path).unwrap();
+    assert_eq!(
+        whole[..43],
+        [b"MSe1\x03\0\0\0", &files[0].0.0[..], b"one"].concat()
+    );
+
+    for offset in 0..whole.len() {
+        let mut damaged = whole.clone();
+        damaged[offset] ^= 1;
+        fs::write(&path, damaged).unwrap();
+        let store = open(dir.path());
+        for (number, (digest, _)) in files.iter().enumerate() {
+            assert_eq!(store.has_intact(*digest), number != offset / 43);
+        }
+    }
+}
+
+#[test]
+fn batch_costs_one_write_and_one_sync() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    store.store_all(&[file(1)]).unwrap();
+    let files = Vec::from_iter((0..100).map(|number| (digest_of(&[number]), vec![number])));
+    let add = || {
+        store.store_all(&files).unwrap();
+        store
+            .make_durable(&files.iter().map(|(digest, _)| *digest).collect())
+            .unwrap();
+    };
+
+    let calls = [add, add].map(|add| fault::with(Plan::Once(u32::MAX), Errno::IO, add).1);
+
+    assert_eq!(calls, [2, 0]);
+}
+
+#[test]
+fn x10_contents_are_written_again_after_a_failed_sync_or_a_purge() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, digests) = (open(dir.path()), BTreeSet::from([file(1).0]));
+    store.store_all(&[file(1)]).unwrap();
+
+    assert!(
+        fault::with(Plan::Once(0), Errno::IO, || store.make_durable(&digests))
+            .0
+            .is_err()
+    );
+    store.make_durable(&digests).unwrap();
+    assert_eq!(list_segments(dir.path()).unwrap(), [2]);
+
+    fs::remove_file(segment_path(dir.path(), 2)).unwrap();
+    store.compact(CompactionNeed::Periodic).unwrap();
+    assert!(open(dir.path()).has_intact(file(1).0));
+}
+
+#[test]
+fn slot_finds_an_input_that_compactions_have_moved() {
+    let dir = tempfile::tempdir().unwrap();
+    let (worker, slot) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
+    worker.store_all(&[1, 2, 3].map(file)).unwrap();
+    let (digest, contents) = file(2);
+    slot.begin_attempt(&[(digest, worker.locate(digest).unwrap())], 0);
+
+    for other in [1, 3] {
+        worker.remove(file(other).0).unwrap();
+        assert!(worker.compact(CompactionNeed::Urgent).unwrap());
+    }
+
+    assert_eq!(slot.read_small(digest).unwrap(), Some(contents));
+}
+
+#[test]
+fn owner_finds_a_small_file_that_a_released_command_has_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let (master, command) = (open(dir.path()), ContentStore::open(dir.path()).unwrap());
+    let digest = file(1).0;
+
+    master.expect_separate(digest);
+    command.store_all(&[file(1)]).unwrap();
+
+    assert!(master.may_have(digest) && master.has_intact(digest));
+    assert_eq!(segment_bytes(dir.path()), 0);
+    assert!(!master.remove_small(digest) && master.remove(digest).unwrap());
+}
+
+fn open(dir: &Path) -> ContentStore {
+    ContentStore::open(dir)
+        .unwrap()
+        .with_durability(Durability::Synced)
+        .into_owned(SmallFiles::InSegments)
+        .unwrap()
+}
+
+fn file(number: u8) -> (Digest, Vec<u8>) {
+    let contents = vec![number; usize::from(number).pow(3) * 5];
+    (digest_of(&contents), contents)
+}
+
+/// Drops all bytes that no successful sync has covered.
+fn cut_power(store: &ContentStore) {
+    for (number, segment) in &lock(&store.segments.as_ref().unwrap().index).segments {
+        let file = File::options()
+            .write(true)
+            .open(segment_path(store.root(), *number))
+            .unwrap();
+        file.set_len(segment.synced_bytes.min(segment.bytes))
+            .unwrap();
+    }
+}
+
+fn segment_bytes(dir: &Path) -> u64 {
+    list_segments(dir)
+        .unwrap()
+        .into_iter()
+        .map(|number| segment_path(dir, number).metadata().unwrap().len())
+        .sum()
+}

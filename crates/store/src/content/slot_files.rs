@@ -1,0 +1,95 @@
+//! The small files of the attempt that a slot supervisor is running.
+//!
+//! The worker owns the store. It tells the supervisor where the small inputs are in its segments,
+//! and gets the small outputs back in a message. Neither becomes a separate file in the store.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::Path;
+
+use muster_proto::Digest;
+use muster_proto::limits::SMALL_FILE_BYTES_MAX;
+
+use super::segment_format::{EntryLocation, digest_of, list_segments, open_segment, scan};
+use super::{ContentError, ContentStore, SourceFile, lock};
+
+#[derive(Debug, Default)]
+pub(super) struct SlotFiles {
+    inputs: BTreeMap<Digest, EntryLocation>,
+    outputs: BTreeMap<Digest, Vec<u8>>,
+    /// The memory that further outputs may use.
+    free_bytes: u64,
+}
+
+impl ContentStore {
+    /// Makes an attempt's small inputs readable, and lets [`adopt`](Self::adopt) keep up to
+    /// `output_bytes_max` of small outputs in memory.
+    pub fn begin_attempt(&self, inputs: &[(Digest, EntryLocation)], output_bytes_max: u64) {
+        *lock(&self.slot_files) = SlotFiles {
+            inputs: inputs.iter().copied().collect(),
+            outputs: BTreeMap::new(),
+            free_bytes: output_bytes_max,
+        };
+    }
+
+    /// Returns the outputs in memory, which the store's owner has to store.
+    pub fn end_attempt(&self) -> Vec<(Digest, Vec<u8>)> {
+        std::mem::take(&mut *lock(&self.slot_files))
+            .outputs
+            .into_iter()
+            .collect()
+    }
+
+    /// Reads an output into memory, and returns its digest. Returns `None` if it does not fit.
+    pub(super) fn hold_output(&self, source: &SourceFile) -> Result<Option<Digest>, ContentError> {
+        let (mut slot, bytes) = (lock(&self.slot_files), source.stamp.size);
+        if bytes > SMALL_FILE_BYTES_MAX || bytes >= slot.free_bytes {
+            return Ok(None);
+        }
+        let mut contents = vec![0; bytes as usize];
+        (&source.file)
+            .read_exact(&mut contents)
+            .map_err(|error| source.read_error(error.into()))?;
+        let digest = digest_of(&contents);
+        slot.free_bytes -= bytes;
+        slot.outputs.insert(digest, contents);
+        Ok(Some(digest))
+    }
+}
+
+impl SlotFiles {
+    pub(super) fn read(&mut self, root: &Path, digest: Digest) -> io::Result<Option<Vec<u8>>> {
+        if let Some(contents) = self.outputs.get(&digest) {
+            return Ok(Some(contents.clone()));
+        }
+        let Some(mut searched) = self.inputs.get(&digest).map(|location| location.segment) else {
+            return Ok(None);
+        };
+        loop {
+            let location = self.inputs[&digest];
+            if let Some(file) = open_segment(root, location.segment)?
+                && let Some(contents) = location.read(&file, digest)?
+            {
+                return Ok(Some(contents));
+            }
+            // A compaction has moved the entry to one of the newest segments. Entries only move
+            // forward, so a search in that direction does not miss an entry that moves again.
+            let numbers = list_segments(root)?;
+            let newest = numbers.iter().rev().take(SEARCHED_SEGMENTS_MAX);
+            let Some(&next) = newest.filter(|number| **number > searched).min() else {
+                return Ok(None);
+            };
+            searched = next;
+            if let Some(file) = open_segment(root, next)? {
+                for (digest, moved) in scan(&file, next)? {
+                    self.inputs
+                        .entry(digest)
+                        .and_modify(|location| *location = moved);
+                }
+            }
+        }
+    }
+}
+
+/// Bounds the search for a damaged entry. The worker fetches an input again that is not found.
+const SEARCHED_SEGMENTS_MAX: usize = 8;

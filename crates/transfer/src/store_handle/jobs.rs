@@ -1,0 +1,173 @@
+//! The thread that looks up, stores and removes a store's files, in the order of the requests.
+
+use std::sync::Arc;
+
+use muster_proto::Digest;
+use muster_proto::limits::SMALL_FILE_BYTES_MAX;
+use muster_store::content::{CompactionNeed, HashTree};
+use muster_store::{ContentError, ContentStore, HostShare};
+use muster_transport::runtime::stalls::Disk;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{JOBS_MAX, StoreResult};
+use crate::SMALL_BYTES;
+use crate::parts::IncomingParts;
+use crate::store_threads::with_descriptors;
+
+/// The stores of this host, and the name under which a peer's store would be registered.
+type PeerStore = (Arc<HostShare>, String);
+
+#[derive(Debug)]
+pub(super) enum Job {
+    Contains(Vec<Digest>, oneshot::Sender<Vec<bool>>),
+    FindLocal(Vec<HashTree>, Option<PeerStore>, oneshot::Sender<Vec<bool>>),
+    Store(Vec<(Digest, Vec<u8>)>, oneshot::Sender<Vec<StoreResult>>),
+    Publish(
+        Arc<IncomingParts>,
+        oneshot::Sender<Result<(), ContentError>>,
+    ),
+    Forget(Vec<Digest>),
+}
+
+pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiver<Job>) {
+    let (mut batch, mut packs) = (Vec::new(), Vec::new());
+    while jobs.blocking_recv_many(&mut batch, JOBS_MAX) > 0 {
+        // A request whose sender has gone needs no answer.
+        for job in batch.drain(..) {
+            match job {
+                Job::Contains(digests, answer) => {
+                    answer
+                        .send(
+                            digests
+                                .into_iter()
+                                .map(|digest| has_or_expects(store, digest))
+                                .collect(),
+                        )
+                        .ok();
+                }
+                Job::FindLocal(wanted, peer_store, answer) => {
+                    answer
+                        .send(
+                            wanted
+                                .into_iter()
+                                .map(|wanted| find_local(store, peer_store.as_ref(), wanted))
+                                .collect(),
+                        )
+                        .ok();
+                }
+                // Packs that have gathered while the disk was busy share one write.
+                Job::Store(files, answer) => packs.push(Pack { files, answer }),
+                Job::Publish(incoming, answer) => {
+                    let published = with_descriptors(|| store.publish(incoming.partial()));
+                    answer
+                        .send(published.inspect_err(|error| store.note_error(error)))
+                        .ok();
+                }
+                Job::Forget(digests) => {
+                    store_packs(store, disk, std::mem::take(&mut packs));
+                    forget(store, digests);
+                }
+            }
+        }
+        store_packs(store, disk, std::mem::take(&mut packs));
+    }
+}
+
+/// A request to store files from memory.
+struct Pack {
+    files: Vec<(Digest, Vec<u8>)>,
+    answer: oneshot::Sender<Vec<StoreResult>>,
+}
+
+fn has_or_expects(store: &ContentStore, digest: Digest) -> bool {
+    let is_stored = store.may_have(digest) && store.has_intact(digest);
+    if !is_stored {
+        store.expect_separate(digest);
+    }
+    is_stored
+}
+
+fn find_local(store: &ContentStore, peer_store: Option<&PeerStore>, wanted: HashTree) -> bool {
+    if wanted.bytes <= SMALL_FILE_BYTES_MAX {
+        // The peer keeps small contents in its segments, so they come over the connection.
+        return store.may_have(wanted.digest) && store.has_intact(wanted.digest);
+    }
+    store.has_intact(wanted.digest)
+        || wanted.bytes <= SMALL_BYTES
+            && peer_store
+                .is_some_and(|(host_share, name)| host_share.copy_from(name, store, wanted))
+}
+
+fn forget(store: &ContentStore, mut digests: Vec<Digest>) {
+    digests.retain(|digest| !store.remove_small(*digest));
+    if !digests.is_empty() {
+        store.note_full_disk();
+    }
+    digests.into_iter().for_each(|digest| remove(store, digest));
+    // After a failure, the daemon's periodic compaction tries again.
+    while store.compact(CompactionNeed::Routine).unwrap_or(false) {}
+}
+
+fn remove(store: &ContentStore, digest: Digest) {
+    let removed = store
+        .remove(digest)
+        .and_then(|_| store.remove_partial(digest));
+    if let Err(why) = removed {
+        tracing::warn!(%digest, %why, "cannot remove a file from the content store");
+    }
+}
+
+fn store_packs(store: &ContentStore, disk: &Disk, mut packs: Vec<Pack>) {
+    let counts = Vec::from_iter(packs.iter().map(|pack| pack.files.len()));
+    let files = Vec::from_iter(packs.iter_mut().flat_map(|pack| pack.files.drain(..)));
+    let groups = files
+        .chunk_by(|(_, one), (_, next)| one.len().max(next.len()) as u64 <= SMALL_FILE_BYTES_MAX);
+    let mut results = groups.flat_map(|group| store_group(store, disk, group));
+    for (pack, count) in packs.into_iter().zip(counts) {
+        pack.answer
+            .send(results.by_ref().take(count).collect())
+            .ok();
+    }
+}
+
+/// Stores files together. If they do not all fit on the disk, stores as many as possible.
+fn store_group(store: &ContentStore, disk: &Disk, files: &[(Digest, Vec<u8>)]) -> Vec<StoreResult> {
+    match disk
+        .watch(|| with_descriptors(|| store.store_all(files)))
+        .inspect_err(|error| store.note_error(error))
+    {
+        Ok(matches) => matches
+            .into_iter()
+            .map(|is_intact| {
+                if is_intact {
+                    StoreResult::Stored
+                } else {
+                    StoreResult::WrongContents
+                }
+            })
+            .collect(),
+        Err(_) if files.len() > 1 => files
+            .chunks(1)
+            .flat_map(|file| store_group(store, disk, file))
+            .collect(),
+        Err(_) => vec![StoreResult::DiskFailed],
+    }
+}
+
+pub(crate) fn store_result(store: &ContentStore, stored: Result<(), ContentError>) -> StoreResult {
+    match stored.inspect_err(|error| store.note_error(error)) {
+        Ok(()) => StoreResult::Stored,
+        Err(ContentError::WrongDigest { .. } | ContentError::TooLong { .. }) => {
+            StoreResult::WrongContents
+        }
+        Err(
+            ContentError::Full(_)
+            | ContentError::Disk(_)
+            | ContentError::Changed { .. }
+            | ContentError::NotAFile { .. }
+            | ContentError::Absent { .. }
+            | ContentError::NotProved { .. }
+            | ContentError::Busy { .. },
+        ) => StoreResult::DiskFailed,
+    }
+}
