@@ -67,6 +67,7 @@
 pub mod connect;
 pub mod describe;
 pub mod local;
+mod parallel_files;
 pub mod queue;
 pub mod receive;
 pub mod records;

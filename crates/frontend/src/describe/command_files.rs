@@ -8,6 +8,7 @@
 mod declared_outputs;
 mod listings;
 mod local_entries;
+mod missing_names;
 mod sent_files;
 
 use std::collections::BTreeSet;

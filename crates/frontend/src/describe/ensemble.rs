@@ -395,7 +395,9 @@ impl Ensemble {
         let here = local_path(output_dir).join(local_path(name));
         let inside = format!("{}/", name.trim_end_matches('/'));
         let command = self.command_pattern.fill(row);
-        name.ends_with('/') || command.iter().any(|word| word.contains(&inside)) || here.is_dir()
+        name.ends_with('/')
+            || command.iter().any(|word| word.contains(&inside))
+            || self.files.entries().is_directory(&here)
     }
 
     /// Rejects outputs that cannot be written because another entry is in the way or the directory
@@ -590,7 +592,7 @@ impl Ensemble {
     ) -> Result<(), EnsembleError> {
         for output in outputs.iter().filter(|_| self.settings.in_place.is_none()) {
             let path = local_path(output.name.as_str());
-            if path.is_dir() {
+            if self.files.entries().is_directory(&path) {
                 sandbox_files.add_directory(input_files, &output.name, &path)?;
             }
         }

@@ -262,8 +262,8 @@ impl ResultPlaces {
             return Ok(name.to_vec());
         }
         // By device and inode, because links can give one directory several paths.
-        let found = rustix::fs::fstat(dir)?;
-        let key = |name: &[u8]| (found.st_dev, found.st_ino, name.to_vec());
+        let (device, inode) = muster_store::publish::identify(dir)?;
+        let key = |name: &[u8]| (device, inode, name.to_vec());
         let mut placed = self.lock();
         // Two generations bound the memory, however many results a command receives.
         if self.since.is_some() && placed.written.len() >= GENERATION_RESULTS_MAX {

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use muster_executor::glob::is_tool_directory;
 use muster_proto::{Digest, os_text};
+use muster_store::content::{Stamp, hash_open_file};
 use serde::{Deserialize, Serialize};
 
 use super::run_record::short_contents;
@@ -23,6 +24,9 @@ pub const MISSING: u64 = 1;
 
 /// The fingerprints of the files below a directory, by their relative paths.
 pub type Listing = BTreeMap<String, u64>;
+/// The stamps and digests of files, by their paths as a record has them.
+pub(crate) type HashedFiles = HashMap<std::path::PathBuf, (Stamp, Digest)>;
+
 /// Listings, by the fingerprints of their directories.
 pub type Directories = HashMap<u64, Listing>;
 
@@ -96,6 +100,15 @@ pub fn of_file(path: &Path, found: &Metadata, contents: Option<u64>) -> u64 {
     contents
         .flatten()
         .unwrap_or_else(|| short_digest(&(found.len(), found.mtime(), found.mtime_nsec())))
+}
+
+/// Returns the stamp and digest of a file that is compared by its contents, unless it changes meanwhile.
+pub(crate) fn hash_small(path: &Path) -> Option<(Stamp, Digest)> {
+    let found = fs::metadata(path)
+        .ok()
+        .filter(|found| found.is_file() && found.len() <= CONTENTS_BYTES_MAX)?;
+    let (digest, bytes) = hash_open_file(fs::File::open(path).ok()?).ok()?;
+    (bytes == found.len()).then(|| (Stamp::of(&found), digest))
 }
 
 /// The files below a directory.

@@ -14,6 +14,7 @@ use muster_node::task_runner::read_left_results;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{Argv, direct_output_path};
 use muster_proto::{AttemptNo, Digest, Epoch, TaskId};
+use muster_store::content::SmallFiles;
 use muster_store::content::hash_open_file;
 use muster_store::{ContentStore, DirLock};
 
@@ -72,8 +73,12 @@ impl LeftResults {
         for process in processes.flatten().map(|entry| entry.path()) {
             self.results.extend(read_left_results(&process));
             let store = Some(process.join("files")).filter(|files| files.is_dir());
-            self.stores
-                .extend(store.and_then(|files| ContentStore::open(&files).ok()));
+            self.stores.extend(store.and_then(|files| {
+                ContentStore::open(&files)
+                    .ok()?
+                    .into_owned(SmallFiles::Separate)
+                    .ok()
+            }));
         }
     }
 
@@ -141,7 +146,10 @@ impl LeftResults {
     }
 
     fn find_file(&self, digest: Digest) -> Option<(Digest, PathBuf)> {
-        let mut paths = self.stores.iter().map(|store| store.path(digest));
+        let mut paths = self
+            .stores
+            .iter()
+            .flat_map(|store| store.separate_path(digest));
         Some((digest, paths.find(|path| path.is_file())?))
     }
 }

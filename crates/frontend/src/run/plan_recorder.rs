@@ -34,6 +34,8 @@ pub(crate) struct PlanRecorder {
     originals: HashMap<u64, PlannedTask>,
     /// The row after the last one that was recorded.
     pub(super) rows_end: u64,
+    /// The digests of the files that the last [`PlanRecorder::read`] has hashed.
+    pub(crate) digests: crate::records::fingerprint::HashedFiles,
 }
 
 impl PlanRecorder {
@@ -64,6 +66,7 @@ impl PlanRecorder {
                 .map(|run| run.planned)
                 .unwrap_or_default(),
             rows_end: 0,
+            digests: HashMap::new(),
         })
     }
 
@@ -74,8 +77,10 @@ impl PlanRecorder {
 
     /// Takes the fingerprints of the own files of some rows.
     pub(crate) fn read(&mut self, ensemble: &Ensemble, rows: Range<u64>) -> Vec<(u64, FileSet)> {
-        rows.map(|at| (at, self.versions.read(ensemble, Some(at))))
-            .collect()
+        let rows = Vec::from_iter(rows);
+        self.digests.clear();
+        let sets = self.versions.read_rows(ensemble, &rows, &mut self.digests);
+        rows.into_iter().zip(sets).collect()
     }
 
     /// Records rows, after the sites have been asked for the inputs that they have.

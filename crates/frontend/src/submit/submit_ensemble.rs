@@ -309,6 +309,7 @@ fn prepare(
             return Ok(ensemble.readable_tasks(input_files, rows)?);
         };
         let fingerprints = recorder.read(&ensemble, rows.clone());
+        input_files.just_hashed = std::mem::take(&mut recorder.digests);
         let tasks = ensemble.readable_tasks(input_files, rows)?;
         recorder.write(&ensemble, fingerprints)?;
         Ok(tasks)

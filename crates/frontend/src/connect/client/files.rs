@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use super::connect::check_dial_error;
 use super::local_store::LocalStore;
 use super::master_address::MasterAddress;
 use super::receive_files::Download;
-use super::send_files::send_missing;
+use super::send_files::{Uploads, send_missing};
 use super::write_files::{ResultFile, path_of};
 use super::{ClientError, ClientOptions};
 use crate::receive::result_places::{ResultPlaces, UnplacedResult};
@@ -40,10 +40,7 @@ pub(super) struct FileTransfers {
     unsubmitted: std::sync::Mutex<BTreeMap<Digest, PathBuf>>,
     clock: Clock,
     connection: Mutex<Option<(Link, Option<LocalStore>)>>,
-    /// Bytes of files sent so far, for people.
-    sent_bytes: Arc<AtomicU64>,
-    /// Held while a file is offered: its sender takes all requests of the master.
-    offer_lock: Mutex<()>,
+    pub uploads: Uploads,
 }
 
 impl FileTransfers {
@@ -54,14 +51,13 @@ impl FileTransfers {
             unsubmitted: std::sync::Mutex::default(),
             clock: Clock::start(),
             connection: Mutex::new(None),
-            sent_bytes: Arc::default(),
-            offer_lock: Mutex::new(()),
+            uploads: Uploads::default(),
         }
     }
 
     /// See [`Client::sent_file_bytes`](super::Client::sent_file_bytes).
     pub(super) fn sent_bytes(&self) -> u64 {
-        self.sent_bytes.load(Ordering::Relaxed)
+        self.uploads.sent_bytes.load(Ordering::Relaxed)
     }
 
     /// See [`Client::put_files`](super::Client::put_files).
@@ -117,17 +113,13 @@ impl FileTransfers {
             loop {
                 // Each try asks again which files are missing, and so continues where the last one failed.
                 let (link, local_store) = self.connect().await?;
-                match send_missing(
-                    &link,
-                    local_store,
-                    files,
-                    &self.sent_bytes,
-                    &self.offer_lock,
-                )
-                .await
-                {
+                let resumed_at = self.uploads.resumed_at.load(Ordering::Relaxed);
+                match send_missing(&link, local_store, files, &self.uploads).await {
                     Ok(()) => break,
                     Err(failure) => tries = count_failure(failure, tries).await?,
+                }
+                if self.uploads.resumed_at.load(Ordering::Relaxed) != resumed_at {
+                    tries = TRIES_MAX;
                 }
             }
         }
@@ -225,12 +217,12 @@ impl FileTransfers {
             if download.take_direct().await? {
                 continue;
             }
-            let before = download.remaining();
+            let before = (download.remaining(), download.resume_offset());
             let (link, local_store) = self.connect().await?;
             if let Err(failure) = download.receive_some(&link, local_store).await {
                 tries = count_failure(failure, tries).await?;
             }
-            if download.remaining() < before {
+            if (download.remaining(), download.resume_offset()) != before {
                 tries = TRIES_MAX;
             }
         }

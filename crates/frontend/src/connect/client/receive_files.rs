@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_proto::RelPath;
+use muster_proto::limits::SMALL_FILE_BYTES_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, BulkRequest};
 use muster_store::Durability;
@@ -19,6 +20,7 @@ use super::ClientError;
 use super::files::{TransferFailure, file_error};
 use super::local_store::LocalStore;
 use super::write_files::{DownloadDir, ResultFile, TempFile, next_batch, path_of, publish_all};
+use crate::parallel_files;
 use crate::receive::result_places::ResultPlaces;
 
 /// A file to download.
@@ -38,6 +40,8 @@ pub(super) struct Download<'a> {
     path: PathBuf,
     /// Files that are not written yet, in order.
     remaining: &'a [ResultFile],
+    /// The beginning of the next file, if its transfer was interrupted (X3).
+    interrupted: Option<TempFile>,
 }
 
 impl<'a> Download<'a> {
@@ -54,6 +58,7 @@ impl<'a> Download<'a> {
             root: Arc::new(root_dir.map_err(file_error(root))?),
             path: root.to_owned(),
             remaining: targets,
+            interrupted: None,
         })
     }
 
@@ -62,10 +67,16 @@ impl<'a> Download<'a> {
         self.remaining.len()
     }
 
+    /// Returns the bytes of the next file that have arrived.
+    pub(super) fn resume_offset(&self) -> u64 {
+        self.interrupted.as_ref().map_or(0, TempFile::written_bytes)
+    }
+
     /// Gives up the next file.
     pub(super) fn skip(&mut self) -> Option<&'a ResultFile> {
         let (first, rest) = self.remaining.split_first()?;
         self.remaining = rest;
+        self.interrupted = None;
         Some(first)
     }
 
@@ -80,8 +91,10 @@ impl<'a> Download<'a> {
         let root = Arc::clone(&self.root);
         let place = move || {
             let (mut files, mut failure) = (Vec::new(), None);
-            for (file, source) in &batch {
-                match root.take_direct(file, source) {
+            for taken in
+                parallel_files::map(&batch, |(file, source)| root.take_direct(file, source))
+            {
+                match taken {
                     Ok(Some(file)) => files.push(file),
                     other => {
                         failure = Some(other.map(|_| false));
@@ -91,9 +104,10 @@ impl<'a> Download<'a> {
             }
             let published = publish_all(&files).into_iter().zip(&files);
             let published = published.map(|(result, file)| result.map(|()| file.remove_origin()));
-            Ok(Vec::from_iter(
-                published.map(|it| it.map(|()| true)).chain(failure),
-            ))
+            let results =
+                Vec::from_iter(published.map(|result| result.map(|()| true)).chain(failure));
+            parallel_files::consume(files, TempFile::close);
+            Ok(results)
         };
         for result in blocking(place).await.map_err(file_error(&self.path))? {
             let next = &self.remaining[0];
@@ -112,13 +126,29 @@ impl<'a> Download<'a> {
         link: &Link,
         local_store: Option<LocalStore>,
     ) -> Result<(), TransferFailure> {
+        if self.interrupted.is_some() && link.has_current_bulk_protocol() {
+            let next = &self.remaining[..1];
+            let ranges =
+                RangeReader::new(link, next[0].target.file).starting_at(self.resume_offset());
+            return self
+                .receive_batch(&mut Answer::Ranges(Box::new(ranges)), next)
+                .await;
+        }
+        self.interrupted = None;
         let stored = self
             .remaining
             .iter()
             .take_while(|it| it.direct_path.is_none());
         let first = &self.remaining[..stored.take(PACK_FILES).count()];
-        if let Some(local_store) = local_store {
-            let copied = local_store.get(&self.root, first).await;
+        // The master keeps small files in segments, so they come over the connection.
+        let large = first
+            .iter()
+            .take_while(|file| file.bytes() > SMALL_FILE_BYTES_MAX)
+            .count();
+        if let Some(local_store) = local_store
+            && large > 0
+        {
+            let copied = local_store.get(&self.root, &first[..large]).await;
             self.remaining = &self.remaining[copied..];
             if copied > 0 {
                 return Ok(());
@@ -161,19 +191,20 @@ impl<'a> Download<'a> {
 
     /// Downloads a large file on a transfer thread. Returns `None` if there is no TCP stream.
     async fn receive_over_tcp(
-        &self,
+        &mut self,
         link: &Link,
         file: &ResultFile,
     ) -> Option<Result<(), TransferFailure>> {
         let (link, batch) = (link.clone(), [file.clone()]);
         let (root, path) = (Arc::clone(&self.root), self.path.clone());
         let request = BulkRequest::Get(vec![file.digest()]);
-        on_transfer_thread(Box::pin(async move {
+        let (received, interrupted) = on_transfer_thread(Box::pin(async move {
             let mut answer = Answer::Stream(Streams::request_over_tcp(&link, &request).await?);
             let mut download = Download {
                 root,
                 path,
                 remaining: &batch,
+                interrupted: None,
             };
             let received = download.receive_batch(&mut answer, &batch).await;
             if let (Err(TransferFailure::Connection(error)), Answer::Stream(streams)) =
@@ -181,9 +212,11 @@ impl<'a> Download<'a> {
             {
                 streams.fall_back_after(*error);
             }
-            Some(received)
+            Some((received, download.interrupted))
         }))
-        .await
+        .await?;
+        self.interrupted = interrupted;
+        Some(received)
     }
 
     /// Receives the next files up to the first that fails, and publishes them together.
@@ -192,17 +225,18 @@ impl<'a> Download<'a> {
         answer: &mut Answer,
         batch: &[ResultFile],
     ) -> Result<(), TransferFailure> {
-        let (mut files, mut received) = (Vec::new(), Ok(()));
+        let (mut arrived, mut received) = (Vec::new(), Ok(()));
         for target in batch {
             received = self
                 .receive_file(answer, target)
                 .await
-                .map(|file| files.push(file));
+                .map(|file| arrived.push((target.clone(), file)));
             if received.is_err() {
                 break;
             }
         }
-        let published = blocking(move || Ok(publish_all(&files)))
+        let root = Arc::clone(&self.root);
+        let published = blocking(move || Ok(write_batch(&root, arrived)))
             .await
             .map_err(file_error(&self.path))?;
         for (target, result) in batch.iter().zip(published) {
@@ -213,39 +247,72 @@ impl<'a> Download<'a> {
     }
 
     async fn receive_file(
-        &self,
+        &mut self,
         answer: &mut Answer,
         target: &ResultFile,
-    ) -> Result<TempFile, TransferFailure> {
-        let digest = target.digest();
-        let (root, file) = (Arc::clone(&self.root), target.clone());
+    ) -> Result<ArrivedFile, TransferFailure> {
         let path = self.path.join(path_of(&target.target.name));
-        let create = move |first: Vec<u8>| write(root.create_file(&file)?, &first);
-        let mut remaining = target.bytes();
-        let first = answer.read(target, remaining).await?;
-        remaining -= first.len() as u64;
-        let written = if remaining == 0 {
-            blocking(move || create(first)?.complete()).await
-        } else {
-            let mut file = blocking(move || create(first))
-                .await
-                .map_err(file_error(&path))?;
-            while remaining > 0 {
-                let chunk = answer.read(target, remaining).await?;
-                remaining -= chunk.len() as u64;
-                file = blocking(move || write(file, &chunk))
-                    .await
-                    .map_err(file_error(&path))?;
-            }
-            blocking(move || file.complete()).await
+        let verified = |file, is_intact: bool| {
+            is_intact
+                .then_some(file)
+                .ok_or_else(|| TransferError::Refused(RefusalReason::WrongContents).into())
         };
-        let file = written.map_err(file_error(&path))?;
-        if file.matches(digest) {
-            Ok(file)
+        let mut file = if let Some(file) = self.interrupted.take() {
+            file
         } else {
-            Err(TransferError::Refused(RefusalReason::WrongContents).into())
+            let first = answer.read(target, target.bytes()).await?;
+            if first.len() as u64 == target.bytes() {
+                let is_intact = *blake3::hash(&first).as_bytes() == target.digest().0;
+                return verified(ArrivedFile::InMemory(first), is_intact);
+            }
+            let (root, target) = (Arc::clone(&self.root), target.clone());
+            blocking(move || write(root.create_file(&target)?, &first))
+                .await
+                .map_err(file_error(&path))?
+        };
+        while file.written_bytes() < target.bytes() {
+            match answer
+                .read(target, target.bytes() - file.written_bytes())
+                .await
+            {
+                Ok(chunk) => {
+                    file = blocking(move || write(file, &chunk))
+                        .await
+                        .map_err(file_error(&path))?
+                }
+                Err(failure) => {
+                    self.interrupted = Some(file);
+                    return Err(failure);
+                }
+            }
         }
+        let is_intact = file.matches(target.digest());
+        verified(ArrivedFile::Written(Box::new(file)), is_intact)
     }
+}
+
+/// A file that has arrived whole, and matches its digest.
+enum ArrivedFile {
+    InMemory(Vec<u8>),
+    Written(Box<TempFile>),
+}
+
+/// Writes and publishes files. Returns their results, up to the first file that cannot be created.
+fn write_batch(root: &DownloadDir, arrived: Vec<(ResultFile, ArrivedFile)>) -> Vec<io::Result<()>> {
+    let written = parallel_files::consume(arrived, |(target, file)| match file {
+        ArrivedFile::InMemory(contents) => write(root.create_file(&target)?, &contents)?.complete(),
+        ArrivedFile::Written(file) => file.complete(),
+    });
+    let mut failure = None;
+    let files = Vec::from_iter(
+        written
+            .into_iter()
+            .map_while(|file| file.map_err(|error| failure = Some(error)).ok()),
+    );
+    let mut results = publish_all(&files);
+    parallel_files::consume(files, TempFile::close);
+    results.extend(failure.map(Err));
+    results
 }
 
 /// The source of the requested files.

@@ -167,6 +167,7 @@ impl Session {
             } = connection;
             self.version = frames.version();
             self.identity.set_version(self.version);
+            self.files.uploads.set_version(self.version);
             has_moved |= address != self.options.address;
             files.address.set(address, &link.peer().name);
             if let Some(connected) = connected.take() {

@@ -12,6 +12,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::process;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_proto::task::FileAttributes;
 use muster_proto::{Digest, RelPath, TaskId, os_text};
@@ -53,6 +54,7 @@ pub(crate) struct TempFile {
     durability: Durability,
     file: File,
     temp_name: String,
+    is_renamed: AtomicBool,
     /// The last component of the file's name.
     name: OsString,
     contents: WrittenContents,
@@ -134,6 +136,7 @@ impl DownloadDir {
             durability: self.durability,
             file: temp,
             temp_name,
+            is_renamed: AtomicBool::new(false),
             name: last,
             contents: WrittenContents::Hashed(Box::default()),
             origin: None,
@@ -234,6 +237,10 @@ impl DownloadDir {
         let mut dir = self.dir.try_clone()?;
         for part in name.split('/').filter(|part| !part.is_empty()) {
             let part = os_text::decode(part);
+            if let Ok(existing) = open_directory(dir.as_fd(), OsStr::from_bytes(&part)) {
+                dir = existing;
+                continue;
+            }
             match mkdirat(&dir, &*part, Mode::from_raw_mode(0o777)) {
                 Ok(()) => self.sync_names(&dir)?,
                 Err(Errno::EXIST) => {}
@@ -260,6 +267,18 @@ impl TempFile {
         }
         self.bytes += bytes.len() as u64;
         Ok(())
+    }
+
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Closes a published file, and refreshes the kernel's copy of its attributes. The run's record reads
+    /// them next, one file after the other, and then need not wait for a file server.
+    pub(crate) fn close(self) {
+        let path = self.path.clone();
+        drop(self);
+        path.symlink_metadata().ok();
     }
 
     /// Whether the written bytes have this digest.
@@ -325,7 +344,9 @@ impl Draft for TempFile {
             self.task,
             digest,
         )?;
-        Ok(renameat(&self.dir, &self.temp_name, &self.dir, &*name)?)
+        renameat(&self.dir, &self.temp_name, &self.dir, &*name)?;
+        self.is_renamed.store(true, Ordering::Relaxed);
+        Ok(())
     }
 }
 
@@ -362,7 +383,10 @@ pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        // After the rename this fails, as it should. If the directory refuses, a file with a temporary name stays.
+        if *self.is_renamed.get_mut() {
+            return;
+        }
+        // If the directory refuses, a file with a temporary name stays.
         match (&self.contents, &self.origin) {
             (WrittenContents::Moved(_), Some(origin)) => {
                 renameat(&self.dir, &self.temp_name, CWD, origin).ok()

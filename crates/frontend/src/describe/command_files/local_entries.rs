@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use super::missing_names::MissingNames;
 use crate::describe::sandbox_path::local_path;
 
 /// Whether a path that a task's command line names is uploaded.
@@ -23,6 +24,7 @@ pub enum LocalEntry {
 pub struct LocalEntries {
     /// The current directory, or `None` if no files are uploaded.
     current_dir: Option<PathBuf>,
+    missing: MissingNames,
     small_directories: Mutex<BTreeMap<PathBuf, bool>>,
 }
 
@@ -31,6 +33,7 @@ impl LocalEntries {
     pub fn of_current_dir() -> LocalEntries {
         LocalEntries {
             current_dir: Some(std::env::current_dir().unwrap_or_default()),
+            missing: MissingNames::default(),
             small_directories: Mutex::default(),
         }
     }
@@ -39,6 +42,7 @@ impl LocalEntries {
     pub fn none() -> LocalEntries {
         LocalEntries {
             current_dir: None,
+            missing: MissingNames::default(),
             small_directories: Mutex::default(),
         }
     }
@@ -59,11 +63,18 @@ impl LocalEntries {
             return LocalEntry::None;
         };
         let path = local_path(text);
-        match fs::metadata(&path) {
-            Ok(found) if found.is_file() => LocalEntry::GoesAlong,
-            Ok(found) if found.is_dir() => self.find_directory(current_dir, path),
-            Ok(_) | Err(_) => LocalEntry::None,
+        match self.missing.metadata(&path) {
+            Some(found) if found.is_file() => LocalEntry::GoesAlong,
+            Some(found) if found.is_dir() => self.find_directory(current_dir, path),
+            Some(_) | None => LocalEntry::None,
         }
+    }
+
+    /// Returns whether a path is a directory, like [`Path::is_dir`], but is faster for many missing paths.
+    pub(crate) fn is_directory(&self, path: &Path) -> bool {
+        self.missing
+            .metadata(path)
+            .is_some_and(|found| found.is_dir())
     }
 
     fn find_directory(&self, current_dir: &Path, path: PathBuf) -> LocalEntry {

@@ -23,6 +23,8 @@ use crate::records::dirs;
 #[derive(Debug, Default)]
 pub struct InputFiles {
     digests: DiskHashCache,
+    /// The digests of files that were read for their fingerprints a moment ago.
+    pub(crate) just_hashed: crate::records::fingerprint::HashedFiles,
     hashed: BTreeMap<PathBuf, HashedFile>,
     /// Each directory is read once, however many tasks name it.
     directories: BTreeMap<PathBuf, Arc<PackedDirectory>>,
@@ -139,7 +141,10 @@ impl InputFiles {
         if !metadata.is_file() {
             return Err(io::Error::other("not a regular file"));
         }
-        let (digest, bytes) = self.digests.hash(path)?;
+        let (digest, bytes) = match self.just_hashed.get(path) {
+            Some((hashed, digest)) if *hashed == stamp => (*digest, stamp.size),
+            Some(_) | None => self.digests.hash(path)?,
+        };
         let file = self.hand_out(FileRef { digest, bytes }, path);
         if self.hashed.len() >= HASHED_FILES_MAX {
             self.hashed.clear();

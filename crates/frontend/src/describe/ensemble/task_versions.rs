@@ -16,8 +16,10 @@ use crate::describe::command_files::{
     CommandFiles, Declarations, LocalEntries, SentFiles, parts_of,
 };
 use crate::describe::sandbox_path::{is_pattern, local_path};
+use crate::parallel_files;
 use crate::receive::notes::Syntax;
 use crate::records::fingerprint::{self, Directories, FileSet, InputState, Listing};
+use crate::records::run_record::short_contents;
 use crate::records::run_record::{RunStart, text_of};
 
 /// Takes the fingerprints of an ensemble's inputs. It reads each file once.
@@ -49,6 +51,69 @@ impl TaskVersions {
     /// Returns the files of the task at `at`, or the shared files if `at` is `None`. Inputs at
     /// sites still need [`Ensemble::add_site_digests`].
     pub fn read(&mut self, ensemble: &Ensemble, at: Option<u64>) -> FileSet {
+        let mut set = self.find(ensemble, at);
+        self.add_fingerprints(ensemble, &mut set);
+        if at.is_none() {
+            for (name, value) in ensemble.exported_values() {
+                let (path, fingerprint) = (name.clone(), short_digest(&value.as_encoded_bytes()));
+                set.inputs.insert(
+                    name,
+                    InputState {
+                        path,
+                        fingerprint,
+                        ..InputState::default()
+                    },
+                );
+            }
+        }
+        set
+    }
+
+    /// Returns the files of several tasks, and reads several files at once. Their digests are added to
+    /// `digests`, so that the upload need not hash them again.
+    pub(crate) fn read_rows(
+        &mut self,
+        ensemble: &Ensemble,
+        rows: &[u64],
+        digests: &mut fingerprint::HashedFiles,
+    ) -> Vec<FileSet> {
+        // Warnings name the first tasks that they apply to, so those are examined in order.
+        let (first, rest) = rows.split_at(rows.partition_point(|at| *at < ORDERED_ROWS));
+        let find = |at: &u64| self.find(ensemble, Some(*at));
+        let mut sets = Vec::from_iter(first.iter().map(find));
+        sets.extend(parallel_files::map(rest, find));
+        if self.known.len() >= KNOWN_MAX {
+            self.known.clear();
+        }
+        let paths = sets
+            .iter()
+            .flat_map(|set| set.inputs.values())
+            .map(|input| &input.path);
+        let unknown = Vec::from_iter(BTreeSet::from_iter(
+            paths.filter(|path| !self.known.contains_key(*path)),
+        ));
+        let hashed = parallel_files::map(&unknown, |path| {
+            fingerprint::hash_small(&self.start.locate(path))
+        });
+        for (path, hashed) in unknown.into_iter().zip(hashed) {
+            if let Some((stamp, digest)) = hashed {
+                self.known.insert(path.clone(), short_contents(digest));
+                digests.insert(local_path(path), (stamp, digest));
+            }
+        }
+        sets.iter_mut()
+            .for_each(|set| self.add_fingerprints(ensemble, set));
+        sets
+    }
+
+    fn add_fingerprints(&mut self, ensemble: &Ensemble, set: &mut FileSet) {
+        for state in set.inputs.values_mut() {
+            state.fingerprint = self.fingerprint(state, &ensemble.excluded_paths);
+        }
+    }
+
+    /// Returns the files like [`TaskVersions::read`], without their fingerprints.
+    fn find(&self, ensemble: &Ensemble, at: Option<u64>) -> FileSet {
         let row = ensemble.row_at(at);
         let mut set = FileSet::default();
         let mut add = |name: String, path: &str, is_in_place, is_declared| {
@@ -98,25 +163,6 @@ impl TaskVersions {
                         .recorded_text(&output.name.fill_with(filled, super::escape_pattern)),
                 );
             }
-        }
-        for input in set.inputs.values_mut() {
-            input.fingerprint = self.fingerprint(input, &ensemble.excluded_paths);
-        }
-        for (name, value) in at
-            .is_none()
-            .then(|| ensemble.exported_values())
-            .into_iter()
-            .flatten()
-        {
-            let (path, fingerprint) = (name.clone(), short_digest(&value.as_encoded_bytes()));
-            set.inputs.insert(
-                name,
-                InputState {
-                    path,
-                    fingerprint,
-                    ..InputState::default()
-                },
-            );
         }
         set
     }
@@ -337,6 +383,7 @@ fn is_of_kernel(path: &str) -> bool {
         && !path.starts_with("/dev/shm/")
 }
 
+const ORDERED_ROWS: u64 = 16;
 /// Fingerprints that are cached.
 const KNOWN_MAX: usize = 100_000;
 /// A longer word is a script or data, and no path.

@@ -43,6 +43,7 @@ impl DownloadDir {
             durability: self.durability,
             file: opened,
             temp_name,
+            is_renamed: false.into(),
             name,
             contents: WrittenContents::Moved(file.digest()),
             origin: Some(source.to_owned()),

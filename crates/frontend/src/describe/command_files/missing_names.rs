@@ -1,0 +1,82 @@
+//! Tells that a path does not exist, without asking the file server for each path.
+//!
+//! Any argument may name a file, but most do not: `--array 1-100000` has only numbers. After many
+//! failed look-ups in one directory, a single listing answers the rest.
+
+use std::collections::{HashMap, HashSet};
+use std::ffi::OsString;
+use std::fs::{self, Metadata};
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[derive(Debug, Default)]
+pub(super) struct MissingNames(Mutex<HashMap<PathBuf, Directory>>);
+
+#[derive(Debug, Default)]
+struct Directory {
+    misses: usize,
+    /// In lower case, because some file systems ignore case.
+    names: Option<HashSet<OsString>>,
+}
+
+impl MissingNames {
+    /// Returns the metadata of a path. A file that is created after the listing is not found.
+    pub(super) fn metadata(&self, path: &Path) -> Option<Metadata> {
+        let Some((parent, name)) = path
+            .parent()
+            .zip(path.file_name())
+            .filter(|(_, name)| name.is_ascii())
+        else {
+            return fs::metadata(path).ok();
+        };
+        if let Some(Directory {
+            names: Some(names), ..
+        }) = self.lock().get(parent)
+            && !names.contains(&name.to_ascii_lowercase())
+        {
+            return None;
+        }
+        fs::metadata(path)
+            .inspect_err(|_| self.count_miss(parent))
+            .ok()
+    }
+
+    fn count_miss(&self, parent: &Path) {
+        let mut directories = self.lock();
+        if directories.len() >= DIRECTORIES_MAX {
+            directories.clear();
+        }
+        let directory = directories.entry(parent.to_owned()).or_default();
+        directory.misses += 1;
+        if directory.names.is_none()
+            && directory.misses >= MISSES_MIN
+            && directory.misses.is_power_of_two()
+        {
+            directory.names = list(parent, directory.misses * NAMES_PER_MISS);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<PathBuf, Directory>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns all names in a directory, or `None` if it is unreadable or has too many.
+fn list(directory: &Path, names_max: usize) -> Option<HashSet<OsString>> {
+    let mut entries = fs::read_dir(Path::new(".").join(directory)).ok()?;
+    let names = entries
+        .by_ref()
+        .take(names_max)
+        .map(|entry| Some(entry.ok()?.file_name().to_ascii_lowercase()));
+    let names = names.collect();
+    if entries.next().is_none() {
+        names
+    } else {
+        None
+    }
+}
+
+const MISSES_MIN: usize = 32;
+/// The names that a listing reads in about the time of one look-up.
+const NAMES_PER_MISS: usize = 256;
+const DIRECTORIES_MAX: usize = 4_096;
