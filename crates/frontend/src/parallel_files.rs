@@ -15,11 +15,22 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
     for (done, item) in items.iter().enumerate() {
         if clock.now().0 > SLOW_ITEM.0 * (done as u64 + 2) {
             extend_budget();
-            results.extend(in_parallel(&items[done..], THREADS, work));
+            // Each chunk asks for threads again, because other work may hold them for a moment.
+            for chunk in items[done..].chunks(4 * THREADS) {
+                results.extend(in_parallel(chunk, THREADS, &work));
+            }
             break;
         }
         results.push(work(item));
     }
+    results
+}
+
+/// Like [`map`], but begins in order, because warnings name the first tasks that they apply to.
+pub(crate) fn map_rows<T: Sync, R: Send>(rows: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let (first, rest) = rows.split_at(rows.len().min(THREADS));
+    let mut results = Vec::from_iter(first.iter().map(&work));
+    results.extend(map(rest, work));
     results
 }
 

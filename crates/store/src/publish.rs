@@ -34,6 +34,11 @@ pub trait Draft {
     /// The directory in which it gets its name.
     fn directory(&self) -> &File;
 
+    /// Returns whether the caller has already called [`flush`] on the complete file.
+    fn is_flushed(&self) -> bool {
+        false
+    }
+
     /// Renames the file to its final name.
     ///
     /// # Errors
@@ -43,17 +48,24 @@ pub trait Draft {
 
 /// Publishes files in order, and returns a result for each. They share the time of their syncs.
 pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::Result<()>> {
+    let flush_once = |draft: &dyn Draft| {
+        if draft.is_flushed() {
+            Ok(())
+        } else {
+            flush(draft.file(), durability)
+        }
+    };
     if durability == Durability::Unsynced {
         return drafts
             .iter()
-            .map(|it| flush(it.file(), durability).and_then(|()| it.rename()))
+            .map(|it| flush_once(it).and_then(|()| it.rename()))
             .collect();
     }
     // The disk writes all contents at once, so that each sync has little left to wait for.
     drafts
         .iter()
         .for_each(|it| disk::start_writeback(it.file()));
-    let flushed = in_parallel(drafts, |it| flush(it.file(), durability));
+    let flushed = in_parallel(drafts, |it| flush_once(it));
     let rename =
         |(draft, flushed): (_, io::Result<()>)| flushed.and_then(|()| Draft::rename(draft));
     let renamed: Vec<_> = drafts.iter().zip(flushed).map(rename).collect();

@@ -219,6 +219,7 @@ impl Ensemble {
         ensemble
             .command_pattern
             .check_values(ensemble.surveyed_rows())?;
+        ensemble.look_up_arguments();
         let mut named = ensemble.find_shared_files(&command.given);
         named.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
         ensemble.command_files.extend(named);

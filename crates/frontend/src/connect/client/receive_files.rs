@@ -91,9 +91,12 @@ impl<'a> Download<'a> {
         let root = Arc::clone(&self.root);
         let place = move || {
             let (mut files, mut failure) = (Vec::new(), None);
-            for taken in
-                parallel_files::map(&batch, |(file, source)| root.take_direct(file, source))
-            {
+            root.look_up(batch.iter().map(|(file, _)| file));
+            for taken in parallel_files::map(&batch, |(file, source)| {
+                root.take_direct(file, source)?
+                    .map(|file| root.flush_early(file))
+                    .transpose()
+            }) {
                 match taken {
                     Ok(Some(file)) => files.push(file),
                     other => {
@@ -106,7 +109,7 @@ impl<'a> Download<'a> {
             let published = published.map(|(result, file)| result.map(|()| file.remove_origin()));
             let results =
                 Vec::from_iter(published.map(|result| result.map(|()| true)).chain(failure));
-            parallel_files::consume(files, TempFile::close);
+            root.close(files);
             Ok(results)
         };
         for result in blocking(place).await.map_err(file_error(&self.path))? {
@@ -299,9 +302,13 @@ enum ArrivedFile {
 
 /// Writes and publishes files. Returns their results, up to the first file that cannot be created.
 fn write_batch(root: &DownloadDir, arrived: Vec<(ResultFile, ArrivedFile)>) -> Vec<io::Result<()>> {
-    let written = parallel_files::consume(arrived, |(target, file)| match file {
-        ArrivedFile::InMemory(contents) => write(root.create_file(&target)?, &contents)?.complete(),
-        ArrivedFile::Written(file) => file.complete(),
+    root.look_up(arrived.iter().map(|(target, _)| target));
+    let written = parallel_files::consume(arrived, |(target, file)| {
+        let file = match file {
+            ArrivedFile::InMemory(contents) => write(root.create_file(&target)?, &contents)?,
+            ArrivedFile::Written(file) => *file,
+        };
+        root.flush_early(file.complete()?)
     });
     let mut failure = None;
     let files = Vec::from_iter(
@@ -310,7 +317,7 @@ fn write_batch(root: &DownloadDir, arrived: Vec<(ResultFile, ArrivedFile)>) -> V
             .map_while(|file| file.map_err(|error| failure = Some(error)).ok()),
     );
     let mut results = publish_all(&files);
-    parallel_files::consume(files, TempFile::close);
+    root.close(files);
     results.extend(failure.map(Err));
     results
 }

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use muster_proto::task::FileAttributes;
 use muster_proto::{Digest, RelPath, TaskId, os_text};
+use muster_store::FileSystem;
 use muster_store::publish::{self, Draft, Durability};
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, mkdirat, openat, renameat, unlinkat,
@@ -23,6 +24,7 @@ use rustix::fs::{
 use rustix::io::Errno;
 
 use super::DownloadTarget;
+use crate::parallel_files;
 use crate::receive::result_places::ResultPlaces;
 
 /// A result file to write, with its metadata.
@@ -43,6 +45,7 @@ pub struct ResultFile {
 pub(crate) struct DownloadDir {
     path: PathBuf,
     dir: OwnedFd,
+    is_remote: bool,
     places: Arc<ResultPlaces>,
     durability: Durability,
 }
@@ -55,6 +58,7 @@ pub(crate) struct TempFile {
     file: File,
     temp_name: String,
     is_renamed: AtomicBool,
+    is_flushed: bool,
     /// The last component of the file's name.
     name: OsString,
     contents: WrittenContents,
@@ -115,9 +119,11 @@ impl DownloadDir {
         places: &Arc<ResultPlaces>,
         durability: Durability,
     ) -> io::Result<DownloadDir> {
-        publish::create_dirs(path, durability)?;
-        let dir = open_directory(CWD, path.as_os_str())?;
+        let open = || open_directory(CWD, path.as_os_str());
+        let dir =
+            open().or_else(|_| publish::create_dirs(path, durability).and_then(|()| open()))?;
         Ok(DownloadDir {
+            is_remote: FileSystem::of(&dir).is_ok_and(FileSystem::is_remote),
             path: path.to_owned(),
             dir,
             places: Arc::clone(places),
@@ -137,6 +143,7 @@ impl DownloadDir {
             file: temp,
             temp_name,
             is_renamed: AtomicBool::new(false),
+            is_flushed: false,
             name: last,
             contents: WrittenContents::Hashed(Box::default()),
             origin: None,
@@ -146,6 +153,39 @@ impl DownloadDir {
             places: Arc::clone(&self.places),
             path: self.path.join(path_of(name)),
         })
+    }
+
+    /// Looks up the names of files that are about to be written. The kernel locks a directory while a file
+    /// is created in it, so later look-ups on a file server could not overlap.
+    pub(crate) fn look_up<'a>(&self, files: impl Iterator<Item = &'a ResultFile>) {
+        if self.is_remote {
+            let paths = Vec::from_iter(files.map(|file| path_of(&file.target.name)));
+            parallel_files::map(&paths, |path| {
+                rustix::fs::statat(&self.dir, path, AtFlags::SYMLINK_NOFOLLOW).is_ok()
+            });
+        }
+    }
+
+    /// Flushes a complete file on a file server, while other threads wait for the directory's lock. A local
+    /// disk is faster if [`publish_all`] syncs all files together.
+    pub(crate) fn flush_early(&self, mut file: TempFile) -> io::Result<TempFile> {
+        if self.is_remote {
+            publish::flush(&file.file, self.durability)?;
+            file.is_flushed = true;
+        }
+        Ok(file)
+    }
+
+    /// Closes published files. On a file server, this also refreshes the kernel's copy of their attributes,
+    /// which the run's record reads next, one file after the other.
+    pub(crate) fn close(&self, files: Vec<TempFile>) {
+        if self.is_remote {
+            parallel_files::consume(files, |file| {
+                let path = file.path.clone();
+                drop(file);
+                path.symlink_metadata().is_ok()
+            });
+        }
     }
 
     /// Creates a directory that a task has made.
@@ -273,14 +313,6 @@ impl TempFile {
         self.bytes
     }
 
-    /// Closes a published file, and refreshes the kernel's copy of its attributes. The run's record reads
-    /// them next, one file after the other, and then need not wait for a file server.
-    pub(crate) fn close(self) {
-        let path = self.path.clone();
-        drop(self);
-        path.symlink_metadata().ok();
-    }
-
     /// Whether the written bytes have this digest.
     pub(crate) fn matches(&self, digest: Digest) -> bool {
         self.contents.digest() == digest
@@ -333,6 +365,10 @@ impl Draft for TempFile {
 
     fn directory(&self) -> &File {
         &self.dir
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.is_flushed
     }
 
     fn rename(&self) -> io::Result<()> {

@@ -76,7 +76,7 @@ fn list(directory: &Path, names_max: usize) -> Option<HashSet<OsString>> {
     }
 }
 
-const MISSES_MIN: usize = 32;
+const MISSES_MIN: usize = 16;
 /// The names that a listing reads in about the time of one look-up.
 const NAMES_PER_MISS: usize = 256;
 const DIRECTORIES_MAX: usize = 4_096;

@@ -3,11 +3,13 @@
 use std::cell::OnceCell;
 use std::sync::PoisonError;
 
+use muster_proto::limits::BATCH_MAX;
 use muster_proto::sort::IndexSort as _;
 
 use super::{Ensemble, escape_pattern, name_arguments};
 use crate::describe::arguments::{CommandPattern, Row};
 use crate::describe::command_files::{Declarations, DeclaredOutputs, NamedFile, SentFiles};
+use crate::parallel_files;
 use crate::receive::notes::{RelatedFiles, SandboxNotice, Syntax, TaskFacts, relative_words};
 
 /// An input as a user would describe it.
@@ -124,6 +126,17 @@ impl Ensemble {
         RelatedFiles::find(&shared, &sample, &is_declared)
     }
 
+    /// Looks up the first tasks' arguments several at a time. The checks before a submit go through them
+    /// one by one, and then get their answers from the kernel's cache instead of a file server.
+    pub(super) fn look_up_arguments(&self) {
+        let arguments = Vec::from_iter(
+            self.surveyed_rows()
+                .flat_map(|row| row.values)
+                .take(PREFETCHED_ARGUMENTS_MAX),
+        );
+        parallel_files::map(&arguments, |argument| self.files.entries().find(argument));
+    }
+
     /// Returns the files that the words without placeholders name.
     pub(super) fn find_shared_files(&self, command: &CommandPattern) -> Vec<NamedFile> {
         let first = self.sources.row(0).unwrap_or_else(Row::empty);
@@ -177,7 +190,12 @@ impl Ensemble {
     }
 
     fn inputs_of_all(&self) -> SentFiles {
-        let own = self.surveyed_rows().flat_map(|row| self.own_plan(&row));
+        let mut rows = self.surveyed_rows();
+        let parts = std::iter::repeat_with(|| Vec::from_iter(rows.by_ref().take(BATCH_MAX)))
+            .take_while(|part| !part.is_empty());
+        let own = parts
+            .flat_map(|part| parallel_files::map_rows(&part, |row| self.own_plan(row)))
+            .flatten();
         own.chain(self.shared_plan())
             .flat_map(|it| [it.name, it.source])
             .collect()
@@ -259,3 +277,6 @@ impl TaskFacts for EnsembleTask<'_> {
 
 /// The rows beside whose files related ones are looked for: the first ones, and the last.
 const SAMPLED_ROWS: u64 = 8;
+
+/// More look-ups would take so long that the first answers expire in the cache.
+const PREFETCHED_ARGUMENTS_MAX: usize = 20_000;

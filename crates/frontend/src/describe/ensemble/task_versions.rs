@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
 
 use muster_executor::glob::ExcludedPaths;
+use muster_proto::limits::BATCH_MAX;
 use muster_proto::task::OutputLocation;
 
 use super::task_identities::short_digest;
@@ -77,11 +78,7 @@ impl TaskVersions {
         rows: &[u64],
         digests: &mut fingerprint::HashedFiles,
     ) -> Vec<FileSet> {
-        // Warnings name the first tasks that they apply to, so those are examined in order.
-        let (first, rest) = rows.split_at(rows.partition_point(|at| *at < ORDERED_ROWS));
-        let find = |at: &u64| self.find(ensemble, Some(*at));
-        let mut sets = Vec::from_iter(first.iter().map(find));
-        sets.extend(parallel_files::map(rest, find));
+        let mut sets = parallel_files::map_rows(rows, |at| self.find(ensemble, Some(*at)));
         if self.known.len() >= KNOWN_MAX {
             self.known.clear();
         }
@@ -170,10 +167,19 @@ impl TaskVersions {
     /// Returns the paths that all tasks or the first ones read. It opens none of them.
     pub(crate) fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
         let tasks = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
-        let sources = tasks
-            .chain([None])
-            .flat_map(|at| self.sources(ensemble, at));
-        sources.map(|(_, (path, _))| path).collect()
+        let paths_of = |at: &Option<u64>| {
+            Vec::from_iter(
+                self.sources(ensemble, *at)
+                    .into_values()
+                    .map(|(path, _)| path),
+            )
+        };
+        let tasks = Vec::from_iter(tasks.chain([None]));
+        tasks
+            .chunks(BATCH_MAX)
+            .flat_map(|tasks| parallel_files::map_rows(tasks, paths_of))
+            .flatten()
+            .collect()
     }
 
     /// Returns the inputs that are sent, and the single files that the command names in place.
@@ -383,7 +389,6 @@ fn is_of_kernel(path: &str) -> bool {
         && !path.starts_with("/dev/shm/")
 }
 
-const ORDERED_ROWS: u64 = 16;
 /// Fingerprints that are cached.
 const KNOWN_MAX: usize = 100_000;
 /// A longer word is a script or data, and no path.

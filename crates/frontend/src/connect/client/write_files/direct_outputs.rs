@@ -44,6 +44,7 @@ impl DownloadDir {
             file: opened,
             temp_name,
             is_renamed: false.into(),
+            is_flushed: false,
             name,
             contents: WrittenContents::Moved(file.digest()),
             origin: Some(source.to_owned()),

@@ -1,0 +1,13 @@
+//! Runs the stories of `tests/network/file_costs.py`: interrupted transfers and many small files.
+
+use crate::far_campuses::run_story;
+
+#[test]
+fn x3_user_transfers_continue_where_they_stopped() {
+    run_story("file_costs.py", "interrupted");
+}
+
+#[test]
+fn x11_small_files_need_few_inodes_and_little_space() {
+    run_story("file_costs.py", "small_files");
+}
