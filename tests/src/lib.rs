@@ -53,6 +53,7 @@ mod fairness;
 mod far_campuses;
 #[cfg(test)]
 mod fencing;
+#[cfg(test)]
 mod file_costs;
 #[cfg(test)]
 mod files;

@@ -3,6 +3,7 @@
 //! Both sides are the same executable, so frames are not versioned. A frame is a four-byte
 //! little-endian length followed by a postcard value.
 
+mod file_bytes;
 mod logged_run;
 
 use std::ffi::OsStr;
@@ -66,7 +67,7 @@ pub enum FromSupervisor {
     /// processes are killed.
     Refused(String),
     /// The small outputs of the run that is reported next, which the worker has to store.
-    SmallOutputs(Vec<(Digest, Vec<u8>)>),
+    SmallOutputs(#[serde(with = "file_bytes")] Vec<(Digest, Vec<u8>)>),
     /// A run has ended and all its processes are dead.
     Finished(Box<FinishedRun>),
     /// The slot keeps so many bytes of copies of inputs for later runs.

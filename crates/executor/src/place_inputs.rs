@@ -329,7 +329,17 @@ impl Sandbox {
         }
         placed.map_err(io::Error::from)?;
         if let (InputKind::File(attributes), true) = (input.kind, is_small) {
-            set_attributes(&name, attributes)?;
+            // A copy already has the usual permissions.
+            if attributes.mode == 0o644 {
+                rustix::fs::utimensat(
+                    CWD,
+                    &name,
+                    &times_of(attributes.modified_ns),
+                    AtFlags::SYMLINK_NOFOLLOW,
+                )?;
+            } else {
+                set_attributes(&name, attributes)?;
+            }
         }
         Ok(())
     }

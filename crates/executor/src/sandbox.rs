@@ -371,6 +371,9 @@ impl Sandbox {
 
     /// Removes what the task has left beside its sandbox.
     fn remove_foreign_entries(&mut self) -> io::Result<()> {
+        if self.clean_slot.holds(self.slot.as_fd(), c"") {
+            return Ok(());
+        }
         let has_copies = self.private_copies.is_some();
         let has_trees = !self.slot_trees.is_empty();
         let mut foreign = Vec::new();
@@ -383,7 +386,8 @@ impl Sandbox {
             }
             true
         })?;
-        if foreign.is_empty() {
+        // The directory of the trees becomes foreign when the last tree is dropped.
+        if foreign.is_empty() && !has_trees {
             self.clean_slot.set(self.slot.as_fd(), c"");
         }
         let mut foreign = foreign.iter();
@@ -391,11 +395,13 @@ impl Sandbox {
     }
 
     fn remove_contents(&mut self) -> io::Result<()> {
-        let mut has_entries = false;
-        remove_tree::read_entries(self.top.as_fd(), &mut self.buffer, |_, _| {
-            has_entries = true;
-            false
-        })?;
+        let mut has_entries = self.staged.count() > 0;
+        if !has_entries {
+            remove_tree::read_entries(self.top.as_fd(), &mut self.buffer, |_, _| {
+                has_entries = true;
+                false
+            })?;
+        }
         if has_entries {
             // Later tasks will probably leave files too, so a clean mark would cost more than it
             // saves.

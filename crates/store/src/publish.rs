@@ -130,7 +130,12 @@ pub fn flush(file: &File, durability: Durability) -> io::Result<()> {
         sync(file)?;
     }
     // Closing any descriptor of a file makes the file system report. `File` ignores the answer.
-    Ok(nix::unistd::close(file.as_fd().try_clone_to_owned()?)?)
+    close(file.try_clone()?)
+}
+
+/// Closes a file, and reports any deferred write error.
+pub(crate) fn close(file: File) -> io::Result<()> {
+    Ok(nix::unistd::close(file)?)
 }
 
 /// Syncs a file or a directory, unless its file system has no such operation.

@@ -1,6 +1,6 @@
 //! Places stored files in a sandbox.
 
-use crate::publish::{Durability, flush};
+use crate::publish::close;
 use crate::sparse::SparseWriter;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
@@ -245,8 +245,9 @@ impl ContentStore {
             .create_new(true)
             .mode(0o600)
             .open(target)?;
-        let copied = fill(&file).and_then(|()| Ok(flush(&file, Durability::Unsynced)?));
-        let copied = copied.and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));
+        let copied =
+            fill(&file).and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));
+        let copied = copied.and_then(|()| Ok(close(file)?));
         copied.inspect_err(|_| {
             self.note_full_disk();
             // The sandbox is removed anyway, but unverified bytes should go at once.

@@ -108,12 +108,19 @@ pub(super) fn segment_path(root: &Path, number: u64) -> PathBuf {
     root.join(format!("{PREFIX}{number}"))
 }
 
-/// Opens a segment for reading and truncating. Returns `None` if it has been removed.
-pub(super) fn open_segment(root: &Path, number: u64) -> io::Result<Option<File>> {
+/// What a process may do with a segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    ReadWrite,
+}
+
+/// Opens a segment. Returns `None` if it has been removed.
+pub(super) fn open_segment(root: &Path, number: u64, access: Access) -> io::Result<Option<File>> {
     let mut options = File::options();
     options
         .read(true)
-        .write(true)
+        .write(access == Access::ReadWrite)
         .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
     match options.open(segment_path(root, number)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

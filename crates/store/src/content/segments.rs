@@ -19,8 +19,8 @@ use muster_proto::Digest;
 
 use super::lock;
 use super::segment_format::{
-    EntryLocation, HEADER_BYTES, SEGMENT_BYTES, encode_entry, list_segments, open_segment, scan,
-    segment_path,
+    Access, EntryLocation, HEADER_BYTES, SEGMENT_BYTES, encode_entry, list_segments, open_segment,
+    scan, segment_path,
 };
 use super::writer::open_or_create;
 use crate::disk;
@@ -81,7 +81,7 @@ impl Segments {
     pub(super) fn load(root: &Path, durability: Durability) -> io::Result<Segments> {
         let (mut index, numbers) = (Index::default(), list_segments(root)?);
         for &number in &numbers {
-            let Some(file) = open_segment(root, number)? else {
+            let Some(file) = open_segment(root, number, Access::ReadWrite)? else {
                 continue;
             };
             let bytes = file.metadata()?.len();
@@ -285,7 +285,7 @@ impl Segments {
         {
             return Ok(Some(Arc::clone(file)));
         }
-        let file = open_segment(&self.root, number)?.map(Arc::new);
+        let file = open_segment(&self.root, number, Access::ReadWrite)?.map(Arc::new);
         match &file {
             Some(file) => self.keep_open(number, file),
             None => self.with_segment(number, |segment| segment.is_broken = true),

@@ -10,7 +10,7 @@ use std::path::Path;
 use muster_proto::Digest;
 use muster_proto::limits::SMALL_FILE_BYTES_MAX;
 
-use super::segment_format::{EntryLocation, digest_of, list_segments, open_segment, scan};
+use super::segment_format::{Access, EntryLocation, digest_of, list_segments, open_segment, scan};
 use super::{ContentError, ContentStore, SourceFile, lock};
 
 #[derive(Debug, Default)]
@@ -67,7 +67,7 @@ impl SlotFiles {
         };
         loop {
             let location = self.inputs[&digest];
-            if let Some(file) = open_segment(root, location.segment)?
+            if let Some(file) = open_segment(root, location.segment, Access::Read)?
                 && let Some(contents) = location.read(&file, digest)?
             {
                 return Ok(Some(contents));
@@ -80,7 +80,7 @@ impl SlotFiles {
                 return Ok(None);
             };
             searched = next;
-            if let Some(file) = open_segment(root, next)? {
+            if let Some(file) = open_segment(root, next, Access::Read)? {
                 for (digest, moved) in scan(&file, next)? {
                     self.inputs
                         .entry(digest)
