@@ -30,6 +30,15 @@ pub fn return_large_buffers() {
     set_parameter(libc::M_MMAP_THRESHOLD, 256 << 10);
 }
 
+/// Returns freed memory to the system. The arena of a thread that exits would otherwise keep it.
+pub fn release_freed() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if IS_TUNED.load(Relaxed) {
+        // SAFETY: the function takes no pointer, and the allocator has its own locks.
+        unsafe { libc::malloc_trim(0) };
+    }
+}
+
 /// Makes the allocator use the chunks of transfers again: a new page costs more than its contents' encryption.
 ///
 /// The process then holds some megabytes more, so only one with fast transfers does this.

@@ -106,7 +106,11 @@ impl<S: RecordedState> CompactingJournal<S> {
         let synced_first = self.synced_first.clone();
         let begun = self.journal.begin_compaction().and_then(|compaction| {
             let thread = thread::Builder::new().name("compaction".to_owned());
-            Ok(thread.spawn(move || compact::<S>(compaction, synced_first.as_deref()))?)
+            Ok(thread.spawn(move || {
+                let compacted = compact::<S>(compaction, synced_first.as_deref());
+                muster_transport::memory::release_freed();
+                compacted
+            })?)
         });
         match begun {
             Ok(thread) => self.running = Some(thread),
