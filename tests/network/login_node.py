@@ -202,6 +202,23 @@ class Stories:
             until("the foreman exits during the stall", lambda: "b foreman" not in processes(self.b).values())
             until("its worker connects to the master", lambda: "b/worker/third side=Child" in self.lab.must("cat .local/state/muster/services/muster-master-lab/log"))
 
+    def stalled_neighbour(self) -> None:
+        """A large worker's disk stalls. A small worker on the same host and site completes the other tasks."""
+        lab, disk = self.lab, self.shared / "large"
+        lab.must(f"mkdir {disk}; muster up lab --pool none")
+        self.mount(disk)
+        for name, cores in (("large", 6), ("small", 1)):
+            lab.start(f"muster worker 127.0.0.1:9124 --site lab --cores {cores} --state-dir {self.shared}/{name}/state")
+        task = f"echo {{}} >> {self.ledger}; until [ -e {self.shared}/go ]; do sleep 1; done; sleep 3; yes {{}} | head -c 2000000 > {{}}.out"
+        lab.must(f"muster submit --array 1-7 --output {{}}.out '{task}'")
+        until("the tasks run", lambda: len(self.starts()) == 7)
+        with self.stalled(disk):
+            (self.shared / "go").touch()
+            until("the status names the disk", lambda: "has not answered" in lab.must("muster status 2>&1"))
+            lab.must(f"muster submit --wait --array 8-10 --output {{}}.out '{task}'")
+        lab.must("muster wait all && for n in $(seq 10); do yes $n | head -c 2000000 | cmp - $n.out || exit; done")
+        assert len(self.starts()) == 10
+
     def stalled_replica(self) -> None:
         """The other replicas of the catalog go on while the leader's disk stalls."""
         self.mount(self.lab.home)
@@ -290,6 +307,8 @@ class Stories:
         waited = lab.run("muster wait 2")
         assert waited.returncode == 1 and "task 2 may be corrupt" in waited.stderr, waited
         assert lab.must("cat $(find . -name events.jsonl)").count("attempts_overlapped") == 1
+        lab.must("muster run --on lab --resume-failed --in-place --array 1-4 sh job {}")
+        assert sorted(self.starts()) == list("11122234") and lab.must("cat 2.out") == "begun\nended\n"
 
     def idle(self) -> None:
         """Prints how often each idle daemon wakes up. This is a benchmark."""

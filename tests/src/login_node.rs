@@ -31,3 +31,8 @@ fn burst_of_results_stays_within_per_user_limits() {
 fn w8_suspended_in_place_attempts_spoil_no_result_silently() {
     run_story("login_node.py", "suspended_node");
 }
+
+#[test]
+fn d5_stalled_worker_does_not_hold_up_its_neighbour() {
+    run_story("login_node.py", "stalled_neighbour");
+}

@@ -161,6 +161,7 @@ impl Foreman {
     /// Sends the site's offer to the parents that do not have it.
     pub(crate) fn send_offer(&mut self, out: &mut Vec<Effect>) {
         self.offers.set_reserve(self.reserve_offer());
+        self.offers.withhold_stalled(&self.leases.sched);
         self.offers.send(
             &mut self.links,
             &self.cache,

@@ -29,6 +29,8 @@ pub struct HostShare {
     dir: PathBuf,
     entry: PathBuf,
     owner: StoreOwner,
+    /// The device number of the store's file system.
+    device: PathBuf,
     /// Whether all stores here end with one command of the user.
     is_temporary: bool,
 }
@@ -119,6 +121,11 @@ impl HostShare {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
+        let device = PathBuf::from(target.metadata()?.dev().to_string());
+        fs::remove_file(server_note(&entry)).ok();
+        if store.file_system().is_remote() {
+            std::os::unix::fs::symlink(&device, server_note(&entry))?;
+        }
         std::os::unix::fs::symlink(target, &entry)?;
         // A full disk must not keep a daemon from starting.
         store.set_neighbours(dir).ok();
@@ -126,6 +133,7 @@ impl HostShare {
             is_temporary: dir.join(TEMPORARY_MARK).exists(),
             dir: dir.to_owned(),
             entry,
+            device,
             owner,
         })
     }
@@ -137,6 +145,11 @@ impl HostShare {
     pub fn create_temporary(dir: &Path) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         File::create(dir.join(TEMPORARY_MARK)).map(drop)
+    }
+
+    /// Returns whether a store is on another file server, whose stall must not hold up this process.
+    fn is_on_other_server(&self, entry: &Path) -> bool {
+        fs::read_link(server_note(entry)).is_ok_and(|device| device != self.device)
     }
 
     fn link_policy(&self, other: StoreOwner) -> LinkPolicy {
@@ -208,7 +221,8 @@ impl HostShare {
         StoreOwner::ALL.into_iter().any(|other| {
             let entry = self.dir.join(format!("{}{name}", other.entry_prefix()));
             let policy = self.link_policy(other);
-            store.copy_from(&entry, wanted, policy, &|| ()).is_ok()
+            !self.is_on_other_server(&entry)
+                && store.copy_from(&entry, wanted, policy, &|| ()).is_ok()
         })
     }
 
@@ -232,7 +246,7 @@ impl HostShare {
             let other = StoreOwner::from_entry(&name.unwrap_or_default().to_string_lossy());
             let is_asked = |other: &StoreOwner| {
                 let is_kind = !scope.only_workers || *other == StoreOwner::Worker;
-                is_kind && name != self.entry.file_name()
+                is_kind && name != self.entry.file_name() && !self.is_on_other_server(&path)
             };
             let Some(other) = other.filter(is_asked) else {
                 continue;
@@ -252,6 +266,14 @@ impl HostShare {
     }
 }
 
+/// Returns the path of the symbolic link that holds the device number of a store on a file server.
+fn server_note(entry: &Path) -> PathBuf {
+    entry.with_file_name(format!(
+        "server-{}",
+        entry.file_name().unwrap_or_default().display()
+    ))
+}
+
 /// Fails unless `dir` is a directory that only this user can access.
 fn check_private(dir: &Path) -> io::Result<()> {
     let found = fs::symlink_metadata(dir)?;
@@ -269,6 +291,7 @@ impl Drop for HostShare {
     fn drop(&mut self) {
         // If that fails, the next search removes the entry.
         let _ = fs::remove_file(&self.entry);
+        let _ = fs::remove_file(server_note(&self.entry));
         // Fails while other entries are in it.
         let _ = fs::remove_dir(&self.dir);
     }

@@ -1,6 +1,6 @@
 //! The offers of the connected children, and their sum, which the foreman offers to its parents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::counted::CountedWorker;
 use muster_proto::features::{FeaturedWorker, within_offer};
@@ -28,6 +28,8 @@ pub(crate) struct ChildOffers {
     /// Whether that offer has said that the disk is full.
     is_disk_full: bool,
     reserve: Option<ReserveOffer>,
+    /// The connected children whose disks have stalled.
+    stalled_children: BTreeSet<ChildId>,
     /// Whether the foreman's own disk has stalled.
     is_stalled: bool,
 }
@@ -42,6 +44,8 @@ struct ChildOffer {
     is_connected: bool,
     is_quarantined: bool,
     is_stalled: bool,
+    /// Whether the child has stalled and holds no lease.
+    is_withheld: bool,
 }
 
 impl ChildOffers {
@@ -52,6 +56,7 @@ impl ChildOffers {
             (offer.capabilities, offer.featured) = (offered.capabilities, offered.featured);
             offer.counted = offered.counted;
             offer.is_stalled = offered.is_stalled;
+            offer.is_withheld &= offered.is_stalled;
         });
     }
 
@@ -76,6 +81,25 @@ impl ChildOffers {
         self.is_stalled
     }
 
+    /// Withholds the slots of stalled children, unless they hold leases. Parents count those leases against
+    /// the offer, and would otherwise send nothing for the healthy children.
+    pub fn withhold_stalled(&mut self, sched: &Scheduler) {
+        for child in self.stalled_children.clone() {
+            let is_withheld = sched.lease_count(child) == 0;
+            if self.children[&child].is_withheld != is_withheld {
+                self.change(child, |offer| offer.is_withheld = is_withheld);
+            }
+        }
+    }
+
+    fn have_all_children_stalled(&self) -> bool {
+        !self.stalled_children.is_empty()
+            && self
+                .children
+                .values()
+                .all(|child| child.is_stalled || !child.is_connected)
+    }
+
     /// Returns the whole offer of each child.
     pub fn full_offers(&self) -> Vec<(ChildId, LinkId, Offer)> {
         let offers = self.full.iter();
@@ -94,7 +118,7 @@ impl ChildOffers {
     /// The different workers with features that connected children have.
     fn featured(&self) -> Vec<FeaturedWorker> {
         let connected = self.children.values().filter(|child| child.is_connected);
-        let workers: std::collections::BTreeSet<&FeaturedWorker> =
+        let workers: BTreeSet<&FeaturedWorker> =
             connected.flat_map(|child| &child.featured).collect();
         within_offer(workers).cloned().collect()
     }
@@ -105,7 +129,7 @@ impl ChildOffers {
         let offering = self
             .children
             .values()
-            .filter(|child| child.is_connected && !child.is_quarantined && !child.is_stalled);
+            .filter(|child| child.is_connected && !child.is_quarantined && !child.is_withheld);
         for (worker, more) in offering.flat_map(|child| &child.counted) {
             let count = sum.entry(worker).or_default();
             *count = count.saturating_add(*more).min(WORKERS_PER_SHAPE_MAX);
@@ -171,6 +195,11 @@ impl ChildOffers {
         update_sum(&mut self.sum, offer, |sum, workers| sum - workers);
         change(offer);
         update_sum(&mut self.sum, offer, |sum, workers| sum + workers);
+        if offer.is_connected && offer.is_stalled {
+            self.stalled_children.insert(child);
+        } else {
+            self.stalled_children.remove(&child);
+        }
         self.has_changed = true;
     }
 
@@ -228,7 +257,7 @@ impl ChildOffers {
         }
         let offer = Offer {
             host: foreman_name.to_owned(),
-            shapes: if policy.is_open() {
+            shapes: if policy.is_open() && !self.have_all_children_stalled() {
                 self.to_offer()
             } else {
                 Vec::new()
@@ -236,7 +265,11 @@ impl ChildOffers {
             processor_level: self.processor_level(),
             capabilities: self.capabilities(),
             featured: self.featured(),
-            counted: self.counted(),
+            counted: if self.have_all_children_stalled() {
+                Vec::new()
+            } else {
+                self.counted()
+            },
             sites: links.sites_below(),
             protection: links.children.protection(),
             is_disk_full,
@@ -248,13 +281,13 @@ impl ChildOffers {
     }
 }
 
-/// Adds the offer of a connected child to the sum, or subtracts it. A stalled or quarantined child adds nothing.
+/// Adds the offer of a connected child to the sum, or subtracts it. A withheld or quarantined child adds nothing.
 fn update_sum(
     sum: &mut BTreeMap<Resources, u64>,
     offer: &ChildOffer,
     change: impl Fn(u64, u64) -> u64,
 ) {
-    if !offer.is_connected || offer.is_quarantined || offer.is_stalled {
+    if !offer.is_connected || offer.is_quarantined || offer.is_withheld {
         return;
     }
     for (shape, workers) in &offer.shapes {
