@@ -16,17 +16,8 @@ pub async fn report_overlaps(
     is_selected: impl Fn(TaskId) -> bool,
     tell: fn(&str),
 ) -> ExitCode {
-    // A command that has all its results does not wait for a master that has just gone away.
-    let overview = timeout(Duration::from_secs(5), client.overview()).await;
-    let Ok(Ok(Some(overview))) = overview else {
-        return exit;
-    };
-    let mut selected = Vec::new();
-    for note in overview.status.notes.iter().filter_map(Sentence::typed) {
-        if let NoteKind::AttemptsOverlapped { tasks } = &note.kind {
-            selected.extend(tasks.iter().filter(|task| is_selected(**task)));
-        }
-    }
+    let mut selected = find_overlapped(client).await;
+    selected.retain(|task| is_selected(*task));
     if selected.is_empty() {
         return exit;
     }
@@ -42,4 +33,19 @@ pub async fn report_overlaps(
     } else {
         exit
     }
+}
+
+/// Returns the finished tasks whose attempts overlapped.
+pub(crate) async fn find_overlapped(client: &Client) -> Vec<TaskId> {
+    // A command that has all its results does not wait for a master that has just gone away.
+    let Ok(Ok(Some(overview))) = timeout(Duration::from_secs(5), client.overview()).await else {
+        return Vec::new();
+    };
+    let mut overlapped = Vec::new();
+    for note in overview.status.notes.iter().filter_map(Sentence::typed) {
+        if let NoteKind::AttemptsOverlapped { tasks } = &note.kind {
+            overlapped.extend(tasks);
+        }
+    }
+    overlapped
 }

@@ -22,6 +22,7 @@ use super::stored_outputs::{CheckedOutputs, check_outputs};
 use super::unnamed_files::KeptParts;
 use super::{KeptTasks, RunPlan, UnnamedChanges};
 use crate::describe::ensemble::TaskIdentities;
+use crate::receive::overlaps::find_overlapped;
 use crate::records::earlier_runs::{EarlierRun, EarlierRuns, Submitted, TaskHistory};
 use crate::records::submitted_tasks::{RunPart, RunPlace, SubmittedTasks};
 use crate::records::{dirs, killed_submits, legacy};
@@ -55,6 +56,8 @@ pub struct Resume {
     /// The pending tasks of a killed run of an earlier release: the unchanged ones, and the others.
     unrecorded: (BTreeMap<u64, TaskId>, TaskSet),
     stored: CheckedOutputs,
+    /// Successful in-place tasks whose files may be corrupt. They count as failed.
+    overlapped: Vec<TaskId>,
 }
 
 impl Resume {
@@ -111,6 +114,7 @@ impl Resume {
             pending: HashMap::new(),
             unrecorded: Default::default(),
             stored: CheckedOutputs::default(),
+            overlapped: Vec::new(),
         })
     }
 
@@ -143,6 +147,9 @@ impl Resume {
     pub async fn ask(&mut self, client: &Client, plan: &RunPlan) -> Result<(), CommandError> {
         let index = killed_submits::complete_index(client).await?;
         self.at_master = self.find_in(client, &index);
+        if plan.start.is_in_place && !self.wanted.is_empty() {
+            self.overlapped = find_overlapped(client).await;
+        }
         let run_of = |task| Some(index.place_in_run(client, task)?.0.run);
         for (identity, history) in &self.earlier.tasks {
             if let Some((end, submitted)) = &history.end
@@ -657,6 +664,11 @@ impl Decision<'_> {
         let state = match (has_succeeded, success) {
             (None, _) => EarlierTask::Absent,
             (Some(false), _) => EarlierTask::Failed,
+            (Some(true), Some((end, _)))
+                if self.ended_task(at).is_some() && resume.overlapped.contains(&end.task) =>
+            {
+                EarlierTask::Failed
+            }
             (Some(true), Some((end, _))) if resume.stored.lost.contains(&end.identity) => {
                 EarlierTask::LostOutput
             }
