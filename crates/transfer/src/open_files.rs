@@ -131,8 +131,12 @@ impl OutgoingFile {
         threads: &Arc<StoreThreads>,
         digest: Digest,
     ) -> Result<OutgoingFile, ContentError> {
+        let corrupt_before = store.corrupt_found();
         if let Some(contents) = store.read_small(digest)? {
             return Ok(OutgoingFile::Small(contents));
+        }
+        if store.corrupt_found() > corrupt_before {
+            tracing::warn!(%digest, "removed a corrupt file from the content store");
         }
         let mut file = match store.open_object(digest) {
             Err(ContentError::Absent { .. }) => return Ok(OutgoingFile::Absent(digest)),

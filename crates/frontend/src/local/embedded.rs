@@ -81,7 +81,10 @@ pub enum EmbeddedError {
         source: io::Error,
     },
     /// A child process cannot be started.
-    #[error("the embedded federation cannot start: cannot start {name}: {source}")]
+    #[error(
+        "the embedded federation cannot start: cannot start {name}: {}",
+        muster_transport::runtime::limits::describe(source)
+    )]
     Spawn {
         /// The child's name.
         name: String,
