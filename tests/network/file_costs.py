@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -78,6 +79,23 @@ class Stories:
                 say(f"{fault} {name}: {self.passed_bytes() / FILE_BYTES:.2f} times the file in {time.monotonic() - began:.1f} s")
                 # Packet headers and acknowledgements count too.
                 assert FILE_BYTES < self.passed_bytes() < 1.15 * FILE_BYTES
+
+    def repeated_wait(self) -> None:
+        """A second `wait` continues the download of an interrupted command, unless that part is damaged."""
+        self.start_daemons()
+        for sent, is_damaged in ((signal.SIGINT, False), (signal.SIGKILL, False), (signal.SIGKILL, True)):
+            self.carol.must(f"rm -f data; muster submit {MASTER} --output data 'head -c {FILE_BYTES} /dev/urandom > data; sha256sum data'")
+            self.filter_packets(f"quota over {FILE_BYTES * 2 // 3} bytes drop")
+            with subprocess.Popen(self.carol.command(f"exec muster wait {MASTER} last"), stdin=subprocess.DEVNULL) as command:
+                try:
+                    until("half has arrived", lambda: self.carol.run(f"find . -name '.muster-*.part' -size +{FILE_BYTES // 2}c").stdout != "")
+                finally:
+                    command.send_signal(sent)
+            if is_damaged:
+                self.carol.must("echo damaged | dd conv=notrunc of=$(echo .muster-*.part)")
+            self.filter_packets("continue")
+            self.carol.must(f"muster wait {MASTER} last | sha256sum --quiet -c")
+            assert (self.passed_bytes() > 0.6 * FILE_BYTES) == is_damaged and not list(self.carol.home.glob(".muster-*"))
 
     def small_files(self) -> None:
         """Small files need no inodes, survive a crash, and pass through a disk that is smaller than their sum."""

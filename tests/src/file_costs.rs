@@ -11,3 +11,8 @@ fn x3_user_transfers_continue_where_they_stopped() {
 fn x11_small_files_need_few_inodes_and_little_space() {
     run_story("file_costs.py", "small_files");
 }
+
+#[test]
+fn x3_repeated_wait_continues_a_download() {
+    run_story("file_costs.py", "repeated_wait");
+}

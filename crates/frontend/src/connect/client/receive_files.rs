@@ -40,7 +40,7 @@ pub(super) struct Download<'a> {
     path: PathBuf,
     /// Files that are not written yet, in order.
     remaining: &'a [ResultFile],
-    /// The beginning of the next file, if its transfer was interrupted (X3).
+    /// The next file with the bytes that have arrived, between the tries of its transfer (X3).
     interrupted: Option<TempFile>,
 }
 
@@ -76,7 +76,7 @@ impl<'a> Download<'a> {
     pub(super) fn skip(&mut self) -> Option<&'a ResultFile> {
         let (first, rest) = self.remaining.split_first()?;
         self.remaining = rest;
-        self.interrupted = None;
+        self.discard_interrupted();
         Some(first)
     }
 
@@ -129,15 +129,6 @@ impl<'a> Download<'a> {
         link: &Link,
         local_store: Option<LocalStore>,
     ) -> Result<(), TransferFailure> {
-        if self.interrupted.is_some() && link.has_current_bulk_protocol() {
-            let next = &self.remaining[..1];
-            let ranges =
-                RangeReader::new(link, next[0].target.file).starting_at(self.resume_offset());
-            return self
-                .receive_batch(&mut Answer::Ranges(Box::new(ranges)), next)
-                .await;
-        }
-        self.interrupted = None;
         let stored = self
             .remaining
             .iter()
@@ -150,12 +141,16 @@ impl<'a> Download<'a> {
             .count();
         if let Some(local_store) = local_store
             && large > 0
+            && self.interrupted.is_none()
         {
             let copied = local_store.get(&self.root, &first[..large]).await;
             self.remaining = &self.remaining[copied..];
             if copied > 0 {
                 return Ok(());
             }
+        }
+        if self.resume(link).await? {
+            return Ok(());
         }
         let mut bytes = 0;
         let mut count = 0;
@@ -192,6 +187,47 @@ impl<'a> Download<'a> {
         Ok(())
     }
 
+    /// Completes the next file if its beginning has arrived before. Returns false if it has not.
+    async fn resume(&mut self, link: &Link) -> Result<bool, TransferFailure> {
+        let (root, next) = (Arc::clone(&self.root), &self.remaining[..1]);
+        if !link.has_current_bulk_protocol() {
+            self.discard_interrupted();
+        } else if self.interrupted.is_none() && next[0].bytes() > PACK_BYTES {
+            let (file, path) = (
+                next[0].clone(),
+                self.path.join(path_of(&next[0].target.name)),
+            );
+            self.interrupted = Some(
+                blocking(move || root.resume_file(&file))
+                    .await
+                    .map_err(file_error(&path))?,
+            );
+        }
+        if self.resume_offset() == 0 {
+            return Ok(false);
+        }
+        let ranges = RangeReader::new(link, next[0].target.file).starting_at(self.resume_offset());
+        match self
+            .receive_batch(&mut Answer::Ranges(Box::new(ranges)), next)
+            .await
+        {
+            // A power cut may have damaged the beginning, so the whole file is downloaded.
+            Err(TransferFailure::Permanent(ClientError::Transfer(TransferError::Refused(
+                RefusalReason::WrongContents,
+            )))) => {
+                self.discard_interrupted();
+                Ok(false)
+            }
+            received => received.map(|()| true),
+        }
+    }
+
+    fn discard_interrupted(&mut self) {
+        if let Some(mut file) = self.interrupted.take() {
+            file.is_kept = false;
+        }
+    }
+
     /// Downloads a large file on a transfer thread. Returns `None` if there is no TCP stream.
     async fn receive_over_tcp(
         &mut self,
@@ -201,13 +237,17 @@ impl<'a> Download<'a> {
         let (link, batch) = (link.clone(), [file.clone()]);
         let (root, path) = (Arc::clone(&self.root), self.path.clone());
         let request = BulkRequest::Get(vec![file.digest()]);
+        let interrupted = self.interrupted.take();
         let (received, interrupted) = on_transfer_thread(Box::pin(async move {
-            let mut answer = Answer::Stream(Streams::request_over_tcp(&link, &request).await?);
+            let Some(streams) = Streams::request_over_tcp(&link, &request).await else {
+                return (None, interrupted);
+            };
+            let mut answer = Answer::Stream(streams);
             let mut download = Download {
                 root,
                 path,
                 remaining: &batch,
-                interrupted: None,
+                interrupted,
             };
             let received = download.receive_batch(&mut answer, &batch).await;
             if let (Err(TransferFailure::Connection(error)), Answer::Stream(streams)) =
@@ -215,11 +255,11 @@ impl<'a> Download<'a> {
             {
                 streams.fall_back_after(*error);
             }
-            Some((received, download.interrupted))
+            (Some(received), download.interrupted)
         }))
-        .await?;
+        .await;
         self.interrupted = interrupted;
-        Some(received)
+        received
     }
 
     /// Receives the next files up to the first that fails, and publishes them together.
@@ -289,6 +329,7 @@ impl<'a> Download<'a> {
                 }
             }
         }
+        file.is_kept = false;
         let is_intact = file.matches(target.digest());
         verified(ArrivedFile::Written(Box::new(file)), is_intact)
     }
@@ -360,6 +401,6 @@ impl Answer {
 }
 
 fn write(mut file: TempFile, bytes: &[u8]) -> io::Result<TempFile> {
-    file.write(bytes)?;
+    file.write(bytes).inspect_err(|_| file.is_kept = false)?;
     Ok(file)
 }

@@ -2,6 +2,7 @@
 
 mod direct_outputs;
 mod replaced_access;
+mod resumable;
 
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
@@ -59,6 +60,8 @@ pub(crate) struct TempFile {
     temp_name: String,
     is_renamed: AtomicBool,
     is_flushed: bool,
+    /// Whether the file stays when this value is dropped, so that a later download continues it.
+    pub(super) is_kept: bool,
     /// The last component of the file's name.
     name: OsString,
     contents: WrittenContents,
@@ -144,6 +147,7 @@ impl DownloadDir {
             temp_name,
             is_renamed: AtomicBool::new(false),
             is_flushed: false,
+            is_kept: false,
             name: last,
             contents: WrittenContents::Hashed(Box::default()),
             origin: None,
@@ -419,7 +423,7 @@ pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        if *self.is_renamed.get_mut() {
+        if *self.is_renamed.get_mut() || self.is_kept && self.bytes > 0 {
             return;
         }
         // If the directory refuses, a file with a temporary name stays.

@@ -45,6 +45,7 @@ impl DownloadDir {
             temp_name,
             is_renamed: false.into(),
             is_flushed: false,
+            is_kept: false,
             name,
             contents: WrittenContents::Moved(file.digest()),
             origin: Some(source.to_owned()),
