@@ -36,3 +36,8 @@ fn w8_suspended_in_place_attempts_spoil_no_result_silently() {
 fn d5_stalled_worker_does_not_hold_up_its_neighbour() {
     run_story("login_node.py", "stalled_neighbour");
 }
+
+#[test]
+fn service_starts_while_a_slow_command_checks_on_it() {
+    run_story("login_node.py", "slow_lock");
+}

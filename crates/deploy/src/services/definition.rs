@@ -270,8 +270,7 @@ impl ServiceDefinition {
         let lock = loop {
             match DirLock::acquire(&self.place) {
                 Ok(lock) => break lock,
-                // `service list` holds the lock for a moment.
-                Err(LockError::Held { .. }) if attempts < LOCK_ATTEMPTS => {
+                Err(LockError::Held { by }) if attempts < self.lock_attempts(by.as_ref()) => {
                     attempts += 1;
                     thread::park_timeout(LOCK_INTERVAL);
                 }
@@ -303,6 +302,22 @@ impl ServiceDefinition {
         }
         self.settings.iter().for_each(ProcessSettings::apply);
         DaemonError::System(self.command().stdin(input).exec()).into()
+    }
+
+    /// Returns how often to try the lock. A command that checks on the service holds the lock while it
+    /// writes the lock file, which can take seconds on a busy disk.
+    fn lock_attempts(&self, holder: Option<&LockHolder>) -> u32 {
+        let ending = format!("\0{}\0", self.words.join("\0"));
+        let is_service = |holder: &LockHolder| {
+            holder.host.is_some()
+                || fs::read(format!("/proc/{}/cmdline", holder.pid))
+                    .is_ok_and(|line| line.ends_with(ending.as_bytes()))
+        };
+        if holder.is_some_and(is_service) {
+            LOCK_ATTEMPTS
+        } else {
+            20 * LOCK_ATTEMPTS
+        }
     }
 
     fn command(&self) -> Command {
