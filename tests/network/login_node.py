@@ -219,6 +219,13 @@ class Stories:
         lab.must("muster wait all && for n in $(seq 10); do yes $n | head -c 2000000 | cmp - $n.out || exit; done")
         assert len(self.starts()) == 10
 
+    def slow_lock(self) -> None:
+        """A service starts although a slow command holds its lock, to see whether it runs."""
+        self.lab.must("muster up lab --pool none")
+        kill_processes(self.lab, "muster master")
+        self.lab.must("flock --close .local/state/muster/services/muster-master-lab/lock sh -c 'setsid --fork muster service start muster-master-lab > started.log 2>&1; sleep 3'")
+        until("the master runs", lambda: "lab master" in processes(self.lab).values())
+
     def stalled_replica(self) -> None:
         """The other replicas of the catalog go on while the leader's disk stalls."""
         self.mount(self.lab.home)
@@ -307,6 +314,8 @@ class Stories:
         waited = lab.run("muster wait 2")
         assert waited.returncode == 1 and "task 2 may be corrupt" in waited.stderr, waited
         assert lab.must("cat $(find . -name events.jsonl)").count("attempts_overlapped") == 1
+        for retry in ("retry", "retry --run last"):
+            assert "`muster retry 2`" in lab.must(f"muster {retry} 2>&1")
         lab.must("muster run --on lab --resume-failed --in-place --array 1-4 sh job {}")
         assert sorted(self.starts()) == list("11122234") and lab.must("cat 2.out") == "begun\nended\n"
 

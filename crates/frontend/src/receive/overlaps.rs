@@ -21,8 +21,9 @@ pub async fn report_overlaps(
     if selected.is_empty() {
         return exit;
     }
+    let numbers = Vec::from_iter(selected.iter().map(|task| task.0.to_string())).join(",");
     tell(&format!(
-        "warning: {}",
+        "warning: {} with `muster retry {numbers}`, unless you already have. Also repeat the tasks that have read these files",
         Note {
             origin: None,
             kind: NoteKind::AttemptsOverlapped { tasks: selected }

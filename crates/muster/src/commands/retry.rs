@@ -10,6 +10,7 @@ use std::fs::File;
 
 use clap::Args;
 use muster_frontend::describe::task_options::values::{parse_memory, parse_time};
+use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::legacy;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
@@ -33,7 +34,7 @@ use crate::args::{
     format_ranges,
 };
 use crate::error::SystemError;
-use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, shell_quote};
+use crate::output::{PrintStyle, RunPrinter, StreamFormat, print, print_note, shell_quote};
 use crate::receive::{People, WaitSelection, Waiter};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
@@ -112,9 +113,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     master: &MasterAddressArgs,
     text: &str,
 ) -> Result<ExitCode, CommandError> {
-    // A submit that read its arguments from a pipe must not read this command's standard input.
-    let nothing = File::open("/dev/null").map_err(SystemError)?;
-    rustix::stdio::dup2_stdin(nothing).map_err(|error| SystemError(error.into()))?;
+    discard_stdin()?;
     let name = master.name()?;
     let filter = TaskFilter::parse(text, master)?;
     let runtime = runtime()?;
@@ -147,6 +146,8 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     submits.extend(RememberedSubmit::of_runs(&client, &mut records, &selected)?);
     if args.run.is_none() {
         print_commands(&submits, &selected);
+        let is_left = |task| !selected.contains(task);
+        runtime.block_on(report_overlaps(&client, placed, is_left, print_note));
     }
     let command = RecordedCommands::new::<Run>(master, &name);
     let retry = Retry {
@@ -177,6 +178,12 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     } else {
         ExitCode::Failed
     })
+}
+
+/// Keeps a submit that read its arguments from a pipe from reading this command's standard input.
+fn discard_stdin() -> Result<(), SystemError> {
+    let nothing = File::open("/dev/null").map_err(SystemError)?;
+    rustix::stdio::dup2_stdin(nothing).map_err(|error| SystemError(error.into()))
 }
 
 /// Places the results of selected tasks that have succeeded, and whose outputs an earlier command

@@ -8,6 +8,7 @@ use std::env;
 
 use clap::Args;
 use muster_frontend::describe::ensemble::TaskDependency;
+use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::records::dirs;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::submitted_tasks::SubmittedTasks;
@@ -22,6 +23,7 @@ use muster_proto::wire::KnownState;
 use super::recorded_commands::parse_arguments;
 use super::{RetryArgs, RunCommand, SubmitCommand, print_command, retry_tasks};
 use crate::args::{MasterAddressArgs, Replay, RunName, SubmitArgs};
+use crate::output::print_note;
 use crate::receive::{People, WaitSelection, Waiter};
 
 /// Finishes the run `name`, in its directory.
@@ -37,6 +39,10 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         &run.start.directory,
         &run.start.words,
     );
+    if run.start.is_in_place && !run.start.master.is_empty() {
+        // A complete run needs no master, and any other run reports the error below.
+        warn_of_overlaps(args, &run).ok();
+    }
     if run.is_complete() {
         eprintln!(" no tasks to retry");
         return Ok(ExitCode::Success);
@@ -146,5 +152,22 @@ fn prepare_replay(
         changes: args.changes(),
         dependencies,
         replaced,
+    })
+}
+
+/// Names the run's successful tasks whose files may be corrupt, which only the master knows.
+fn warn_of_overlaps(args: &RetryArgs, run: &UnfinishedRun) -> Result<(), CommandError> {
+    let (mut master, name) = (args.master.clone(), Some(run.start.master.clone()));
+    (master.master, master.project) = if run.start.master.contains(':') {
+        (name, None)
+    } else {
+        (None, name)
+    };
+    master.with_client(async |client| {
+        let index = SubmittedTasks::read(client.numbering().await?.master)?;
+        let latest = index.last_tasks(client, &BTreeSet::from([run.number]));
+        let is_latest = |task| latest.values().any(|(other, _)| *other == task);
+        report_overlaps(client, ExitCode::Success, is_latest, print_note).await;
+        Ok(())
     })
 }
