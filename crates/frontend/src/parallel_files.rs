@@ -8,20 +8,27 @@ use muster_transport::clock::Clock;
 
 /// Applies `work` to all items, and returns the results in order.
 ///
-/// Threads only start once the items have proved slow. On a local disk they would cost more than
-/// they save.
+/// Threads only start after an item has waited for a disk. If the work is slow because the CPUs are
+/// busy, threads would make it slower.
 pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let (clock, mut results) = (Clock::start(), Vec::with_capacity(items.len()));
-    for (done, item) in items.iter().enumerate() {
-        if clock.now().0 > SLOW_ITEM.0 * (done as u64 + 2) {
+    if items.len() <= 2 {
+        return items.iter().map(work).collect();
+    }
+    let (mut results, mut waits) = (Vec::with_capacity(items.len()), count_waits());
+    while let Some(item) = items.get(results.len()) {
+        let clock = Clock::start();
+        results.push(work(item));
+        if clock.now().0 > SLOW_ITEM.0 && count_waits() > waits {
             extend_budget();
             // Each chunk asks for threads again, because other work may hold them for a moment.
-            for chunk in items[done..].chunks(4 * THREADS) {
+            for chunk in items[results.len()..]
+                .chunks(4 * THREADS)
+                .take(CHUNKS_PER_WAIT)
+            {
                 results.extend(in_parallel(chunk, THREADS, &work));
             }
-            break;
+            waits = count_waits();
         }
-        results.push(work(item));
     }
     results
 }
@@ -43,6 +50,19 @@ pub(crate) fn consume<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + S
         .collect()
 }
 
+/// Returns how often this thread has waited for something other than a CPU.
+fn count_waits() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/thread-self/status").ok()?;
+    status
+        .lines()
+        .find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?
+        .trim()
+        .parse()
+        .ok()
+}
+
+/// The chunks that use threads before a single item shows whether the disk is still slow.
+const CHUNKS_PER_WAIT: usize = 4;
 /// About one round trip to a nearby file server.
 const SLOW_ITEM: Span = Span(300);
 /// This leaves helper threads for an upload during a download, and the reverse.
