@@ -143,6 +143,9 @@ impl Relay {
             if self.sent_bytes == total {
                 return reply;
             }
+            // Otherwise a cut could also lose the bytes of this reply that are still in flight.
+            reply.finish().ok();
+            reply.stopped().await.ok();
         }
     }
 }
