@@ -113,10 +113,10 @@ class Stories:
         for host, role in ((self.carol, "submitter --name carol"), (self.node, "observer --name dana"), (self.node, "worker --site lab")):
             host.must(f"echo {self.lab.must(f'muster key invite --role {role}').strip()} | muster join")
 
-    def start_worker(self, host: Host, name: str, cores: int = 2) -> None:
+    def start_worker(self, host: Host, name: str, cores: int = 2, options: str = "") -> None:
         """Starts a worker of the host's site, whose state is outside the home directory."""
         site = {"b": "b", "closed": "d"}.get(host.name, "lab")
-        host.start(f"muster worker --site {site} --name {name} --cores {cores} --share none --state-dir {self.shared}/{name}/state")
+        host.start(f"muster worker --site {site} --name {name} --cores {cores} {options} --share none --state-dir {self.shared}/{name}/state")
         until(f"{name} connects", lambda: name in self.carol.must("muster workers --on lab"))
 
     def starts(self) -> list[str]:
@@ -175,8 +175,10 @@ class Stories:
         for disk in disks:
             self.mount(disk)
         self.federate()
-        for host, name in ((self.node, "first"), (self.node, "second"), (self.b, "third")):
-            self.start_worker(host, name)
+        self.start_worker(self.node, "first")
+        # To hide its neighbour's keys from carol's tasks, this worker would need the stalled scratch disk.
+        self.start_worker(self.node, "second", options="--hide-keys never")
+        self.start_worker(self.b, "third")
         task = f"echo {{}} >> {self.ledger}; until [ -e {self.shared}/go ]; do sleep 1; done; yes {{}} | head -c $(({{}} % 2 * 2000000 + 9)) > {{}}.out"
         self.carol.start(f"""sh -c 'muster run --on lab --array 1-24 --output {{}}.out "$0"; echo $? > exit' '{task}'""")
         until("the tasks run", lambda: len(self.starts()) == 6)
