@@ -130,6 +130,7 @@ pub struct Worker {
     outbox: Outbox,
     is_draining: bool,
     is_stalled: bool,
+    returned_in_stall: BTreeSet<TaskKey>,
     direct: replaced_project::DirectMasters,
     /// How it protects keys, if it serves a site.
     protection: ProtectionCounts,
@@ -178,6 +179,7 @@ impl Worker {
             outbox: Outbox::default(),
             is_draining: false,
             is_stalled: false,
+            returned_in_stall: BTreeSet::new(),
             direct: replaced_project::DirectMasters::default(),
             protection: Vec::new(),
             search_paths: 0,

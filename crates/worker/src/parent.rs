@@ -90,6 +90,7 @@ impl Worker {
                 None => self.report(attempt, AttemptEnd::Lost(Loss::Forgotten)),
             }
         }
+        self.return_if_stalled(out);
         self.yield_replaced(master, out);
     }
 

@@ -20,21 +20,28 @@ impl Worker {
             && was_stalled != self.is_stalled
         {
             self.send_offer(link, out);
-            if self.is_stalled {
-                self.return_unstarted(out);
-            }
+            self.returned_in_stall.clear();
+            self.return_if_stalled(out);
         }
     }
 
-    /// Returns the attempts that have not started, so that they need not wait for this disk.
-    fn return_unstarted(&mut self, out: &mut Vec<Effect>) {
+    /// Returns the attempts that have not started, so that they need not wait for a stalled disk.
+    /// This includes assignments that were on their way when the stall was reported.
+    ///
+    /// A task is returned once, because a parent of an earlier release would send it again and again.
+    pub(crate) fn return_if_stalled(&mut self, out: &mut Vec<Effect>) {
+        if !self.is_stalled {
+            return;
+        }
         let unstarted = self
             .attempts
             .iter()
             .filter(|(_, attempt)| !matches!(attempt.stage, AttemptStage::Running { .. }));
         for attempt in Vec::from_iter(unstarted.map(|(key, attempt)| attempt.id(*key))) {
-            self.drop_attempt(attempt.key, out);
-            self.report(attempt, AttemptEnd::Lost(Loss::Returned));
+            if self.returned_in_stall.insert(attempt.key) {
+                self.drop_attempt(attempt.key, out);
+                self.report(attempt, AttemptEnd::Lost(Loss::Returned));
+            }
         }
     }
 }

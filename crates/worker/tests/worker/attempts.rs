@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use muster_proto::limits::LINGER;
-use muster_proto::machine::{FetchResult, Input};
+use muster_proto::machine::{FetchResult, Input, StoreEvent};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, ReturnedFile};
+use muster_proto::space::DiskStalls;
 use muster_proto::task::{Command, FileRef, OutputLocation, TaskBody};
 use muster_proto::wire::{Assign, Assigned, Frame, Stop};
 use muster_proto::{Digest, Epoch, RelPath, Resources, TaskId, TemplateId};
@@ -485,4 +486,24 @@ fn a_task_is_refused_unless_all_its_features_are_here() {
     harness.tick();
     let (_, lost) = summarize_reports(&harness.take_frames(link));
     assert_eq!(lost, [(first(2), Loss::NotServed)]);
+}
+
+#[test]
+fn assignment_that_crosses_the_report_of_a_stall_is_returned_once() {
+    let (mut harness, link) = Harness::linked();
+    harness.input(Input::Store(StoreEvent::Stalls(DiskStalls {
+        disks: Vec::new(),
+        holds_work: true,
+    })));
+    harness.take_frames(link);
+
+    harness.assign(link, &template(1, &[]), &[first(1)]);
+    assert_eq!(
+        summarize_reports(&harness.take_frames(link)).1,
+        [(first(1), Loss::Returned)]
+    );
+
+    harness.assign(link, &template(1, &[]), &[first(1)]);
+    assert_eq!(summarize_reports(&harness.take_frames(link)).1, []);
+    assert_eq!(harness.take_started(), []);
 }
