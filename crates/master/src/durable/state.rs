@@ -604,6 +604,7 @@ impl DurableState {
 
     /// Runs a failed task again as `new`, unless a user has submitted `new` for it.
     fn retry(&mut self, task: TaskId, new: TaskId) {
+        self.overlapped.remove(&task);
         match self.failed.take(task, Some(new)) {
             // The new task takes over the references of the failed one.
             Some(failed) if new > self.numbering.last_used => {

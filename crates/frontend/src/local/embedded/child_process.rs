@@ -186,7 +186,9 @@ impl ChildProcess {
             if clock.now().since(started) > STABLE_AFTER {
                 delay = RESTART_DELAY_MIN;
             }
-            tracing::warn!(child = %spec.name, "a process of the federation ended; restarting it");
+            let log_end = read_log_end(&spec.log_path()).unwrap_or_default();
+            let last_message = log_end.lines().last();
+            tracing::warn!(child = %spec.name, last_message, "a process of the federation ended; restarting it");
             loop {
                 tokio::select! {
                     () = wait_for_stop(&mut stop) => return,
