@@ -337,17 +337,17 @@ class Stories:
             say(f"{daemons[process]}: {(after - before[process]) / 30:.1f} wake-ups a second")
 
 
-def main() -> None:
+def main(stories: type[Stories] = Stories, first_user: int = 62_000) -> None:
     """Runs a story, and prints the ends of the logs if it fails."""
     story = sys.argv[2]
     with tempfile.TemporaryDirectory(prefix="login-", dir="/tmp") as name, contextlib.ExitStack() as cleanup:
         directory = Path(name)
         directory.chmod(0o755)
         # `ulimit -u` counts the threads of all tests that share a user.
-        world = World(directory, first_user=62_000 + 10 * sorted(vars(Stories)).index(story))
+        world = World(directory, first_user=first_user + 10 * sorted(vars(stories)).index(story))
         try:
             shutil.copy(sys.argv[1], world.programs / "muster")
-            getattr(Stories(world, cleanup), story)()
+            getattr(stories(world, cleanup), story)()
             say(f"{story} is right")
         except BaseException:
             for log in sorted([*directory.glob("*/.local/state/muster/services/*/log"), *directory.glob("*/started.log")]):

@@ -18,6 +18,8 @@ mod as_typed;
 #[cfg(test)]
 mod backups;
 #[cfg(test)]
+mod campaign;
+#[cfg(test)]
 mod campuses;
 #[cfg(test)]
 mod catalog;

@@ -363,6 +363,12 @@ int muster_flush(muster_queue *queue);
 struct muster_result *muster_wait(muster_queue *queue, double seconds);
 
 /**
+ * Changes an option of an unfinished task, like `muster update`. For example, pass "memory" with
+ * "8G", or "hold" with NULL.
+ */
+int muster_update(muster_queue *queue, int64_t id, const char *name, const char *value);
+
+/**
  * Cancels a task. `muster_wait` still returns a result for the task, of the kind "cancelled"
  * unless the task had already ended.
  */

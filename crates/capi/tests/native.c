@@ -46,6 +46,7 @@ static void a_task_is_cancelled_and_a_forked_process_changes_nothing(void) {
     int64_t id = muster_submit(queue, task);
     assert(!muster_wait(queue, 0.01) && muster_error_code() == MUSTER_TIMEOUT);
     muster_result *result;
+    assert(!muster_update(queue, id, "priority", "5") && muster_update(queue, id, "category", "other"));
     assert(!muster_cancel(queue, id) && (result = muster_wait(queue, -1)) && !strcmp(result->kind, "cancelled"));
     muster_result_free(result);
     muster_task_free(task);

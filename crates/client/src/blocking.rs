@@ -75,6 +75,11 @@ impl Queue {
         iter::from_fn(|| self.wait())
     }
 
+    /// Changes an option of an unfinished task, like `muster update`.
+    pub fn update(&self, task: TaskNumber, option: &str, value: Option<&str>) -> Result<(), Error> {
+        block_on(self.0.update(task, option, value))
+    }
+
     /// Cancels a task. The queue still returns an outcome for the task.
     pub fn cancel(&self, task: TaskNumber) -> Result<(), Error> {
         block_on(self.0.cancel(task))

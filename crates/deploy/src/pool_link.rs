@@ -33,7 +33,11 @@ impl ParentLink for ClientLink {
         // A master of an earlier release does not report its demand.
         let demand = client.demand(room).await?.unwrap_or_default();
         self.0 = Some(client);
-        Ok(SiteAnswer { demand, children })
+        Ok(SiteAnswer {
+            demand,
+            children,
+            is_spent: false,
+        })
     }
 }
 

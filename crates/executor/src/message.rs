@@ -56,6 +56,13 @@ pub enum ToSupervisor {
     },
     /// Delete private copies that no run uses, because the disk is full.
     DropIdleCopies,
+    /// Raise the time limit of this run. A shorter limit is ignored.
+    Extend {
+        /// The run.
+        run_id: u64,
+        /// The new limit, or `None` for no limit.
+        wall_max: Option<Span>,
+    },
 }
 
 /// A message from a slot supervisor.

@@ -19,6 +19,8 @@ pub(super) struct RunningProgram {
     pub pid: i32,
     pub clock: Clock,
     pub started: Time,
+    /// The longest time limit that an update has set; `None` if an update has removed the limit.
+    pub extended_limit: Option<Span>,
     /// Exit code or signal, and when it exited.
     pub exit: Option<(Result<i32, i32>, Time)>,
     /// Time that it has to exit after SIGTERM.
@@ -80,6 +82,7 @@ impl RunningProgram {
             pid,
             clock,
             started: clock.now(),
+            extended_limit: Some(Span::ZERO),
             exit: None,
             grace,
             stop: None,
@@ -207,7 +210,10 @@ impl RunningProgram {
 
     /// Remaining time, if it is limited.
     pub fn time_left(&self, run: &RunSpec) -> Option<Duration> {
-        run.wall_max.map(|max| self.clock.until(self.started + max))
+        Some(
+            self.clock
+                .until(self.started + run.wall_max?.max(self.extended_limit?)),
+        )
     }
 
     /// Returns the time until it is stopped for a checkpoint, if it is.

@@ -620,6 +620,19 @@ impl<'a> SlotSupervisor<'a> {
                 (ToSupervisor::Cancel { run_id, .. } | ToSupervisor::Stop { run_id }, _) => {
                     self.remove_queued(run_id, ExitReason::Cancelled)?
                 }
+                (ToSupervisor::Extend { run_id, wall_max }, Some((current, program)))
+                    if run_id == *current =>
+                {
+                    program.extended_limit = program
+                        .extended_limit
+                        .zip(wall_max)
+                        .map(|(old, new)| old.max(new));
+                }
+                (ToSupervisor::Extend { run_id, wall_max }, _) => {
+                    for run in self.queue.iter_mut().filter(|run| run.run_id == run_id) {
+                        run.wall_max = run.wall_max.zip(wall_max).map(|(old, new)| old.max(new));
+                    }
+                }
                 (ToSupervisor::Recall { run_id }, _) => {
                     // Only a queued run is recalled. One that has started meanwhile continues.
                     self.remove_queued(run_id, ExitReason::Recalled)?

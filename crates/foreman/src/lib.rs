@@ -37,16 +37,19 @@
 //! - What is recorded when a task ends: `durable/spool.rs`. `durable/legacy.rs` reads the records
 //!   of earlier releases.
 //! - Outputs in the site's storage: `files/data_writes.rs`.
+//! - The ledger of core time, and its limits: `usage.rs` and `budgets.rs`.
 //! - Handling a full disk: `files/full_disk.rs`.
 //! - Status and live output: `views/status.rs`.
 
 mod attempts;
+mod budgets;
 mod durable;
 mod files;
 mod links;
 mod reserves;
 mod routing;
 mod turn;
+mod usage;
 mod views;
 
 pub use durable::event::{SpoolEvent, SpooledResult};
@@ -126,6 +129,10 @@ pub struct Foreman {
     writes: SiteWrites,
 
     queries: UserQueries,
+    ledger: Option<Box<muster_sched::Ledger>>,
+    /// The rows from the logs of earlier releases, until the first turn records them.
+    imported_usage: Vec<muster_proto::usage::UsageRow>,
+    budget_timer: budgets::BudgetTimer,
     /// `None` where no view reads it, as in simulations.
     activity: Option<Box<SiteReports>>,
     /// Whether the next tick has effects to hand out.
@@ -175,6 +182,9 @@ impl Foreman {
             writes: SiteWrites::default(),
             queries: UserQueries::default(),
             activity: None,
+            ledger: None,
+            imported_usage: Vec::new(),
+            budget_timer: budgets::BudgetTimer::default(),
             needs_tick: true,
             config,
         }
@@ -286,6 +296,8 @@ impl Machine for Foreman {
             self.backlog.deadline(),
             self.reserves.deadline(),
             self.queries.deadline(),
+            self.ledger.as_ref().and_then(|ledger| ledger.deadline()),
+            self.budget_timer.deadline(),
             self.activity.as_ref().and_then(|it| it.deadline()),
             self.links.children.deadline(),
         ]

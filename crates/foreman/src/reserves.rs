@@ -14,6 +14,7 @@
 //! handles lost and interrupted runs, and `hand_over` tells a returning master what has happened.
 
 mod activation;
+mod failure_limits;
 mod hand_over;
 mod inputs;
 mod restarts;
@@ -119,6 +120,7 @@ impl Foreman {
             is_enabled,
             withdrawn,
             mut added,
+            failures,
         } = frame;
         if !self.accept_master(link, master, epoch, out) {
             return;
@@ -145,6 +147,9 @@ impl Foreman {
             Some(_) => {}
         }
         self.reserves.by_master.entry(master).or_default();
+        if let Some(counts) = failures {
+            self.set_failures(master, counts, out);
+        }
         self.remove_entries(master, withdrawn, out);
         self.add_entries(master, added, out);
     }

@@ -11,6 +11,7 @@ use muster_proto::{LinkId, Time};
 use muster_sched::ActivityTable;
 
 use crate::attempts::{job_ends, long_runs, placement, releases, stragglers};
+use crate::budgets::BudgetTimer;
 use crate::files::{inputs, retention, site_data};
 use crate::links::site_rules::Access;
 use crate::links::{masters, site_rules};
@@ -37,7 +38,10 @@ impl Foreman {
                     .connect_user(link, &peer, self.links.site.as_deref()),
             },
             Input::LinkDown { link } => self.disconnect(now, link, out),
-            Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
+            Input::Frame { link, frame } => {
+                self.meter_frame(now, link, &frame, out);
+                self.handle_frame(now, link, frame, out)
+            }
             Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
             Input::Arriving { digest } => {
                 inputs::start_streaming(&mut self.leases, &mut self.cache, digest)
@@ -64,9 +68,11 @@ impl Foreman {
             Input::Drain => self.policy.is_draining = true,
             Input::Local(ForemanInput::Rules(rules)) => {
                 self.set_rules(rules);
+                self.budget_timer = BudgetTimer::default();
                 self.apply_reserve_rule();
             }
             Input::Local(ForemanInput::OwnPools { pools, room }) => {
+                self.meter_jobs(now, &pools, out);
                 self.answer_own_pools(pools, room, out)
             }
             Input::Local(ForemanInput::Written(answer)) => {
@@ -118,6 +124,8 @@ impl Foreman {
                 releases::cancel_attempts(leases, cache, links, journal, link, &cancel, out)
             }
             Frame::Stop(stop) => releases::stop_attempts(leases, cache, links, link, &stop),
+            Frame::Revise(revise) => releases::revise_attempts(leases, cache, links, link, &revise),
+            Frame::UsageRows(frame) => self.accept_usage(link, frame.rows, out),
             Frame::Vacate(vacate) => {
                 long_runs::vacate_attempts(leases, cache, links, link, &vacate)
             }
@@ -212,6 +220,9 @@ impl Foreman {
             | Frame::RetryChanged(_)
             | Frame::ForgetSite(_)
             | Frame::WithdrawReserves(_)
+            | Frame::UpdateTasks(_)
+            | Frame::Updated(_)
+            | Frame::CallingTask(_)
             | Frame::TaskStates(_)
             | Frame::Submit(_)
             | Frame::Submitted(_)
@@ -273,6 +284,7 @@ impl Foreman {
                 &self.links,
                 &self.offers,
                 &self.policy,
+                self.journal.spool(),
                 child,
             );
             out.push(muster_sched::send_now(child, demand));
@@ -289,6 +301,7 @@ impl Foreman {
             links,
             &self.offers,
             policy,
+            self.journal.spool(),
             link,
         )
     }
@@ -305,12 +318,17 @@ impl Foreman {
                 .link_statuses(&self.leases.sched, |_| true),
         );
         out.push(Output::Local(LocalRequest::AnswerPools(Box::new(
-            SiteAnswer { demand, children },
+            SiteAnswer {
+                demand,
+                children,
+                is_spent: self.policy.is_spent(),
+            },
         ))));
     }
 
     /// Handles a lost link, of a parent, a child or a user.
     fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
+        self.meter_disconnect(now, link, out);
         self.links.outbox.disconnect(link);
         self.copies.disconnect(link);
         self.data_requests.disconnect(&self.journal, link, out);

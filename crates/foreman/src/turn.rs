@@ -23,6 +23,8 @@ impl Foreman {
         // 1. Timers change which children can run what. Leases that none can run go back.
         self.expire_children(now, out);
         self.update_children(now);
+        self.record_own_usage(now, out);
+        self.check_budgets(now);
 
         // 2. Free space goes to deferred results first, then to the inputs of parked leases.
         self.use_free_space(out);

@@ -43,6 +43,7 @@ pub(crate) mod suspects;
 pub(crate) mod template_classes;
 pub(crate) mod template_numbers;
 pub(crate) mod too_large;
+mod updated_tasks;
 pub(crate) mod variants;
 pub(crate) mod verdict;
 

@@ -13,6 +13,7 @@
 
 pub(crate) mod event;
 pub(crate) mod failed_tasks;
+mod failure_counts;
 pub(crate) mod fan_in;
 pub(crate) mod identity;
 pub(crate) mod key_table;
@@ -27,3 +28,4 @@ pub(crate) mod snapshot;
 pub(crate) mod state;
 pub(crate) mod undelivered;
 pub(crate) mod unsuccessful_tasks;
+pub(crate) mod updates;

@@ -15,6 +15,7 @@
 //! | `overlaps` | reports of in-place attempts that ran at the same time |
 //! | `site_files` | site outputs that are wanted, found or lost |
 //! | `sleep` | the time for which the process was suspended, to the waits for sites |
+//! | `usage` | the time of attempts and batch jobs, to the ledger |
 //! | `questions` | questions of users, to the views |
 
 mod inputs;
@@ -27,11 +28,13 @@ mod site_files;
 mod sleep;
 mod submits;
 mod turn;
+mod usage;
 
 use muster_proto::counted::Counted;
 use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::task::FileRef;
 use muster_proto::{Epoch, MasterId, Time};
+use muster_sched::Ledger;
 use muster_sched::{Scheduler, SiteGrace};
 
 use crate::attempts::Attempts;
@@ -62,6 +65,7 @@ pub struct Master {
     attempts: Attempts,
     files: Files,
     views: Views,
+    ledger: Option<Box<Ledger>>,
     is_draining: bool,
     /// Whether a disk has stalled or the journal is behind. More results would only fill the memory.
     is_stalled: bool,
@@ -103,6 +107,7 @@ impl Master {
             attempts: Attempts { leases, queues },
             files: Files::new(now, state, &stored),
             views: Views::default(),
+            ledger: None,
             journal,
             is_draining: false,
             is_stalled: false,
@@ -174,6 +179,13 @@ impl Master {
         self
     }
 
+    /// Makes the master record the usage of its own workers, whose links time out after `link_timeout`.
+    #[must_use]
+    pub fn with_ledger(mut self, link_timeout: muster_proto::Span) -> Self {
+        self.ledger = Some(Box::new(Ledger::new(String::new(), link_timeout)));
+        self
+    }
+
     /// Makes the master tell idle pools when tasks begin to wait.
     #[must_use]
     pub fn with_idle_pools(mut self) -> Self {
@@ -200,7 +212,11 @@ impl Master {
     }
 
     fn may_lease(&self) -> bool {
-        !self.is_draining && !self.is_stalled
+        // The tasks that a large update has not reached yet must not start with their old options.
+        !self.is_draining
+            && !self.is_stalled
+            && self.users.updates.is_empty()
+            && !self.users.cancellations.is_enforcing_limit()
     }
 
     /// Returns the id, also before the start is recorded.

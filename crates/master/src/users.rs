@@ -1,4 +1,4 @@
-//! Handles users' requests to submit, cancel and retry tasks, and to receive results.
+//! Handles users' requests to submit, update, cancel and retry tasks, and to receive results.
 //!
 //! This module owns the watchers, the pending cancellations and the timers of keys and failed
 //! tasks. It records events, and asks `attempts` to queue or stop tasks, but chooses no child.
@@ -14,6 +14,7 @@ pub(crate) mod amend;
 pub(crate) mod cancellation;
 pub(crate) mod delivery;
 pub(crate) mod drains;
+pub(crate) mod failure_limits;
 pub(crate) mod keys;
 pub(crate) mod known_sites;
 pub(crate) mod ownership;
@@ -21,6 +22,7 @@ pub(crate) mod packed_streams;
 pub(crate) mod project;
 pub(crate) mod retry;
 pub(crate) mod submit_table;
+pub(crate) mod update;
 
 use muster_proto::Time;
 use muster_proto::machine::Deadline;
@@ -41,6 +43,8 @@ pub(crate) struct Users {
     pub cancellations: Cancellations,
     pub failed_timers: FailedTaskTimers,
     pub keys: LiveKeys,
+    pub updates: update::Updates,
+    pub failure_limits: failure_limits::FailureLimits,
 }
 
 impl Users {
@@ -52,6 +56,8 @@ impl Users {
             cancellations: Cancellations::default(),
             failed_timers: FailedTaskTimers::of(now, state, stored),
             keys: LiveKeys::of(now, state),
+            updates: update::Updates::default(),
+            failure_limits: failure_limits::FailureLimits::default(),
         }
     }
 

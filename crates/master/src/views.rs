@@ -9,6 +9,7 @@
 //! the open tasks. `task_states` answers from the durable state alone, because exit codes depend on
 //! it. `status` also finds the child that has a task's live output.
 
+pub(crate) mod calling_tasks;
 pub(crate) mod demand;
 pub(crate) mod event_log;
 pub(crate) mod explain;
@@ -34,6 +35,7 @@ pub(crate) struct Views {
     pub pools: PoolTracker,
     /// Whether idle pools poll seldom, and so must be told of new tasks. Simulated pools poll steadily.
     pub announces_demand: bool,
+    pub calling_tasks: calling_tasks::CallingTasks,
     pub logged_slots: LoggedSlots,
     /// `None` where no view reads it, as in simulations.
     pub activity: Option<Box<ProjectActivity>>,

@@ -4,6 +4,7 @@ mod after;
 mod catalog;
 mod daemon;
 mod event_source;
+pub mod failure_limit;
 mod journal_dir;
 mod keys;
 mod manager;

@@ -42,6 +42,7 @@ pub mod status;
 pub mod submit;
 pub mod top;
 pub mod up;
+pub mod update;
 pub mod usage;
 pub mod wait;
 pub mod wavefront;

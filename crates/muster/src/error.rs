@@ -39,3 +39,29 @@ impl Diagnostic for RecordError {
         ExitCode::TimedOut
     }
 }
+
+/// The master's release lacks a feature.
+#[derive(Debug, thiserror::Error)]
+#[error("the master runs an earlier release, which cannot {0}; upgrade it")]
+pub struct EarlierMaster(pub &'static str);
+
+impl Diagnostic for EarlierMaster {
+    fn code(&self) -> &'static str {
+        "MU0303"
+    }
+}
+
+/// Options that the parser of the command line has accepted cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidOptions(pub String);
+
+impl Diagnostic for InvalidOptions {
+    fn code(&self) -> &'static str {
+        "MU0502"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}

@@ -80,6 +80,10 @@ web
     muster web
     muster web --project first --listen 127.0.0.1:8080
     muster web --master 127.0.0.1:9123
+update
+    muster update here --time-limit 48h --memory 8G
+    muster update @fold --hold
+    muster update 1-100 --release -j 20
 cancel
     muster cancel here
     muster cancel 47 48

@@ -108,6 +108,7 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
                 "explain",
                 "Show why a task is waiting, or what an error code means",
             ),
+            ("update", "Change, hold or release unfinished tasks"),
             ("cancel", "Cancel tasks"),
             ("retry", "Submit failed tasks again"),
             ("shell", "Open a shell in the directory of a task"),

@@ -34,8 +34,8 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use commands::{
     allpairs, bench, cancel, catalog, completions, data, demo, drain, events, exec, explain,
     foreman, join, journal, key, links, local_cluster, logs, makeflow, master, net, pool, projects,
-    report, retry, run, sand, service, shell, sim, site, sites, status, submit, top, usage, wait,
-    wavefront, web, work_queue, worker, workers,
+    report, retry, run, sand, service, shell, sim, site, sites, status, submit, top, update, usage,
+    wait, wavefront, web, work_queue, worker, workers,
 };
 use logging::LogFormat;
 
@@ -62,6 +62,7 @@ enum Command {
     Usage(usage::UsageArgs),
     Top(top::TopArgs),
     Workers(workers::WorkersArgs),
+    Update(Box<update::UpdateArgs>),
     Cancel(cancel::CancelArgs),
     Explain(explain::ExplainArgs),
     Logs(logs::LogsArgs),
@@ -145,6 +146,7 @@ impl Command {
             Command::Usage(args) => usage::usage(args),
             Command::Top(args) => top::top(args),
             Command::Workers(args) => workers::workers(args),
+            Command::Update(args) => update::update(args),
             Command::Cancel(args) => cancel::cancel(args),
             Command::Explain(args) => explain::explain(args),
             Command::Logs(args) => logs::logs(args),
@@ -213,6 +215,7 @@ impl Command {
             | Command::Usage(_)
             | Command::Top(_)
             | Command::Workers(_)
+            | Command::Update(_)
             | Command::Cancel(_)
             | Command::Explain(_)
             | Command::Logs(_)

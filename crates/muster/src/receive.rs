@@ -12,17 +12,20 @@ use std::time::Duration;
 
 use muster_frontend::Client;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
-use muster_frontend::receive::obstacles::{watch_blocked, watch_pools};
+use muster_frontend::receive::obstacles::{watch_blocked, watch_problems};
 use muster_frontend::receive::overlaps::report_overlaps;
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::last_submit::LastWait;
 use muster_frontend::records::submitted_tasks::SubmitHistory;
+use muster_frontend::run::RunPlan;
 use muster_frontend::run::{Run, RunEvent, RunObserver, RunPolicy};
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
+use crate::args::SubmitArgs;
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
+use crate::output::Streams;
 use crate::output::{PrintStyle, RunPrinter, StreamFormat, print_note};
 use crate::runtime::Interrupt;
 
@@ -34,7 +37,10 @@ pub struct Waiter<'a> {
     pub printer: RunPrinter,
     client: &'a Client,
     args: &'a ReceiveArgs,
-    _scratch: Option<Scratch>,
+    scratch: Option<Scratch>,
+    is_quiet: bool,
+    /// The failures that `--max-fails` tolerates.
+    tolerated: u64,
 }
 
 /// Leaves the failures that a wait for `all` has seen for the next one. It does that before they are
@@ -96,8 +102,31 @@ impl<'a> Waiter<'a> {
             printer: RunPrinter::new(PrintStyle::Wait, format, client.durability()),
             client,
             args,
-            _scratch: scratch,
+            scratch,
+            is_quiet: false,
+            tolerated: u64::MAX,
         })
+    }
+
+    /// Prepares to print the tasks of a plan as the options of `muster submit` ask.
+    pub fn expect_submit(&mut self, args: &SubmitArgs, plan: &RunPlan) {
+        if args.tag {
+            self.printer = RunPrinter::new(
+                PrintStyle::Wait,
+                StreamFormat::Tagged,
+                self.client.durability(),
+            );
+        }
+        if args.keep_order
+            && let Some(scratch) = &self.scratch
+        {
+            self.printer.streams = Streams::in_order(scratch.path());
+        }
+        self.printer.expect(plan);
+        self.is_quiet = args.quiet;
+        self.tolerated = args
+            .max_fails
+            .map_or(u64::MAX, |limit| limit.of(plan.ensemble.task_count()));
     }
 
     /// Receives the outcomes of a selection with their outputs, until the timeout or an interrupt.
@@ -131,11 +160,15 @@ impl<'a> Waiter<'a> {
         let exit = tokio::select! {
             received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),
             () = interrupt.received() => Ok(ExitCode::Interrupted),
-            never = watch_pools(client, &|| true, print_note) => match never {},
+            never = watch_problems(client, &|| true, print_note) => match never {},
         };
-        self.printer.summarize(&self.run.report(), false);
+        self.printer.summarize(&self.run.report(), self.is_quiet);
         let tally = &self.printer.tally;
-        if !self.args.json && tally.done() > 0 && (tally.failed > 0 || io::stderr().is_terminal()) {
+        if !self.args.json
+            && tally.done() > 0
+            && !self.is_quiet
+            && (tally.failed > 0 || io::stderr().is_terminal())
+        {
             eprintln!("{}", tally.summary(self.printer.progress.elapsed()));
         }
         if !self.args.json && matches!(exit, Ok(ExitCode::Interrupted)) {
@@ -144,6 +177,10 @@ impl<'a> Waiter<'a> {
             );
         }
         self.run.finish(None).await?;
+        if matches!(exit, Ok(ExitCode::Failed)) && tally.failed > self.tolerated {
+            eprintln!(" stopped: too many tasks failed (--max-fails)");
+            return Ok(ExitCode::FailureLimit);
+        }
         exit
     }
 

@@ -56,7 +56,7 @@ pub use read_journal::StoppedMaster;
 pub use standby_driver::backup;
 pub use state::host_name;
 pub use store_dir::{OWNER_LINK, STORE_DIR, STORES_DIR, clean_stopped_foreman};
-pub use task_log::task_log_files;
+pub use task_log::{read_task_log, task_log_files};
 pub use worker::{
     FileSource, ParentSource, ParentState, WorkerOptions, lock_state_dir, run_worker,
 };

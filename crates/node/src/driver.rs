@@ -132,7 +132,8 @@ impl ProjectRules {
         peer.role != Role::Master || self.allow_project(&peer.name)
     }
 
-    fn allow_project(&self, name: &str) -> bool {
+    /// Returns whether the site serves a project.
+    pub fn allow_project(&self, name: &str) -> bool {
         let matches =
             |pattern: &Option<NamePattern>| pattern.as_ref().map(|pattern| pattern.matches(name));
         matches(&self.served) != Some(false) && matches(&self.banned) != Some(true)

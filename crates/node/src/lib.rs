@@ -27,6 +27,7 @@ pub mod copy_request;
 pub mod daemon;
 pub mod driver;
 pub mod host;
+pub mod host_notes;
 pub mod pools;
 pub mod runtime;
 pub mod site_rules;

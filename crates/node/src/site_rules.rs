@@ -1,6 +1,7 @@
 //! A site's rules, which the cluster's operator writes in a file on the foreman's host. Masters and
 //! the catalog cannot change them.
 
+mod budget;
 pub mod drains;
 mod watch;
 mod weight;
@@ -51,6 +52,8 @@ pub struct RulesFile {
     writers: Vec<String>,
     /// The weights of projects that share the site; one for each that is not named.
     pub weights: BTreeMap<String, Weight>,
+    /// The limits on core-hours.
+    budget: Vec<budget::BudgetRule>,
 }
 
 /// Days of the week and times of a day.
@@ -237,6 +240,8 @@ impl RulesFile {
                     .map(|(project, weight)| (project.clone(), weight.0))
                     .collect(),
                 projects: None,
+                budgets: self.budget.iter().map(|rule| rule.0.clone()).collect(),
+                contact: self.contact.clone(),
                 drains: Vec::new(),
                 writers: ServedPeople {
                     served: self.writers.clone(),

@@ -288,6 +288,13 @@ impl LocalEffects<RunnerCommand> for TaskRunner {
                 self.send_to_run(run, ToSupervisor::Cancel { run_id, grace_max });
             }
             RunnerCommand::Stop(run) => self.send_to_run(run, ToSupervisor::Stop { run_id: run.0 }),
+            RunnerCommand::Extend(run, wall_max) => self.send_to_run(
+                run,
+                ToSupervisor::Extend {
+                    run_id: run.0,
+                    wall_max,
+                },
+            ),
             RunnerCommand::ReadOutput(look) => self.read_live_output(look),
             RunnerCommand::FreeSpace => {
                 for slot in &self.slots {

@@ -1,6 +1,8 @@
 //! A job of a pool, in which one worker runs on each node.
 
 use muster_proto::Resources;
+use muster_proto::Span;
+use muster_proto::usage::Usage;
 use muster_proto::wire::JobEndCause;
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +69,9 @@ pub struct Job {
     /// Whether the pool has yet to learn the limits of its worker.
     #[serde(default)]
     pub(crate) needs_sample: bool,
+    /// The time up to which the job is included in its pool's `paid`.
+    #[serde(default)]
+    pub(crate) paid_until_ms: WallMs,
     #[serde(skip)]
     pub(crate) live: LiveJob,
 }
@@ -179,6 +184,7 @@ impl Job {
             excluded: Vec::new(),
             end_cause: None,
             needs_sample: false,
+            paid_until_ms: now,
             live: LiveJob::default(),
         }
     }
@@ -215,6 +221,37 @@ impl Job {
             None if self.is_queued() => self.time.queued += span,
             None => self.time.lost += span,
         }
+    }
+
+    /// Returns what the job has cost since the last call. `slots` are those of its connected workers.
+    ///
+    /// The batch system lists a job for a while after its workers have left. That time is charged only if
+    /// the workers return.
+    pub(crate) fn take_paid(
+        &mut self,
+        now: WallMs,
+        workers_per_job: u32,
+        slots: Option<u32>,
+    ) -> Usage {
+        if slots.is_none() && !self.is_queued() && (self.has_connected || self.missing > 0) {
+            return Usage::default();
+        }
+        let since = std::mem::replace(&mut self.paid_until_ms, now)
+            .max(self.submitted_ms + self.time.queued);
+        if slots.is_none() && self.is_queued() {
+            return Usage::default();
+        }
+        let cores_milli = self
+            .shape
+            .cores_milli
+            .saturating_mul(workers_per_job)
+            .max(slots.unwrap_or(1).saturating_mul(1_000));
+        let gpus = self.shape.gpus.saturating_mul(workers_per_job);
+        Usage::of(
+            Span::millis(now.saturating_sub(since)),
+            cores_milli,
+            gpus.saturating_mul(1_000),
+        )
     }
 
     /// Returns how long the job has waited, if it is still queued.

@@ -26,6 +26,9 @@ pub struct Pool {
     /// What the time of all ended jobs was used for.
     #[serde(alias = "ended_hours")]
     pub ended_time: JobTime,
+    /// The core time and GPU time that all jobs have had so far.
+    #[serde(default)]
+    pub paid: muster_proto::usage::Usage,
     /// Why no jobs are submitted at present, if so.
     pub hold: SubmitBackoff,
     /// Hosts on which no worker is to start. Only pools that choose hosts can heed them.
@@ -165,6 +168,10 @@ impl Pool {
             let busy = worker
                 .map(|worker| u64::from(worker.tasks) * 1_000 / u64::from(worker.slots.max(1)));
             job.account(now, busy);
+            let slots = worker.map(|worker| worker.slots);
+            self.paid = self
+                .paid
+                .plus(job.take_paid(now, definition.workers_per_job(), slots));
             let was_connected = job.connected_ms.is_some();
             let Some(worker) = worker else {
                 let since = job.connected_ms.take();
@@ -313,9 +320,9 @@ impl Pool {
     pub fn is_like(&self, other: &Pool) -> bool {
         let without_time = |pool: &Pool| {
             let mut pool = pool.clone();
-            (pool.ends, pool.growing_since_ms) = Default::default();
+            (pool.ends, pool.growing_since_ms, pool.paid) = Default::default();
             let jobs = pool.jobs.values_mut();
-            jobs.for_each(|job| (job.time, job.live) = Default::default());
+            jobs.for_each(|job| (job.time, job.live, job.paid_until_ms) = Default::default());
             pool
         };
         without_time(self) == without_time(other)

@@ -79,6 +79,7 @@ pub mod task;
 pub mod task_set;
 pub mod text;
 mod time;
+pub mod usage;
 pub mod wire;
 
 pub use capabilities::Capabilities;

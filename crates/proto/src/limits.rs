@@ -401,3 +401,9 @@ pub const STALLED_DISKS_MAX: usize = 4;
 
 /// Successful in-place tasks that a master remembers as possibly corrupt. The event log has all.
 pub const OVERLAPPED_TASKS_MAX: usize = 1_024;
+
+/// The rows of a ledger beyond which it takes no new rows from foremen. Each person adds one row for
+/// each site and hour in which their attempts end.
+pub const USAGE_ROWS_MAX: usize = 4_000_000;
+/// The shortest attempt that a worker describes again after a reconnect, for its parent's ledger.
+pub const METERED_RUN_MIN: Span = Span::millis(100);

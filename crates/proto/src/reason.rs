@@ -11,6 +11,7 @@
 
 mod explanation;
 mod note;
+mod problem;
 mod sentence;
 mod wait;
 
@@ -18,5 +19,6 @@ pub use explanation::{
     CacheState, CurrentState, Explanation, FileInCache, FileKeeper, TaskEnd, TaskEvent,
 };
 pub use note::{HostFailure, IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart};
+pub use problem::{Problem, ProblemKind};
 pub use sentence::{HasSentence, Kinds, Sentence};
 pub use wait::{TasksAhead, Wait, WaitCause};

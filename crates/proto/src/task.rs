@@ -1,5 +1,6 @@
 //! Tasks. Each task consists of a template, which it shares with other tasks, and its own body.
 
+mod changes;
 mod destination;
 mod direct_files;
 mod lease_ahead;
@@ -13,6 +14,7 @@ use arcstr::ArcStr;
 use serde::{Deserialize, Deserializer, Serialize};
 pub use thin_vec::ThinVec;
 
+pub use changes::{FailureLimit, TaskChanges};
 pub use destination::{DataPlace, SiteDestination};
 pub use direct_files::{DirectInput, direct_output_path};
 pub use lease_ahead::{Basis, LeaseAhead};
@@ -104,6 +106,10 @@ pub struct Template {
     pub direct_dir: Option<String>,
     /// The patterns of `--exclude-input`. The output [`WHOLE_DIRECTORY`] leaves their matches out.
     pub excluded_paths: Vec<String>,
+    /// The limit on failures that the tasks share with the other tasks of their command.
+    pub failure_limit: Option<FailureLimit>,
+    /// The options of the last submit, if the tasks have been updated. The master sets it.
+    pub submitted_options: Option<Box<TaskChanges>>,
 }
 
 /// The pattern by which `--output .` is declared. It matches every name, hidden ones included.
@@ -153,7 +159,9 @@ tagged_fields!(Template {
         gpu_share_milli,
         side_effects,
         prefers_bash,
-        time_need
+        time_need,
+        failure_limit,
+        submitted_options
     ],
     json: legacy::task::Template,
 });
@@ -754,6 +762,10 @@ impl Template {
             + texts.map(|text| text.len() + 5).sum::<usize>()
             + files_weight(self.files(), &self.outputs)
             + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
+            + self
+                .submitted_options
+                .as_deref()
+                .map_or(0, TaskChanges::weight)
             + 512
     }
 }

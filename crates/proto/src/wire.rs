@@ -38,6 +38,7 @@ mod status;
 mod submits;
 mod take_over;
 mod task_states;
+mod update;
 mod workers;
 
 pub use activity::{ActiveTask, Activity, ActivitySummary, Load, SiteActivity, WorkerActivity};
@@ -69,7 +70,9 @@ pub use live_output::{
     Follow, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
 };
 pub use lost_sites::ForgetSite;
-pub use pools::{PoolNote, PoolSize, PoolSummary, PoolTime, Pools, job_of_worker, pool_of_worker};
+pub use pools::{
+    PendingJobs, PoolNote, PoolSize, PoolSummary, PoolTime, Pools, job_of_worker, pool_of_worker,
+};
 pub use project::ProjectInfo;
 pub use reserve::{
     PoolLimit, Reserve, ReserveBatch, ReserveOffer, ReserveState, ReserveStatus, WithdrawReserves,
@@ -80,12 +83,13 @@ pub use status::{
     CacheStatus, FileStatistics, LinkStatus, PersonUsage, SiteStatus, StandbyState, StandbyStatus,
     Status, StatusReply, TaskCounts,
 };
-pub use submits::{QuerySubmit, SubmitInfo, SubmitRecord};
+pub use submits::{CallingTask, QuerySubmit, SubmitInfo, SubmitRecord};
 pub use take_over::{CopyStarted, RaiseEpoch, RunningMaster};
 pub use task_states::{
     ChangedOutputs, DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange,
     TaskStates,
 };
+pub use update::{Revise, UpdateTasks, Updated};
 pub use workers::{WorkerInfo, WorkerKey, WorkerPage, WorkerTask};
 
 use crate::peer::Role;
@@ -104,6 +108,8 @@ pub const TENTH_VERSION: u16 = 10;
 pub const RESERVES_VERSION: u16 = 12;
 /// The first version whose masters resume a user's interrupted upload.
 pub const RESUME_VERSION: u16 = 12;
+/// The first version with updates, failure limits and the ledger.
+pub const UPDATES_VERSION: u16 = 12;
 
 /// The reason why a link is closed; the numbers are a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,12 +163,14 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::ProjectInfo
         | FrameKind::Vacate
         | FrameKind::Speculate
+        | FrameKind::Revise
         | FrameKind::Recall => parent,
         FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => child,
         FrameKind::RaiseEpoch | FrameKind::Activity => child,
         FrameKind::DescribeQueue
         | FrameKind::QueryStates
         | FrameKind::QuerySubmit
+        | FrameKind::CallingTask
         | FrameKind::Follow => role.is_person(),
         FrameKind::CopyStarted
         | FrameKind::QueueInfo
@@ -170,8 +178,9 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::KeyedTasks
         | FrameKind::KeysReleased
         | FrameKind::Reserve
+        | FrameKind::Updated
         | FrameKind::SubmitInfo => role == Role::Master,
-        FrameKind::Backlog | FrameKind::JobEnded => role == Role::Foreman,
+        FrameKind::Backlog | FrameKind::UsageRows | FrameKind::JobEnded => role == Role::Foreman,
         FrameKind::Addresses => parent || role == Role::Catalog,
         FrameKind::TimeLeft => role == Role::Worker,
         // Who runs a site starts its pools, and may only look otherwise.
@@ -187,6 +196,7 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::RetryTasks
         | FrameKind::RetryChanged
         | FrameKind::ReleaseKeys
+        | FrameKind::UpdateTasks
         | FrameKind::CancelWaiting => matches!(role, Role::User | Role::Submitter),
         FrameKind::FindData | FrameKind::WriteData => role.may_submit() || parent,
         FrameKind::FoundData | FrameKind::DataWritten | FrameKind::DataPaths => parent,

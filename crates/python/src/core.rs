@@ -206,6 +206,22 @@ impl Core {
         self.0.state().untaken_earlier()
     }
 
+    /// Changes tasks like `muster update`; returns how many had no outcome.
+    fn update(
+        &self,
+        py: Python<'_>,
+        numbers: Vec<u64>,
+        settings: Vec<crate::options::Setting<'_>>,
+    ) -> PyResult<u64> {
+        let request = Box::new(crate::options::collect_update(&settings)?);
+        let count = self.request(py, |reply| QueueRequest::Update(numbers, request, reply))?;
+        count.ok_or_else(|| {
+            crate::errors::value_error(
+                "the master runs an earlier release, which cannot update tasks".to_owned(),
+            )
+        })
+    }
+
     /// Cancels tasks; returns how many had no outcome. Their outcomes say that they were cancelled.
     fn cancel(&self, py: Python<'_>, numbers: Vec<u64>) -> PyResult<u64> {
         self.request(py, |reply| QueueRequest::Cancel(numbers, reply))

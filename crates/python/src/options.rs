@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use muster_frontend::describe::task_options::{
-    InvalidOption, OptionValue, TaskOptions, identity_of,
+    InvalidOption, OptionValue, TaskOptions, identity_of, parse_update,
 };
 use muster_frontend::queue::CheckedOptions;
 use muster_proto::os_text;
@@ -95,6 +95,17 @@ pub fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {
         })?;
     }
     Ok(options)
+}
+
+/// Converts settings to a request that changes tasks.
+pub fn collect_update(settings: &[Setting<'_>]) -> PyResult<muster_proto::wire::UpdateTasks> {
+    let mut converted = Vec::new();
+    for (name, value) in settings {
+        let value = convert(value)
+            .ok_or_else(|| PyTypeError::new_err(format!("{name} must be a string or a number")))?;
+        converted.push((name.clone(), value));
+    }
+    parse_update(&converted).map_err(value_error)
 }
 
 /// Converts a boolean, a text, a path, a number, or a pair of a value and its name.

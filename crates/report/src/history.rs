@@ -190,6 +190,9 @@ impl History {
                 self.buckets.begin(sample.at_ms);
                 self.load.add(sample.clone());
             }
+            Event::CoreTimeUsed {
+                person, core_time, ..
+            } => self.people.set_ledger_time(person, core_time.as_secs_f64()),
             Event::SlotsChanged { .. }
             | Event::PoolChanged { .. }
             | Event::TasksStarted { .. }

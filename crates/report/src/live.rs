@@ -102,10 +102,22 @@ impl LiveProject {
             .map_or(&[], |it| &it.sites)
     }
 
-    /// Returns the notes from the master and its sites that report errors or blocked work.
+    /// Returns the problems of the master and its sites.
+    pub fn problems(&self) -> impl Iterator<Item = muster_proto::reason::Problem<'_>> {
+        self.notes().filter_map(Sentence::problem)
+    }
+
+    /// Returns the problems, followed by the other notes about delays.
     pub fn warnings(&self) -> impl Iterator<Item = Sentence<Note>> {
         let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
-        let warnings = self.notes().filter(|note| !note.is_share()).cloned();
+        let others = self
+            .notes()
+            .filter(|note| !note.is_share() && note.problem().is_none());
+        let warnings = self
+            .problems()
+            .map(|problem| problem.note)
+            .chain(others)
+            .cloned();
         warnings.chain(is_estimate.then(|| NoteKind::RunningEstimated.into()))
     }
 
@@ -164,7 +176,7 @@ impl LiveProject {
     /// Returns the seconds until all tasks have ended, at the present rate. None while tasks may
     /// wait for ever: none is at a worker or site, or no worker can run some of them.
     pub fn expected_s(&self) -> Option<f64> {
-        let is_working = self.overview.status.tasks.leased > 0 || self.phases().running > 0;
+        let is_working = self.overview.status.can_progress();
         let is_blocked = self.overview.queues.iter().any(|queue| queue.is_blocked);
         let rate = self
             .rate()
@@ -185,7 +197,7 @@ impl LiveProject {
                 .iter()
                 .any(|(first, last)| (*first..=*last).contains(&task))
         };
-        if blocked.any(|queue| has(queue.last)) {
+        if blocked.any(|queue| has(queue.last)) || !self.overview.status.can_progress() {
             return None;
         }
         let ended = submit.done.saturating_add(submit.failed);

@@ -192,6 +192,12 @@ impl ChildRegistry {
         Some(child)
     }
 
+    /// Returns the child at a link, if it is a worker.
+    pub fn worker_at(&self, link: LinkId) -> Option<&Peer> {
+        self.peer_of(self.child_at(link)?)
+            .filter(|peer| peer.role == Role::Worker)
+    }
+
     /// Passes a child's offer to the scheduler.
     pub fn set_offer(&mut self, link: LinkId, offer: &Offer, sched: &mut Scheduler) {
         if let Some(child) = self.by_link.get(&link) {

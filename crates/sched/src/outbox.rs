@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::Span;
 use muster_proto::batch::{cut, cut_small};
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::AttemptReport;
+use muster_proto::wire::Revise;
 use muster_proto::wire::{
     Ack, Cancel, Frame, Reports, RetainFiles, Retention, RetireTemplates, Speculate, Started, Stop,
     Vacate,
@@ -38,6 +40,8 @@ pub struct Outbox {
     cancels: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     stops: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     vacated: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
+    /// Attempts with outdated options, by their new time limit.
+    revised: BTreeMap<(LinkId, MasterId), BTreeMap<Option<Span>, RevisedAttempts>>,
     speculated: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     retired: BTreeMap<(LinkId, MasterId), Vec<TemplateId>>,
     retentions: BTreeMap<(LinkId, MasterId), Vec<(Digest, Retention)>>,
@@ -52,7 +56,18 @@ pub struct Gates {
     pub assigned: Lsn,
 }
 
+type RevisedAttempts = Vec<(TaskId, AttemptNo)>;
+
 impl Outbox {
+    /// Asks a child to return an attempt, or to extend its time limit if it is running.
+    pub fn revise(&mut self, link: LinkId, attempt: AttemptId, time_limit: Option<Span>) {
+        let by_limit = self.revised.entry((link, attempt.key.master)).or_default();
+        by_limit
+            .entry(time_limit)
+            .or_default()
+            .push((attempt.key.task, attempt.attempt_no));
+    }
+
     /// Reports the end of an attempt to a parent.
     pub fn report(&mut self, link: LinkId, master: MasterId, report: AttemptReport) {
         self.reports.entry((link, master)).or_default().push(report);
@@ -134,6 +149,7 @@ impl Outbox {
         self.cancels.retain(|(to, _), _| *to != link);
         self.stops.retain(|(to, _), _| *to != link);
         self.vacated.retain(|(to, _), _| *to != link);
+        self.revised.retain(|(to, _), _| *to != link);
         self.speculated.retain(|(to, _), _| *to != link);
         self.retired.retain(|(to, _), _| *to != link);
         self.retentions.retain(|(to, _), _| *to != link);
@@ -215,6 +231,21 @@ impl Outbox {
         for ((link, master), attempts) in std::mem::take(&mut self.speculated) {
             for attempts in cut(attempts, |_| 0) {
                 send(link, Frame::from(Speculate { master, attempts }), assigned);
+            }
+        }
+        for ((link, master), by_limit) in std::mem::take(&mut self.revised) {
+            for (time_limit, attempts) in by_limit {
+                for attempts in cut(attempts, |_| 0) {
+                    send(
+                        link,
+                        Frame::from(Revise {
+                            master,
+                            attempts,
+                            time_limit,
+                        }),
+                        assigned,
+                    );
+                }
             }
         }
         for ((link, master), templates) in std::mem::take(&mut self.retired) {

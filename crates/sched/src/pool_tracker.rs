@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{DRAINS_MAX, POOLS_MAX, SHAPES_MAX};
+use muster_proto::reason::NoteKind;
+use muster_proto::wire::PendingJobs;
 use muster_proto::wire::{Demand, Offer, PoolLimit, PoolNote, PoolSummary, Pools, WaitingTasks};
 use muster_proto::{LinkId, Peer, Role};
 
@@ -22,6 +24,8 @@ pub struct PoolTracker {
     operators: BTreeSet<LinkId>,
     /// The notes of the pools, as far as they hold for all links.
     notes: Vec<PoolNote>,
+    /// The pending jobs of this process's own pools.
+    pending: BTreeMap<LinkId, Vec<PendingJobs>>,
     has_changed: bool,
     /// `None` where it is not read, as in simulations.
     table: Option<Box<PoolTable>>,
@@ -143,6 +147,8 @@ impl PoolTracker {
     ) {
         if self.operators.contains(&link) {
             sched.set_retiring_jobs(&frame.retiring);
+            self.pending
+                .insert(link, std::mem::take(&mut frame.pending));
         }
         self.rooms.set_notes(link, std::mem::take(&mut frame.notes));
         let before = self.limits.insert(link, frame.limits.clone());
@@ -157,6 +163,7 @@ impl PoolTracker {
     pub fn disconnect(&mut self, link: LinkId) -> bool {
         self.idle.remove(&link);
         self.operators.remove(&link);
+        self.pending.remove(&link);
         self.has_changed |= self
             .limits
             .remove(&link)
@@ -189,6 +196,20 @@ impl PoolTracker {
     /// Returns why pools start no workers.
     pub fn notes(&self) -> &[PoolNote] {
         &self.notes
+    }
+
+    /// Returns a note for each of this process's own pools whose jobs have been pending for a while.
+    pub fn pending_notes(&self) -> impl Iterator<Item = NoteKind> {
+        self.pending
+            .values()
+            .flatten()
+            .cloned()
+            .map(NoteKind::JobsPending)
+    }
+
+    /// Whether the pools at a link belong to the site's operator.
+    pub fn is_operator(&self, link: LinkId) -> bool {
+        self.operators.contains(&link)
     }
 
     fn update_notes(&mut self) {

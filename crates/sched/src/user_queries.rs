@@ -152,7 +152,11 @@ impl UserQueries {
         let child = children.child_at(link);
         if let Some(peer) = child.and_then(|child| children.peer_of(child)) {
             let own = reply.site(peer.clone());
-            let notes = reply.notes.into_iter().take(NOTES_PER_SITE_MAX);
+            let (problems, others): (Vec<_>, Vec<_>) = reply
+                .notes
+                .into_iter()
+                .partition(|note| note.problem().is_some());
+            let notes = problems.into_iter().chain(others).take(NOTES_PER_SITE_MAX);
             let notes = notes.map(|note| StatusRow::Note(note.relayed_from(peer)));
             let below = reply.sites.into_iter().map(StatusRow::Site);
             let rows = [StatusRow::Site(own)].into_iter().chain(notes).chain(below);

@@ -37,6 +37,15 @@ pub trait RoleStateMachine:
     /// Makes a scheduler place tasks by `policy`.
     fn set_placement_policy(&mut self, _policy: Arc<dyn muster_sched::PlacementPolicy>) {}
 
+    /// Returns this state machine with the activity reports and the ledger that real daemons have.
+    #[must_use]
+    fn with_ledger(self) -> Self
+    where
+        Self: Sized,
+    {
+        self
+    }
+
     /// Changes the name in the configuration of a worker.
     fn rename(_part: &mut Self::Config, _name: &str) {}
 }
@@ -48,6 +57,8 @@ pub enum LocalEffect {
     StartRun(Box<SimulatedRun>),
     /// Tell a run to exit, and return what it has saved.
     StopRun(u64),
+    /// Raise or remove the time limit of a run.
+    ExtendRun(u64, Option<Span>),
     /// Put a file of the site's data directories into the store.
     ReadData(DataRequest),
     /// Writes a file to the storage of the foreman's site.

@@ -7,6 +7,7 @@
 //! seed is rerun to record a transcript of the affected tasks. The same seed always produces the
 //! same events.
 
+mod control;
 mod fault_injector;
 mod fault_plan;
 mod focus;
@@ -111,7 +112,10 @@ struct ChaosOutcome {
 }
 
 fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> ChaosOutcome {
-    let generated = generate_world(seed, profile);
+    let mut generated = generate_world(seed, profile);
+    if profile.has_updates {
+        control::add_updates(&mut Rng::new(seed).fork(6), &mut generated);
+    }
     let mut checkers = Checkers::new(generated.actors_by_role.clone());
     if profile.topology == Topology::SharedForeman {
         checkers.fairness = Some(FairnessChecker::new(
@@ -137,8 +141,11 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
         world.set_clock(actor, *clock);
     }
     let faults = FaultInjector::new(rng.fork(3), generated.fault_plan.clone());
-    let operator =
+    let mut operator =
         (profile.topology == Topology::Random).then(|| Operator::new(rng.fork(4), generated.focus));
+    if let Some(operator) = &mut operator {
+        operator.sets_budgets = profile.has_updates;
+    }
     let driven = catch_unwind(AssertUnwindSafe(|| {
         run_phases(&mut world, &generated, faults, operator)
     }));

@@ -19,6 +19,7 @@ use muster_worker::Worker;
 use self::local::{foreman_effect, foreman_input, worker_effect, worker_input};
 use crate::actor::{LocalEffect, LocalInput, RoleStateMachine};
 use crate::demand_reader::DemandReader;
+use crate::network::IDLE_TIMEOUT;
 use crate::user::{Script, User};
 
 /// The state machine of any role.
@@ -321,6 +322,21 @@ impl RoleStateMachine for RoleMachine {
             RoleMachine::Master(master) => master.set_placement_policy(policy),
             RoleMachine::Foreman(foreman) => foreman.set_placement_policy(policy),
             RoleMachine::Worker(_) | RoleMachine::User(_) | RoleMachine::DemandReader(_) => {}
+        }
+    }
+
+    fn with_ledger(self) -> Self {
+        match self {
+            RoleMachine::Master(master) => {
+                RoleMachine::Master(Box::new(master.with_ledger(IDLE_TIMEOUT)))
+            }
+            RoleMachine::Foreman(foreman) => RoleMachine::Foreman(Box::new(
+                foreman.with_ledger(IDLE_TIMEOUT, std::iter::empty()),
+            )),
+            RoleMachine::Worker(worker) => {
+                RoleMachine::Worker(Box::new(worker.with_activity(None)))
+            }
+            RoleMachine::User(_) | RoleMachine::DemandReader(_) => self,
         }
     }
 

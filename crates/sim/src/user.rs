@@ -61,6 +61,8 @@ pub enum UserAction {
     FindData(FindData),
     /// Changes the drains.
     Drain(Drains),
+    /// Changes, holds or releases tasks.
+    Update(Box<muster_proto::wire::UpdateTasks>),
 }
 
 /// Tasks that differ in one input at most.
@@ -435,6 +437,7 @@ impl Machine for User {
                 }
                 Frame::Submitted(answer) => self.handle_submitted(now, answer, out),
                 Frame::Outcomes(Outcomes { outcomes, .. }) => self.handle_outcomes(outcomes, out),
+                Frame::Updated(_) => self.handle_updated(),
                 Frame::Retried(answer) => self.handle_retried(&answer),
                 Frame::FoundData(found) => self.handle_found(now, &found),
                 Frame::ReadOutputReply(reply) => self.check_output(&reply),

@@ -81,6 +81,8 @@ pub struct World<B: RoleStateMachine, O> {
     pub observer: O,
     /// When the last of the runs that have begun so far ends, unless it is killed.
     latest_run_end: Time,
+    /// The ends of the runs whose time limits were raised. Their earlier events are ignored.
+    extended_ends: BTreeMap<(ActorId, u32, u64), Time>,
     inputs_this_instant: u64,
     event_count: u64,
     /// A reusable buffer for the outputs of one input.
@@ -114,6 +116,8 @@ pub struct WorldConfig {
     pub lacking_program: std::collections::BTreeSet<ActorId>,
     /// Whether a crash drops the files that were not synced.
     pub has_power_cuts: bool,
+    /// Whether masters and foremen keep ledgers, which costs many events.
+    pub has_ledgers: bool,
     /// Throughput of one transfer, in bytes per second.
     pub transfer_bytes_per_s: u64,
     /// Contents above this size are forwarded while they still arrive.
@@ -168,6 +172,7 @@ impl Default for WorldConfig {
             cache_disk_bytes: None,
             lacking_program: std::collections::BTreeSet::new(),
             has_power_cuts: false,
+            has_ledgers: false,
             transfer_bytes_per_s: 100_000_000,
             stream_above_bytes: 1 << 20,
             peer_transfer_bytes_min: ELSEWHERE_BYTES_MIN,
@@ -299,6 +304,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             config,
             observer,
             latest_run_end: Time(0),
+            extended_ends: BTreeMap::new(),
             inputs_this_instant: 0,
             event_count: 0,
             output_buffer: Vec::new(),

@@ -8,6 +8,7 @@ use muster_proto::outcome::{
 use muster_proto::task::{
     Argv, Command, FileRef, InputFile, InputKind, OutputLocation, Policy, Template,
 };
+use muster_proto::usage::{Usage, UsageAccount, UsageRow};
 use muster_proto::wire::{Frame, HeldAttempt, Inventory, Offer, Reports};
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, Resources, Role, Span, TaskId,
@@ -229,4 +230,20 @@ pub fn summarize(frames: &[Frame]) -> FrameSummary {
         }
     }
     summary
+}
+
+/// Returns a row of a ledger.
+pub fn usage_row() -> UsageRow {
+    UsageRow {
+        account: UsageAccount {
+            site: "campus".to_owned(),
+            foreman: "head".to_owned(),
+            master: Some(muster_proto::MasterId(7)),
+            project: "fold".to_owned(),
+            person: "carol".to_owned(),
+            pool: None,
+        },
+        hour: 500_000,
+        usage: Usage::of(muster_proto::Span::secs(60), 4_000, 500),
+    }
 }

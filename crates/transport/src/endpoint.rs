@@ -52,7 +52,7 @@ pub use rate_limiter::LinkRate;
 pub use rate_limiter::RateLimiter;
 pub use tcp_streams::TcpTransfer;
 pub use transfer_threads::{next_runtime, on_transfer_thread, transfer_threads};
-pub use tuning::{FAST_BYTES_PER_S, NEARBY_HOST, SIMULATED_HOST};
+pub use tuning::{FAST_BYTES_PER_S, NEARBY_HOST, SIMULATED_HOST, link_timeout};
 pub(crate) use unanswered_tries::TCP_DELAY;
 pub use window::{PathWindow, ReceiveCredit, SendCredit};
 

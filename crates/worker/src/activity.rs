@@ -1,7 +1,11 @@
 //! Tells the parent which tasks run and which are staged.
 
+use std::collections::BTreeMap;
+
+use muster_proto::AttemptId;
 use muster_proto::limits::{ACTIVE_TASKS_MAX, NAME_BYTES_MAX};
 use muster_proto::space::StalledDisk;
+use muster_proto::usage::RunCost;
 use muster_proto::wire::{ActiveTask, Activity, WorkerActivity};
 use muster_proto::{LinkId, Resources, TaskKey, Time};
 use muster_sched::{Debounce, send_now};
@@ -19,6 +23,8 @@ pub(crate) struct ActivityReports {
     copies_bytes: u64,
     stalled_disks: Vec<StalledDisk>,
     stalls_noted_at: Time,
+    /// The costs of recent results, which are reported until the parent has acknowledged the results.
+    pub result_costs: BTreeMap<AttemptId, RunCost>,
 }
 
 impl ActivityReports {
@@ -63,6 +69,9 @@ impl Worker {
         let (Some(link), Some(activity)) = (self.link(), &mut self.activity) else {
             return;
         };
+        activity
+            .result_costs
+            .retain(|attempt, _| self.results.contains_key(attempt));
         let running = self
             .slots
             .running()
@@ -88,7 +97,19 @@ impl Worker {
             run_time: since.map(|since| now.since(since)),
             cores_milli: used.cores_milli,
         });
+        let running_costs = self
+            .slots
+            .running()
+            .filter_map(|(key, ..)| Some((key, RunCost::of(&self.attempts.get(&key)?.template))));
+        let result_costs = activity
+            .result_costs
+            .iter()
+            .map(|(attempt, cost)| (attempt.key, cost.clone()));
         let report = WorkerActivity {
+            costs: running_costs
+                .chain(result_costs)
+                .take(ACTIVE_TASKS_MAX)
+                .collect(),
             used: Resources {
                 gpus: self.devices.used_gpus(),
                 ..self.config.shape.minus(&self.slots.free())

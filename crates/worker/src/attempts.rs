@@ -19,11 +19,13 @@ use std::sync::Arc;
 use muster_proto::features::{processor_level, suffice};
 use muster_proto::fit::Request;
 use muster_proto::limits::{
-    AT_ONCE_MAX, BODY_BYTES_MAX, FILES_PER_TASK_MAX, LEAVING_GRACE_MAX, RESULTS_HELD_MAX,
+    AT_ONCE_MAX, BODY_BYTES_MAX, FILES_PER_TASK_MAX, LEAVING_GRACE_MAX, METERED_RUN_MIN,
+    RESULTS_HELD_MAX,
 };
 use muster_proto::machine::{FetchResult, Output};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
 use muster_proto::task::{Command, FileRef, InputFile, InputKind, TaskBody, Template};
+use muster_proto::usage::RunCost;
 use muster_proto::{AttemptId, AttemptNo, Digest, RelPath, Resources, Role, Span, TaskKey, Time};
 use muster_sched::cache::inputs;
 use muster_sched::{Admission, RunClock};
@@ -54,6 +56,8 @@ pub(crate) struct ActiveAttempt {
     pub clock: RunClock,
     /// Why its run was told to exit.
     pub stop: Option<StopCause>,
+    /// Whether its options have changed since it was handed to the task runner.
+    pub is_revised: bool,
 }
 
 /// The reason why a run was told to exit.
@@ -110,6 +114,7 @@ impl Worker {
             stage: AttemptStage::Parked,
             clock: RunClock::default(),
             stop: None,
+            is_revised: false,
         };
         self.attempts.insert(key, Box::new(active));
         self.stage_or_park(key, out);
@@ -353,6 +358,9 @@ impl Worker {
         };
         let id = attempt.id(key);
         let stop = attempt.stop;
+        let end = end.or(attempt
+            .is_revised
+            .then_some(AttemptEnd::Lost(Loss::Returned)));
         // A recalled run waits for another slot, unless it was told to exit.
         let Some(mut end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
             return self.wait_for_resources(key);
@@ -466,6 +474,13 @@ impl Worker {
             return;
         };
         self.cache.drop_superseded(&attempt.body, ran);
+        if ran.measured.wall >= METERED_RUN_MIN
+            && let Some(activity) = &mut self.activity
+        {
+            activity
+                .result_costs
+                .insert(attempt.id(key), RunCost::of(&attempt.template));
+        }
         if let Some(progress) = attempt.body.progress {
             self.has_urgent_report |= progress.is_awaited;
             if let Some(lease) = progress.lease_ahead {

@@ -296,6 +296,7 @@ impl Worker {
             Frame::Cancel(cancel) => self.cancel_attempts(&cancel, out),
             Frame::Stop(stop) => self.stop_attempts(&stop, out),
             Frame::Vacate(vacate) => self.vacate_attempts(&vacate, out),
+            Frame::Revise(revise) => self.revise_attempts(&revise, out),
             Frame::Recall(recall) => self.return_waiting(&recall, out),
             Frame::RetireTemplates(retire) => self.retire_templates(&retire),
             Frame::ReadOutput(read) => self.read_output(now, link, read, out),
@@ -341,6 +342,10 @@ impl Worker {
             | Frame::ForgetSite(_)
             | Frame::Reserve(_)
             | Frame::WithdrawReserves(_)
+            | Frame::UpdateTasks(_)
+            | Frame::Updated(_)
+            | Frame::UsageRows(_)
+            | Frame::CallingTask(_)
             | Frame::WriteData(_)
             | Frame::DataWritten(_)
             | Frame::DataPaths(_)

@@ -5,8 +5,8 @@ use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::wire::{
-    Ack, Assign, Cancel, CloseCode, CopyStarted, HeldAttempt, Recall, RetireTemplates, Stop,
-    TimeLeft,
+    Ack, Assign, Cancel, CloseCode, CopyStarted, HeldAttempt, Recall, RetireTemplates, Revise,
+    Stop, TimeLeft,
 };
 use muster_proto::{AttemptId, Epoch, LinkId, MasterId, Peer, Span, Time};
 use muster_sched::{send_inventory, send_now, send_results};
@@ -185,6 +185,36 @@ impl Worker {
             if is_waiting {
                 self.drop_attempt(id.key, out);
                 self.report(id, AttemptEnd::Lost(Loss::Evicted));
+            }
+        }
+    }
+
+    /// Returns the attempts with outdated options that have not started, and extends the time limits of the others.
+    pub(crate) fn revise_attempts(&mut self, revise: &Revise, out: &mut Vec<Effect>) {
+        for (task, attempt_no) in &revise.attempts {
+            let id = AttemptId::new(revise.master, *task, *attempt_no);
+            let Some(attempt) = self
+                .attempts
+                .get_mut(&id.key)
+                .filter(|attempt| attempt.attempt_no == id.attempt_no)
+            else {
+                continue;
+            };
+            if let AttemptStage::Running { run } = attempt.stage {
+                attempt.is_revised = true;
+                let charged = attempt
+                    .body
+                    .checkpoint()
+                    .map_or(Span::ZERO, |saved| saved.charged_time);
+                if attempt.template.policy.wall_max.is_some() {
+                    out.push(Output::Local(RunnerCommand::Extend(
+                        run,
+                        revise.time_limit.map(|limit| limit - charged),
+                    )));
+                }
+            } else {
+                self.drop_attempt(id.key, out);
+                self.report(id, AttemptEnd::Lost(Loss::Returned));
             }
         }
     }

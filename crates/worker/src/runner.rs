@@ -27,6 +27,8 @@ pub enum RunnerCommand {
     Kill(RunId, Span),
     /// Tell a run to exit, and return what it has saved. It is killed after its grace time. One that has not started is lost.
     Stop(RunId),
+    /// Raise the time limit of a run, or remove it. A shorter limit is ignored.
+    Extend(RunId, Option<Span>),
     /// Delete everything that is kept for later runs, because the disk is full.
     FreeSpace,
     /// Read what a run has written so far. Ends in [`RunnerEvent::OutputRead`].

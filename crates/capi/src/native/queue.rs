@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use muster_frontend::connect::status_json;
+use muster_frontend::describe::task_options::OptionValue;
 use muster_frontend::local::local_sites::StopMode;
 use muster_frontend::local::program::find_program;
 use muster_frontend::queue::{
@@ -148,6 +149,30 @@ pub extern "C" fn muster_wait(
 ) -> Option<Box<muster_result>> {
     let timeout = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
     value_of(|| usable(queue)?.wait(timeout).map(Box::new))
+}
+
+/// Changes an option of an unfinished task, like `muster update`. For example, pass "memory" with
+/// "8G", or "hold" with NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_update(
+    queue: Option<&muster_queue>,
+    id: i64,
+    name: Text,
+    value: Text,
+) -> c_int {
+    code_of(|| {
+        let (queue, number) = (usable(queue)?, in_range("the id", id)?);
+        if !lock(&queue.tasks).open.contains_key(&number) {
+            return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
+        }
+        let value = value
+            .optional()
+            .map_or(OptionValue::Flag(true), OptionValue::Text);
+        queue
+            .queue
+            .update(vec![number], &[(name.required()?, value)])?;
+        Ok(())
+    })
 }
 
 /// Cancels a task. `muster_wait` still returns a result for the task, of the kind "cancelled"

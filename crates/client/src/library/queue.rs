@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use muster_frontend::describe::task_options::OptionValue;
 use muster_node::host;
 use muster_proto::Resources;
 
@@ -107,6 +108,25 @@ impl Queue {
     /// Returns the outcomes of [`wait`](Self::wait) as a stream, which ends when no task is open.
     pub fn outcomes(&self) -> Outcomes {
         Outcomes(self.clone())
+    }
+
+    /// Changes an option of an unfinished task, like `muster update`. For example, pass `"memory"` with
+    /// `Some("8G")`, or `"hold"` with `None`.
+    ///
+    /// # Errors
+    /// Fails if the option cannot be changed, if its value is invalid, or if the master cannot be reached.
+    pub async fn update(
+        &self,
+        task: TaskNumber,
+        option: &str,
+        value: Option<&str>,
+    ) -> Result<(), Error> {
+        let value = value.map_or(OptionValue::Flag(true), |text| {
+            OptionValue::Text(text.to_owned())
+        });
+        let (queue, settings) = (self.clone(), [(option.to_owned(), value)]);
+        unblock(move || queue.0.handle.update(vec![task.0], &settings)).await??;
+        Ok(())
     }
 
     /// Cancels a task. The queue still returns an outcome, which may be a success if the task had

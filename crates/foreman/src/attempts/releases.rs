@@ -1,9 +1,14 @@
-//! Drops leases and results that their parent has acknowledged, cancelled or stopped.
+//! Drops leases and results that their parent has acknowledged, cancelled, stopped or revised.
+
+use std::collections::BTreeSet;
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::{AttemptEnd, Loss};
+use muster_proto::task::Template;
+use muster_proto::wire::Revise;
 use muster_proto::wire::{Ack, Cancel, CloseCode, Stop};
 use muster_proto::{AttemptId, LinkId};
+use muster_proto::{MasterId, Span, TaskKey};
 use muster_sched::Cache;
 
 use crate::attempts::leases::{LeaseStage, SiteLeases};
@@ -104,6 +109,67 @@ pub(crate) fn stop_attempts(
             let end = AttemptEnd::Lost(Loss::Evicted);
             links.report(attempt.key, attempt.attempt_no, end);
         }
+    }
+}
+
+/// Handles a parent's notice that attempts have outdated options.
+pub(crate) fn revise_attempts(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    link: LinkId,
+    revise: &Revise,
+) {
+    for (task, attempt_no) in &revise.attempts {
+        let attempt = AttemptId::new(revise.master, *task, *attempt_no);
+        if links.parents.brings(link, revise.master) && leases.has_lease(attempt) {
+            return_unless_started(leases, cache, links, attempt.key, revise.time_limit);
+        }
+    }
+}
+
+/// Returns the leases whose tasks the site may no longer start. Running attempts continue.
+pub(crate) fn return_unstarted(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    is_barred: impl Fn(MasterId, &Template) -> bool,
+) {
+    let barred = leases.by_task.iter().filter(|(key, lease)| {
+        lease
+            .assigned()
+            .is_some_and(|task| is_barred(key.master, &task.template))
+    });
+    for key in BTreeSet::from_iter(barred.map(|(key, _)| *key)) {
+        // A limit of zero extends no time limit.
+        return_unless_started(leases, cache, links, key, Some(Span::ZERO));
+    }
+}
+
+fn return_unless_started(
+    leases: &mut SiteLeases,
+    cache: &mut Cache,
+    links: &mut SiteLinks,
+    key: TaskKey,
+    time_limit: Option<Span>,
+) {
+    let Some(lease) = leases.by_task.get_mut(&key) else {
+        return;
+    };
+    lease.is_revoked = true;
+    let attempt = AttemptId {
+        key,
+        attempt_no: lease.attempt_no,
+    };
+    match lease.holder() {
+        Some(child) => {
+            let children = [child].into_iter().chain(leases.sched.second_child_of(key));
+            for link in children.filter_map(|child| links.children.link_of(child)) {
+                links.outbox.revise(link, attempt, time_limit);
+            }
+        }
+        None if lease.stage == LeaseStage::Arriving => {}
+        None => leases.lose(cache, links, key, Loss::Returned),
     }
 }
 

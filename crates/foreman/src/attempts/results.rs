@@ -66,6 +66,12 @@ impl Foreman {
                 self.links.outbox.flush_cancels(self.journal.gates(), out);
                 continue;
             }
+            if let AttemptEnd::Ran(ran) = &report.end
+                && ran.result.is_err()
+                && self.leases.is_leased(attempt, child)
+            {
+                self.count_failure(attempt.key, ran, out);
+            }
             match report.end {
                 AttemptEnd::TooLarge(bytes) if self.leases.is_leased(attempt, child) => {
                     full_disk::try_larger_disk(
@@ -372,7 +378,8 @@ impl Foreman {
         if !self.leases.has_lease(attempt) {
             return None;
         }
-        if self.config.has_task_log {
+        // The ledger has already logged the attempts of this site's own workers.
+        if self.config.has_task_log && (self.ledger.is_none() || ran.site.is_some()) {
             task_log::log_task(
                 &self.leases.by_task,
                 self.journal.spool(),

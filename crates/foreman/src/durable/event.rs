@@ -37,6 +37,8 @@ pub enum SpoolEvent {
     Project(ProjectInfo),
     /// A change of a master's reserve.
     Reserve(MasterId, ReserveEvent),
+    /// New or changed rows of the ledger.
+    Used(Vec<muster_proto::usage::UsageRow>),
 }
 
 /// A result in the spool.
@@ -66,6 +68,7 @@ impl Record for SpoolEvent {
             SpoolEvent::Kept(master, files) => write(buffer, 6, PLAIN, &(master, files)),
             SpoolEvent::Freed(master, files) => write(buffer, 7, PLAIN, &(master, files)),
             SpoolEvent::Reserve(master, event) => write(buffer, 10, TAGGED, &(master, event)),
+            SpoolEvent::Used(rows) => write(buffer, 11, PLAIN, rows),
             SpoolEvent::Project(project) => write(buffer, 9, PLAIN, project),
             SpoolEvent::Process(master, epoch, process) => {
                 write(buffer, 8, PLAIN, &(master, epoch, process));
@@ -105,6 +108,7 @@ impl Record for SpoolEvent {
                 .map(|(master, epoch, process)| SpoolEvent::Process(master, epoch, process)),
             (9, 1) => read(payload).map(SpoolEvent::Project),
             (10, TAGGED) => read(payload).map(|(master, event)| SpoolEvent::Reserve(master, event)),
+            (11, 1) => read(payload).map(SpoolEvent::Used),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
     }

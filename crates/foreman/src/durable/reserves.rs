@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_proto::outcome::{Loss, RunResult};
+use muster_proto::task::FailureLimit;
 use muster_proto::task::{FileRef, Template};
 use muster_proto::wire::{Assigned, DrainWindow, ReserveBatch};
 use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskId, TaskKey};
@@ -32,6 +33,8 @@ pub enum ReserveEvent {
     LossesReported,
     /// An interrupted run has saved a checkpoint, from which the site continues the attempt.
     Saved(TaskId, AttemptNo, SavedRun),
+    /// Replaces the numbers of failures that count against limits.
+    Failures(Vec<(FailureLimit, u64)>),
 }
 
 /// The latest checkpoint of an attempt that the site continues by itself. It becomes the attempt's
@@ -56,6 +59,7 @@ pub(crate) struct StoredReserves {
 pub(crate) struct StoredReserve {
     pub contact_ms: u64,
     pub drains: Vec<DrainWindow>,
+    pub failures: BTreeMap<FailureLimit, u64>,
     pub entries: BTreeMap<TaskId, ReserveEntry>,
 }
 
@@ -119,9 +123,15 @@ impl StoredReserves {
             (ReserveEvent::Removed(tasks), Some(reserve)) => tasks
                 .iter()
                 .for_each(|task| drop(reserve.entries.remove(task))),
+            (ReserveEvent::Failures(counts), Some(reserve)) => {
+                reserve.failures = counts.iter().copied().collect()
+            }
             (ReserveEvent::Drained(windows), Some(reserve)) => reserve.drains.clone_from(windows),
             (
-                ReserveEvent::Added(_) | ReserveEvent::Removed(_) | ReserveEvent::Drained(_),
+                ReserveEvent::Added(_)
+                | ReserveEvent::Removed(_)
+                | ReserveEvent::Drained(_)
+                | ReserveEvent::Failures(_),
                 None,
             ) => {}
             (ReserveEvent::Lost(task, attempt_no, loss), _) => {
@@ -147,6 +157,10 @@ impl StoredReserves {
         for (master, reserve) in &self.by_master {
             add(*master, ReserveEvent::Contact(reserve.contact_ms));
             add(*master, ReserveEvent::Drained(reserve.drains.clone()));
+            add(
+                *master,
+                ReserveEvent::Failures(reserve.failures.clone().into_iter().collect()),
+            );
             let entries = reserve.entries.values().cloned();
             for batch in ReserveBatch::cut(entries.map(|entry| (entry.assigned, entry.template))) {
                 add(*master, ReserveEvent::Added(batch));

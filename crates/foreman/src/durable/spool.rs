@@ -8,6 +8,7 @@ use muster_proto::batch::cut;
 use muster_proto::machine::RecordedState;
 use muster_proto::outcome::RunResult;
 use muster_proto::task::FileRef;
+use muster_proto::usage::{UsageRow, UsageTable};
 use muster_proto::wire::ProjectInfo;
 use muster_proto::{AttemptId, Digest, Epoch, MasterId, Peer};
 
@@ -31,6 +32,8 @@ pub struct Spool {
     pub lessees: HashSet<Peer>,
     /// Files that are retained for a master, with their lengths.
     pub retained: BTreeMap<(MasterId, Digest), u64>,
+    /// The ledger of this site and the sites below.
+    pub usage: UsageTable,
     pub(crate) reserves: super::reserves::StoredReserves,
 }
 
@@ -85,6 +88,7 @@ impl Spool {
             SpoolEvent::Process(master, epoch, process) => {
                 self.processes.insert(*master, (*epoch, *process));
             }
+            SpoolEvent::Used(rows) => self.usage.apply(rows),
             SpoolEvent::Project(project) => {
                 self.projects.insert(project.master, project.clone());
             }
@@ -151,6 +155,11 @@ impl RecordedState for Spool {
             .chain(results.map(SpoolEvent::Spooled))
             .chain(lessees.into_iter().cloned().map(SpoolEvent::Leased))
             .chain(kept)
+            .chain(
+                UsageRow::cut(self.usage.rows())
+                    .into_iter()
+                    .map(SpoolEvent::Used),
+            )
             .chain(self.reserves.to_records())
             .collect()
     }

@@ -48,6 +48,7 @@ impl Foreman {
         self.send_offer(out);
         send_results(&self.journal, link, &peer, out);
         retention::send_retained(&self.links.parents, &self.journal, link, &peer, out);
+        self.send_usage(link, self.journal.spool().usage.rows(), out);
         self.send_inventory(now, link, &peer, out);
         let is_own = |task: TaskKey| self.links.parents.brings(link, task.master);
         self.cache.resume_fetches(link, is_own, out);
@@ -225,7 +226,7 @@ impl Foreman {
         let Some(template) = template else {
             return links.report(key, attempt_no, refusal(Loss::Forgotten));
         };
-        if !policy.serves(journal.spool(), master, &template) {
+        if !policy.may_start(journal.spool(), master, &template) {
             return links.report(key, attempt_no, refusal(Loss::NotServed));
         }
         if !policy.is_open() {

@@ -64,6 +64,12 @@ pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
     told.or(parent.map(|peer| &peer.name)).map(String::as_str)
 }
 
+/// Returns the project to which a master's attempts are charged, or else the parent that brings them.
+pub(crate) fn charged_project(spool: &Spool, master: MasterId) -> &str {
+    let parent = spool.masters.get(&master).map(|peer| peer.name.as_str());
+    project_of(spool, master).or(parent).unwrap_or_default()
+}
+
 fn project_info(spool: &Spool, master: MasterId) -> Option<ProjectInfo> {
     spool.projects.get(&master).cloned().or_else(|| {
         let name = project_of(spool, master)?.to_owned();

@@ -6,8 +6,10 @@ use std::sync::Arc;
 
 use muster_proto::outcome::Loss;
 use muster_proto::reason::NoteKind;
+use muster_proto::served_people::OWNER;
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::Template;
+use muster_proto::usage::Budget;
 use muster_proto::wire::{DrainWindow, Offer, WaitingTasks};
 use muster_proto::{LinkId, MasterId, Resources, TaskKey};
 use muster_sched::{Cache, ChildId, ChildRegistry, PoolTracker, Scheduler};
@@ -42,6 +44,10 @@ pub struct SiteRules {
     pub drains: Vec<DrainWindow>,
     /// What users are told about a site that is not open, and whom to ask.
     pub note: Option<NoteKind>,
+    /// The limits on core time.
+    pub budgets: Vec<Budget>,
+    /// Whom users ask about a budget.
+    pub contact: Option<String>,
 }
 
 /// A rule about the names of projects.
@@ -97,6 +103,8 @@ pub(crate) struct SitePolicy {
     pub rules: SiteRules,
     /// Whether the foreman is shutting down.
     pub is_draining: bool,
+    /// The budgets that are used up.
+    pub spent: Vec<Budget>,
 }
 
 impl SitePolicy {
@@ -135,9 +143,31 @@ impl SitePolicy {
         self.permits(spool, master, Access::Run(template.submitter.as_deref()))
     }
 
+    /// Returns whether the site serves these tasks, and has budget left to start them.
+    pub fn may_start(&self, spool: &Spool, master: MasterId, template: &Template) -> bool {
+        self.serves(spool, master, template)
+            && self.has_budget(spool, master, template.submitter.as_deref())
+    }
+
+    pub fn has_budget(&self, spool: &Spool, master: MasterId, person: Option<&str>) -> bool {
+        !self.spent.iter().any(|budget| {
+            budget.covers(
+                projects::charged_project(spool, master),
+                person.unwrap_or(OWNER),
+            )
+        })
+    }
+
+    /// Whether a budget for all projects and people is used up.
+    pub fn is_spent(&self) -> bool {
+        self.spent
+            .iter()
+            .any(|budget| budget.project.is_none() && budget.person.is_none())
+    }
+
     /// Whether the site gives tasks to its workers.
     pub fn is_open(&self) -> bool {
-        !self.is_draining && self.rules.state == SiteState::Open
+        !self.is_draining && self.rules.state == SiteState::Open && !self.is_spent()
     }
 
     /// Whether one more child may be linked.

@@ -138,7 +138,8 @@ impl Foreman {
         let losses = spool.reserves.losses.get(&attempt).map_or(0, Vec::len);
         if losses > SITE_RESTARTS_MAX
             || self.is_under_way(attempt)
-            || !self.policy.serves(spool, master, &entry.template)
+            || !self.policy.may_start(spool, master, &entry.template)
+            || self.exceeds_failure_limit(master, &entry.template)
         {
             return;
         }

@@ -19,6 +19,8 @@ pub struct SiteAnswer {
     pub demand: Demand,
     /// The connected workers and foremen.
     pub children: Vec<muster_proto::wire::LinkStatus>,
+    /// Whether the site's budget is spent, so that not even a pool's `--min-workers` are started.
+    pub is_spent: bool,
 }
 
 /// Notes how many workers the pools at `link` can still start, and tells the parents, which
@@ -42,6 +44,7 @@ pub(crate) fn current_demand(
     links: &SiteLinks,
     offers: &ChildOffers,
     policy: &SitePolicy,
+    spool: &crate::Spool,
     link: LinkId,
 ) -> Demand {
     if !policy.is_open() {
@@ -53,6 +56,7 @@ pub(crate) fn current_demand(
     waiting.retain(|tasks| {
         !links.site.iter().any(|site| tasks.excluded.contains(site))
             && policy.serves_waiting(tasks)
+            && policy.has_budget(spool, tasks.master, tasks.submitter.as_deref())
             && u64::from(tasks.resources.cores_milli) <= cores_left
     });
     pools.demand(link, &waiting, &links.children, sched)

@@ -94,6 +94,8 @@ impl Foreman {
             )
             .chain(self.disk.is_full().then_some(NoteKind::ForemanDiskFull))
             .chain(self.policy.rules.note.clone())
+            .chain(self.budget_notes(now, link))
+            .chain(self.pools.pending_notes())
             .chain(
                 (self.leases.sched.site_drained_names())
                     .map(|name| NoteKind::Drained { name: name.clone() }),

@@ -3,9 +3,11 @@
 use muster_proto::logs::site_task::SiteTask;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::machine::Output;
+use muster_proto::outcome::Failure;
 use muster_proto::outcome::RunResult;
 use muster_proto::served_people::OWNER;
 use muster_proto::task::Argv;
+use muster_proto::usage::RunCost;
 use muster_proto::{AttemptId, TaskId};
 
 use crate::attempts::leases::{Lease, LeaseMap};
@@ -44,9 +46,6 @@ pub(crate) fn log_task(
         return;
     };
     let argv = task.template.command.listed(&task.body.argv);
-    let parent = spool.masters.get(&attempt.key.master);
-    let project =
-        projects::project_of(spool, attempt.key.master).or(parent.map(|peer| &*peer.name));
     out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
         ended_ms: 0,
         site: String::new(),
@@ -56,7 +55,7 @@ pub(crate) fn log_task(
             .as_deref()
             .unwrap_or(OWNER)
             .to_owned(),
-        project: project.unwrap_or_default().to_owned(),
+        project: projects::charged_project(spool, attempt.key.master).to_owned(),
         task: attempt.key.task,
         host: ran.worker.clone(),
         command: begin_of(attempt.key.task, &argv),
@@ -66,10 +65,14 @@ pub(crate) fn log_task(
         cpu: ran.measured.cpu,
         cores_milli: task.template.resources.cores_milli,
         memory_bytes: ran.measured.rss_bytes_max,
+        master: Some(attempt.key.master),
+        gpus_milli: RunCost::of(&task.template).gpus_milli,
+        is_cancelled: ran.result == Err(Failure::Cancelled),
+        paid: None,
     }))));
 }
 
 /// Returns the beginning of a command line, as in the records of masters.
-fn begin_of(task: TaskId, argv: &Argv) -> Vec<String> {
+pub(crate) fn begin_of(task: TaskId, argv: &Argv) -> Vec<String> {
     TaskRecord::waiting(task, argv).command
 }

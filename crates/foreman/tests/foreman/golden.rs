@@ -27,7 +27,10 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
             owner: Some("ada".to_owned()),
             is_replaced: true,
         })),
-        SpoolEvent::Project(_) | SpoolEvent::Reserve(..) => None,
+        SpoolEvent::Project(_) => {
+            Some(SpoolEvent::Used(vec![muster_testkit::samples::usage_row()]))
+        }
+        SpoolEvent::Used(_) | SpoolEvent::Reserve(..) => None,
     };
     let met = SpoolEvent::Met(MASTER, peer(Role::Master, "m1"));
     let names = [
@@ -40,6 +43,7 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
         "7-freed.1",
         "8-process.1",
         "9-project.1",
+        "11-used.1",
     ];
     names
         .into_iter()

@@ -66,6 +66,7 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         })).collect::<Vec<_>>(),
         "notes": note_texts(&status.notes),
         "typed_notes": typed_notes(&status.notes),
+        "problems": Vec::from_iter(status.problems().map(problem_json)),
         "owner": status.owner,
         "standby": status.standby.as_ref().map(|standby| json!({
             "host": standby.host,
@@ -76,6 +77,10 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "certificate_seconds_left": status.certificates_left.map(|left| left.0 / 1_000_000),
         "protection": status.protection.iter().map(|(protection, workers)| (protection.as_str().to_owned(), json!(workers))).collect::<Map<_, _>>(),
     })
+}
+
+fn problem_json(problem: muster_proto::reason::Problem<'_>) -> Value {
+    json!({"kind": problem.kind.name, "site": problem.note.site(), "text": problem.to_string()})
 }
 
 /// Returns the text of each note.

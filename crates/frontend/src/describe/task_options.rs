@@ -8,6 +8,7 @@ mod by_name;
 mod destinations;
 mod environment;
 pub mod host_list;
+mod update;
 pub mod values;
 
 use muster_proto::allocation::AllocationMode;
@@ -25,6 +26,7 @@ pub use by_name::OptionValue;
 pub(crate) use destinations::parse_destinations;
 pub use destinations::split_output_to;
 pub use environment::{PassedVariables, select_variables};
+pub use update::parse_update;
 
 /// The options of tasks, named as in `muster submit`. Strings are encoded as described in
 /// [`os_text`].
@@ -354,6 +356,7 @@ pub fn identity_of(template: &Template) -> Template {
     Template {
         prefers_bash: false,
         excluded: Vec::new(),
+        failure_limit: None,
         time_need: None,
         ..template.clone()
     }

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::connect::client::task_limits::check_limits;
 use crate::connect::find_master::RECONNECT_TIMEOUT;
+use crate::describe::task_options::{OptionValue, parse_update};
 use crate::local::local_sites::{LocalSites, LocalSitesPlan, StopMode};
 use crate::local::own_workers::{OwnWorkers, check_own_workers};
 use crate::local::scratch::Scratch;
@@ -365,6 +366,22 @@ impl QueueHandle {
             .send(request)?
             .recv()
             .map_err(|_| self.state.failure())?)
+    }
+
+    /// Changes tasks like `muster update`, and returns how many were unfinished.
+    ///
+    /// # Errors
+    /// Fails if an option is invalid, or if the master is of an earlier release or cannot be reached.
+    pub fn update(
+        &self,
+        numbers: Vec<u64>,
+        settings: &[(String, OptionValue)],
+    ) -> Result<u64, CallError> {
+        let request = Box::new(parse_update(settings).map_err(CallError::invalid)?);
+        let count = self.request(|reply| QueueRequest::Update(numbers, request, reply))?;
+        count.ok_or_else(|| {
+            CallError::invalid("the master runs an earlier release, which cannot update tasks")
+        })
     }
 
     /// Sends a request. The channel closes without a reply if the queue fails.

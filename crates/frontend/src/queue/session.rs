@@ -12,6 +12,7 @@ use muster_proto::outcome::Failure;
 use muster_proto::reason::{Explanation, Sentence};
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::UpdateTasks;
 use muster_proto::wire::{ExplainSubject, KnownState, ReleaseKeys, TaskGroup};
 use muster_proto::{Digest, TaskId};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
@@ -29,7 +30,7 @@ use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, TaskError,
 };
 use crate::describe::url_inputs::UrlInputs;
-use crate::receive::obstacles::{watch_blocked, watch_pools};
+use crate::receive::obstacles::{watch_blocked, watch_problems};
 use crate::records::signer::Signer;
 use crate::submit::input_groups::{GROUP_POLL_INTERVAL, GroupUpload, InputGroups};
 use crate::submit::send_inputs::send_inputs;
@@ -146,6 +147,10 @@ impl QueueSession<'_> {
                             .send(unsent + self.cancel(&numbers, &mut cancelled).await?)
                             .ok();
                     }
+                    QueueRequest::Update(numbers, request, reply) => {
+                        self.submit(position, WhenFull::Wait).await?;
+                        reply.send(self.update(&numbers, *request).await?).ok();
+                    }
                     QueueRequest::Flush(reply) => {
                         self.submit(position, WhenFull::Fail).await?;
                         reply.send(()).ok();
@@ -192,6 +197,19 @@ impl QueueSession<'_> {
             Some(task) => self.client.explanation(ExplainSubject::Task(task)).await,
             None => Ok(Vec::new()),
         }
+    }
+
+    async fn update(
+        &self,
+        numbers: &[u64],
+        mut request: UpdateTasks,
+    ) -> Result<Option<u64>, QueueError> {
+        request.ranges = self.state.open_tasks(Some(numbers));
+        Ok(self
+            .client
+            .update(request)
+            .await?
+            .map(|updated| updated.selected))
     }
 
     /// Cancels tasks that are not among the `cancelled`, adds them, and returns their number. A
@@ -603,7 +621,7 @@ impl QueueSession<'_> {
         let name = |task| Some(format!("task {}", self.state.number_of(task)?));
         tokio::select! {
             never = watch_blocked(&self.client, &is_waiting, &name, tell) => never,
-            never = watch_pools(&self.client, &is_waiting, tell) => never,
+            never = watch_problems(&self.client, &is_waiting, tell) => never,
         }
     }
 

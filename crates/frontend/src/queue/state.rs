@@ -61,6 +61,12 @@ pub enum QueueRequest {
     Submit(Box<PendingTask>),
     /// Cancel tasks, and reply with how many of them had no outcome yet.
     Cancel(Vec<u64>, ReplySender<u64>),
+    /// Change tasks, and reply with how many were unfinished, unless the master cannot change tasks.
+    Update(
+        Vec<u64>,
+        Box<muster_proto::wire::UpdateTasks>,
+        ReplySender<Option<u64>>,
+    ),
     /// Reply when all earlier tasks are durable at the master.
     Flush(ReplySender<()>),
     /// Reply with the master's status.

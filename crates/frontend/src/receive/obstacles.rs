@@ -8,8 +8,9 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use muster_proto::TaskId;
-use muster_proto::reason::{Note, NoteKind};
+use muster_proto::reason::{Note, Sentence};
 use muster_proto::text::escape::escape_control;
+use muster_proto::wire::StatusReply;
 use tokio::time::sleep;
 
 use crate::Client;
@@ -52,16 +53,16 @@ pub async fn watch_blocked(
     }
 }
 
-/// Reports each of the master's notes about pools and disks once.
+/// Reports each problem once: an obstacle at once, and any other problem when it has lasted a while.
 ///
 /// A status costs the master and its foremen time for each worker, so a large federation is asked
 /// less often.
-pub async fn watch_pools(
+pub async fn watch_problems(
     client: &Client,
     is_waiting: &(dyn Fn() -> bool + Sync),
     tell: fn(&str),
 ) -> Infallible {
-    let (mut told, mut interval) = (BTreeSet::new(), STATUS_INTERVAL);
+    let (mut problems, mut interval) = (ProblemWatch::default(), STATUS_INTERVAL);
     loop {
         sleep(interval).await;
         if is_waiting()
@@ -73,23 +74,44 @@ pub async fn watch_pools(
             } else {
                 STATUS_INTERVAL
             };
-            for note in status.obstacles() {
-                // The text of a stall changes every second.
-                let subject = match note.typed() {
-                    Some(Note {
-                        origin,
-                        kind: NoteKind::DiskStalled { disk, .. },
-                    }) => format!("{origin:?} {}", disk.dir),
-                    Some(_) | None => note.to_string(),
-                };
-                if told.len() < NOTES_MAX && told.insert(subject) {
-                    tell(&escape_control(&note.to_string()));
-                }
+            problems.report(&status, tell);
+        }
+    }
+}
+
+#[derive(Default)]
+struct ProblemWatch {
+    told: Vec<Sentence<Note>>,
+    /// The problems of the last status, each with the number of statuses in a row that had it.
+    current: Vec<(Sentence<Note>, u32)>,
+}
+
+impl ProblemWatch {
+    fn report(&mut self, status: &StatusReply, tell: fn(&str)) {
+        let before = std::mem::take(&mut self.current);
+        for problem in status.problems() {
+            let seen = before
+                .iter()
+                .find(|(note, _)| note.is_like(problem.note))
+                .map_or(0, |(_, seen)| *seen);
+            self.current.push((problem.note.clone(), seen + 1));
+        }
+        let lasting = self
+            .current
+            .iter()
+            .filter(|(_, seen)| *seen >= LASTING_STATUSES)
+            .map(|(note, _)| note);
+        for note in status.obstacles().chain(lasting) {
+            if self.told.len() < NOTES_MAX && !self.told.iter().any(|told| told.is_like(note)) {
+                self.told.push(note.clone());
+                tell(&escape_control(&note.with_remedy()));
             }
         }
     }
 }
 
+/// About ten seconds, in which a link usually comes back.
+const LASTING_STATUSES: u32 = 5;
 /// A worker that was started with the submit has connected by then.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);

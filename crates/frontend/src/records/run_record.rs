@@ -79,6 +79,9 @@ pub struct RunStart {
     pub key: Option<SubmitKey>,
     /// The number of its tasks that may run at once.
     pub running_max: Option<u32>,
+    /// The digest of its variables, and of the options that no update can change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fixed_options: Option<u64>,
     /// The hosts and sites at which its tasks must not run.
     pub excluded: Vec<String>,
     /// The paths that the command itself writes, such as its redirected standard output.

@@ -8,7 +8,9 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::{TaskSet, describe_tasks};
+use muster_proto::text::quantity::counted;
 use muster_proto::wire::KnownState;
+use muster_proto::wire::{UpdateTasks, Updated};
 use muster_proto::{TaskId, tagged};
 
 use super::{RunEvent, RunObserver, RunPlan};
@@ -93,7 +95,9 @@ pub(super) async fn adopt(
         client.discard(&adoption.outdated).await?;
     }
     client.discard(&adoption.unsuccessful).await?;
-    if !adoption.with_other_limit.is_empty() {
+    if client.supports_updates() {
+        update_options(client, plan, observer).await?;
+    } else if !adoption.with_other_limit.is_empty() {
         apply_limit(client, adoption, observer).await?;
     }
     let mut adopted = recover(client, plan).await?;
@@ -110,7 +114,47 @@ pub(super) async fn adopt(
     Ok(adopted)
 }
 
-/// Takes back the waiting tasks that have another limit, so that they are submitted with the new one.
+/// Sends this command's options for the tasks that go on. The master applies those that have changed.
+async fn update_options(
+    client: &Client,
+    plan: &RunPlan,
+    observer: &mut dyn RunObserver,
+) -> Result<(), CommandError> {
+    let mut groups: BTreeMap<Vec<String>, (u64, TaskSet)> = BTreeMap::new();
+    for open in &plan.adoption.open {
+        if let Some(at) = plan.ensemble.place_of(open.number) {
+            groups
+                .entry(plan.ensemble.request_words(at))
+                .or_insert((at, TaskSet::default()))
+                .1
+                .insert(open.task);
+        }
+    }
+    let (mut changed, mut unreached) = (0, BTreeSet::new());
+    for (at, tasks) in groups.into_values() {
+        let request = UpdateTasks {
+            ranges: tasks.ranges().collect(),
+            changes: plan.ensemble.changeable_options(at),
+            hold: None,
+            is_resubmit: true,
+        };
+        let updated = client.update(request).await?.unwrap_or_default();
+        changed += updated.changed;
+        unreached.extend(updated.unreached);
+    }
+    if changed > 0 {
+        observer.observe(RunEvent::Note(format!(
+            "updated {} with the options of this command",
+            counted(changed, "unfinished task")
+        )))?;
+    }
+    unreached
+        .iter()
+        .try_for_each(|site| observer.observe(RunEvent::Warning(Updated::describe_unreached(site))))
+}
+
+/// For a master of an earlier release: takes back the waiting tasks that have another `--jobs`, so
+/// that they are submitted with the new limit.
 async fn apply_limit(
     client: &Client,
     adoption: &mut Adoption,

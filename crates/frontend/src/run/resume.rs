@@ -58,6 +58,8 @@ pub struct Resume {
     stored: CheckedOutputs,
     /// Successful in-place tasks whose files may be corrupt. They count as failed.
     overlapped: Vec<TaskId>,
+    /// The plan's digest of unchangeable options, if the master can update tasks.
+    fixed_options: Option<u64>,
 }
 
 impl Resume {
@@ -115,6 +117,7 @@ impl Resume {
             unrecorded: Default::default(),
             stored: CheckedOutputs::default(),
             overlapped: Vec::new(),
+            fixed_options: None,
         })
     }
 
@@ -147,6 +150,9 @@ impl Resume {
     pub async fn ask(&mut self, client: &Client, plan: &RunPlan) -> Result<(), CommandError> {
         let index = killed_submits::complete_index(client).await?;
         self.at_master = self.find_in(client, &index);
+        self.fixed_options = client
+            .supports_updates()
+            .then(|| plan.ensemble.fixed_options_digest());
         if plan.start.is_in_place && !self.wanted.is_empty() {
             self.overlapped = find_overlapped(client).await;
         }
@@ -529,6 +535,9 @@ impl Decision<'_> {
     ) -> EarlierTask {
         let (resume, ensemble) = (self.resume, &self.plan.ensemble);
         let (number, known) = (ensemble.number_of(at), resume.pending[&task]);
+        let can_update = known == KnownState::Open
+            && resume.fixed_options.is_some()
+            && resume.fixed_options == resume.earlier.runs[submitted.run].start.fixed_options;
         // More memory or time does not make another task of one that has succeeded.
         let has_other_options = known != KnownState::Done
             && submitted
@@ -537,7 +546,7 @@ impl Decision<'_> {
                 .is_some_and(|options| options != options_of(ensemble, self.options, at));
         let state = if known == KnownState::Cancelled {
             EarlierTask::Absent
-        } else if has_other_options
+        } else if has_other_options && !can_update
             || self.has_newer_predecessor(number, Some(task), submitted)
             || self.is_outdated(at, submitted)
             || known == KnownState::Done

@@ -324,6 +324,7 @@ pub(super) fn create_record(plan: &mut RunPlan) -> Result<RecordWriter, CommandE
     }
     start.excluded = ensemble.excluded().to_vec();
     start.running_max = ensemble.running_max();
+    start.fixed_options = Some(ensemble.fixed_options_digest());
     let mut record = RecordWriter::create(&dirs::state()?, start)?;
     // The first tasks of a larger run are enough to tell another command that it is under way.
     let listed = Some(ensemble.unsubmitted_count()).filter(|count| *count <= ANNOUNCED_TASKS_MAX);

@@ -115,6 +115,7 @@ impl Attempts {
         leases.record_lessee(journal, child, out);
         leases.children.mark_held(child, key);
         leases.sched.adopt(key, class, child);
+        self.queues.held.remove(key.task);
         if held.run_time > Span::ZERO {
             leases.sched.mark_started(now, key);
         }

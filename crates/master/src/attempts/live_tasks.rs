@@ -15,6 +15,8 @@ pub(crate) struct LiveTasks(SeqMap<TaskId, LiveTask>);
 pub(crate) struct LiveTask {
     /// Attempts leased in this epoch.
     pub attempts: u32,
+    /// How many of these attempts were numbered before the task's last update.
+    pub outdated_attempts: u32,
     /// How many of these attempts a child returned without starting them.
     pub returned: u32,
     /// Runs that a site has started without the master, and that `attempts` does not include.

@@ -2,6 +2,7 @@
 
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, RunResult};
+use muster_proto::task_set::TaskSet;
 use muster_proto::{TaskId, TemplateId, Time};
 use muster_sched::{ChildId, ChildRegistry, ClassId, Scheduler};
 
@@ -28,6 +29,8 @@ pub(crate) struct Queues {
     pub variants: Variants,
     pub classes: TemplateClasses,
     pub cut_tasks: CutTasks,
+    /// The tasks that would be in a queue if they were not held.
+    pub held: TaskSet,
     pub(super) second_tries: SecondTries,
     pub(super) recovery: Option<RecoveryWait>,
     pub(super) suspects: Suspects,
@@ -41,6 +44,7 @@ impl Queues {
             variants: Variants::new(numbers),
             classes: TemplateClasses::default(),
             cut_tasks: CutTasks::default(),
+            held: TaskSet::default(),
             second_tries: SecondTries::default(),
             recovery: None,
             suspects: Suspects::default(),
@@ -133,7 +137,9 @@ impl Queues {
         task: TaskId,
         avoid: Option<ChildId>,
     ) {
-        if let Some(class) = self.class_for(state, leases, task) {
+        if state.held.contains(task) {
+            self.held.insert(task);
+        } else if let Some(class) = self.class_for(state, leases, task) {
             leases.sched.enqueue(state.key(task), class, avoid);
         }
     }

@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{RESERVE_LIFETIME, RESERVED_TASKS_MAX};
 use muster_proto::machine::Deadline;
+use muster_proto::task::FailureLimit;
 use muster_proto::wire::{Inventory, ReserveOffer, ReserveState, ReserveStatus};
 use muster_proto::{AttemptNo, LinkId, Peer, Span, TaskId, Time};
 use muster_sched::{ChildId, ReserveHint, Scheduler};
@@ -61,6 +62,8 @@ struct ReserveSite {
     withdrawn: Vec<TaskId>,
     /// Whether the site has reported a loss in this turn.
     has_loss: bool,
+    /// The failure counts that the site was last told on its present link.
+    told_failures: BTreeMap<FailureLimit, u64>,
     /// Whether the reserve was withdrawn for a stop. Its entries stay in the table until the site's
     /// status confirms that, because the link may already be dead.
     is_withdrawing: bool,
@@ -203,6 +206,16 @@ impl Reserves {
             None => ReserveHint::Last,
         };
         sched.set_reserve_hint(state.key(task), Some(hint));
+    }
+
+    /// Returns the site whose reserve has a task, if that site cannot be told of a change now.
+    pub fn absent_holder(&self, state: &DurableState, task: TaskId) -> Option<String> {
+        let holder = &*state.reserves.get(task)?.holder;
+        self.sites
+            .get(holder)?
+            .reconciled()
+            .is_none()
+            .then(|| holder.site.clone())
     }
 
     /// Takes a task out of its reserve, if it is in one.

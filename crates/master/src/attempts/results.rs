@@ -167,6 +167,7 @@ impl Leases {
         let live = self.tasks.get(task);
         let counters = live.map_or_else(LiveTask::default, |live| LiveTask {
             attempts: live.attempts,
+            outdated_attempts: live.outdated_attempts,
             returned: live.returned,
             site_runs: live.site_runs,
             stalls: live.stalls,
@@ -359,7 +360,12 @@ impl Attempts {
         // A child that has missed the acknowledgement reports it again, perhaps after later failures.
         let is_counted = progress.is_some_and(|it| it.last_failure >= Some(attempt_no));
         // A second try comes first, because it uses none of the retries.
-        let second_try = self.queues.give_more(journal.state(), leases, run);
+        let second_try = if leases.has_hit_old_limit(journal.state(), run) {
+            keep_for_retry(journal, task, &run.ran, out);
+            Some(TaskEvent::Retried(attempt_no))
+        } else {
+            self.queues.give_more(journal.state(), leases, run)
+        };
         let (event, cause, avoid) = if let Some(event) = second_try {
             (event, "too_little", None)
         } else if (has_retries || is_counted) && run.ran.result != Err(Failure::Cancelled) {
@@ -390,6 +396,7 @@ impl Attempts {
             self.queues.suspects.note_survivor();
         }
         self.queues.cut_tasks.remove(outcome.task);
+        self.queues.held.remove(outcome.task);
         self.leases.tasks.remove(outcome.task);
         self.leases.refused.remove(outcome.task);
         self.leases.reserves.withdraw(state, outcome.task);

@@ -71,6 +71,13 @@ impl TemplateClasses {
         self.near_outputs.insert(template);
     }
 
+    /// Makes an updated template prefer the same sites as the `old` template.
+    pub fn place_like(&mut self, template: TemplateId, old: TemplateId) {
+        if self.near_outputs.contains(&old) {
+            self.place_near_outputs(template);
+        }
+    }
+
     /// Releases the class of a template that has no more tasks.
     pub fn release(&mut self, template: TemplateId, sched: &mut Scheduler) {
         self.near_outputs.remove(&template);

@@ -57,7 +57,8 @@ pub(crate) fn lease_ahead(
         let state = journal.state();
         // Each grant adds a leader. Candidates go first, so that the search is breadth-first.
         if let Some(task) = leases.ahead.pop_candidate() {
-            if let Some(it) = as_successor(state, leases, queues, dependents, task)
+            if !state.held.contains(task)
+                && let Some(it) = as_successor(state, leases, queues, dependents, task)
                 && leases
                     .ahead
                     .has_room(state, &leases.sched, task, it.child, &it.awaited)

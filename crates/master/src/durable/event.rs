@@ -10,12 +10,15 @@ use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::record::{PLAIN, TAGGED, read, write};
 use muster_proto::task::{Checkpoint, FileRef, InputFile, MadeInput, TaskBody, Template};
+use muster_proto::task_set::TaskRange;
+use muster_proto::usage::UsageRow;
 use muster_proto::wire::{DrainWindow, WorkKey};
 use muster_proto::{
     AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId, tagged_fields,
 };
 use serde::{Deserialize, Serialize};
 
+use crate::MovedTasks;
 use crate::durable::identity::NewIncarnation;
 use crate::durable::predecessor_runs::LeasedAhead;
 use crate::durable::snapshot::StatePart;
@@ -94,6 +97,14 @@ pub enum MasterEvent {
     Unreserved(Vec<TaskId>),
     /// An earlier in-place attempt continued after this task had succeeded.
     Overlapped(TaskId),
+    /// Open tasks have other options.
+    Updated(MovedTasks),
+    /// These open tasks start no new attempt.
+    Held(Vec<TaskRange>),
+    /// These tasks are no longer held.
+    Released(Vec<TaskRange>),
+    /// New or changed rows of the ledger.
+    Used(Vec<UsageRow>),
     /// A part of the state, which a compaction has written in the place of all records before it.
     Restored(StatePart),
 }
@@ -187,6 +198,10 @@ impl Record for MasterEvent {
             MasterEvent::Reserved(peer, tasks) => write(buffer, 34, PLAIN, &(peer, tasks)),
             MasterEvent::Unreserved(tasks) => write(buffer, 35, PLAIN, tasks),
             MasterEvent::Overlapped(task) => write(buffer, 36, PLAIN, task),
+            MasterEvent::Updated(moved) => write(buffer, 37, TAGGED, moved),
+            MasterEvent::Held(ranges) => write(buffer, 38, PLAIN, ranges),
+            MasterEvent::Released(ranges) => write(buffer, 39, PLAIN, ranges),
+            MasterEvent::Used(rows) => write(buffer, 40, PLAIN, rows),
             MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
@@ -235,6 +250,10 @@ impl Record for MasterEvent {
             (34, 1) => read(payload).map(|(peer, tasks)| MasterEvent::Reserved(peer, tasks)),
             (35, 1) => read(payload).map(MasterEvent::Unreserved),
             (36, 1) => read(payload).map(MasterEvent::Overlapped),
+            (37, TAGGED) => read(payload).map(MasterEvent::Updated),
+            (38, 1) => read(payload).map(MasterEvent::Held),
+            (39, 1) => read(payload).map(MasterEvent::Released),
+            (40, 1) => read(payload).map(MasterEvent::Used),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
         }
@@ -280,6 +299,10 @@ impl Record for MasterEvent {
             | MasterEvent::SiteForgotten(_)
             | MasterEvent::Reserved(..)
             | MasterEvent::Unreserved(_)
+            | MasterEvent::Updated(_)
+            | MasterEvent::Held(_)
+            | MasterEvent::Released(_)
+            | MasterEvent::Used(_)
             | MasterEvent::Overlapped(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::Drained(_) => Vec::new(),

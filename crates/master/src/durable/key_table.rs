@@ -83,6 +83,22 @@ pub(crate) fn directory_of(template: &Template) -> Option<u64> {
         .map(u64::from_le_bytes)
 }
 
+/// Returns the options that no update can change, without a task's identity and inputs.
+fn fixed_options(template: &Template) -> Template {
+    Template {
+        environment: Vec::new(),
+        inputs: Vec::new(),
+        in_place: None,
+        software: None,
+        prefers_bash: false,
+        submit: None,
+        submitter: None,
+        output_dir: None,
+        body_needs: muster_proto::Capabilities::NONE,
+        ..template.without_changeable_options()
+    }
+}
+
 impl DurableState {
     /// Gives a task its key.
     pub(crate) fn bind_key(&mut self, task: TaskId, entry: KeyEntry) {
@@ -162,8 +178,9 @@ impl DurableState {
             return false;
         };
         let inputs = match self.described(earlier) {
-            Some((its_template, open)) => (entry.key.options == key.options)
-                .then(|| self.inputs_digest(its_template, &open.body)),
+            Some((its_template, open)) => (entry.key.options == key.options
+                || fixed_options(its_template) == fixed_options(template))
+            .then(|| self.inputs_digest(its_template, &open.body)),
             None => entry.inputs,
         };
         // Task numbers only grow, so a predecessor with a greater one has been submitted again.

@@ -11,6 +11,7 @@ use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Outcome, ReturnedFile};
 use muster_proto::task::Template;
 use muster_proto::task_set::TaskRange;
+use muster_proto::usage::UsageRow;
 use muster_proto::wire::KnownState;
 use muster_proto::{Digest, Epoch, MasterId, Peer, TaskId, TemplateId};
 use serde::{Deserialize, Serialize};
@@ -67,6 +68,8 @@ pub enum StatePart {
     KeyDirectories(Vec<(TaskId, u64)>),
     /// A successful in-place task whose files may be corrupt.
     Overlapped(TaskId),
+    /// The number of failures that count against a limit.
+    Failures(muster_proto::task::FailureLimit, u64),
 }
 
 /// The counters of a durable state.
@@ -145,7 +148,7 @@ impl RecordedState for DurableState {
         let lessees = self.lessees.iter().cloned().map(MasterEvent::Leased);
         let parts = parts.into_iter().map(MasterEvent::Restored);
         parts
-            .chain(submitters)
+            .chain(self.control_records().chain(submitters))
             .chain(ended.map(MasterEvent::SessionsEnded))
             .chain(self.data_records().chain(self.pack_records()))
             .chain(
@@ -166,6 +169,23 @@ impl RecordedState for DurableState {
 }
 
 impl DurableState {
+    /// Returns the records of failure counts, holds and the ledger.
+    fn control_records(&self) -> impl Iterator<Item = MasterEvent> {
+        let failures = self
+            .failure_counts
+            .failed
+            .iter()
+            .map(|(limit, count)| MasterEvent::Restored(StatePart::Failures(*limit, *count)));
+        let held = cut(self.held.ranges(), |_| ITEM_BYTES)
+            .into_iter()
+            .map(MasterEvent::Held);
+        failures.chain(held).chain(
+            UsageRow::cut(self.usage.rows())
+                .into_iter()
+                .map(MasterEvent::Used),
+        )
+    }
+
     fn data_records(&self) -> impl Iterator<Item = MasterEvent> {
         let (paths, sites) = (self.data_paths.iter(), self.data_sites.iter());
         let paths = paths.map(|(digest, path)| MasterEvent::DataRead(*digest, path.clone()));
@@ -183,6 +203,7 @@ impl DurableState {
                 .iter()
                 .for_each(|(task, outputs)| self.cache_outputs(*task, outputs)),
             StatePart::Readers(readers) => self.lineage.readers.extend(readers.iter().copied()),
+            StatePart::Failures(limit, count) => self.failure_counts.restore(*limit, *count),
             StatePart::Overlapped(task) => drop(self.overlapped.insert(*task)),
             StatePart::Recomputed(task, changed) => self.recomputed.add(*task, changed.clone()),
             StatePart::Keys(keys) => keys

@@ -70,6 +70,11 @@ pub struct DurableState {
     pub(crate) recomputed: RecomputedOutputs,
     /// The successful in-place tasks whose files may be corrupt.
     pub(crate) overlapped: BTreeSet<TaskId>,
+    /// The open tasks that a user holds.
+    pub held: TaskSet,
+    pub(crate) failure_counts: super::failure_counts::FailureCounts,
+    /// The ledger of the master's own workers, and this project's part of its sites' ledgers.
+    pub usage: muster_proto::usage::UsageTable,
     /// For open tasks that have got recomputed inputs, the last attempt with the lost ones.
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
     /// Each open task with one that was leased ahead of it.
@@ -192,6 +197,10 @@ impl DurableState {
             MasterEvent::SubmittedBy(first, last, name) => self.add_submitter(*first, *last, name),
             MasterEvent::StreamsPacked(digest, tasks) => self.strip_streams(*digest, tasks),
             MasterEvent::SiteLinked(site) => drop(self.known_sites.insert(site.clone())),
+            MasterEvent::Updated(moved) => self.move_tasks(moved),
+            MasterEvent::Held(ranges) => self.held.extend(ranges.iter().copied()),
+            MasterEvent::Released(ranges) => self.release_holds(ranges),
+            MasterEvent::Used(rows) => self.usage.apply(rows),
             MasterEvent::Overlapped(task) => self.add_overlapped(*task),
             MasterEvent::SiteForgotten(site) => drop(self.known_sites.remove(site)),
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
@@ -464,6 +473,7 @@ impl DurableState {
     pub(crate) fn add_template(&mut self, id: TemplateId, template: &Arc<Template>) {
         self.add_references(template.files());
         self.open_weight += template.weight();
+        self.failure_counts.add_template(template);
         let template = Arc::clone(template);
         self.templates
             .insert(id, SharedTemplate { template, users: 0 });
@@ -503,26 +513,14 @@ impl DurableState {
         self.open_weight -= task.body.weight();
         self.destinations.remove(&task.body);
         self.outdated.remove(&outcome.task);
+        self.held.remove(outcome.task);
         self.reserves.remove(&[outcome.task]);
         if !self.successors.is_empty() {
             self.forget_predecessors(outcome.task, task.body.lease_ahead());
             self.follow_outcome(outcome);
         }
         let is_failed = !outcome.is_done() && !outcome.is_cancelled();
-        let saved = task
-            .body
-            .checkpoint()
-            .filter(|it| it.is_final && !outcome.is_done());
-        let kept = (is_failed || saved.is_some()).then(|| {
-            let mut body = without_attempts(task.body.clone());
-            if let Some(progress) = &mut body.progress {
-                progress.checkpoint = saved.cloned();
-            }
-            OpenTask {
-                template: task.template,
-                body,
-            }
-        });
+        let kept = task_to_retry(&task, outcome);
         self.remove_references(task.body.files());
         let shared = &self.templates[&task.template];
         let output_dir = task
@@ -535,6 +533,9 @@ impl DurableState {
             self.recomputed.add_reader(**mixed);
         }
         let producer = task.body.progress.as_ref().and_then(|it| it.recomputes);
+        if is_failed && producer.is_none() {
+            self.failure_counts.add_failure(&shared.template);
+        }
         let is_batch_job = shared.template.batch_job.is_some();
         let mut body = without_attempts(task.body);
         // A recomputation leaves the files in sites' storage as they are.
@@ -613,6 +614,8 @@ impl DurableState {
                 }
                 self.count_new_tasks(1);
                 self.submits.add_retry(task, new);
+                self.failure_counts
+                    .reset(&self.templates[&failed.template].template);
                 self.open_weight += failed.body.weight();
                 self.destinations.add(&failed.body);
                 self.open.insert(new, failed);
@@ -654,7 +657,7 @@ impl DurableState {
         }
     }
 
-    fn remove_user(&mut self, template: TemplateId) {
+    pub(super) fn remove_user(&mut self, template: TemplateId) {
         let Some(shared) = self.templates.get_mut(&template) else {
             return;
         };
@@ -665,6 +668,7 @@ impl DurableState {
             self.remove_references(shared.template.files());
             self.open_weight -= shared.template.weight();
             self.unused_templates.push(template);
+            self.failure_counts.remove_template(&shared.template);
         }
     }
 
@@ -696,6 +700,22 @@ impl DurableState {
             }
         }
     }
+}
+
+/// Returns what a retry would run, if the task has failed or was cancelled with a checkpoint.
+fn task_to_retry(task: &OpenTask, outcome: &Outcome) -> Option<OpenTask> {
+    let saved = task.body.checkpoint().filter(|saved| saved.is_final);
+    if outcome.is_done() || outcome.is_cancelled() && saved.is_none() {
+        return None;
+    }
+    let mut body = without_attempts(task.body.clone());
+    if let Some(progress) = &mut body.progress {
+        progress.checkpoint = saved.cloned();
+    }
+    Some(OpenTask {
+        template: task.template,
+        body,
+    })
 }
 
 /// Visits the files of an outcome.

@@ -47,7 +47,10 @@ impl Machine for Master {
                 }),
             },
             Input::LinkDown { link } => self.disconnect(now, link, out),
-            Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
+            Input::Frame { link, frame } => {
+                self.meter_frame(now, link, &frame);
+                self.handle_frame(now, link, frame, out)
+            }
             Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
             Input::Missed { digest } => self.fetch_from_site(now, digest, out),
             // An outcome is recorded when its files are stored as a whole.
@@ -82,6 +85,7 @@ impl Machine for Master {
             self.users.deadline(),
             self.files.deadline(),
             self.views.deadline(),
+            self.ledger.as_ref().and_then(|ledger| ledger.deadline()),
         ]
         .into_iter()
         .flatten()
@@ -201,15 +205,24 @@ impl Master {
             Frame::CancelTasks(CancelTasks { ranges }) => {
                 users
                     .cancellations
-                    .push(link, ranges, RunningTasks::Dropped)
+                    .push(Some(link), ranges, RunningTasks::Dropped)
             }
             Frame::StopTasks(StopTasks { ranges }) => {
                 users
                     .cancellations
-                    .push(link, ranges, RunningTasks::Stopped)
+                    .push(Some(link), ranges, RunningTasks::Stopped)
             }
             Frame::CancelWaiting(CancelWaiting { ranges }) => {
-                users.cancellations.push(link, ranges, RunningTasks::Kept)
+                users
+                    .cancellations
+                    .push(Some(link), ranges, RunningTasks::Kept)
+            }
+            Frame::UpdateTasks(update) => users.updates.push(link, update),
+            Frame::UsageRows(frame) => self.record_usage(frame.rows, out),
+            Frame::CallingTask(caller) => {
+                if caller.key.master == state.master {
+                    views.calling_tasks.by_link.insert(link, caller.key.task);
+                }
             }
             Frame::RetryTasks(frame) => self.retry_tasks(now, link, frame.into(), out),
             Frame::RetryChanged(frame) => self.retry_tasks(now, link, frame, out),
@@ -269,6 +282,8 @@ impl Master {
             | Frame::Stop(_)
             | Frame::Vacate(_)
             | Frame::Recall(_)
+            | Frame::Revise(_)
+            | Frame::Updated(_)
             | Frame::RetireTemplates(_)
             | Frame::RetainFiles(_)
             | Frame::CatalogRequest(_)

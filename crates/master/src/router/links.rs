@@ -44,6 +44,7 @@ impl Master {
 
     /// Handles a lost link, of a child or a user.
     pub(super) fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
+        self.meter_disconnect(now, link);
         let Master { files, views, .. } = self;
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         let awaited_outputs = &mut self.chains.awaited_outputs;
@@ -70,6 +71,7 @@ impl Master {
         views.logged_slots.mark_changed(child);
         views.note_activity(now, |table| table.disconnect(link));
         views.queries.disconnect(link);
+        views.calling_tasks.by_link.remove(&link);
         views.pools.disconnect(link);
         if let Some(session) = self.users.watchers.disconnect(link) {
             end_sessions(&mut self.journal, vec![session], out);
@@ -144,6 +146,9 @@ impl Master {
                     .leases
                     .note_reserve_start(journal, held.attempt, child, out);
                 attempts.reconcile_attempt(now, journal, link, child, held, out);
+                attempts
+                    .leases
+                    .revise_if_outdated(journal.state(), held.attempt, child);
             }
         }
         let Leases {
@@ -169,6 +174,9 @@ impl Master {
         self.restore_site_outputs(child, out);
         if inventory.settled {
             self.attempts.note_settled(child);
+            self.attempts
+                .leases
+                .withdraw_outdated(self.journal.state(), child);
         }
     }
 

@@ -55,9 +55,14 @@ impl Master {
         let task = outcome.task;
         self.attempts.end_task(now, self.journal.state(), outcome);
         self.chains.dependents.note_end(task);
+        self.views.calling_tasks.last_progress = now;
         self.users.streams.add(outcome);
         self.users.watchers.add_outcome(task);
         if !outcome.is_done() {
+            self.needs_tick |= self
+                .state()
+                .described(task)
+                .is_some_and(|(template, _)| template.failure_limit.is_some());
             let has_checkpoint = finalize_checkpoint(&mut self.journal, task, out);
             if has_checkpoint || !outcome.is_cancelled() {
                 self.users.failed_timers.add(now, task);
@@ -109,6 +114,9 @@ impl Master {
     /// Carries out a bounded part of the oldest cancellation.
     pub(super) fn cancel_some(&mut self, now: Time, out: &mut Vec<Effect>) {
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
+        self.users
+            .failure_limits
+            .enforce(state, &mut self.users.cancellations);
         if let Some(tasks) = self.users.cancellations.take_next(now, state, leases) {
             self.cancel_tasks(now, &tasks, out);
             self.needs_tick = true;

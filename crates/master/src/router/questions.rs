@@ -99,6 +99,18 @@ impl Master {
             Question::TasksQueuedWith(range, other) => {
                 LogQuestion::Tasks(records_queued_with(self.phase_view(), range, other))
             }
+            Question::Usage(hour, skipped) => {
+                let sums = self
+                    .state()
+                    .usage
+                    .since(hour)
+                    .skip(skipped as usize)
+                    .take(ACCOUNTS_PER_PAGE);
+                return answer(Answer::Usage(
+                    sums.map(|(account, usage)| (account.clone(), usage))
+                        .collect(),
+                ));
+            }
             Question::Failures => LogQuestion::Failures,
             Question::History(after_ms) => LogQuestion::History(after_ms),
             Question::Events(position) => LogQuestion::Events(position),
@@ -177,6 +189,8 @@ impl Master {
     fn status_view(&self) -> StatusView<'_> {
         StatusView {
             core_times: &self.journal.core_times,
+            users: &self.users,
+            calling_tasks: &self.views.calling_tasks,
             phases: self.phase_view(),
             recovery: self.attempts.queues.recovery(),
             cut_tasks: &self.attempts.queues.cut_tasks,
@@ -186,3 +200,5 @@ impl Master {
         }
     }
 }
+
+const ACCOUNTS_PER_PAGE: usize = 500;

@@ -18,6 +18,7 @@ use crate::users::amend::{amend_tasks, change_options};
 use crate::users::keys::reclaim_keys;
 use crate::users::ownership::check_reader;
 use crate::users::retry::{Retries, number_retries, record_retried};
+use crate::users::update::update_keyed;
 use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted};
 
 impl Master {
@@ -111,6 +112,7 @@ impl Master {
         let dependents = &mut self.chains.dependents;
         accept_tasks(now, journal, attempts, dependents, submitted, out);
         attempts.leases.reserves.request_plan();
+        self.views.calling_tasks.last_progress = now;
     }
 
     /// Submits the tasks of a group that do not continue an earlier task. Returns the task of each
@@ -151,6 +153,13 @@ impl Master {
             new.keys.push(key);
             new.tasks.push(body);
         }
+        update_keyed(
+            &mut self.journal,
+            &mut self.attempts,
+            &continued,
+            &new.template,
+            out,
+        );
         let watchers = &mut self.users.watchers;
         reclaim_keys(&mut self.journal, watchers, sender.link, continued, out);
         if !new.tasks.is_empty() {

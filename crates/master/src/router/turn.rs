@@ -24,9 +24,10 @@ impl Master {
 
         // 1. Timers return tasks to their queues.
         self.expire_children(now, out);
-        self.release_held_tasks(now, out);
+        self.release_delayed_tasks(now, out);
 
         // 2. Tasks end without a run. A cancelled task must not be leased below.
+        self.update_some(out);
         self.cancel_some(now, out);
         self.finish_stopping(now, out);
         self.fail_too_large(now, out);
@@ -88,12 +89,24 @@ impl Master {
         if self.views.announces_demand {
             announce_demand(&mut self.views.pools, &leases.sched, &leases.children, out);
         }
+        self.record_own_usage(now, out);
         self.sample_load(now, out);
         self.send_answers(now, out);
         self.schedule_heartbeat(now);
     }
 
-    fn release_held_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
+    /// Carries out a bounded part of the oldest update.
+    fn update_some(&mut self, out: &mut Vec<Effect>) {
+        if !self.users.updates.is_empty() {
+            self.users
+                .updates
+                .advance(&mut self.journal, &mut self.attempts, out);
+            self.attempts.leases.reserves.request_plan();
+            self.needs_tick = true;
+        }
+    }
+
+    fn release_delayed_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Attempts { leases, queues } = &mut self.attempts;
         let (journal, awaited_outputs) = (&mut self.journal, &self.chains.awaited_outputs);
         leases.sched.end_quarantines(now);

@@ -30,7 +30,8 @@ pub(crate) struct Cancellations {
 /// A user's request to cancel tasks.
 #[derive(Debug)]
 struct Cancellation {
-    link: LinkId,
+    /// The link that awaits the reply; `None` if a failure limit has caused the request.
+    link: Option<LinkId>,
     /// The ranges that are not done.
     ranges: Vec<(TaskId, TaskId)>,
     running_tasks: RunningTasks,
@@ -55,7 +56,7 @@ impl Cancellations {
     /// Queues a user's request.
     pub fn push(
         &mut self,
-        link: LinkId,
+        link: Option<LinkId>,
         ranges: Vec<(TaskId, TaskId)>,
         running_tasks: RunningTasks,
     ) {
@@ -66,6 +67,11 @@ impl Cancellations {
             count: 0,
             stopping: Vec::new(),
         });
+    }
+
+    /// Whether tasks beyond a failure limit are still in their queues.
+    pub fn is_enforcing_limit(&self) -> bool {
+        self.queue.iter().any(|request| request.link.is_none())
     }
 
     /// Carries out a bounded part of the oldest request, if there is one. Returns the tasks that are
@@ -103,7 +109,12 @@ impl Cancellations {
         cancellation.count += tasks.len() as u64;
         if cancellation.running_tasks == RunningTasks::Stopped {
             tasks.retain(|task| {
-                let is_stopping = leases.stop_attempt(now, state, *task);
+                // A command and the master may both react to the same failure, which must not cut the grace time short.
+                let was_stopping = leases.stopping().contains(*task)
+                    && state
+                        .described(*task)
+                        .is_some_and(|(template, _)| template.failure_limit.is_some());
+                let is_stopping = was_stopping || leases.stop_attempt(now, state, *task);
                 cancellation.stopping.extend(is_stopping.then_some(*task));
                 !is_stopping
             });
@@ -124,7 +135,11 @@ impl Cancellations {
             tasks.retain(|task| stopping.contains(*task));
             if tasks.is_empty() {
                 let count = cancellation.count;
-                out.push(send_after(lsn, cancellation.link, Cancelled { count }));
+                out.extend(
+                    cancellation
+                        .link
+                        .map(|link| send_after(lsn, link, Cancelled { count })),
+                );
             }
             !tasks.is_empty()
         });

@@ -46,6 +46,11 @@ struct Watcher {
 }
 
 impl Watchers {
+    /// Whether the user at a link waits for an unfinished task.
+    pub fn is_waiting(&self, link: LinkId) -> bool {
+        self.0.get(&link).is_some_and(|watcher| watcher.open > 0)
+    }
+
     pub fn connect(&mut self, link: LinkId, person: Person) {
         self.0.insert(link, Watcher::new(person));
     }

@@ -189,6 +189,8 @@ pub(crate) fn limit_to_own(
             history.add(now, task, event);
         }
         *ranges = submitters.own(ranges, Some(name));
+    } else if let Frame::UpdateTasks(update) = &mut frame {
+        update.ranges = submitters.own(&update.ranges, Some(name));
     } else if let Frame::Delivered(delivered) = &mut frame {
         delivered.tasks.retain(|task| is_own(*task));
     } else if let Frame::RetryTasks(retry) = &mut frame {

@@ -168,6 +168,9 @@ impl Explainer<'_> {
 
     /// Returns why the master keeps a task from the scheduler, if it does.
     fn cause_outside_queue(&self, now: Time, task: TaskId) -> Option<WaitCause> {
+        if self.state.held.contains(task) {
+            return Some(WaitCause::Held);
+        }
         if let Some(InputFile { name, file, .. }) = self.awaited_outputs.input_of(self.state, task)
         {
             let input = name.clone();

@@ -53,7 +53,25 @@ fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
             is_blocked,
         })
     });
-    listed.take(QUEUES_MAX).collect()
+    held_queue(now, explainer)
+        .into_iter()
+        .chain(listed)
+        .take(QUEUES_MAX)
+        .collect()
+}
+
+/// Returns the held tasks as one queue.
+fn held_queue(now: Time, explainer: &Explainer<'_>) -> Option<WaitingQueue> {
+    let held = &explainer.queues.held;
+    Some(WaitingQueue {
+        tasks: held
+            .ranges()
+            .map(|(first, last)| last.0 - first.0 + 1)
+            .sum(),
+        last: held.ranges().next_back()?.1,
+        reason: explainer.explain_state(now, held.ranges().next()?.0).into(),
+        is_blocked: true,
+    })
 }
 
 /// Returns the first tasks of a range that wait in the queue of `other`.
@@ -64,7 +82,10 @@ pub(crate) fn records_queued_with(
 ) -> Vec<TaskRecord> {
     let (state, sched) = (view.state, &view.leases.sched);
     let open = state.open.range(range.0..=range.1).map(|(task, _)| task);
-    let is_queued = |task: &TaskId| sched.is_queued_with(state.key(*task), state.key(other));
+    let is_queued = |task: &TaskId| {
+        sched.is_queued_with(state.key(*task), state.key(other))
+            || state.held.contains(other) && state.held.contains(*task)
+    };
     open_records(view, open.filter(is_queued))
 }
 

@@ -35,6 +35,8 @@ pub(crate) struct StatusView<'a> {
     pub owner: Option<&'a str>,
     pub wall: WallStart,
     pub core_times: &'a CoreTimes,
+    pub users: &'a crate::users::Users,
+    pub calling_tasks: &'a super::calling_tasks::CallingTasks,
 }
 
 impl StatusView<'_> {
@@ -67,13 +69,7 @@ impl StatusView<'_> {
             .recovery
             .iter()
             .map(|recovery| NoteKind::Restarted(recovery.to_restart(now)))
-            .chain(overlap_notes(state))
-            .chain(
-                self.phases
-                    .activity
-                    .into_iter()
-                    .flat_map(|table| table.stall_notes(now)),
-            )
+            .chain(self.task_notes(now))
             .chain(leases.children.notes(now, &leases.sched))
             .chain(lost.map(|it| NoteKind::SiteLost {
                 site: it.site.clone(),
@@ -118,6 +114,24 @@ impl StatusView<'_> {
         .cut()
     }
 
+    /// Returns the problems of tasks, and of the master's own workers and pools.
+    fn task_notes(&self, now: Time) -> Vec<NoteKind> {
+        let mut notes = overlap_notes(self.phases.state);
+        notes.extend(
+            self.phases
+                .activity
+                .into_iter()
+                .flat_map(|table| table.stall_notes(now)),
+        );
+        notes.extend(
+            self.calling_tasks
+                .deadlock_note(now, &self.users.watchers, self.phases),
+        );
+        notes.extend(self.users.failure_limits.notes(self.phases.state));
+        notes.extend(self.pools.pending_notes());
+        notes
+    }
+
     /// Says for each site how long it could continue without the master.
     fn reserves(&self, activity: Option<&ActivitySummary>) -> Vec<ReserveStatus> {
         let PhaseView { state, leases, .. } = self.phases;
@@ -137,9 +151,12 @@ impl StatusView<'_> {
 
     /// Returns the people who have tasks or have had any. People with open tasks come first.
     fn people(&self) -> Vec<PersonUsage> {
+        let ledger = ledger_times(self.phases.state);
         let mut people: BTreeMap<&str, PersonUsage> = BTreeMap::new();
-        for (name, time) in self.core_times.iter() {
-            people.entry(name).or_default().core_time = time;
+        // The event log also has the tasks that ran under releases without a ledger.
+        for (name, time) in ledger.iter().chain(self.core_times.iter()) {
+            let person = people.entry(name).or_default();
+            person.core_time = person.core_time.max(time);
         }
         for (name, (queued, running)) in self.phases.leases.sched.tasks_by_person() {
             let person = people
@@ -156,6 +173,19 @@ impl StatusView<'_> {
         people.index_sort_by_key(|person| person.queued + person.running == 0);
         people
     }
+}
+
+/// Returns each person's core time in the ledger.
+pub(crate) fn ledger_times(state: &DurableState) -> CoreTimes {
+    let mut times = CoreTimes::default();
+    for (account, usage) in state
+        .usage
+        .since(0)
+        .filter(|(account, _)| account.pool.is_none())
+    {
+        times.add_time(&account.person, usage.core_time);
+    }
+    times
 }
 
 /// Returns the number of tasks in each state. Costs O(1).

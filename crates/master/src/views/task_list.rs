@@ -91,6 +91,8 @@ pub enum LogEvent {
     Retried(Vec<(TaskId, TaskId)>),
     /// The files of a successful in-place task may be corrupt.
     Overlapped(TaskId),
+    /// A person's total core time in the ledger.
+    CoreTimeUsed(String, muster_proto::Span),
     /// A worker, or the workers of a foreman, can run so many one-core tasks now; none if it has left.
     Slots {
         /// The worker or foreman.
@@ -235,6 +237,10 @@ impl LogEntry {
             | MasterEvent::SiteForgotten(_)
             | MasterEvent::Reserved(..)
             | MasterEvent::Unreserved(_)
+            | MasterEvent::Updated(_)
+            | MasterEvent::Held(_)
+            | MasterEvent::Released(_)
+            | MasterEvent::Used(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::Continued(..)

@@ -85,7 +85,19 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         MasterEvent::DataSite(..) => Some(reserved()),
         MasterEvent::Reserved(..) => Some(MasterEvent::Unreserved(vec![TaskId(300)])),
         MasterEvent::Unreserved(_) => Some(MasterEvent::Overlapped(TaskId(2))),
-        MasterEvent::Overlapped(_) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::Overlapped(_) => Some(MasterEvent::Updated(muster_master::MovedTasks {
+            template: TemplateId(2),
+            contents: Some(template(3).into()),
+            ranges: vec![(TaskId(2), TaskId(300))],
+        })),
+        MasterEvent::Updated(_) => Some(MasterEvent::Held(vec![(TaskId(2), TaskId(300))])),
+        MasterEvent::Held(ranges) => Some(MasterEvent::Released(ranges.clone())),
+        MasterEvent::Released(_) => {
+            Some(MasterEvent::Used(
+                vec![muster_testkit::samples::usage_row()],
+            ))
+        }
+        MasterEvent::Used(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
@@ -98,7 +110,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 57] = [
+const NAMES: [&str; 62] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -134,6 +146,10 @@ const NAMES: [&str; 57] = [
     "34-reserved.1",
     "35-unreserved.1",
     "36-overlapped.1",
+    "37-updated.9",
+    "38-held.1",
+    "39-released.1",
+    "40-used.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",
@@ -156,6 +172,7 @@ const NAMES: [&str; 57] = [
     "11-restored-keys.9",
     "11-restored-key-directories.9",
     "11-restored-overlapped.9",
+    "11-restored-failures.9",
 ];
 
 fn saved_submit() -> SavedSubmit {
@@ -285,7 +302,15 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
         StatePart::Recomputed(..) => keys(),
         StatePart::Keys(_) => StatePart::KeyDirectories(vec![(TaskId(300), 77)]),
         StatePart::KeyDirectories(_) => StatePart::Overlapped(TaskId(2)),
-        StatePart::Overlapped(_) => return None,
+        StatePart::Overlapped(_) => StatePart::Failures(
+            muster_proto::task::FailureLimit {
+                command: 77,
+                tolerated: 3,
+                keeps_running: false,
+            },
+            2,
+        ),
+        StatePart::Failures(..) => return None,
     })
 }
 

@@ -35,6 +35,7 @@ mod stopping;
 mod submits;
 mod suspects;
 mod task_states;
+mod updates;
 mod users;
 mod variants;
 mod wait_reasons;

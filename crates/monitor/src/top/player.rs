@@ -108,6 +108,7 @@ impl Player {
                 | Event::TasksRetried { .. }
                 | Event::LoadSampled(_)
                 | Event::AttemptsOverlapped { .. }
+                | Event::CoreTimeUsed { .. }
                 | Event::Other => None,
             };
             Some(format!("after {after}: {}", what?))

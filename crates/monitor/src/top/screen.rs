@@ -290,8 +290,8 @@ fn head_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
     lines.extend(
         project
             .warnings()
-            .take(NOTES_SHOWN)
-            .map(|note| bold(&note.to_string())),
+            .take(NOTES_SHOWN.max(project.problems().count()))
+            .map(|note| bold(&note.with_remedy())),
     );
     let losses = project
         .overview

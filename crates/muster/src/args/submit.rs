@@ -9,6 +9,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_proto::task::InPlace;
 
+use super::failure_limit::{FailureLimit, parse_failure_limit};
 use super::{AfterArgs, MasterAddressArgs, PlanningArgs, ReceiveArgs, TaskArgs, TaskHosts};
 
 /// Submit tasks to a running master and print their ids
@@ -29,6 +30,18 @@ pub struct SubmitArgs {
     /// Wait for the tasks to end, as `muster wait` does
     #[arg(long)]
     pub wait: bool,
+    /// Cancel the remaining tasks when more than this number or percentage has failed
+    #[arg(long, value_name = "N|P%", value_parser = parse_failure_limit)]
+    pub max_fails: Option<FailureLimit>,
+    /// With --wait, print task output in argument order instead of completion order
+    #[arg(short, long, requires = "wait")]
+    pub keep_order: bool,
+    /// With --wait, prefix each output line with the task's arguments
+    #[arg(long, requires = "wait", conflicts_with = "json")]
+    pub tag: bool,
+    /// With --wait, print neither the task numbers nor a summary
+    #[arg(short, long, requires = "wait")]
+    pub quiet: bool,
     #[command(flatten)]
     pub receive: ReceiveArgs,
 }

@@ -41,7 +41,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         }
         let mut ranges = tasks.ranges(client).await?;
         if matches!(TaskSelector::parse(&text), Ok(TaskSelector::All)) {
-            ranges = confirm_others(client, ranges).await?;
+            ranges = confirm_others(client, ranges, "Cancel those tasks too?").await?;
         }
         let mut count = 0;
         for ranges in ranges.chunks(RANGES_MAX) {
@@ -63,10 +63,11 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     print(&format!("{count}\n"))
 }
 
-/// Tells an owner which open tasks among `all` belong to other people. Returns the tasks to cancel.
-async fn confirm_others(
+/// Tells an owner which open tasks among `all` belong to other people. Returns the confirmed tasks.
+pub(super) async fn confirm_others(
     client: &Client,
     all: Vec<TaskRange>,
+    question: &'static str,
 ) -> Result<Vec<TaskRange>, CommandError> {
     if client.user().role != Role::User {
         return Ok(all);
@@ -90,7 +91,7 @@ async fn confirm_others(
         " `all` includes tasks of other people: {}",
         describe_tasks(&others)
     );
-    let answer = spawn_blocking(|| confirm("Cancel those tasks too?")).await;
+    let answer = spawn_blocking(move || confirm(question)).await;
     Ok(if matches!(answer, Ok(None | Some(true))) {
         all
     } else {

@@ -9,7 +9,7 @@ use muster_frontend::records::dirs;
 use muster_frontend::{Client, FileError, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
-use muster_proto::wire::{ExplainSubject, StandbyState};
+use muster_proto::wire::ExplainSubject;
 use muster_proto::{Digest, TaskId};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_failure;
@@ -74,17 +74,12 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
             }
             let tasks = TaskFilter::parse(&args.subject, &master)?;
             master.with_client(async |client| {
-                let ranges = tasks.ranges(client).await?;
-                let text = explain_tasks(client, &ranges).await?;
-                let blocking = client
-                    .status()
-                    .await?
-                    .standby
-                    .filter(|it| it.state == StandbyState::Blocking);
-                Ok(text
-                    + &blocking
-                        .map(|it| format!("the standby on {}\n", it.describe()))
-                        .unwrap_or_default())
+                // First, because the master cannot describe tasks while its disk is stalled.
+                let status = super::status::with_own_tunnels(client.status().await?);
+                for problem in status.problems() {
+                    print(&to_text(&[format!("note: {problem}")]))?;
+                }
+                explain_tasks(client, &tasks.ranges(client).await?).await
             })?
         }
     };

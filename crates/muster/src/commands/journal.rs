@@ -143,6 +143,10 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
         master::MasterEvent::Restored(part) => event_json("restored", part),
         master::MasterEvent::SiteLinked(site) => event_json("site_linked", site),
         master::MasterEvent::DataSite(digest, site) => event_json("data_site", &(digest, site)),
+        master::MasterEvent::Updated(moved) => event_json("updated", moved),
+        master::MasterEvent::Held(ranges) => event_json("held", ranges),
+        master::MasterEvent::Released(ranges) => event_json("released", ranges),
+        master::MasterEvent::Used(rows) => event_json("used", rows),
         master::MasterEvent::Overlapped(task) => event_json("overlapped", task),
         master::MasterEvent::SiteForgotten(site) => event_json("site_forgotten", site),
         master::MasterEvent::Drained(windows) => event_json("drained", windows),
@@ -185,6 +189,7 @@ fn of_foreman(event: &foreman::SpoolEvent) -> Result<Value, InvalidRecord> {
         foreman::SpoolEvent::Kept(master, files) => event_json("kept", &(master, files)),
         foreman::SpoolEvent::Freed(master, files) => event_json("freed", &(master, files)),
         foreman::SpoolEvent::Reserve(master, change) => event_json("reserve", &(master, change)),
+        foreman::SpoolEvent::Used(rows) => event_json("used", rows),
         foreman::SpoolEvent::Project(project) => event_json("project", project),
         foreman::SpoolEvent::Process(master, epoch, process) => {
             event_json("process", &(master, epoch, process))

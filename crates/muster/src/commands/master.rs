@@ -118,6 +118,9 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         serve_pages(project, &options.keys_dir, address)?;
     }
     let discovery = args.discovery.discovery(&options.keys_dir);
+    if register.is_some() {
+        muster_node::host_notes::watch_tunnels(muster_deploy::tunnel::notes);
+    }
     daemon::run_master(&MasterOptions {
         keeps_event_log: register.is_some() || args.event_log,
         common: args.links.apply(options),

@@ -3,6 +3,8 @@
 mod federation;
 mod probe;
 
+pub use federation::known_projects;
+
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
@@ -71,6 +73,21 @@ enum Verdict {
 struct Steps(Vec<Step>);
 
 impl Steps {
+    /// Adds a step for each problem of a project.
+    fn add_problems(&mut self, project: &str, status: &muster_proto::wire::StatusReply) {
+        for problem in status.problems() {
+            let (subject, text) = (
+                problem.kind.name.split('_').next().unwrap_or_default(),
+                format!("{project}: {problem}"),
+            );
+            if problem.kind.is_fault {
+                self.add(subject, false, text);
+            } else {
+                self.warn(subject, text);
+            }
+        }
+    }
+
     fn warn(&mut self, name: &'static str, text: impl Into<String>) {
         let (verdict, text) = (Verdict::Warning, text.into());
         self.0.push(Step {
@@ -108,6 +125,17 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
         runtime()?.block_on(federation::check(&args.master, &mut steps))?;
     } else {
         runtime()?.block_on(check_steps(args, &mut steps))?;
+        if args.address.is_none()
+            && steps.0.iter().all(|step| step.verdict != Verdict::Wrong)
+            && let Ok(status) = args
+                .master
+                .with_client(async |client| Ok(client.status().await?))
+        {
+            // Without --all, only the way to the master decides the exit status.
+            status
+                .problems()
+                .for_each(|problem| steps.warn("project", problem.to_string()));
+        }
     }
     let is_right = steps.0.iter().all(|step| step.verdict != Verdict::Wrong);
     if args.json {

@@ -2,7 +2,7 @@
 
 mod all_nodes;
 mod backend;
-mod failure_limit;
+
 mod job_log;
 mod own_federation;
 mod result_files;
@@ -12,8 +12,10 @@ mod supervisor;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::args::failure_limit::{
+    AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt,
+};
 use clap::Args;
-use failure_limit::{AtFailureLimit, FailureLimit, HaltCondition, parse_failure_limit, parse_halt};
 use job_log::{JobLog, JobLogPath};
 use muster_frontend::describe::ensemble::EnsembleSpec;
 use muster_frontend::describe::in_place::MarkerLifetime;
@@ -203,6 +205,9 @@ async fn execute(
     let (clock, mut interrupt) = (Clock::start(), Interrupt::listen()?);
     let log = job_log.open(args.planning.resumed())?;
     plan.find_left_results();
+    if let Some(halt) = args.halt_condition().filter(|_| !args.is_embedded()) {
+        halt.add_to(&mut plan);
+    }
     let scratch =
         command_scratch(args.cleanup()).inspect(|scratch| note_job_log(scratch, &job_log.path))?;
     let backend = tokio::select! {
@@ -275,6 +280,10 @@ impl From<RunArgs> for SubmitArgs {
             planning: run.planning,
             on_done: None,
             wait: false,
+            max_fails: run.max_fails,
+            keep_order: false,
+            tag: false,
+            quiet: false,
         }
     }
 }
@@ -306,11 +315,7 @@ impl RunArgs {
     }
 
     fn halt_condition(&self) -> Option<HaltCondition> {
-        let max_fails = self.max_fails.map(|limit| HaltCondition {
-            limit,
-            running_tasks: AtFailureLimit::Stopped,
-        });
-        max_fails.or(self.halt)
+        self.max_fails.map(HaltCondition::now).or(self.halt)
     }
 
     fn plan(&self, spec: &EnsembleSpec, job_log: &JobLogPath) -> Result<RunPlan, CommandError> {

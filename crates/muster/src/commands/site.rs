@@ -1,6 +1,7 @@
 //! `muster site`: lets a cluster's operator control its foreman, without a master or catalog.
 
 mod add;
+mod admitted;
 mod forget;
 
 mod remove;
@@ -51,7 +52,7 @@ pub struct StartArgs {
     site: SiteArgs,
 }
 
-/// Check this site's rules, and print the path of the rules file
+/// Check this site's rules, list whom they admit and exclude, and print the path of the rules file
 #[derive(Args, Debug)]
 pub struct RulesArgs {
     #[command(flatten)]
@@ -124,10 +125,14 @@ fn set_order(site: &SiteArgs, order: Option<&StopOrder>) -> Result<(), CommandEr
 
 fn rules(site: &SiteArgs) -> Result<ExitCode, CommandError> {
     let dir = site.dir()?;
-    RulesFile::read(&dir).map_err(NoSite::Rules)?;
+    let rules = RulesFile::read(&dir).map_err(NoSite::Rules)?.now(None);
     let path = rules_path(&dir);
     let text = match fs::read_to_string(&path) {
-        Ok(text) => format!("{text}\nThese rules are in {}.\n", path.display()),
+        Ok(text) => format!(
+            "{text}\n{}\nThese rules are in {}.\n",
+            admitted::describe(&dir, &rules),
+            path.display()
+        ),
         Err(_) => format!(
             "There are no rules. Write them to {}:\n\n{EXAMPLE}",
             path.display()
@@ -149,4 +154,9 @@ people = ["owner", "carol"]             # who may run tasks and read data; owner
 banned_people = ["dave"]
 writers = ["carol"]                     # who may write to --writable-data; without it, all whose tasks run
 weights = { genome = 3 }                # it gets three times as much as each other project
+
+[[budget]]                              # may be repeated; put budgets at the end of the file
+core_hours = 50000
+since = 2027-01-01
+person = "carol"                        # or project = "genome"; without either, the whole site
 "#;

@@ -77,11 +77,10 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
         };
         let clock = Clock::start();
         loop {
-            let mut status = client.status().await?;
-            status
-                .notes
-                .extend(muster_deploy::tunnel::notes().into_iter().map(Into::into));
-            live.add(clock.now().0 / 1_000, status);
+            live.add(
+                clock.now().0 / 1_000,
+                with_own_tunnels(client.status().await?),
+            );
             if !has_stalled_disk(&live.status) {
                 tokio::select! {
                     added = add_reasons(client, &mut live) => added?,
@@ -108,6 +107,16 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             sleep(WATCH_INTERVAL).await;
         }
     })
+}
+
+/// Adds the problems of this account's tunnels, which a master on another host does not know.
+pub(super) fn with_own_tunnels(mut status: StatusReply) -> StatusReply {
+    for note in muster_deploy::tunnel::notes().into_iter().map(Into::into) {
+        if !status.notes.contains(&note) {
+            status.notes.push(note);
+        }
+    }
+    status
 }
 
 /// Returns whether a disk of the daemon itself has stalled, so that it may not read its event log.

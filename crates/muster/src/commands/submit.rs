@@ -12,7 +12,9 @@ use muster_proto::wire::QueueSize;
 use muster_proto::{Resources, os_text};
 use serde_json::json;
 
+use crate::args::failure_limit::HaltCondition;
 use crate::args::{RECONNECT_TIMEOUT, format_ranges};
+use crate::error::EarlierMaster;
 use crate::output::{
     UnreadPipe, hint_at_expanded_input, print_note, print_warnings, report_kept,
     report_nothing_to_run, stdout_error, warn_of_excluded, warn_of_late_option, warn_of_variables,
@@ -55,6 +57,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         report_nothing_to_run(&kept);
     } else if has_tasks
         && !args.receive.json
+        && !args.quiet
         && let Some(notice) = plan.sandbox_notice(&spec)
     {
         print_note(&notice);
@@ -84,17 +87,29 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Submits the tasks, prints their numbers, and waits for them if told to.
-async fn send(args: &SubmitArgs, client: &Client, plan: RunPlan) -> Result<ExitCode, CommandError> {
+async fn send(
+    args: &SubmitArgs,
+    client: &Client,
+    mut plan: RunPlan,
+) -> Result<ExitCode, CommandError> {
+    if let Some(limit) = args.max_fails {
+        if !client.supports_updates() {
+            return Err(EarlierMaster("enforce --max-fails").into());
+        }
+        HaltCondition::now(limit).add_to(&mut plan);
+    }
     client.check_room(estimate_size(args, &plan)).await?;
     warn_of_excluded(client, plan.ensemble.excluded()).await;
     let mut waiter =
         Waiter::begin(client, &args.receive, args.wait.then_some(People::Caller)).await?;
-    waiter.printer.expect(&plan);
+    waiter.expect_submit(args, &plan);
     waiter.run.submit(plan, &mut waiter.printer).await?;
     let submitted = waiter.run.complete_submit(&mut waiter.printer).await;
     let ranges = waiter.run.open_tasks();
     if !ranges.is_empty() {
-        print_submitted(args, &ranges)?;
+        if !args.quiet {
+            print_submitted(args, &ranges)?;
+        }
         if let Some(command) = &args.on_done {
             submit_last(client, command, &ranges).await?;
         }

@@ -1,27 +1,30 @@
-//! `muster usage`: summarises a site's usage from its foreman's log.
+//! `muster usage`: sums the ledger, from the logs of this host's foremen or from the masters.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
 
+use crate::args::values::parse_span;
+use crate::args::{CatalogAddressArgs, MasterAddressArgs};
+use crate::error::{EarlierMaster, InvalidOptions};
+use crate::output::print;
+use crate::output::print_warnings;
 use clap::{Args, ValueEnum};
 use muster_frontend::FileError;
 use muster_frontend::records::dirs;
+use muster_node::daemon::read_task_log;
 use muster_node::daemon::task_log_files;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::site_task::SiteTask;
 use muster_proto::sort::IndexSort as _;
+use muster_proto::usage::{Usage, UsageAccount};
 use muster_report::amounts::{count, number};
 use muster_report::escape::escape_control;
 use muster_report::table::Table;
 use muster_transport::clock::wall_ms;
 
-use crate::args::values::parse_span;
-use crate::output::print;
-
-/// Summarize usage of the sites on this host: tasks and core hours by person, project or program
+/// Summarize the usage of sites: tasks, core hours and GPU hours by person, project or program
 #[derive(Args, Debug)]
 pub struct UsageArgs {
     /// State directory of a foreman [default: all foremen on this host]
@@ -40,6 +43,22 @@ pub struct UsageArgs {
     /// Print comma-separated values
     #[arg(long)]
     csv: bool,
+    /// Show all sites instead of this host's, for all projects whose status you may read
+    #[arg(long, conflicts_with = "dir")]
+    all_sites: bool,
+    /// Show all sites of this project
+    #[arg(
+        long,
+        alias = "project",
+        value_name = "PROJECT",
+        conflicts_with = "dir"
+    )]
+    on: Option<String>,
+    #[command(flatten)]
+    catalog: CatalogAddressArgs,
+    /// Directory of the federation's keys
+    #[arg(long, value_name = "DIR", env = "MUSTER_KEYS")]
+    keys: Option<PathBuf>,
 }
 
 /// What tasks are counted by.
@@ -54,40 +73,64 @@ enum Column {
 
 #[derive(Debug, Default)]
 struct Sum {
-    tasks: u64,
-    failed: u64,
-    core_s: f64,
-    cpu_s: f64,
+    used: Usage,
+    /// The time of batch jobs, whether tasks used it or not.
+    paid: Usage,
 }
+
+type Sums = BTreeMap<Vec<String>, Sum>;
 
 /// Prints the sums, the largest first.
 pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
-    let since_ms = wall_ms().saturating_sub(args.since.0 / 1_000);
-    let mut sums: BTreeMap<Vec<String>, Sum> = BTreeMap::new();
-    for dir in args.dirs()? {
-        let site = dir
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned();
-        for path in task_log_files(&dir).map_err(|source| FileError::new(&dir, source))? {
-            let add = |task: &SiteTask| {
-                if task.ended_ms >= since_ms {
-                    let key = args.by.iter().map(|column| column.of(&site, task));
-                    sums.entry(key.collect()).or_default().add(task);
-                }
-            };
-            read(&path, add).map_err(|source| FileError::new(&path, source))?;
+    let (since_ms, mut sums) = (wall_ms().saturating_sub(args.since.0 / 1_000), Sums::new());
+    if args.all_sites || args.on.is_some() {
+        for (account, usage) in args.ask_masters(since_ms)? {
+            let UsageAccount {
+                site,
+                project,
+                person,
+                pool,
+                ..
+            } = account;
+            args.add(
+                &mut sums,
+                &SiteTask {
+                    site,
+                    project,
+                    person,
+                    paid: pool.map(|_| usage),
+                    ..SiteTask::default()
+                },
+                usage,
+            );
         }
+    } else {
+        args.read_logs(since_ms, &mut sums)?;
     }
     let names = args.by.iter().map(|column| column.name().to_owned());
-    let numbers = ["tasks", "failed", "core hours", "CPU hours"].map(str::to_owned);
+    let numbers = [
+        "tasks",
+        "failed",
+        "core hours",
+        "CPU hours",
+        "GPU hours",
+        "paid core hours",
+        "paid GPU hours",
+    ]
+    .map(str::to_owned);
     let mut table = Table::new("Use of the sites", names.chain(numbers));
-    let mut rows: Vec<(Vec<String>, Sum)> = sums.into_iter().collect();
-    rows.index_sort_by(|(_, a), (_, b)| b.core_s.total_cmp(&a.core_s));
-    for (key, sum) in rows {
-        let hours = [sum.core_s, sum.cpu_s].map(|seconds| number(seconds / 3_600.0));
-        let numbers = [count(sum.tasks), count(sum.failed)]
+    let mut rows = Vec::from_iter(sums);
+    rows.index_sort_by(|(_, one), (_, other)| other.used.core_time.cmp(&one.used.core_time));
+    for (key, Sum { used, paid }) in rows {
+        let hours = [
+            used.core_time,
+            used.cpu_time,
+            used.gpu_time,
+            paid.core_time,
+            paid.gpu_time,
+        ]
+        .map(|time| number(time.as_secs_f64() / 3_600.0));
+        let numbers = [count(used.tasks), count(used.failed)]
             .into_iter()
             .chain(hours);
         table.push(key.iter().map(|text| escape_control(text)).chain(numbers));
@@ -96,6 +139,89 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
 }
 
 impl UsageArgs {
+    fn add(&self, sums: &mut Sums, entry: &SiteTask, usage: Usage) {
+        let sum = sums
+            .entry(self.by.iter().map(|column| column.of(entry)).collect())
+            .or_default();
+        let part = if entry.paid.is_some() {
+            &mut sum.paid
+        } else {
+            &mut sum.used
+        };
+        *part = part.plus(usage);
+    }
+
+    fn read_logs(&self, since_ms: u64, sums: &mut Sums) -> Result<(), CommandError> {
+        for dir in self.dirs()? {
+            for path in task_log_files(&dir).map_err(|source| FileError::new(&dir, source))? {
+                let unreadable = |source| FileError::new(&path, source);
+                for entry in read_task_log(&path).map_err(unreadable)? {
+                    let mut entry = entry.map_err(unreadable)?;
+                    if entry.site.is_empty() {
+                        entry.site = dir
+                            .file_name()
+                            .unwrap_or_default()
+                            .to_string_lossy()
+                            .into_owned();
+                    }
+                    if entry.ended_ms >= since_ms {
+                        self.add(sums, &entry, entry.paid.unwrap_or_else(|| entry.usage()));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the accounts of all selected projects. Each master has the batch jobs of its sites, which count once.
+    fn ask_masters(&self, since_ms: u64) -> Result<BTreeMap<UsageAccount, Usage>, CommandError> {
+        if let Some(column) = self
+            .by
+            .iter()
+            .find(|column| matches!(column, Column::Host | Column::Program))
+        {
+            return Err(InvalidOptions(format!("only a site's own log can be grouped by {}; run this command there, without --all-sites or --on", column.name())).into());
+        }
+        let mut master = MasterAddressArgs {
+            project: None,
+            master: None,
+            catalog: self.catalog.clone(),
+            keys: self.keys.clone(),
+            includes_runs: false,
+        };
+        let mut projects = match &self.on {
+            Some(project) => BTreeSet::from([project.clone()]),
+            None => super::net::known_projects(&master)?,
+        };
+        if projects.is_empty() {
+            projects.insert(master.name()?);
+        }
+        let mut accounts: BTreeMap<UsageAccount, Usage> = BTreeMap::new();
+        for project in &projects {
+            master.project = Some(project.clone());
+            match master.with_client(async |client| {
+                Ok(client
+                    .usage(since_ms)
+                    .await?
+                    .ok_or(EarlierMaster("report usage"))?)
+            }) {
+                Err(error) if projects.len() > 1 => {
+                    print_warnings([format!("the project {project} is not included: {error}")])
+                }
+                answer => {
+                    for (account, usage) in answer?
+                        .into_iter()
+                        .filter(|(_, usage)| *usage != Usage::default())
+                    {
+                        let known = accounts.entry(account).or_default();
+                        *known = usage.max(*known);
+                    }
+                }
+            }
+        }
+        Ok(accounts)
+    }
+
     fn dirs(&self) -> Result<Vec<PathBuf>, CommandError> {
         if let Some(dir) = &self.dir {
             return Ok(vec![dir.clone()]);
@@ -120,37 +246,14 @@ impl Column {
         }
     }
 
-    fn of(self, site: &str, task: &SiteTask) -> String {
+    fn of(self, entry: &SiteTask) -> String {
         match self {
-            Column::Person => task.person.clone(),
-            Column::Project => task.project.clone(),
-            Column::Site if task.site.is_empty() => site.to_owned(),
-            Column::Site => task.site.clone(),
-            Column::Host => task.host.clone(),
-            Column::Program => task.command.first().cloned().unwrap_or_default(),
+            Column::Site => entry.site.clone(),
+            _ if entry.paid.is_some() => "(jobs)".to_owned(),
+            Column::Person => entry.person.clone(),
+            Column::Project => entry.project.clone(),
+            Column::Host => entry.host.clone(),
+            Column::Program => entry.command.first().cloned().unwrap_or_default(),
         }
     }
-}
-
-impl Sum {
-    fn add(&mut self, task: &SiteTask) {
-        self.tasks += u64::from(!task.is_interrupted);
-        self.failed += u64::from(!task.is_done && !task.is_interrupted);
-        self.core_s += task.wall.as_secs_f64() * f64::from(task.cores_milli) / 1e3;
-        self.cpu_s += task.cpu.as_secs_f64();
-    }
-}
-
-/// Reads a log, which may not exist. Lines that are no tasks are skipped: the last one may be cut.
-fn read(path: &Path, mut add: impl FnMut(&SiteTask)) -> io::Result<()> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        opened => opened?,
-    };
-    for line in BufReader::new(file).lines() {
-        if let Ok(task) = serde_json::from_str(&line?) {
-            add(&task);
-        }
-    }
-    Ok(())
 }

@@ -230,7 +230,7 @@ fn totals(tally: &Tally, elapsed: Span) -> String {
         tally.total,
         usize::from(rate < 10.0)
     );
-    if done > 0 && done < tally.total {
+    if done > 0 && done < tally.total && !tally.is_halted {
         let left = (tally.total - done) as f64 / rate;
         text += &format!("  {} left", format_remaining(left));
     }

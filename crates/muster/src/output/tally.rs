@@ -32,6 +32,8 @@ pub struct Tally {
     losses: Vec<(String, u64)>,
     /// The running tasks of the project, and whether some may belong to other commands.
     pub running: (u64, bool),
+    /// Whether no task can currently finish.
+    pub is_halted: bool,
     /// Tasks that no worker has.
     waiting: u64,
     /// The master's notes about tasks that wait.
@@ -51,6 +53,7 @@ impl Tally {
     /// Starts counting for an ensemble of `total` tasks.
     pub fn new(total: u64) -> Tally {
         Tally {
+            is_halted: false,
             total,
             ok: 0,
             failed: 0,
@@ -119,7 +122,12 @@ impl Tally {
             phases.open() > self.total.saturating_sub(self.done()),
         );
         self.waiting = status.tasks.waiting;
-        self.notes = status.notes.iter().map(ToString::to_string).collect();
+        self.is_halted = !status.can_progress();
+        let notes = status
+            .problems()
+            .map(|problem| problem.note)
+            .chain(&status.notes);
+        self.notes = notes.take(1).map(ToString::to_string).collect();
         if !status
             .links
             .iter()

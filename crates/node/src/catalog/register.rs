@@ -80,7 +80,15 @@ pub async fn keep_registered(
             .iter()
             .for_each(|it| set_addresses(&mut value, it));
         let name = registration.key.name.clone();
-        let pause = match registration.update(value).await {
+        let updated = registration.update(value).await;
+        let is_lost = matches!(
+            updated,
+            Err(CatalogError::NoQuorum | CatalogError::Unreachable(_))
+        );
+        if is_lost || updated.is_ok() {
+            crate::host_notes::set_quorum_lost(&name, is_lost);
+        }
+        let pause = match updated {
             Ok(()) => {
                 if !was_registered {
                     tracing::info!(%name, "registered with the catalog");

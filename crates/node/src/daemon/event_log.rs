@@ -249,6 +249,11 @@ impl EventLog {
                 workers: workers.clone(),
                 at_ms: now_ms,
             },
+            LogEvent::CoreTimeUsed(person, core_time) => Event::CoreTimeUsed {
+                person: person.clone(),
+                core_time: *core_time,
+                at_ms: now_ms,
+            },
             &LogEvent::Overlapped(task) => Event::AttemptsOverlapped {
                 task,
                 at_ms: now_ms,

@@ -18,6 +18,7 @@ use super::compacting_journal::{JournalHistory, open_state};
 use super::foreman_discovery::{ForemanDiscovery, FoundInCatalog};
 use super::offered_data::{ForemanEffects, OfferedData};
 use super::task_log::TaskLog;
+use super::task_log::{read_task_log, task_log_files};
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, runtime,
     state, store_dir,
@@ -176,10 +177,8 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         has_task_log: options.keeps_task_log,
     };
     let foreman = Foreman::new(clock.now(), config, files, spool.events)
-        .with_pool_table()
-        .with_activity(credentials.peer().clone())
-        .with_site(options.site.clone())
-        .with_site_grace(options.site_grace.clone());
+        .with_activity(credentials.peer().clone());
+    let foreman = configure(foreman, options);
     runtime()?.block_on(async {
         let acceptor = open_acceptor(common, &credentials, &RELATIONS, None)?;
         let shutdown = listen_for_prompt_shutdown().map_err(DaemonError::System)?;
@@ -225,6 +224,24 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         discovery.leave().await;
         Ok(())
     })
+}
+
+fn configure(foreman: Foreman, options: &ForemanOptions) -> Foreman {
+    let foreman = foreman
+        .with_pool_table()
+        .with_site(options.site.clone())
+        .with_site_grace(options.site_grace.clone());
+    if !options.keeps_task_log {
+        return foreman;
+    }
+    let files = task_log_files(&options.common.state_dir).unwrap_or_default();
+    let entries = files.iter().flat_map(|file| {
+        read_task_log(file)
+            .into_iter()
+            .flatten()
+            .map_while(Result::ok)
+    });
+    foreman.with_ledger(muster_transport::endpoint::link_timeout(), entries)
 }
 
 /// Opens the site's storage and its log, and starts its pools, for the foreman with this identity.

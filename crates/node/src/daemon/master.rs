@@ -292,6 +292,10 @@ async fn serve(
         is_drained: Master::is_drained,
         drain_timeout: |_| DRAIN_TIMEOUT,
     };
+    let mut tasks = muster_transport::tasks::Tasks::new();
+    if let Some(poll) = crate::host_notes::poll_tunnels(&common.state_dir) {
+        tasks.spawn("tunnels", poll);
+    }
     let ended = driver::run(master, setup).await.map(drop);
     // It writes what is left, which is lost if the disk hangs, and logged at the next start.
     spawn_blocking(|| log_thread.join()).await.ok();
@@ -428,6 +432,9 @@ fn configure(
 ) -> Master {
     if let Some(log) = event_log {
         master.add_logged_core_times(&log.core_times);
+    }
+    if options.register.is_some() {
+        master = master.with_ledger(muster_transport::endpoint::link_timeout());
     }
     master
         .with_project(options.project.clone(), owner)

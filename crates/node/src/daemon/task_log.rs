@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -67,6 +68,26 @@ pub fn task_log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     Ok(files)
+}
+
+/// Reads one file of the log. Invalid lines are skipped, because a crash may have cut a line.
+///
+/// # Errors
+/// Fails if the file cannot be opened. A file that has just been rotated counts as empty.
+pub fn read_task_log(
+    path: &Path,
+) -> io::Result<impl Iterator<Item = io::Result<SiteTask>> + use<>> {
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        opened => Some(opened?),
+    };
+    let lines = file
+        .into_iter()
+        .flat_map(|file| BufReader::new(file).split(b'\n'));
+    Ok(lines.filter_map(|line| {
+        line.map(|line| serde_json::from_slice(&line).ok())
+            .transpose()
+    }))
 }
 
 /// Renames the full file at `path`. Removes files whose last line is too old, and the oldest if there are too many.

@@ -543,7 +543,7 @@ where
                 .map(|feed| feed.excluding_sites(self.clock.now()));
             status::add_missing_sites(reply, &self.addresses, excluding.unwrap_or_default());
             status::add_certificates(reply, &self.credentials);
-            status::add_stalled_disks(reply);
+            status::add_host_notes(reply, self.credentials.peer());
             status::fill_status(
                 reply,
                 &self.links,

@@ -222,6 +222,13 @@ impl MirrorFeed {
                 lag,
             })
         });
+        let silent = reply
+            .standby
+            .as_deref()
+            .filter(|standby| matches!(standby.state, StandbyState::Blocking | StandbyState::Lost));
+        reply
+            .notes
+            .extend(silent.map(|standby| NoteKind::StandbySilent(standby.clone()).into()));
         if let Some((_, host, key)) = feed
             .refused
             .as_ref()

@@ -169,11 +169,12 @@ fn rss_bytes() -> u64 {
     kib.unwrap_or(0) * 1_024
 }
 
-/// Names this process's stalled disks first, because a parent passes on only the first notes.
-pub(super) fn add_stalled_disks(reply: &mut StatusReply) {
+/// Names the problems of this process's host first, because a parent passes on only the first notes.
+pub(super) fn add_host_notes(reply: &mut StatusReply, own: &Peer) {
     let notes = stalls::stalled_disks()
         .into_iter()
-        .map(|disk| NoteKind::DiskStalled { worker: None, disk });
+        .map(|disk| NoteKind::DiskStalled { worker: None, disk })
+        .chain(crate::host_notes::of(&own.name));
     reply.notes.splice(..0, notes.map(Sentence::from));
 }
 

@@ -122,7 +122,7 @@ impl LocalEffects<RunnerCommand> for WaitingRunner {
                 self.results.try_send(event).ok();
             }
             // A queued run counts as started.
-            RunnerCommand::Recall(_) | RunnerCommand::FreeSpace => {}
+            RunnerCommand::Recall(_) | RunnerCommand::Extend(..) | RunnerCommand::FreeSpace => {}
         }
     }
 }

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_foreman::SiteAnswer;
+use muster_pool::BatchSystem;
 use muster_pool::{Definition, Desired, Pool, PoolPlan, WallMs, WorkerUse};
 use muster_proto::fit::WorkerLimits;
 use muster_proto::limits::{BATCH_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use muster_proto::reason::{IdlePool, NoteKind};
+use muster_proto::wire::PendingJobs;
 use muster_proto::wire::{PoolLimit, PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks};
 use muster_proto::{Span, Time};
 use muster_transport::clock::Clock;
@@ -27,6 +29,8 @@ pub struct SiteLoad {
     pools: BTreeMap<String, (Definition, Pool)>,
     /// The most jobs that the site allows all pools together.
     pub jobs_max: Option<u32>,
+    /// Whether the site's budget is spent.
+    is_spent: bool,
     pub(super) pace: Arc<super::pace::Pace>,
 }
 
@@ -76,6 +80,11 @@ impl SiteLoad {
                     .max_workers
                     .min(left.saturating_mul(definition.workers_per_job()))
             }),
+            min_workers: if self.is_spent {
+                0
+            } else {
+                definition.min_workers
+            },
             ..definition.clone()
         };
         let plan = pool.plan(now, &allowed, &waiting);
@@ -123,6 +132,14 @@ impl SiteLoad {
         Pools {
             pools: pools.collect(),
             limits: self.limits(),
+            paid: self
+                .batch_pools()
+                .map(|(definition, pool)| (definition.id.clone(), pool.paid))
+                .collect(),
+            pending: self
+                .batch_pools()
+                .filter_map(|(definition, pool)| pending_jobs(now, definition, pool))
+                .collect(),
             notes: self.notes(now, site),
             paused: paused
                 .map(|(name, _)| name.clone())
@@ -143,6 +160,17 @@ impl SiteLoad {
                 .take(POOLS_MAX)
                 .collect(),
         }
+    }
+
+    /// Returns the pools whose workers run in jobs that somebody pays for.
+    fn batch_pools(&self) -> impl Iterator<Item = &(Definition, Pool)> {
+        let pools = self.pools.values().take(POOLS_MAX);
+        pools.filter(|(definition, _)| {
+            !matches!(
+                definition.system,
+                BatchSystem::Local | BatchSystem::Ssh { .. }
+            )
+        })
     }
 
     /// Returns the size that each running pool may reach within the site's limit on jobs.
@@ -205,7 +233,12 @@ impl SiteLoad {
     /// Notes what the foreman has answered.
     pub fn update(&mut self, site: &str, answer: SiteAnswer) {
         self.since_answer = Some(Clock::start());
-        let SiteAnswer { demand, children } = answer;
+        let SiteAnswer {
+            demand,
+            children,
+            is_spent,
+        } = answer;
+        self.is_spent = is_spent;
         let workers = children.into_iter().map(|link| {
             (
                 link.peer.name,
@@ -223,5 +256,33 @@ impl SiteLoad {
     }
 }
 
+/// Describes a pool's pending jobs, once the oldest has waited longer than an idle cluster needs.
+fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<PendingJobs> {
+    let jobs = pool
+        .jobs
+        .values()
+        .filter(|job| job.is_queued() && job.cancelled_ms.is_none());
+    let age = Span::millis(jobs.clone().filter_map(|job| job.waits_ms(now)).max()?);
+    let reasons = BTreeSet::from_iter(
+        jobs.clone()
+            .map(|job| job.reason.trim())
+            .filter(|reason| !reason.is_empty()),
+    );
+    let reason = Vec::from_iter(reasons)
+        .join(", ")
+        .replace(char::is_control, " ")
+        .chars()
+        .take(REASON_CHARS_MAX)
+        .collect();
+    (age >= PENDING_MIN).then(|| PendingJobs {
+        pool: definition.name.clone(),
+        jobs: jobs.count() as u64,
+        age,
+        reason,
+    })
+}
+
+const PENDING_MIN: Span = Span::secs(30);
+const REASON_CHARS_MAX: usize = 200;
 /// The time for which an answer of the foreman counts.
 const FRESH: Span = Span::secs(10);

@@ -98,6 +98,7 @@ impl SlotTask {
                         ToSupervisor::Shared(_)
                         | ToSupervisor::Cancel { .. }
                         | ToSupervisor::Stop { .. }
+                        | ToSupervisor::Extend { .. }
                         | ToSupervisor::Recall { .. }
                         | ToSupervisor::DropIdleCopies,
                     ) => {

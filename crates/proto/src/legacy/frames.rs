@@ -48,9 +48,10 @@ pub(crate) fn plain_schema(frame: &Frame) -> u16 {
 /// Appends the payload that a peer of `version` gets for `frame`. Returns its kind and schema.
 pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
     let is_first = version < LAST_VERSION;
-    let other = substitute(frame)
-        .or_else(|| super::v9::substitute(frame))
-        .or_else(|| substitute_for_first(frame).filter(|_| is_first));
+    let other = substitute(frame).or_else(|| super::v9::substitute(frame));
+    let other = substitute_for_first(other.as_ref().unwrap_or(frame))
+        .filter(|_| is_first && (other.is_none() || matches!(frame, Frame::Revise(_))))
+        .or(other);
     let frame = other.as_ref().unwrap_or(frame);
     if let Frame::Offer(offer) = frame {
         append(&(&offer.host, &offer.shapes), bytes);

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use crate::outcome::{AttemptEnd, AttemptReport, Failure, OutcomeKind};
 use crate::wire::Frame;
+use crate::wire::{Recall, Started};
 
 /// The failure that such a peer gets instead of [`Failure::Overlapped`].
 pub(super) const OVERLAPPED: Failure = Failure::LostTooOften;
 
-/// Returns the frame to send instead, if `frame` has a failure that the peer does not know.
+/// Returns the frame to send instead, if `frame` has something that the peer does not know.
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     let has_overlapped = |report: &AttemptReport| matches!(&report.end, AttemptEnd::Ran(ran) if ran.has_overlapped());
     let given_up = OutcomeKind::GivenUp(Failure::Overlapped);
@@ -40,6 +41,27 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
         }
         Some(frame.into())
     } else {
-        None
+        substitute(frame)
     }
+}
+
+/// Returns the closest earlier frame for the kinds that version 12 has added between daemons.
+pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
+    if let Frame::Revise(frame) = frame {
+        return Some(
+            Recall {
+                master: frame.master,
+                attempts: frame.attempts.clone(),
+            }
+            .into(),
+        );
+    }
+    // An empty report of starts does nothing.
+    matches!(frame, Frame::UsageRows(_)).then(|| {
+        Started {
+            master: crate::MasterId(0),
+            attempts: Vec::new(),
+        }
+        .into()
+    })
 }

@@ -52,7 +52,7 @@ pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
     } else if let Frame::JobEnded(frame) = frame {
         frame.master
     } else {
-        return substitute_for_data(frame);
+        return substitute_for_data(frame).or_else(|| super::v11::substitute(frame));
     };
     let attempts = Vec::new();
     Some(Started { master, attempts }.into())

@@ -32,7 +32,13 @@ impl CoreTimes {
         self.0.iter().map(|(name, time)| (name.as_str(), *time))
     }
 
-    fn add_time(&mut self, name: &str, time: Span) {
+    /// Returns one person's core time.
+    pub fn of(&self, name: &str) -> Span {
+        self.0.get(name).copied().unwrap_or_default()
+    }
+
+    /// Adds to one person's core time.
+    pub fn add_time(&mut self, name: &str, time: Span) {
         if let Some(sum) = self.0.get_mut(name) {
             sum.0 = sum.0.saturating_add(time.0);
         } else {

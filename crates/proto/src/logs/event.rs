@@ -56,6 +56,12 @@ pub enum Event {
         retried_ms: Option<u64>,
     },
     LoadSampled(LoadSample),
+    /// A person's total in the ledger. It is logged while it exceeds the time of their ended tasks.
+    CoreTimeUsed {
+        person: String,
+        core_time: crate::Span,
+        at_ms: Option<u64>,
+    },
     AttemptsOverlapped {
         task: TaskId,
         at_ms: Option<u64>,
@@ -91,6 +97,7 @@ impl Event {
             }
             | Event::AttemptRepeated { at_ms, .. }
             | Event::AttemptsOverlapped { at_ms, .. }
+            | Event::CoreTimeUsed { at_ms, .. }
             | Event::TasksStarted { at_ms, .. }
             | Event::SlotsChanged { at_ms, .. }
             | Event::PoolChanged { at_ms, .. } => *at_ms,

@@ -2,8 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::MasterId;
 use crate::ids::TaskId;
+use crate::tagged::is_default;
 use crate::time::Span;
+use crate::usage::Usage;
 
 /// A task that has run at a site. Readers skip fields that they do not know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +29,7 @@ pub struct SiteTask {
     pub command: Vec<String>,
     /// Whether it succeeded.
     pub is_done: bool,
-    /// Whether it goes on from a checkpoint. Only its times count then.
+    /// Whether it was lost, or goes on from a checkpoint. Only its times count then.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_interrupted: bool,
     /// The time that it ran.
@@ -37,4 +40,28 @@ pub struct SiteTask {
     pub cores_milli: u32,
     /// The most memory that it had, in bytes.
     pub memory_bytes: u64,
+    /// The GPUs that it occupied, in thousandths.
+    #[serde(skip_serializing_if = "is_default")]
+    pub gpus_milli: u32,
+    /// Whether a user cancelled it, which is no failure.
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_cancelled: bool,
+    /// The project's master. Lines of earlier releases have none, and are added to the ledger once.
+    #[serde(skip_serializing_if = "is_default")]
+    pub master: Option<MasterId>,
+    /// Set if the line is not about a task, but has the time of batch jobs since the last such line.
+    #[serde(skip_serializing_if = "is_default")]
+    pub paid: Option<Usage>,
+}
+
+impl SiteTask {
+    /// Returns what this attempt adds to the ledger.
+    pub fn usage(&self) -> Usage {
+        Usage {
+            cpu_time: self.cpu,
+            tasks: (!self.is_interrupted).into(),
+            failed: (!(self.is_done || self.is_interrupted || self.is_cancelled)).into(),
+            ..Usage::of(self.wall, self.cores_milli, self.gpus_milli)
+        }
+    }
 }

@@ -144,6 +144,22 @@ pub enum NoteKind {
     },
     /// After these in-place `tasks` had succeeded, an earlier attempt was found to be still running.
     AttemptsOverlapped { tasks: Vec<TaskId> },
+    /// Batch jobs have been pending for a while.
+    JobsPending(crate::wire::PendingJobs),
+    /// The master cannot renew its registration, because too few replicas of the catalog answer.
+    QuorumLost,
+    /// The master's standby does not answer.
+    StandbySilent(crate::wire::StandbyStatus),
+    /// Attempts have `used` at least nine tenths of a `budget` of the site.
+    BudgetLow {
+        budget: crate::usage::Budget,
+        used: Span,
+        contact: Option<String>,
+    },
+    /// All running `tasks` wait for tasks of the same project, which get no slot.
+    SubtasksStarved { tasks: u64, first: TaskId },
+    /// The master has cancelled `task` and the other tasks of its command, because of `--max-fails`.
+    TooManyFailures { tolerated: u64, task: TaskId },
 }
 
 /// The failures of one program at a host or site.
@@ -344,11 +360,24 @@ impl NoteKind {
                     disk: other_disk, ..
                 },
             ) => disk.dir == other_disk.dir && self.peer() == other.peer(),
+            (NoteKind::JobsPending(one), NoteKind::JobsPending(other)) => one.pool == other.pool,
+            (
+                NoteKind::BudgetLow { budget, .. },
+                NoteKind::BudgetLow {
+                    budget: other_budget,
+                    ..
+                },
+            ) => budget == other_budget && self.problem() == other.problem(),
             // A process makes several of each of these.
             (
                 NoteKind::MixedInput(_)
                 | NoteKind::AttemptsOverlapped { .. }
                 | NoteKind::HostFails(_)
+                | NoteKind::ProjectHasTooFew { .. }
+                | NoteKind::OutlastsJob { .. }
+                | NoteKind::TunnelDown { .. }
+                | NoteKind::SiteLost { .. }
+                | NoteKind::TooManyFailures { .. }
                 | NoteKind::Drained { .. }
                 | NoteKind::PoolsIdle { .. }
                 | NoteKind::SubmitterExcluded { .. },

@@ -92,6 +92,8 @@ pub enum WaitCause {
     BehindOthers { ahead: TasksAhead },
     /// Only a slow site has a free slot, and the other sites are expected to finish the task sooner.
     FasterSite,
+    /// A user holds the task.
+    Held,
 }
 
 /// The queued tasks of a project that are served before a task, by the reason.

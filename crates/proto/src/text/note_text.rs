@@ -13,7 +13,9 @@ use crate::counted::Counted;
 use crate::reason::{
     HostFailure, IdlePool, Note, NoteKind, OmittedItems, QuarantineCause, Restart,
 };
+use crate::usage::Budget;
 use crate::wire::JobEndCause;
+use crate::wire::PendingJobs;
 
 impl Display for Note {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -176,6 +178,23 @@ impl Display for NoteKind {
             }
             NoteKind::DiskStalled { worker, disk } => write_stalled_disk(f, worker.as_ref(), disk),
             NoteKind::AttemptsOverlapped { tasks } => write_overlap(f, tasks),
+            NoteKind::JobsPending(pending) => write_pending_jobs(f, pending),
+            NoteKind::QuorumLost => f.write_str("the catalog has no quorum: too few replicas answer"),
+            NoteKind::StandbySilent(standby) => write!(f, "the standby on {}", standby.describe()),
+            NoteKind::BudgetLow { budget, used, contact } => {
+                write_budget(f, budget, *used)?;
+                f.write_str(&ask(contact.as_deref()))
+            }
+            NoteKind::SubtasksStarved { tasks, first } => write!(
+                f,
+                "deadlock: all slots are held by tasks that wait for their own subtasks ({} such as {first})",
+                counted(tasks, "task")
+            ),
+            NoteKind::TooManyFailures { tolerated, task } => write!(
+                f,
+                "{task} and the rest of its run were cancelled after more than {} (--max-fails)",
+                counted(tolerated, "failure")
+            ),
             NoteKind::SlotCopies { workers, bytes } => write!(
                 f,
                 "the slots of {} keep {} of copies of inputs; with --overlay always they share one",
@@ -201,6 +220,45 @@ impl Display for NoteKind {
             ),
         }
     }
+}
+
+fn write_pending_jobs(f: &mut Formatter<'_>, pending: &PendingJobs) -> fmt::Result {
+    let PendingJobs {
+        pool,
+        jobs,
+        age,
+        reason,
+    } = pending;
+    let reason = if reason.is_empty() {
+        "no reason given"
+    } else {
+        reason
+    };
+    write!(
+        f,
+        "pool {pool} has {}, the oldest for {age}: {reason}",
+        counted(jobs, "pending batch job")
+    )
+}
+
+fn write_budget(f: &mut Formatter<'_>, budget: &Budget, used: Span) -> fmt::Result {
+    let holder = match (&budget.person, &budget.project) {
+        (Some(person), Some(project)) => format!("{person} in project {project}"),
+        (Some(person), None) => person.clone(),
+        (None, Some(project)) => format!("project {project}"),
+        (None, None) => "the site".to_owned(),
+    };
+    let state = if used < budget.core_time {
+        "nearly spent"
+    } else {
+        "spent, so no more of these tasks start there"
+    };
+    let [used, limit] =
+        [used, budget.core_time].map(|time| (time.as_secs_f64() / 0.36).round() / 1e4);
+    write!(
+        f,
+        "the budget of {holder} is {state} ({used} of {limit} core-hours)"
+    )
 }
 
 fn write_lost_site(f: &mut Formatter<'_>, site: &str) -> fmt::Result {

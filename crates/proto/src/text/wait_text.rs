@@ -123,6 +123,7 @@ impl Display for WaitCause {
             }
             WaitCause::BehindOthers { ahead } => write!(f, "{ahead}"),
             WaitCause::FasterSite => f.write_str("only a slow site has a free slot, and the other sites are expected to finish the task sooner"),
+            WaitCause::Held => f.write_str("the task is held; `muster update TASKS --release` lets it run"),
             WaitCause::Next => f.write_str("all suitable workers are busy"),
             WaitCause::NoDiskSpace { bytes } => write!(
                 f,

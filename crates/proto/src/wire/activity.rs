@@ -12,7 +12,7 @@ use crate::tagged_fields;
 use crate::time::Span;
 
 /// A child's current activity. It is sent on each new link and shortly after a change, and replaces
-/// the previous one. Only views use it: no decision depends on it.
+/// the previous one. Views and the ledger use it, but the scheduler does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Activity {
     /// Of a worker.
@@ -37,12 +37,14 @@ pub struct WorkerActivity {
     pub release: String,
     /// The disks that do not answer.
     pub stalled_disks: Vec<crate::space::StalledDisk>,
+    /// The costs of running attempts and unacknowledged results. A restarted foreman cannot know them.
+    pub costs: Vec<(TaskKey, crate::usage::RunCost)>,
 }
 
 tagged_fields!(WorkerActivity {
     fixed: [used, tasks, batch_job],
     required: [],
-    ignorable: [copies_bytes, release, stalled_disks],
+    ignorable: [copies_bytes, release, stalled_disks, costs],
 });
 
 /// A task that runs or is staged at a worker.
@@ -184,7 +186,11 @@ impl Activity {
     pub(super) fn is_within(&self) -> bool {
         match self {
             Activity::Worker(worker) => {
-                worker.tasks.len() <= ACTIVE_TASKS_MAX
+                worker.tasks.len().max(worker.costs.len()) <= ACTIVE_TASKS_MAX
+                    && worker
+                        .costs
+                        .iter()
+                        .all(|(_, cost)| is_line(&cost.person, NAME_BYTES_MAX))
                     && is_line(&worker.batch_job, NAME_BYTES_MAX)
                     && is_line(&worker.release, NAME_BYTES_MAX)
                     && worker.stalled_disks.len() <= crate::limits::STALLED_DISKS_MAX

@@ -47,6 +47,20 @@ impl Bounded for Frame {
             Frame::Addresses(frame) => frame.within(),
             Frame::JobEnded(frame) => all(&frame.attempts),
             Frame::Recall(frame) => all(&frame.attempts),
+            Frame::Revise(frame) => all(&frame.attempts),
+            Frame::UpdateTasks(frame) => {
+                frame.ranges.len() <= RANGES_MAX
+                    && frame.changes.update(&Template::default()).within()
+            }
+            Frame::Updated(frame) => frame
+                .unreached
+                .iter()
+                .all(|site| crate::peer::is_name(site)),
+            Frame::UsageRows(frame) => frame
+                .rows
+                .iter()
+                .flat_map(|row| row.account.names())
+                .all(|name| is_line(name, crate::limits::NAME_BYTES_MAX)),
             Frame::Inventory(frame) => {
                 all(&frame.held) && all(&frame.retained) && all(&frame.reserved) && all(&frame.lost)
             }
@@ -114,6 +128,7 @@ impl Bounded for Frame {
             | Frame::QuerySubmit(_)
             | Frame::KeysReleased(_)
             | Frame::WithdrawReserves(_)
+            | Frame::CallingTask(_)
             | Frame::PoolCapacity(_)
             | Frame::CatalogCancel(_)
             | Frame::ReplicaHello(_) => true,

@@ -136,9 +136,13 @@ impl Frame {
         } else {
             None
         };
-        earlier.as_ref().unwrap_or(self).encode_payload(buffer);
+        let sent = earlier.as_ref().unwrap_or(self);
+        sent.encode_payload(buffer);
         if self.kind().has_tagged_fields() {
             return (self.kind(), TAGGED);
+        }
+        if sent.kind() != self.kind() {
+            return (sent.kind(), legacy::frames::plain_schema(sent));
         }
         match Trailer::of(self).filter(|_| version > TAGGED) {
             Some(trailer) => {

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::reserve::{Reserve, ReserveOffer, WithdrawReserves};
+use super::submits::CallingTask;
+use super::update::{Revise, UpdateTasks, Updated};
 use crate::certificates::Trust;
 use crate::digest::Digest;
 use crate::ids::{AttemptId, AttemptNo, Epoch, MasterId, TaskId, TemplateId};
@@ -17,6 +19,7 @@ use crate::submit::Rows;
 use crate::tagged::{self, DecodeError};
 use crate::task::{Basis, InputFile, TaskBody, Template};
 use crate::time::Span;
+use crate::usage::UsageRows;
 use crate::wire::activity::Activity;
 use crate::wire::addresses::Addresses;
 use crate::wire::backlog::Backlog;
@@ -247,6 +250,16 @@ frames! {
     Reserve = 74,
     /// Withdraws all reserves before a master is stopped. Since version 12.
     WithdrawReserves = 75,
+    /// Changes unfinished tasks. Since version 12.
+    UpdateTasks = 76,
+    /// The reply to [`Frame::UpdateTasks`].
+    Updated = 77,
+    /// Attempts whose options have changed. Earlier versions than 12 get a [`Frame::Recall`] instead.
+    Revise = 78,
+    /// Rows of a foreman's ledger. Since version 12.
+    UsageRows = 79,
+    /// The task in which a command runs. Since version 12.
+    CallingTask = 80,
 }
 
 /// The first frame each way: settles the version.

@@ -54,6 +54,8 @@ pub enum Question {
     History(u64),
     /// The lines of the event log that follow a position.
     Events(LogPosition),
+    /// The ledger's sums from an hour on, after skipping a number of accounts. Since version 12.
+    Usage(u64, u64),
 }
 
 /// The answer to a [`Question`].
@@ -73,6 +75,8 @@ pub enum Answer {
     History(Vec<LoadSample>),
     /// Lines of the event log.
     Events(EventLines),
+    /// A page of the ledger's accounts; empty after the last account.
+    Usage(Vec<(crate::usage::UsageAccount, crate::usage::Usage)>),
 }
 
 /// What a master knows of its project without asking its sites.
@@ -178,7 +182,8 @@ impl Bounded for Question {
             Question::Overview
             | Question::Failures
             | Question::History(_)
-            | Question::Events(_) => true,
+            | Question::Events(_)
+            | Question::Usage(..) => true,
         }
     }
 }
@@ -188,6 +193,10 @@ impl Bounded for Answer {
         let is_text = |text: &str| is_line(text, TEXT_BYTES_MAX);
         match self {
             Answer::Unavailable => true,
+            Answer::Usage(sums) => sums
+                .iter()
+                .flat_map(|(account, _)| account.names())
+                .all(|name| is_text(name)),
             Answer::Overview(overview) => {
                 let is_within = |submit: &SubmitProgress| {
                     is_line(&submit.person, NAME_BYTES_MAX) && submit.ranges.len() <= RANGES_MAX

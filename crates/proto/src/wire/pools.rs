@@ -28,12 +28,29 @@ pub struct Pools {
     pub retiring: Vec<String>,
     /// The size that each running pool may reach; at most [`POOLS_MAX`].
     pub limits: Vec<super::PoolLimit>,
+    /// The time of all batch jobs so far, by the id of their pool; at most [`POOLS_MAX`].
+    pub paid: Vec<(String, crate::usage::Usage)>,
+    /// The pools whose jobs have been pending for a while; at most [`POOLS_MAX`].
+    pub pending: Vec<PendingJobs>,
+}
+
+/// The jobs of a pool that wait in the batch system's queue.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingJobs {
+    /// The pool's name.
+    pub pool: String,
+    /// The number of jobs.
+    pub jobs: u64,
+    /// How long the oldest job has waited.
+    pub age: crate::Span,
+    /// The reasons in the words of the batch system, for example `AssocGrpCPUMinutesLimit`.
+    pub reason: String,
 }
 
 tagged_fields!(Pools {
     fixed: [pools],
     required: [],
-    ignorable: [notes, paused, ended, growable, retiring, limits],
+    ignorable: [notes, paused, ended, growable, retiring, limits, paid, pending],
     kinds: note_kinds of notes,
 });
 
@@ -87,7 +104,13 @@ impl Pools {
             && self.ended.len() <= BATCH_MAX
             && self.retiring.len() <= BATCH_MAX
             && self.growable.len() <= POOLS_MAX
-            && self.limits.len() <= POOLS_MAX
+            && self
+                .limits
+                .len()
+                .max(self.paid.len())
+                .max(self.pending.len())
+                <= POOLS_MAX
+            && self.paid.iter().all(|(pool, _)| is_name(pool))
             && self.notes.len() <= POOL_NOTES_MAX
             && self.notes.iter().all(is_within)
     }

@@ -11,6 +11,7 @@ use super::bounds::Bounded;
 use crate::fit::Request;
 use crate::limits::{BATCH_MAX, BODY_BYTES_MAX, POOLS_MAX, RESERVE_LIFETIME};
 use crate::served_people::ServedPeople;
+use crate::task::FailureLimit;
 use crate::task::Template;
 use crate::text::quantity::counted;
 use crate::{Epoch, MasterId, Resources, Span, TaskId, TemplateId};
@@ -57,6 +58,8 @@ pub struct Reserve {
     pub withdrawn: Vec<TaskId>,
     /// Tasks that enter the reserve.
     pub added: ReserveBatch,
+    /// The failures that the master has counted against each limit, if they have changed.
+    pub failures: Option<Vec<(FailureLimit, u64)>>,
 }
 
 /// Tasks for a reserve, with all their templates. Also a part of the foreman's journal format.

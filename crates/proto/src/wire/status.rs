@@ -75,7 +75,7 @@ pub struct PersonUsage {
     pub queued: u64,
     /// The tasks that have a slot.
     pub running: u64,
-    /// Run time times requested cores, for the ended tasks in the event log.
+    /// Run time times requested cores, for all ended attempts.
     pub core_time: Span,
 }
 

@@ -40,3 +40,10 @@ tagged_fields!(SubmitRecord {
     required: [],
     ignorable: [],
 });
+
+/// Says that the sender runs inside a task, which keeps its slot while the sender waits for results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallingTask {
+    /// The task, which may belong to another master.
+    pub key: crate::TaskKey,
+}

@@ -225,6 +225,8 @@ impl Draw {
             resources.gpus = 1;
         }
         Template {
+            failure_limit: None,
+            submitted_options: None,
             command,
             environment: self.many(100, |draw| (draw.name(), draw.text(300))),
             inputs: self.many(100, Self::input),

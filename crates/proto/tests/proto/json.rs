@@ -26,6 +26,7 @@ fn json(frame: &Frame) -> Value {
         ReplicaHello RaftMessage CopyStarted RaiseEpoch DescribeQueue QueueInfo QueryStates TaskStates QuerySubmit SubmitInfo ProjectInfo Follow Activity Inspect InspectReply
         KeyedTasks ReleaseKeys KeysReleased RetryChanged Backlog JobEnded Addresses ForgetSite
         WriteData DataWritten DataPaths Reserve WithdrawReserves
+        UpdateTasks Updated Revise UsageRows CallingTask
     );
     value.expect("plain data has a form in JSON")
 }

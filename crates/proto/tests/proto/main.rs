@@ -21,6 +21,7 @@ mod reserve_samples;
 mod samples;
 mod status_samples;
 mod storage_samples;
+mod update_samples;
 mod view_samples;
 mod waste_samples;
 mod weight;

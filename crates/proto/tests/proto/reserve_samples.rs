@@ -75,6 +75,7 @@ pub fn reserve() -> Vec<Frame> {
     let added = ReserveBatch::cut([(task, Default::default())]).remove(0);
     vec![
         Reserve {
+            failures: Some(vec![(crate::update_samples::LIMIT, 2)]),
             master: MasterId(7),
             epoch: Epoch(3),
             is_enabled: true,

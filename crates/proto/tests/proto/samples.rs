@@ -136,6 +136,11 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::DataPaths => crate::storage_samples::data_paths(),
         FrameKind::ForgetSite => crate::network_samples::forget_site(),
         FrameKind::Drains => drains(),
+        FrameKind::UpdateTasks
+        | FrameKind::Updated
+        | FrameKind::Revise
+        | FrameKind::UsageRows
+        | FrameKind::CallingTask => crate::update_samples::of(kind),
         FrameKind::Reserve => crate::reserve_samples::reserve(),
         FrameKind::WithdrawReserves => vec![muster_proto::wire::WithdrawReserves {}.into()],
         FrameKind::Pools => vec![crate::later_samples::pools().into()],

@@ -19,7 +19,7 @@ from typing import (
     TypeVar,
 )
 
-from . import _files, _places
+from . import _files, _options, _places
 from ._core import Core, MusterError
 from ._mailbox import Mailbox
 from ._stats import Stats
@@ -297,11 +297,19 @@ class Queue:
 
         Each cancelled task still produces a result, with the status ``cancelled``.
         """
-        if tasks:
-            numbers = [task.id for task in tasks if task.id is not None and task.result is None]
-        else:
-            numbers = [n for n, task in list(self._mailbox.tasks.items()) if tag is None or task.tag == tag]
+        numbers = self._select(tasks, tag)
         return self._core.cancel(numbers) if numbers else 0
+
+    def update(self, *tasks: Task, tag: Any = None, **options: Any) -> int:
+        """Changes tasks like ``muster update``, for example with ``memory="8G"``, ``hold=True`` or ``release=True``.
+        Selects tasks like :meth:`cancel`, and returns how many were unfinished.
+        """
+        return self._core.update(self._select(tasks, tag), list(_options.settings((), options.items())))
+
+    def _select(self, tasks: tuple[Task, ...], tag: Any) -> list[int]:
+        if tasks:
+            return [task.id for task in tasks if task.id is not None and task.result is None]
+        return [n for n, task in list(self._mailbox.tasks.items()) if tag is None or task.tag == tag]
 
     def running(self) -> list[Task]:
         """Returns the tasks submitted by this process that are assigned to a worker."""

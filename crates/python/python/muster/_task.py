@@ -157,7 +157,8 @@ class Task(_files.Maker):
         master already has a task of yours with the same key and category, you get that task's
         result. The earlier task is replaced instead if it failed, if its command, environment
         variables, outputs, software or input contents differ, or if a predecessor runs again. An
-        unfinished task is also replaced if its options differ. Files that a task reads in place are
+        unfinished task is updated like ``muster update``, or replaced if other options differ.
+        Files that a task reads in place are
         not compared, so include their version in the key. The key stays valid until you have
         collected the result of the task or of a successor, and have closed the queue without an
         exception.

@@ -23,7 +23,16 @@ struct Person {
     open: u64,
     done: u64,
     failed: u64,
+    /// The time of the attempts that became outcomes.
     core_s: f64,
+    /// The time of all attempts, if the log has it.
+    ledger_s: f64,
+}
+
+impl Person {
+    fn used_s(&self) -> f64 {
+        self.core_s.max(self.ledger_s)
+    }
 }
 
 impl People {
@@ -34,6 +43,10 @@ impl People {
         }
         let person = self.person(name.to_owned());
         person.open = person.open.saturating_add(tasks);
+    }
+
+    pub(super) fn set_ledger_time(&mut self, name: &str, core_s: f64) {
+        self.person(name.to_owned()).ledger_s = core_s;
     }
 
     pub(super) fn add_retry(&mut self, failed: TaskId, new: TaskId) {
@@ -53,7 +66,7 @@ impl People {
         person.core_s += core_s;
     }
 
-    /// Returns a table with a row for each person. It is empty if the owner is alone.
+    /// Returns a table with a row for each person. It is empty if the owner is alone and has lost no time.
     pub fn table(&self) -> Table {
         let columns = [
             "person",
@@ -64,18 +77,22 @@ impl People {
             "share",
         ];
         let mut table = Table::new("Tasks by person", columns);
-        if self.by_name.keys().all(|name| name == OWNER) {
+        if self
+            .by_name
+            .iter()
+            .all(|(name, person)| name == OWNER && person.ledger_s <= person.core_s + 1.0)
+        {
             return table;
         }
-        let total_s = self.by_name.values().map(|person| person.core_s).sum();
+        let total_s = self.by_name.values().map(Person::used_s).sum();
         for (name, person) in &self.by_name {
             table.push([
                 name.clone(),
                 count(person.open),
                 count(person.done),
                 count(person.failed),
-                number(person.core_s / 3_600.0),
-                percent(share(person.core_s, total_s)),
+                number(person.used_s() / 3_600.0),
+                percent(share(person.used_s(), total_s)),
             ]);
         }
         table

@@ -149,7 +149,7 @@ impl<'a> Federation<'a> {
             for note in notes.filter(|_| project.trouble.is_none()) {
                 let subject = self.site_of_note(&note);
                 let subject = subject.unwrap_or_else(|| Subject::Project(project.name.clone()));
-                warn(subject, format!("{}: {note}", project.name));
+                warn(subject, format!("{}: {}", project.name, note.with_remedy()));
             }
         }
         for (name, site) in &self.sites {

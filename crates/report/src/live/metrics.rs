@@ -105,6 +105,7 @@ pub fn metrics_with_catalog(
             write_certificates(&mut writer, project, &live.status);
             write_standby(&mut writer, project, &live.status);
             write_pools(&mut writer, project, live);
+            write_problems(&mut writer, project, live);
         }
     }
     if let Some(catalog) = catalog {
@@ -114,6 +115,27 @@ pub fn metrics_with_catalog(
         writer.text.push_str("# EOF\n");
     }
     writer.text
+}
+
+fn write_problems(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
+    let mut counts = std::collections::BTreeMap::new();
+    for problem in live.problems() {
+        *counts
+            .entry((problem.kind.name, problem.note.site().unwrap_or_default()))
+            .or_default() += 1;
+    }
+    writer.begin(
+        "muster_problems",
+        "gauge",
+        "Problems on which a person should act; `muster status` has the remedies.",
+    );
+    for ((kind, site), count) in counts {
+        writer.sample(
+            "muster_problems",
+            &[project, ("kind", kind), ("site", site)],
+            count,
+        );
+    }
 }
 
 fn write_phases(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {

@@ -70,6 +70,7 @@ impl Replay {
             | Event::PoolChanged { .. }
             | Event::LoadSampled(_)
             | Event::AttemptsOverlapped { .. }
+            | Event::CoreTimeUsed { .. }
             | Event::Other => {}
         }
     }

@@ -23,6 +23,8 @@ pub(super) struct Limits {
     groups: BTreeMap<LimitGroup, GroupState>,
     /// Tasks whose foreman may run them twice. They count twice until their lease ends.
     permitted: BTreeSet<TaskKey>,
+    /// Leases that count against a group that their task has joined since the lease began.
+    joined: BTreeMap<TaskKey, LimitGroup>,
 }
 
 #[derive(Debug, Default)]
@@ -50,8 +52,9 @@ impl Limits {
     pub fn remove_class(&mut self, now: Time, number: u32, spec: &ClassSpec) {
         if let Some(state) = self.state_mut(spec) {
             state.classes.remove(&number);
-            self.groups
-                .retain(|_, it| !it.classes.is_empty() || now < it.next_start);
+            self.groups.retain(|_, group| {
+                !group.classes.is_empty() || group.runs > 0 || now < group.next_start
+            });
         }
     }
 
@@ -71,6 +74,16 @@ impl Limits {
             if state.starting.len() < awaited {
                 state.next_start = now + state.interval;
             }
+        }
+    }
+
+    fn leave(&mut self, key: TaskKey) {
+        if let Some(state) = self
+            .joined
+            .remove(&key)
+            .and_then(|group| self.groups.get_mut(&group))
+        {
+            state.runs -= 1;
         }
     }
 
@@ -98,6 +111,24 @@ impl Scheduler {
             self.limits.permitted.insert(key);
         }
         true
+    }
+
+    /// Counts a task's current lease against the `--jobs` of `class`, to which an update has moved the task.
+    pub fn count_lease_in(&mut self, key: TaskKey, class: super::ClassId) {
+        self.limits.leave(key);
+        if let Some(task) = self.tasks.find(key).map(|task| self.tasks.get(task))
+            && task.state.child().is_some()
+            && let Some(group) = self.classes.get(class.0).spec.group
+            && self.classes.get(task.class).spec.group != Some(group)
+        {
+            self.limits.joined.insert(key, group);
+            self.limits.groups.entry(group).or_default().runs += 1;
+        }
+    }
+
+    /// Whether a task is waiting in a queue.
+    pub fn is_queued(&self, key: TaskKey) -> bool {
+        self.tasks.find(key).is_some() && self.child_of(key).is_none()
     }
 
     /// Returns the limit that keeps the next task of a class from starting.
@@ -151,6 +182,7 @@ impl Scheduler {
     pub(super) fn count_end(&mut self, task: u32) {
         let known = self.tasks.get(task);
         let (key, spec) = (known.key, &self.classes.get(known.class).spec);
+        self.limits.leave(key);
         if spec.group.is_none() {
             return;
         }

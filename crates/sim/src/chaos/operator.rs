@@ -10,6 +10,7 @@ use muster_proto::limits::TAKE_OVER_EPOCHS;
 use muster_proto::reason::NoteKind;
 use muster_proto::rng::Rng;
 use muster_proto::served_people::{OWNER, ServedPeople};
+use muster_proto::usage::Budget;
 use muster_proto::{Epoch, Role, Span, Time};
 
 use super::ChaosWorld;
@@ -31,6 +32,8 @@ pub struct Operator {
     /// Sites with rules, and the time at which these are lifted.
     restricted: BTreeMap<ActorId, Time>,
     backups: BTreeMap<ActorId, Backup>,
+    /// Whether the rules that it draws include budgets.
+    pub sets_budgets: bool,
 }
 
 /// The time between two looks at leaving processes and restricted sites.
@@ -53,6 +56,7 @@ impl Operator {
             next_poll_at: Time(0),
             restricted: BTreeMap::new(),
             backups: BTreeMap::new(),
+            sets_budgets: false,
         }
     }
 
@@ -192,6 +196,8 @@ impl Operator {
             },
         ];
         let rules = SiteRules {
+            budgets: Vec::from_iter(self.sets_budgets.then(|| draw_budget(rng))),
+            contact: None,
             writers: Default::default(),
             reserve: Span::ZERO,
             state: *rng.pick(&[
@@ -237,6 +243,15 @@ impl Operator {
             }
             !is_due
         });
+    }
+}
+
+fn draw_budget(rng: &mut Rng) -> Budget {
+    Budget {
+        project: rng.permille(300).then(|| "master0".to_owned()),
+        person: rng.permille(500).then(|| OWNER.to_owned()),
+        since_ms: 0,
+        core_time: Span::secs(rng.below(100)),
     }
 }
 

@@ -28,6 +28,8 @@ pub struct Profile {
     pub allowed_faults: AllowedFaults,
     /// Whether each seed steers its world towards one pair of features.
     pub is_steered: bool,
+    /// Whether users update and hold tasks, and operators set budgets.
+    pub has_updates: bool,
     /// A deliberate defect, to test that a checker finds it.
     pub mutant: Option<Mutant>,
 }
@@ -62,7 +64,7 @@ impl std::error::Error for UnknownProfile {}
 
 impl Profile {
     /// Returns every profile.
-    pub fn all() -> [Profile; 11] {
+    pub fn all() -> [Profile; 12] {
         let swarm = Profile::default;
         [
             swarm(),
@@ -127,6 +129,7 @@ impl Profile {
             },
             Profile::of_sites(),
             Profile::of_absences(),
+            Profile::of_updates(),
             Profile::of_topology("catalog", Topology::Catalog),
             Profile::of_topology("standby", Topology::Standby),
         ]
@@ -161,6 +164,16 @@ impl Profile {
                 ],
                 ..AllowedFaults::ALL
             },
+            ..Profile::default()
+        }
+    }
+
+    fn of_updates() -> Profile {
+        Profile {
+            name: "updates",
+            has_updates: true,
+            workers_max: 5,
+            tasks_max: 40,
             ..Profile::default()
         }
     }
@@ -214,6 +227,7 @@ impl Default for Profile {
             tasks_max: 24,
             allowed_faults: AllowedFaults::ALL,
             is_steered: false,
+            has_updates: false,
             mutant: None,
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of the chaos tests: they are deterministic, pass for all profiles, and find every mutant.
 
+mod control;
 mod mutants;
 
 use super::*;
@@ -116,7 +117,7 @@ fn an_unknown_profile_is_refused_with_the_names_of_those_there_are() {
     let sentence = refused.expect_err("there is none").to_string();
     assert_eq!(
         sentence,
-        "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, large, fair, sites, away, catalog, standby"
+        "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, large, fair, sites, away, updates, catalog, standby"
     );
 }
 

@@ -310,6 +310,7 @@ impl CacheChecker {
                 SpoolEvent::Met(..)
                 | SpoolEvent::Process(..)
                 | SpoolEvent::Project(_)
+                | SpoolEvent::Used(_)
                 | SpoolEvent::Leased(_)
                 | SpoolEvent::Cleared(_),
             )

@@ -93,5 +93,12 @@ fn is_as_sent(sent: &SentTask, run: &SimulatedRun) -> bool {
             .filter(|it| it.starts_with(PROCESSOR))
             .cloned(),
     );
+    if let Some(submitted) = &run.template.submitted_options
+        && submitted.priority == Some(wanted.policy.priority)
+    {
+        // Users update only the priority; `chaos/tests/control.rs` checks the new values.
+        wanted.policy.priority = run.template.policy.priority;
+        wanted.submitted_options = Some(submitted.clone());
+    }
     run.argv == sent.body.argv && *run.template == wanted
 }

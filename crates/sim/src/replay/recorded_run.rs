@@ -96,6 +96,10 @@ impl JournaledRun {
             | MasterEvent::SiteForgotten(_)
             | MasterEvent::Reserved(..)
             | MasterEvent::Unreserved(_)
+            | MasterEvent::Updated(_)
+            | MasterEvent::Held(_)
+            | MasterEvent::Released(_)
+            | MasterEvent::Used(_)
             | MasterEvent::Overlapped(_)
             | MasterEvent::DataSite(..)
             | MasterEvent::Received(..)
@@ -151,6 +155,7 @@ impl JournaledRun {
             | StatePart::Keys(_)
             | StatePart::KeyDirectories(_)
             | StatePart::Overlapped(_)
+            | StatePart::Failures(..)
             | StatePart::Recomputed(..)
             | StatePart::Submit(_) => {}
         }

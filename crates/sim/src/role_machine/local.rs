@@ -14,6 +14,7 @@ pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> Loca
         RunnerCommand::Kill(RunId(run), _) => LocalEffect::KillRun(run),
         RunnerCommand::Stop(RunId(run)) => LocalEffect::StopRun(run),
         RunnerCommand::Recall(RunId(run)) => LocalEffect::RecallRun(run),
+        RunnerCommand::Extend(RunId(run), limit) => LocalEffect::ExtendRun(run, limit),
         RunnerCommand::FreeSpace => LocalEffect::FreeCaches,
         RunnerCommand::ReadOutput(look) => LocalEffect::ReadOutput(look),
         RunnerCommand::Start(start) => LocalEffect::StartRun(Box::new(SimulatedRun {

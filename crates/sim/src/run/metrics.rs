@@ -164,7 +164,8 @@ impl RunMetrics {
             | UserAction::Amend(..)
             | UserAction::RunAgain(_)
             | UserAction::FindData(_)
-            | UserAction::Drain(_) => {}
+            | UserAction::Drain(_)
+            | UserAction::Update(_) => {}
         }
     }
 

@@ -112,6 +112,7 @@ mod tests {
             | UserAction::RunAgain(_)
             | UserAction::FindData(_)
             | UserAction::Drain(_)
+            | UserAction::Update(_)
             | UserAction::Cancel { .. } => 0,
         });
         assert_eq!(sizes.collect::<Vec<_>>(), [BATCH_MAX, 5]);

@@ -65,6 +65,7 @@ impl User {
                 let tasks = tasks.into_iter().map(|task| (task, None)).collect();
                 self.ask(RetryTasks { tasks }, out);
             }
+            UserAction::Update(request) => self.ask(*request, out),
             UserAction::FindData(find) => self.ask(find, out),
             UserAction::Drain(drains) => self.send(drains, out),
         }
@@ -109,6 +110,11 @@ impl User {
             .extend(answer.tasks.iter().map(|(_, new)| *new));
         self.unanswered
             .take_if(|request| matches!(request, Frame::RetryTasks(_)));
+    }
+
+    pub(super) fn handle_updated(&mut self) {
+        self.unanswered
+            .take_if(|request| matches!(request, Frame::UpdateTasks(_)));
     }
 
     pub(super) fn handle_found(&mut self, now: Time, answer: &FoundData) {

@@ -32,6 +32,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 Output::Forget { digest, gate } => self.delete_content(actor, digest, gate),
                 Output::Close { link, .. } => self.close_link(actor, link),
                 Output::Local(LocalEffect::StartRun(run_spec)) => self.start_run(actor, *run_spec),
+                Output::Local(LocalEffect::ExtendRun(run, limit)) => {
+                    self.extend_run(actor, run, limit)
+                }
                 Output::Local(LocalEffect::StopRun(run)) => self.stop_run(actor, run),
                 Output::Local(LocalEffect::WriteData(request)) => self.write_data(actor, request),
                 Output::Local(LocalEffect::ReadData(request)) => self.read_data(actor, request),

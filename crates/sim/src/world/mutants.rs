@@ -96,6 +96,7 @@ pub enum Mutant {
     HideBacklog,
     /// A process is not told that its disk has stalled.
     IgnoreStall,
+
     /// A parent takes a missing program for a fault of the task.
     BlameForProgram,
 }

@@ -38,6 +38,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             host.journal.replay(),
             &host.details.contents,
         );
+        if self.config.has_ledgers {
+            state_machine = state_machine.with_ledger();
+        }
         if let Some(policy) = &self.config.placement {
             state_machine.set_placement_policy(std::sync::Arc::clone(policy));
         }

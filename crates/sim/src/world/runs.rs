@@ -127,6 +127,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     pub(super) fn run_done(&mut self, actor: ActorId, incarnation: u32, run: u64) {
+        if self
+            .extended_ends
+            .get(&(actor, incarnation, run))
+            .is_some_and(|end| self.now < *end)
+        {
+            return;
+        }
         let Some(run_spec) = self.remove_run(actor, incarnation, run) else {
             return;
         };
@@ -155,10 +162,35 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
+    /// Raises the time limit of a run that has not reached its limit yet.
+    pub(super) fn extend_run(&mut self, actor: ActorId, run: u64, limit: Option<Span>) {
+        let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
+        if let Some(run_spec) = self
+            .process(actor, incarnation)
+            .and_then(|process| process.runs.get_mut(run))
+            && let Some(old) = run_spec.time_limit
+            && now < run_spec.started + old
+            && limit.is_none_or(|new| new > old)
+        {
+            run_spec.time_limit = limit;
+            let end = run_spec.started + chaos_task::run_result(run_spec).measured.wall;
+            self.extended_ends.insert((actor, incarnation, run), end);
+            self.event_queue.schedule(
+                end.max(now),
+                ScheduledEvent::RunDone {
+                    actor,
+                    incarnation,
+                    run,
+                },
+            );
+        }
+    }
+
     /// Tells a run to exit. One that has not started is lost, and a task of a scenario
     /// without checkpoints is killed.
     pub(super) fn stop_run(&mut self, actor: ActorId, run: u64) {
         let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
+        self.extended_ends.remove(&(actor, incarnation, run));
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };

@@ -97,6 +97,11 @@ fn idle_timeout_ms() -> u32 {
     })
 }
 
+/// Returns the time after which a silent peer counts as lost.
+pub fn link_timeout() -> muster_proto::Span {
+    muster_proto::Span::millis(idle_timeout_ms().into())
+}
+
 /// How often an idle connection of a daemon sends something that the peer acknowledges.
 pub(super) fn keep_alive_interval() -> Duration {
     Duration::from_millis(idle_timeout_ms().into()) / KEEP_ALIVES

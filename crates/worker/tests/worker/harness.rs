@@ -93,6 +93,9 @@ impl Harness {
                 Output::Fetch { link, digest, .. } => self.fetches.push((link, digest)),
                 Output::Hurry { .. } => {}
                 Output::Forget { digest, .. } => self.forgotten.push(digest),
+                Output::Local(command @ RunnerCommand::Extend(..)) => {
+                    panic!("unexpected: {command:?}")
+                }
                 Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(RunnerCommand::Start(start)) => self.starts.push(*start),

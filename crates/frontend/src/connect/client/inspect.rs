@@ -9,6 +9,7 @@ use muster_proto::TaskId;
 use muster_proto::logs::load_history::LoadSample;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
+use muster_proto::usage::{Usage, UsageAccount, hour_of};
 use muster_proto::wire::{
     Answer, EventLines, Inspect, LogPosition, Overview, Question, WorkerPage,
 };
@@ -129,6 +130,28 @@ impl Client {
             return Ok(None);
         };
         Ok(Some(lines))
+    }
+
+    /// Returns the ledger's sums for this project and its sites' batch jobs, from a time in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// Fails if the master cannot be reached or refuses the request.
+    pub async fn usage(
+        &self,
+        since_ms: u64,
+    ) -> Result<Option<Vec<(UsageAccount, Usage)>>, ClientError> {
+        let mut all = Vec::new();
+        while self.supports_updates()
+            && let Answer::Usage(page) = self
+                .inspect(Question::Usage(hour_of(since_ms), all.len() as u64))
+                .await?
+        {
+            if page.is_empty() {
+                return Ok(Some(all));
+            }
+            all.extend(page);
+        }
+        Ok(None)
     }
 
     async fn records(&self, question: Question) -> Result<Option<Vec<TaskRecord>>, ClientError> {

@@ -16,6 +16,7 @@ use muster_proto::wire::{
     OutputUnavailable, Pools, QueueInfo, RESERVES_VERSION, ReadOutputReply, StateRange, Status,
     StatusReply, SubmitRecord, SubmitRefusal, Submitted, TENTH_VERSION, VERSIONS, WithdrawReserves,
 };
+use muster_proto::wire::{UPDATES_VERSION, Updated};
 use muster_proto::{Role, TaskId};
 use muster_transport::outbox::EXIT_STALL_TIMEOUT;
 use quinn::SendStream;
@@ -58,6 +59,7 @@ pub(super) enum ReplySender {
     Released(oneshot::Sender<()>),
     /// To a cancellation.
     Cancelled(oneshot::Sender<u64>),
+    Updated(oneshot::Sender<Updated>),
     /// New numbers of tasks that run again; none if the release of the master does not do it.
     Retried(oneshot::Sender<Option<Vec<(TaskId, TaskId)>>>),
     /// All times in which hosts get no tasks; none if the release of the master has no such times.
@@ -283,6 +285,12 @@ impl Session {
 
     /// Appends the watch and the requests without a reply.
     fn repeat_requests(&self, bytes: &mut Vec<u8>) {
+        if self.options.role == Role::Master
+            && self.version >= UPDATES_VERSION
+            && let Some(caller) = super::submits::calling_task()
+        {
+            Frame::from(caller).encode(bytes);
+        }
         if let Some(watch) = &self.watch {
             watch.frame.encode_for(self.version, bytes);
         }
@@ -504,6 +512,7 @@ impl Session {
             Frame::SubmitInfo(info) => self.answer_record(info.record),
             Frame::TaskStates(states) => self.answer_states(states.ranges),
             Frame::Cancelled(cancelled) => self.answer_cancel(cancelled.count),
+            Frame::Updated(updated) => self.answer_update(updated),
             Frame::Retried(retried) => self.answer_retry(retried.tasks),
             Frame::Drains(drains) => self.answer_drain(drains.windows),
             Frame::Demand(demand) => self.answer_demand(demand),
@@ -563,6 +572,10 @@ impl Session {
             | Frame::ForgetSite(_)
             | Frame::Reserve(_)
             | Frame::WithdrawReserves(_)
+            | Frame::UpdateTasks(_)
+            | Frame::Revise(_)
+            | Frame::UsageRows(_)
+            | Frame::CallingTask(_)
             | Frame::ReleaseKeys(_)
             | Frame::CancelWaiting(_)
             | Frame::Status(_)
@@ -570,6 +583,14 @@ impl Session {
             | Frame::ReadOutput(_) => return Err(UnexpectedFrame),
         }
         Ok(())
+    }
+
+    fn answer_update(&mut self, updated: Updated) {
+        if let Some(ReplySender::Updated(sender)) =
+            self.take_reply(|reply| matches!(reply, ReplySender::Updated(_)))
+        {
+            sender.send(updated).ok();
+        }
     }
 
     fn answer_cancel(&mut self, count: u64) {

@@ -6,8 +6,10 @@ use muster_proto::legacy::{LAST_VERSION, capabilities_of};
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::submit::{Rows, SubmitKey};
 use muster_proto::task::{TaskBody, Template};
+use muster_proto::wire::{CallingTask, UPDATES_VERSION, UpdateTasks, Updated};
 use muster_proto::wire::{KEYS_VERSION, QuerySubmit, ReleaseKeys, Submit, SubmitRecord, TaskGroup};
 use muster_proto::{Capabilities, TaskId};
+use muster_proto::{MasterId, TaskKey};
 
 use crate::describe::task_options::identity_of;
 
@@ -128,6 +130,34 @@ impl Client {
     /// of a retry. Earlier releases do not.
     pub fn keeps_keys(&self) -> bool {
         self.identity.version() >= KEYS_VERSION
+    }
+
+    /// Returns whether the master can change unfinished tasks, enforces failure limits and has a ledger.
+    pub fn supports_updates(&self) -> bool {
+        self.identity.version() >= UPDATES_VERSION
+    }
+
+    /// Changes, holds or releases unfinished tasks. Returns `None` if the master's release cannot.
+    ///
+    /// # Errors
+    /// Fails if the master cannot be reached or refuses the request.
+    pub async fn update(&self, mut request: UpdateTasks) -> Result<Option<Updated>, ClientError> {
+        if !self.supports_updates() {
+            return Ok(None);
+        }
+        let mut all = Updated::default();
+        for ranges in std::mem::take(&mut request.ranges).chunks(muster_proto::limits::RANGES_MAX) {
+            self.identity.note_named(ranges);
+            let part = UpdateTasks {
+                ranges: ranges.to_vec(),
+                ..request.clone()
+            };
+            let updated = self.request(part.into(), ReplySender::Updated).await?;
+            all.selected += updated.selected;
+            all.changed += updated.changed;
+            all.unreached.extend(updated.unreached);
+        }
+        Ok(Some(all))
     }
 
     /// Returns whether the master can lay the outputs of earlier steps over an input directory.
@@ -301,3 +331,12 @@ fn add_row(rows: &mut Vec<Rows>, row: u64, digest: u64) {
 
 /// The most bytes that the row of a task, and the task that it amends, take in a frame.
 const ROWS_BYTES: usize = 32;
+
+/// Returns the task in which this process runs, if it runs in one.
+pub(super) fn calling_task() -> Option<CallingTask> {
+    let master = MasterId(u64::from_str_radix(&std::env::var("MUSTER_MASTER").ok()?, 16).ok()?);
+    let task = TaskId(std::env::var("MUSTER_TASK_ID").ok()?.parse().ok()?);
+    Some(CallingTask {
+        key: TaskKey { master, task },
+    })
+}

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use muster_proto::submit::{OutputDir, SubmitKey};
 use muster_proto::tagged;
 use muster_proto::task::{Command, InputFile, InputKind, OutputFile, TaskBody, Template};
+use muster_proto::task::{FailureLimit, TaskChanges};
 
 use super::Ensemble;
 use crate::describe::arguments::{PlaceholderText, Row};
@@ -36,6 +37,27 @@ impl Ensemble {
     /// Returns a digest of the options and variables that all its tasks have.
     pub(crate) fn options_digest(&self) -> u64 {
         TaskDigests::of(&self.settings).digest(&TaskBody::default())
+    }
+
+    /// Returns a digest of the variables, and of the options that no update can change.
+    pub(crate) fn fixed_options_digest(&self) -> u64 {
+        TaskDigests::of(&self.settings.without_changeable_options()).digest(&TaskBody::default())
+    }
+
+    /// Returns the changeable options of the task at `at`, counted from 0. Without `--jobs`, an earlier limit stays.
+    pub(crate) fn changeable_options(&self, at: u64) -> TaskChanges {
+        let own = self
+            .request_of(at)
+            .map(|request| request.apply(&self.settings));
+        TaskChanges {
+            running_max: self.settings.running_max.map(Some),
+            ..TaskChanges::of(own.as_ref().unwrap_or(&self.settings))
+        }
+    }
+
+    /// Makes the master cancel the remaining tasks when too many have failed.
+    pub fn limit_failures(&mut self, limit: FailureLimit) {
+        self.settings.failure_limit = Some(limit);
     }
 
     /// Returns a digest of its command without the arguments.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use muster_proto::limits::BATCH_MAX;
+use muster_proto::task::FailureLimit;
 use muster_proto::wire::{Reserve, ReserveBatch};
 use muster_proto::{LinkId, Peer, TaskId, Time};
 use muster_sched::{PoolTracker, send_after};
@@ -135,6 +136,20 @@ impl Leases {
             let withdrawn = std::mem::take(&mut site.withdrawn);
             let needs_empty_frame = std::mem::take(&mut site.has_loss) && withdrawn.is_empty();
             if let Some((_, link)) = site.connection.filter(|_| site.told_enabled == Some(true)) {
+                let counts = &journal.state().failure_counts.failed;
+                if site.told_failures != *counts {
+                    site.told_failures.clone_from(counts);
+                    send(
+                        journal,
+                        link,
+                        Reserve {
+                            is_enabled: true,
+                            failures: Some(failure_counts(journal)),
+                            ..Reserve::default()
+                        },
+                        out,
+                    );
+                }
                 for tasks in withdrawn
                     .chunks(BATCH_MAX)
                     .chain(needs_empty_frame.then_some(&[][..]))
@@ -187,6 +202,7 @@ impl Reserves {
                     link,
                     Reserve {
                         is_enabled,
+                        failures: Some(failure_counts(journal)),
                         ..Reserve::default()
                     },
                     out,
@@ -219,6 +235,11 @@ impl ReserveSite {
     pub(super) fn takes_tasks(&self) -> bool {
         self.told_enabled == Some(true) && self.reconciled().is_some()
     }
+}
+
+fn failure_counts(journal: &MasterJournal) -> Vec<(FailureLimit, u64)> {
+    let counts = journal.state().failure_counts.failed.iter().take(BATCH_MAX);
+    counts.map(|(limit, failed)| (*limit, *failed)).collect()
 }
 
 /// Sends a change in order with the assignments.

@@ -57,6 +57,7 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
             "none is found: start one, or give --master or --catalog",
         );
     }
+    let mut told = Vec::new();
     for (name, addresses) in &projects {
         let Some(status) = ask_master(name, addresses, args, &credentials, steps).await else {
             continue;
@@ -74,13 +75,33 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
         check_standby(name, &status, steps);
         check_sites(name, &status, listed.as_ref(), steps);
         check_pools(&status, steps);
+        steps.add_problems(name, &status);
         check_notes(name, &status, steps);
+        told.extend(status.notes);
     }
     for note in muster_deploy::tunnel::notes() {
-        steps.add("tunnel", false, note.to_string());
+        if !told.contains(&note.clone().into()) {
+            steps.add("tunnel", false, note.to_string());
+        }
     }
     check_foremen(&listed.unwrap_or_default().foremen, &credentials, steps).await;
     Ok(())
+}
+
+/// Returns the projects that the catalog lists, or that this host runs or has joined.
+pub fn known_projects(args: &MasterAddressArgs) -> Result<BTreeSet<String>, CommandError> {
+    let mut listed = None;
+    if let Some(replicas) = args.catalog.replicas_or_joined(args.keys.as_deref()) {
+        let credentials = Arc::new(user_credentials(args.keys.clone())?);
+        listed =
+            super::runtime()?.block_on(read_catalog(replicas, &credentials, &mut Steps::default()));
+        if listed.is_none() {
+            eprintln!(
+                " warning: the catalog does not answer, so projects on other hosts may be missing"
+            );
+        }
+    }
+    Ok(projects(args, listed.as_ref())?.into_keys().collect())
 }
 
 async fn read_catalog(
@@ -262,10 +283,11 @@ fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
     let Some(standby) = &status.standby else {
         return;
     };
-    let mut notes = status.notes.iter().filter_map(|note| note.typed());
-    if let Some(note) = notes.find(|note| matches!(note.kind, NoteKind::StandbyUnreachable { .. }))
+    if status
+        .problems()
+        .any(|problem| matches!(problem.kind.name, "standby_silent" | "standby_unreachable"))
     {
-        return steps.add("standby", false, format!("{project}: {note}"));
+        return;
     }
     let who = format!("the standby of {project} on {}", standby.host);
     match standby.state {
@@ -274,6 +296,7 @@ fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
             "standby",
             format!("{who} is catching up, and would not take over yet"),
         ),
+        // A master of an earlier release does not list this as a problem.
         StandbyState::Blocking | StandbyState::Lost => steps.add(
             "standby",
             false,
@@ -349,42 +372,20 @@ fn check_pools(status: &StatusReply, steps: &mut Steps) {
     }
 }
 
-/// Adds the notes of a master and its sites that concern links and certificates.
+/// Adds the facts about links, releases and certificates that are no problems yet.
 fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
     for note in &status.notes {
         let Some(kind) = note.typed().map(|it| &it.kind) else {
             continue;
         };
         let text = format!("{project}: {note}");
-        if matches!(
-            kind,
-            NoteKind::NotReached { .. } | NoteKind::LinkSilent { .. }
-        ) {
-            steps.add("link", false, text);
-        } else if matches!(
-            kind,
-            NoteKind::LinkByTcp { .. } | NoteKind::LinkLossy { .. }
-        ) {
+        if matches!(kind, NoteKind::LinkByTcp { .. }) {
             steps.warn("link", text);
         } else if matches!(
             kind,
             NoteKind::ListsNoWorkers { .. } | NoteKind::RunningEstimated
         ) {
             steps.warn("version", text);
-        } else if matches!(
-            kind,
-            NoteKind::CertificateExpires { .. }
-                | NoteKind::RenewalWaits { .. }
-                | NoteKind::CertificateRefused { .. }
-        ) {
-            steps.warn("certificate", text);
-        } else if matches!(kind, NoteKind::StandbyRefused { .. }) {
-            steps.warn("standby", text);
-        } else if matches!(
-            kind,
-            NoteKind::ExcludedBySites { .. } | NoteKind::SiteStopped { .. }
-        ) {
-            steps.warn("site", text);
         }
     }
     if let Some(left_ms) = status.certificates_left.map(|it| it.0 / 1_000) {

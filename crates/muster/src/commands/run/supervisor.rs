@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_frontend::receive::obstacles::{find_blocked, watch_pools};
+use muster_frontend::receive::obstacles::{find_blocked, watch_problems};
 use muster_frontend::run::{Run, RunEvent, RunObserver, RunPlan};
 use muster_frontend::{Client, ClientError, MasterUse};
 use muster_proto::Span;
@@ -13,9 +13,9 @@ use muster_report::escape::escape_control;
 use muster_store::Durability;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::failure_limit::{AtFailureLimit, HaltCondition};
 use super::job_log::JobLog;
 use super::result_files::ResultFiles;
+use crate::args::failure_limit::{AtFailureLimit, HaltCondition};
 use crate::output::{ProgressPrinter, RunPrinter, print_note};
 use crate::runtime::Interrupt;
 
@@ -131,7 +131,7 @@ impl<'a> Supervisor<'a> {
             interval(SLOTS_INTERVAL),
         );
         count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut pool_notes = std::pin::pin!(watch_pools(self.client, &|| true, print_note));
+        let mut pool_notes = std::pin::pin!(watch_problems(self.client, &|| true, print_note));
         let is_shared = self.master_use == MasterUse::Shared;
         while !self.run.is_complete() {
             let needs_slots = is_shared && self.run.is_held_back();

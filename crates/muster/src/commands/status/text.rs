@@ -193,7 +193,8 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
     );
     // Without a busy worker the others wait for something else, such as a restart, which a note
     // names. A master of wire version 8 gives no reasons at all.
-    let is_busy = phases.running > 0 && live.status.activity.is_some();
+    let is_busy =
+        phases.running > 0 && live.status.can_progress() && live.status.activity.is_some();
     let in_turn = phases.queued.saturating_sub(explained);
     if in_turn > 0 && is_busy {
         lines.push(format!(
@@ -301,10 +302,13 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
 fn describe_notes(status: &StatusReply) -> Vec<String> {
     let is_estimate = status.phases().running > 0 && status.is_estimate();
     let estimate = is_estimate.then(|| NoteKind::RunningEstimated.to_string());
-    (status.notes.iter().map(ToString::to_string))
-        .chain(estimate)
-        .chain(warn_of_idle(status))
-        .collect()
+    (status
+        .notes
+        .iter()
+        .map(muster_proto::reason::Sentence::with_remedy))
+    .chain(estimate)
+    .chain(warn_of_idle(status))
+    .collect()
 }
 
 fn link_table(links: &[LinkStatus]) -> String {

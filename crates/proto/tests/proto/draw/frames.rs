@@ -429,6 +429,11 @@ impl Draw {
             | FrameKind::ForgetSite
             | FrameKind::Reserve
             | FrameKind::WithdrawReserves
+            | FrameKind::UpdateTasks
+            | FrameKind::Updated
+            | FrameKind::Revise
+            | FrameKind::UsageRows
+            | FrameKind::CallingTask
             | FrameKind::WriteData
             | FrameKind::DataWritten
             | FrameKind::DataPaths

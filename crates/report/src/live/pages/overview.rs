@@ -24,7 +24,7 @@ pub fn overview(project: &LiveProject, query: &str) -> Markup {
     all([
         phases(project),
         figures(project),
-        tag("div").holding(project.warnings().map(|note| alert(&note.to_string()))),
+        tag("div").holding(project.warnings().map(|note| alert(&note.with_remedy()))),
         submits(project),
         all(tables::people(&project.overview.status).map(|table| section("People", [table.html()]))),
         over_time(project, &value_of(query, "window").unwrap_or_default()),

@@ -198,6 +198,8 @@ pub(super) fn draw_template(
     let resources = draw_request(rng, context.largest);
     let counted = draw_counted(rng);
     Template {
+        failure_limit: None,
+        submitted_options: None,
         command: draw_command(rng, is_in_place),
         environment: vec![("SUBMIT".to_owned(), number.to_string())],
         inputs,

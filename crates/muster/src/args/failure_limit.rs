@@ -1,5 +1,10 @@
 //! The value of `--max-fails`: a number or a percentage.
 
+use std::hash::{BuildHasher, RandomState};
+
+use muster_frontend::run::RunPlan;
+use muster_proto::task;
+
 /// The value of `--max-fails`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum FailureLimit {
@@ -42,6 +47,26 @@ pub struct HaltCondition {
     pub limit: FailureLimit,
     /// The treatment of running tasks.
     pub running_tasks: AtFailureLimit,
+}
+
+impl HaltCondition {
+    /// Returns the condition of `--max-fails`.
+    pub fn now(limit: FailureLimit) -> HaltCondition {
+        HaltCondition {
+            limit,
+            running_tasks: AtFailureLimit::Stopped,
+        }
+    }
+
+    /// Makes the master enforce this condition, so that it outlives the command.
+    pub fn add_to(self, plan: &mut RunPlan) {
+        let limit = task::FailureLimit {
+            command: RandomState::new().hash_one(std::process::id()),
+            tolerated: self.limit.of(plan.ensemble.task_count()),
+            keeps_running: self.running_tasks == AtFailureLimit::Kept,
+        };
+        plan.ensemble_mut().limit_failures(limit);
+    }
 }
 
 /// The treatment of running tasks when too many have failed.

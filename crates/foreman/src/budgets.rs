@@ -1,0 +1,149 @@
+//! Enforces the site's budgets. They depend only on the site's ledger, so they hold without a master.
+
+use muster_proto::machine::Deadline;
+use muster_proto::reason::NoteKind;
+use muster_proto::usage::{Budget, Usage, hour_of};
+use muster_proto::{LinkId, Span, Time};
+
+use crate::attempts::releases::return_unstarted;
+use crate::links::projects::charged_project;
+use crate::{Foreman, SiteRules};
+
+/// When the budgets are checked. A check visits every running attempt, so not every turn has one.
+#[derive(Debug, Default)]
+pub(crate) struct BudgetTimer {
+    earliest: Time,
+    due: Option<Time>,
+}
+
+impl BudgetTimer {
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.due.map(|at| Deadline {
+            at,
+            why: "a budget may be spent",
+        })
+    }
+}
+
+/// How much of a budget is used, and how fast that grows.
+#[derive(Default)]
+struct Spending {
+    used: Span,
+    running_cores_milli: u64,
+}
+
+impl Foreman {
+    /// Finds the spent budgets, and returns the unstarted leases that they cover.
+    pub(crate) fn check_budgets(&mut self, now: Time) {
+        if self.policy.rules.budgets.is_empty() && self.policy.spent.is_empty() {
+            return;
+        }
+        if now < self.budget_timer.earliest {
+            if !self.leases.by_task.is_empty() || self.budget_timer.due.is_some() {
+                self.budget_timer.due = Some(self.budget_timer.earliest);
+            }
+            return;
+        }
+        let (mut spent, mut waits) = (Vec::new(), Vec::new());
+        for budget in &self.policy.rules.budgets {
+            let Some(Spending {
+                used,
+                running_cores_milli,
+            }) = self.spending(now, budget)
+            else {
+                continue;
+            };
+            if used >= budget.core_time {
+                spent.push(budget.clone());
+            } else {
+                waits.extend(
+                    (budget.core_time - used)
+                        .0
+                        .saturating_mul(1_000)
+                        .checked_div(running_cores_milli),
+                );
+            }
+        }
+        let wait = waits
+            .into_iter()
+            .min()
+            .map(|wait| Span(wait).clamp(INTERVAL_MIN, INTERVAL_MAX));
+        self.budget_timer = BudgetTimer {
+            earliest: now + INTERVAL_MIN,
+            due: wait.map(|wait| now + wait),
+        };
+        if spent != self.policy.spent {
+            self.policy.spent = spent;
+            self.links.parents.request_update();
+            self.links.parents.withdraw_refusals();
+            self.apply_reserve_rule();
+            let (policy, spool) = (&self.policy, self.journal.spool());
+            return_unstarted(
+                &mut self.leases,
+                &mut self.cache,
+                &mut self.links,
+                |master, template| !policy.may_start(spool, master, template),
+            );
+        }
+    }
+
+    /// Names the budgets that are nearly spent or spent, except for those of other projects (F6).
+    pub(crate) fn budget_notes(&self, now: Time, link: LinkId) -> impl Iterator<Item = NoteKind> {
+        let SiteRules {
+            budgets, contact, ..
+        } = &self.policy.rules;
+        budgets.iter().filter_map(move |budget| {
+            let used = self.spending(now, budget)?.used;
+            let mut routes = self
+                .links
+                .parents
+                .routes()
+                .filter(|(_, route)| *route == link);
+            let concerns_reader = budget
+                .project
+                .as_ref()
+                .zip(self.links.parents.peer_at(link))
+                .is_none_or(|(project, parent)| {
+                    parent.name == *project
+                        || routes
+                            .any(|(master, _)| charged_project(self.spool(), master) == project)
+                });
+            (concerns_reader && used.0 >= budget.core_time.0 / 10 * 9).then(|| {
+                NoteKind::BudgetLow {
+                    budget: budget.clone(),
+                    used,
+                    contact: contact.clone(),
+                }
+            })
+        })
+    }
+
+    /// Returns the time of ended and running attempts, or `None` before the budget's date.
+    fn spending(&self, now: Time, budget: &Budget) -> Option<Spending> {
+        let ledger = self.ledger.as_ref()?;
+        if self.config.wall.ms_at(now) < budget.since_ms {
+            return None;
+        }
+        let mut spending = Spending::default();
+        for (account, usage) in self
+            .spool()
+            .usage
+            .since(hour_of(budget.since_ms))
+            .chain(ledger.pending())
+        {
+            if account.pool.is_none() && budget.covers(&account.project, &account.person) {
+                spending.used += usage.core_time;
+            }
+        }
+        for (key, cost, time) in ledger.meter.running(now) {
+            if budget.covers(charged_project(self.spool(), key.master), &cost.person) {
+                spending.used += Usage::of(time, cost.cores_milli, 0).core_time;
+                spending.running_cores_milli += u64::from(cost.cores_milli);
+            }
+        }
+        Some(spending)
+    }
+}
+
+const INTERVAL_MIN: Span = Span::millis(100);
+const INTERVAL_MAX: Span = Span::secs(60);

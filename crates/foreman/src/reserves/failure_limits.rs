@@ -1,0 +1,72 @@
+//! Applies the rest of a `--max-fails` limit to the site's own failures while the master is away.
+
+use muster_proto::outcome::RunResult;
+use muster_proto::task::{FailureLimit, Template};
+use muster_proto::{MasterId, TaskKey};
+
+use crate::attempts::leases::Lease;
+use crate::attempts::releases::return_unstarted;
+use crate::{Effect, Foreman, ReserveEvent};
+
+impl Foreman {
+    /// Replaces the site's counts with the master's, which include the failures at all sites.
+    pub(super) fn set_failures(
+        &mut self,
+        master: MasterId,
+        counts: Vec<(FailureLimit, u64)>,
+        out: &mut Vec<Effect>,
+    ) {
+        let known = self.stored_reserves().by_master.get(&master);
+        if known.is_some_and(|reserve| reserve.failures != counts.iter().copied().collect()) {
+            self.record_reserve(master, ReserveEvent::Failures(counts), out);
+        }
+    }
+
+    /// Counts the result of a leased attempt if it is a failure.
+    ///
+    /// Only the master retries tasks. While it is away, every failed attempt counts, because a broken
+    /// program would otherwise run through the whole reserve.
+    pub(crate) fn count_failure(&mut self, key: TaskKey, ran: &RunResult, out: &mut Vec<Effect>) {
+        if ran.result.is_ok() || ran.is_interrupted() {
+            return;
+        }
+        let Some(task) = self.leases.by_task.get(&key).and_then(Lease::assigned) else {
+            return;
+        };
+        let is_connected = self.links.parents.link_to(key.master).is_some();
+        let has_retries = task
+            .body
+            .progress
+            .as_ref()
+            .map_or(0, |progress| progress.failures)
+            < task.template.policy.retries;
+        if let Some(limit) = task.template.failure_limit
+            && !(is_connected && has_retries)
+            && let Some(reserve) = self.stored_reserves().by_master.get(&key.master)
+        {
+            let mut counts = reserve.failures.clone();
+            *counts.entry(limit).or_default() += 1;
+            let is_exceeded = counts[&limit] > limit.tolerated;
+            self.set_failures(key.master, counts.into_iter().collect(), out);
+            if is_exceeded && !is_connected {
+                return_unstarted(
+                    &mut self.leases,
+                    &mut self.cache,
+                    &mut self.links,
+                    |master, template| {
+                        master == key.master && template.failure_limit == Some(limit)
+                    },
+                );
+            }
+        }
+    }
+
+    /// Whether too many tasks of a template's command have failed.
+    pub(super) fn exceeds_failure_limit(&self, master: MasterId, template: &Template) -> bool {
+        let reserve = self.stored_reserves().by_master.get(&master);
+        template
+            .failure_limit
+            .zip(reserve)
+            .is_some_and(|(limit, reserve)| reserve.failures.get(&limit) > Some(&limit.tolerated))
+    }
+}

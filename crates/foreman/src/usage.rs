@@ -1,0 +1,220 @@
+//! Keeps the site's ledger: meters the workers, logs each attempt, and sends the sums to the parents.
+
+use std::collections::BTreeMap;
+
+use muster_proto::logs::site_task::SiteTask;
+use muster_proto::machine::Output;
+use muster_proto::usage::{RunCost, Usage, UsageAccount, UsageRow, UsageRows, hour_of};
+use muster_proto::wire::{Activity, Frame, Pools};
+use muster_proto::{AttemptId, LinkId, Span, TaskKey, Time};
+use muster_sched::{Ledger, send_after};
+
+use crate::links::projects::charged_project;
+use crate::views::task_log::begin_of;
+use crate::{Effect, Foreman, LocalRequest, SpoolEvent};
+
+impl Foreman {
+    /// Makes the foreman keep a ledger. The links of its workers time out after `link_timeout`.
+    ///
+    /// `log` is the site's log of tasks. It is read only if the ledger is empty, for the tasks that ran
+    /// under earlier releases.
+    #[must_use]
+    pub fn with_ledger(mut self, link_timeout: Span, log: impl Iterator<Item = SiteTask>) -> Self {
+        let ledger = Ledger::new(self.config.name.clone(), link_timeout);
+        let mut sums: BTreeMap<(UsageAccount, u64), Usage> = BTreeMap::new();
+        if self.spool().usage.rows().next().is_none() {
+            for mut entry in log.filter(|entry| entry.master.is_none() && entry.paid.is_none()) {
+                entry.site = self.site_name().to_owned();
+                let sum = sums
+                    .entry((ledger.account_of(&entry), hour_of(entry.ended_ms)))
+                    .or_default();
+                *sum = sum.plus(entry.usage());
+            }
+        }
+        self.imported_usage = sums
+            .into_iter()
+            .map(|((account, hour), usage)| UsageRow {
+                account,
+                hour,
+                usage,
+            })
+            .collect();
+        self.ledger = Some(Box::new(ledger));
+        self
+    }
+
+    /// Charges the attempts that a worker's frame ends. Call this while their leases still exist.
+    pub(crate) fn meter_frame(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        frame: &Frame,
+        out: &mut Vec<Effect>,
+    ) {
+        let (leases, children) = (&self.leases, &self.links.children);
+        let Some(ledger) = &mut self.ledger else {
+            return;
+        };
+        let Some((worker, child)) = children.worker_at(link).zip(children.child_at(link)) else {
+            return;
+        };
+        let cost_of = |key| Some(RunCost::of(&leases.by_task.get(&key)?.assigned()?.template));
+        let mut entries = Vec::new();
+        if let Frame::Activity(Activity::Worker(activity)) = frame {
+            entries = ledger.meter.note_activity(now, worker, activity, cost_of);
+        } else if let Frame::Reports(frame) = frame {
+            for report in &frame.reports {
+                let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
+                let leased = if leases.is_leased(attempt, child) {
+                    cost_of(attempt.key)
+                } else {
+                    None
+                };
+                if leased.is_some() || !self.journal.spool().results.contains_key(&attempt) {
+                    entries.extend(ledger.meter.note_end(
+                        now,
+                        worker,
+                        attempt,
+                        &report.end,
+                        leased,
+                    ));
+                }
+            }
+        }
+        self.charge(now, entries, out);
+    }
+
+    /// Charges the running attempts of a worker whose link is lost.
+    pub(crate) fn meter_disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
+        // After a restart, the worker reports the whole run time again.
+        if let Some(ledger) = &mut self.ledger
+            && !self.policy.is_draining
+            && let Some(worker) = self.links.children.worker_at(link)
+        {
+            let entries = ledger.meter.disconnect(now, worker);
+            self.charge(now, entries, out);
+        }
+    }
+
+    /// Charges the time of the batch jobs of the site's own pools.
+    pub(crate) fn meter_jobs(&mut self, now: Time, pools: &Pools, out: &mut Vec<Effect>) {
+        let site = self.site_name().to_owned();
+        let Some(ledger) = &mut self.ledger else {
+            return;
+        };
+        for (pool, total) in &pools.paid {
+            let paid = ledger.add_jobs(now, &self.journal.spool().usage, &site, pool, *total);
+            if paid.is_some() && self.config.has_task_log {
+                out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
+                    paid,
+                    is_interrupted: true,
+                    ..SiteTask::default()
+                }))));
+            }
+        }
+    }
+
+    /// Records the site's own charges that are due.
+    pub(crate) fn record_own_usage(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if let Some(ledger) = &mut self.ledger {
+            let due_by = if self.policy.is_draining {
+                Time(u64::MAX)
+            } else {
+                now
+            };
+            let mut rows = ledger.take_rows(
+                due_by,
+                self.config.wall.ms_at(now),
+                &self.journal.spool().usage,
+            );
+            rows.append(&mut self.imported_usage);
+            self.record_usage(rows, out);
+        }
+    }
+
+    /// Records the rows of a foreman below this site.
+    pub(crate) fn accept_usage(
+        &mut self,
+        link: LinkId,
+        mut rows: Vec<UsageRow>,
+        out: &mut Vec<Effect>,
+    ) {
+        if self.links.children.child_at(link).is_some() {
+            rows.retain(|row| {
+                !self.is_own_account(&row.account) && self.spool().usage.accepts(row)
+            });
+            self.record_usage(rows, out);
+        }
+    }
+
+    /// Sends a parent the rows of batch jobs and of its own projects (F6).
+    pub(crate) fn send_usage(
+        &self,
+        link: LinkId,
+        rows: impl Iterator<Item = UsageRow>,
+        out: &mut Vec<Effect>,
+    ) {
+        let masters = Vec::from_iter(
+            self.links
+                .parents
+                .routes()
+                .filter(|(_, route)| *route == link)
+                .map(|(master, _)| master),
+        );
+        let is_visible = |UsageRow { account, .. }: &UsageRow| match account.master {
+            Some(master) => masters.contains(&master),
+            None => {
+                account.pool.is_some()
+                    || masters
+                        .iter()
+                        .any(|master| charged_project(self.spool(), *master) == account.project)
+            }
+        };
+        for rows in UsageRow::cut(rows.filter(is_visible)) {
+            out.push(send_after(self.journal.last(), link, UsageRows { rows }));
+        }
+    }
+
+    fn is_own_account(&self, account: &UsageAccount) -> bool {
+        account.foreman == self.config.name && account.site == self.site_name()
+    }
+
+    fn site_name(&self) -> &str {
+        self.links.site.as_ref().unwrap_or(&self.config.name)
+    }
+
+    fn record_usage(&mut self, rows: Vec<UsageRow>, out: &mut Vec<Effect>) {
+        for rows in UsageRow::cut(rows) {
+            self.journal.record(SpoolEvent::Used(rows.clone()), out);
+            for link in self.links.parents.links() {
+                self.send_usage(link, rows.iter().cloned(), out);
+            }
+        }
+    }
+
+    fn charge(&mut self, now: Time, entries: Vec<SiteTask>, out: &mut Vec<Effect>) {
+        for mut entry in entries {
+            let key = TaskKey {
+                master: entry.master.unwrap_or_default(),
+                task: entry.task,
+            };
+            entry.site = self.site_name().to_owned();
+            entry.project = charged_project(self.spool(), key.master).to_owned();
+            if let Some(ledger) = &mut self.ledger {
+                ledger.add_attempt(now, &entry);
+            }
+            if self.config.has_task_log {
+                if let Some(task) = self
+                    .leases
+                    .by_task
+                    .get(&key)
+                    .and_then(|lease| lease.assigned())
+                {
+                    entry.command =
+                        begin_of(key.task, &task.template.command.listed(&task.body.argv));
+                }
+                out.push(Output::Local(LocalRequest::Log(Box::new(entry))));
+            }
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Brings queues, leases and reserves in line with tasks that a user has changed, held or released.
+//!
+//! A queued task moves to the queue of its new options. An attempt that a child holds is *outdated*:
+//! the child returns it if it has not started, and otherwise it continues with its old resources.
+
+use muster_proto::outcome::{Failure, Resource};
+use muster_proto::task::Template;
+use muster_proto::{AttemptId, AttemptNo, Span, TaskId};
+use muster_sched::ChildId;
+
+use super::Attempts;
+use super::leases::Leases;
+use super::live_tasks::TaskStage;
+use super::results::ReportedRun;
+use crate::DurableState;
+
+impl Attempts {
+    /// Drops what the master has derived from a task's template `before` its update.
+    pub fn forget_options(&mut self, state: &DurableState, task: TaskId, before: &Template) {
+        let Some(live) = self.leases.tasks.get_mut(task) else {
+            return;
+        };
+        (live.variant, live.outdated_attempts) = (None, live.attempts);
+        self.queues.cut_tasks.remove(task);
+        if state
+            .described(task)
+            .is_some_and(|(template, _)| template.resources != before.resources)
+        {
+            self.queues.second_tries.remove(task);
+        }
+    }
+
+    /// Applies a recorded change to a task's queue or lease. Returns the disconnected site that has the task, if any.
+    pub fn follow_update(&mut self, state: &DurableState, task: TaskId) -> Option<String> {
+        let (Attempts { leases, queues }, key) = (self, state.key(task));
+        if let Some((attempt_no, child)) = leases.tasks.stage_of(task).and_then(TaskStage::attempt)
+        {
+            if let Some(class) = queues.class_for(state, leases, task) {
+                leases.sched.count_lease_in(key, class);
+            }
+            leases.revise_if_outdated(state, state.attempt(task, attempt_no), child);
+            return leases
+                .children
+                .link_of(child)
+                .is_none()
+                .then(|| leases.children.site_of(child).to_string());
+        }
+        // A disconnected site may be running the task, so the entry keeps it at the end of the queue.
+        let absent = leases.reserves.absent_holder(state, task);
+        leases.sched.set_reserve_hint(key, None);
+        if queues.held.remove(task) || leases.sched.is_queued(key) {
+            leases.sched.remove(key);
+            queues.enqueue(state, leases, task, None);
+        }
+        match absent {
+            Some(_) => leases.reserves.mark(state, &mut leases.sched, task),
+            None => leases.reserves.withdraw(state, task),
+        }
+        absent
+    }
+}
+
+impl Leases {
+    /// Tells a child that its attempt is outdated or held, if it is.
+    pub fn revise_if_outdated(&mut self, state: &DurableState, attempt: AttemptId, child: ChildId) {
+        let task = attempt.key.task;
+        if (state.held.contains(task) || self.is_outdated(state, task, attempt.attempt_no))
+            && let Some((template, _)) = state.described(task)
+        {
+            let children = [child]
+                .into_iter()
+                .chain(self.sched.second_child_of(attempt.key));
+            for link in children.filter_map(|child| self.children.link_of(child)) {
+                self.outbox.revise(link, attempt, template.policy.wall_max);
+            }
+        }
+    }
+
+    /// Withdraws the entries of a returning site's reserve that were changed or held while it was away.
+    pub fn withdraw_outdated(&mut self, state: &DurableState, child: ChildId) {
+        let Some(foreman) = self
+            .children
+            .peer_of(child)
+            .filter(|_| self.sched.is_foreman(child))
+        else {
+            return;
+        };
+        for (task, attempt_no) in state.reserves.held_by(foreman) {
+            if state.held.contains(task) || self.is_outdated(state, task, attempt_no) {
+                self.reserves.withdraw(state, task);
+            }
+        }
+    }
+
+    /// Whether an attempt has failed at a limit that an update has raised since the attempt was leased.
+    pub(super) fn has_hit_old_limit(&self, state: &DurableState, run: &ReportedRun) -> bool {
+        let Some((template, open)) = state.described(run.task()) else {
+            return false;
+        };
+        let is_raised = |old: u64, new: u64| new == 0 || old < new;
+        self.is_outdated(state, run.task(), run.attempt.attempt_no)
+            && match run.ran.result {
+                Err(Failure::TimeLimit) => {
+                    let charged = open
+                        .body
+                        .checkpoint()
+                        .map_or(Span::ZERO, |saved| saved.charged_time);
+                    template
+                        .policy
+                        .wall_max
+                        .is_none_or(|limit| charged + run.ran.measured.wall < limit)
+                }
+                Err(Failure::Exhausted {
+                    resource: Resource::Memory,
+                    limit,
+                    ..
+                }) => is_raised(limit, template.resources.memory_bytes),
+                Err(Failure::Exhausted {
+                    resource: Resource::Disk,
+                    limit,
+                    ..
+                }) => is_raised(limit, template.resources.disk_bytes),
+                Ok(()) | Err(_) => false,
+            }
+    }
+
+    /// Whether an attempt may predate its task's last update. After a restart, every earlier attempt may.
+    fn is_outdated(&self, state: &DurableState, task: TaskId, attempt_no: AttemptNo) -> bool {
+        let last = AttemptNo {
+            epoch: state.epoch,
+            n: self
+                .tasks
+                .get(task)
+                .map_or(0, |live| live.outdated_attempts),
+        };
+        attempt_no <= last
+            && state
+                .described(task)
+                .is_some_and(|(template, _)| template.submitted_options.is_some())
+    }
+}

@@ -1,0 +1,43 @@
+//! Applies the journal events that move open tasks to another template, or hold them.
+
+use std::sync::Arc;
+
+use muster_proto::TemplateId;
+use muster_proto::task::Template;
+use muster_proto::task_set::{TaskRange, tasks_of};
+use serde::{Deserialize, Serialize};
+
+use crate::DurableState;
+
+/// Open tasks that have other options from now on. Part of the journal's format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MovedTasks {
+    /// The new template.
+    pub template: TemplateId,
+    /// The template's contents, if this is its first use.
+    pub contents: Option<Arc<Template>>,
+    /// The tasks.
+    pub ranges: Vec<TaskRange>,
+}
+
+impl DurableState {
+    pub(super) fn move_tasks(&mut self, moved: &MovedTasks) {
+        if let Some(contents) = &moved.contents {
+            self.template_count = moved.template.0;
+            self.add_template(moved.template, contents);
+        }
+        for task in moved.ranges.iter().copied().flat_map(tasks_of) {
+            if let Some(open) = self.open.get_mut(&task) {
+                let before = std::mem::replace(&mut open.template, moved.template);
+                self.add_users(moved.template, 1);
+                self.remove_user(before);
+            }
+        }
+    }
+
+    pub(super) fn release_holds(&mut self, ranges: &[TaskRange]) {
+        for task in ranges.iter().copied().flat_map(tasks_of) {
+            self.held.remove(task);
+        }
+    }
+}

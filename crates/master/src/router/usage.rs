@@ -1,0 +1,137 @@
+//! Keeps the master's ledger: meters its own workers, and records the rows that its sites send.
+
+use std::collections::BTreeSet;
+
+use muster_proto::logs::site_task::SiteTask;
+use muster_proto::usage::{RunCost, UsageRow};
+use muster_proto::wire::{Activity, Frame};
+use muster_proto::{LinkId, Span, TaskKey, Time};
+
+use crate::views::status::ledger_times;
+use crate::{Effect, LogEvent, Master, MasterEvent};
+
+impl Master {
+    /// Charges what a frame says about attempts and batch jobs. Call this before the frame ends leases.
+    pub(super) fn meter_frame(&mut self, now: Time, link: LinkId, frame: &Frame) {
+        let Some(ledger) = &mut self.ledger else {
+            return;
+        };
+        let (state, leases) = (self.journal.state(), &self.attempts.leases);
+        if let Frame::Pools(frame) = frame
+            && self.views.pools.is_operator(link)
+            && let Some(first) = frame.pools.first()
+        {
+            for (pool, total) in &frame.paid {
+                ledger.add_jobs(now, &state.usage, &first.site, pool, *total);
+            }
+        }
+        let Some((worker, child)) = leases
+            .children
+            .worker_at(link)
+            .zip(leases.children.child_at(link))
+        else {
+            return;
+        };
+        let cost_of = |key: TaskKey| Some(RunCost::of(state.described(key.task)?.0));
+        let mut entries = Vec::new();
+        if let Frame::Activity(Activity::Worker(activity)) = frame {
+            entries = ledger.meter.note_activity(now, worker, activity, cost_of);
+        } else if let Frame::Reports(frame) = frame
+            && frame.master == state.master
+        {
+            for report in frame
+                .reports
+                .iter()
+                .filter(|report| state.open.contains_key(&report.task))
+            {
+                let attempt = state.attempt(report.task, report.attempt_no);
+                let leased = if leases.tasks().is_leased(attempt, child) {
+                    cost_of(attempt.key)
+                } else {
+                    None
+                };
+                entries.extend(
+                    ledger
+                        .meter
+                        .note_end(now, worker, attempt, &report.end, leased),
+                );
+            }
+        }
+        self.charge(now, link, entries);
+    }
+
+    /// Charges the running attempts of a worker whose link is lost.
+    pub(super) fn meter_disconnect(&mut self, now: Time, link: LinkId) {
+        if let Some(ledger) = &mut self.ledger
+            && !self.is_draining
+            && let Some(worker) = self.attempts.leases.children.worker_at(link)
+        {
+            let entries = ledger.meter.disconnect(now, worker);
+            self.charge(now, link, entries);
+        }
+    }
+
+    /// Records the charges of the master's own workers that are due.
+    pub(super) fn record_own_usage(&mut self, now: Time, out: &mut Vec<Effect>) {
+        if let Some(ledger) = &mut self.ledger {
+            let due_by = if self.is_draining {
+                Time(u64::MAX)
+            } else {
+                now
+            };
+            let rows = ledger.take_rows(
+                due_by,
+                self.config.wall.ms_at(now),
+                &self.journal.state().usage,
+            );
+            self.record_usage(rows, out);
+        }
+    }
+
+    /// Records the rows that are new to the master.
+    pub(super) fn record_usage(&mut self, mut rows: Vec<UsageRow>, out: &mut Vec<Effect>) {
+        rows.retain(|row| {
+            row.account.master.is_none_or(|master| master == self.id())
+                && self.state().usage.accepts(row)
+        });
+        if rows.is_empty() {
+            return;
+        }
+        let people = BTreeSet::from_iter(rows.iter().map(|row| row.account.person.clone()));
+        for rows in UsageRow::cut(rows) {
+            self.journal.record(MasterEvent::Used(rows), out);
+        }
+        // The event log already has the time of the attempts that became outcomes.
+        for (person, time) in ledger_times(self.state())
+            .iter()
+            .filter(|(person, _)| people.contains(*person))
+        {
+            if time > self.journal.core_times.of(person) + Span::secs(1) {
+                self.journal
+                    .log(LogEvent::CoreTimeUsed(person.to_owned(), time), out);
+            }
+        }
+    }
+
+    fn charge(&mut self, now: Time, link: LinkId, entries: Vec<SiteTask>) {
+        if let Some(ledger) = &mut self.ledger
+            && let Some(worker) = self.attempts.leases.children.worker_at(link)
+        {
+            for entry in entries {
+                let project = self
+                    .project
+                    .as_ref()
+                    .map(|project| project.name.clone())
+                    .unwrap_or_default();
+                ledger.add_attempt(
+                    now,
+                    &SiteTask {
+                        site: worker.site.clone(),
+                        project,
+                        ..entry
+                    },
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Cancels the remaining tasks of a command that has exceeded its `--max-fails`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::TaskId;
+use muster_proto::reason::NoteKind;
+use muster_proto::task::FailureLimit;
+use muster_proto::task_set::TaskSet;
+
+use super::cancellation::{Cancellations, RunningTasks};
+use crate::DurableState;
+
+/// The exceeded limits. After a restart, they follow from the recorded counts again.
+#[derive(Debug, Default)]
+pub(crate) struct FailureLimits(BTreeMap<FailureLimit, ExceededLimit>);
+
+#[derive(Debug, Default)]
+struct ExceededLimit {
+    /// The first task that has not been checked. The command may still be submitting.
+    unchecked: TaskId,
+    last_cancelled: Option<TaskId>,
+}
+
+impl FailureLimits {
+    /// Queues the cancellations that new failures or new tasks require.
+    pub fn enforce(&mut self, state: &DurableState, cancellations: &mut Cancellations) {
+        let counts = &state.failure_counts;
+        self.0.retain(|limit, _| counts.is_exceeded(limit));
+        for limit in counts
+            .failed
+            .keys()
+            .filter(|limit| counts.is_exceeded(limit))
+        {
+            let exceeded = self.0.entry(*limit).or_default();
+            let first = std::mem::replace(&mut exceeded.unchecked, state.numbering.next_task());
+            if first == exceeded.unchecked {
+                continue;
+            }
+            let templates = BTreeSet::from_iter(
+                state
+                    .templates
+                    .iter()
+                    .filter(|(_, shared)| shared.template.failure_limit == Some(*limit))
+                    .map(|(id, _)| *id),
+            );
+            // Tasks of other commands may need the outputs that the master recomputes.
+            let tasks = state.open.range(first..).filter(|(task, open)| {
+                templates.contains(&open.template) && state.lineage.recomputed_by(*task).is_empty()
+            });
+            let ranges =
+                Vec::from_iter(TaskSet::from_iter(tasks.map(|(task, _)| (task, task))).ranges());
+            if let Some((_, last)) = ranges.last() {
+                exceeded.last_cancelled = Some(*last);
+                cancellations.push(
+                    None,
+                    ranges,
+                    if limit.keeps_running {
+                        RunningTasks::Kept
+                    } else {
+                        RunningTasks::Stopped
+                    },
+                );
+            }
+        }
+    }
+
+    /// Says why tasks were cancelled, until their user has received the outcomes.
+    pub fn notes(&self, state: &DurableState) -> impl Iterator<Item = NoteKind> {
+        let notes = self.0.iter().filter_map(|(limit, exceeded)| {
+            let task = exceeded
+                .last_cancelled
+                .filter(|task| state.undelivered.contains_key(task))?;
+            Some(NoteKind::TooManyFailures {
+                tolerated: limit.tolerated,
+                task,
+            })
+        });
+        notes.take(NOTES_MAX)
+    }
+}
+
+const NOTES_MAX: usize = 10;

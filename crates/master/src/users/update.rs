@@ -1,0 +1,196 @@
+//! Carries out requests to change, hold or release open tasks, a bounded number of tasks in each turn.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use muster_proto::limits::{BATCH_MAX, SITES_LISTED_MAX};
+use muster_proto::submit::SubmitKey;
+use muster_proto::task::{TaskChanges, Template};
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::{UpdateTasks, Updated};
+use muster_proto::{LinkId, TaskId, TemplateId};
+use muster_sched::send_after;
+
+use crate::attempts::Attempts;
+use crate::journal::MasterJournal;
+use crate::{DurableState, Effect, MasterEvent, MovedTasks};
+
+/// The requests that are not complete, oldest first, each with the link that awaits the reply.
+#[derive(Debug, Default)]
+pub(crate) struct Updates(VecDeque<(LinkId, Update)>);
+
+#[derive(Debug, Default)]
+struct Update {
+    request: UpdateTasks,
+    /// The submit whose `--jobs` the tasks share from now on, if that changes.
+    submit: Option<SubmitKey>,
+    remaining: TaskSet,
+    /// The template that has replaced each old template.
+    replacements: BTreeMap<TemplateId, TemplateId>,
+    reply: Updated,
+}
+
+impl Updates {
+    pub fn push(&mut self, link: LinkId, request: UpdateTasks) {
+        let remaining = request.ranges.iter().copied().collect();
+        self.0.push_back((
+            link,
+            Update {
+                request,
+                remaining,
+                ..Update::default()
+            },
+        ));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Carries out a part of the oldest request, and replies if that was the last part.
+    pub fn advance(
+        &mut self,
+        journal: &mut MasterJournal,
+        attempts: &mut Attempts,
+        out: &mut Vec<Effect>,
+    ) {
+        let Some((link, mut update)) = self.0.pop_front() else {
+            return;
+        };
+        let tasks = update.take_tasks(journal.state());
+        update.apply(journal, attempts, &tasks, out);
+        if update.remaining.is_empty() {
+            out.push(send_after(journal.last(), link, update.reply));
+        } else {
+            self.0.push_front((link, update));
+        }
+    }
+}
+
+/// Gives open tasks the options of the `template` with which their keys were submitted again.
+pub(crate) fn update_keyed(
+    journal: &mut MasterJournal,
+    attempts: &mut Attempts,
+    tasks: &[TaskId],
+    template: &Template,
+    out: &mut Vec<Effect>,
+) {
+    let request = UpdateTasks {
+        changes: TaskChanges::of(template),
+        is_resubmit: true,
+        ..UpdateTasks::default()
+    };
+    Update {
+        request,
+        submit: template.submit,
+        ..Update::default()
+    }
+    .apply(journal, attempts, tasks, out);
+}
+
+impl Update {
+    fn take_tasks(&mut self, state: &DurableState) -> Vec<TaskId> {
+        let mut tasks = Vec::new();
+        while let Some((first, last)) = self.remaining.pop_first() {
+            for (task, _) in state.open.range(first..=last) {
+                if tasks.len() == BATCH_MAX {
+                    self.remaining.insert_range((task, last));
+                    return tasks;
+                }
+                tasks.push(task);
+            }
+        }
+        tasks
+    }
+
+    fn apply(
+        &mut self,
+        journal: &mut MasterJournal,
+        attempts: &mut Attempts,
+        tasks: &[TaskId],
+        out: &mut Vec<Effect>,
+    ) {
+        let mut by_template: BTreeMap<TemplateId, Vec<TaskId>> = BTreeMap::new();
+        let mut toggled = TaskSet::default();
+        for &task in tasks {
+            let Some(open) = journal.state().open.get(&task) else {
+                continue;
+            };
+            by_template.entry(open.template).or_default().push(task);
+            if self.request.hold == Some(!journal.state().held.contains(task)) {
+                toggled.insert(task);
+            }
+        }
+        if !toggled.is_empty() {
+            let event = if self.request.hold == Some(true) {
+                MasterEvent::Held
+            } else {
+                MasterEvent::Released
+            };
+            journal.record_before_assignments(event(toggled.ranges().collect()), out);
+        }
+        for (old, tasks) in by_template {
+            self.reply.selected += tasks.len() as u64;
+            let before = Arc::clone(&journal.state().templates[&old].template);
+            let has_moved = self.move_tasks(journal, attempts, old, &tasks, out);
+            for task in tasks
+                .into_iter()
+                .filter(|task| has_moved || toggled.contains(*task))
+            {
+                self.reply.changed += 1;
+                if has_moved {
+                    attempts.forget_options(journal.state(), task, &before);
+                }
+                if let Some(site) = attempts.follow_update(journal.state(), task)
+                    && !self.reply.unreached.contains(&site)
+                    && self.reply.unreached.len() < SITES_LISTED_MAX
+                {
+                    self.reply.unreached.push(site);
+                }
+            }
+        }
+    }
+
+    /// Records the new template of tasks. Returns false if their options stay the same.
+    fn move_tasks(
+        &mut self,
+        journal: &mut MasterJournal,
+        attempts: &mut Attempts,
+        old: TemplateId,
+        tasks: &[TaskId],
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let (state, changes) = (journal.state(), &self.request.changes);
+        let before = &*state.templates[&old].template;
+        let mut changed = if self.request.is_resubmit {
+            changes.resubmit(before)
+        } else {
+            changes.update(before)
+        };
+        if changed == *before {
+            return false;
+        }
+        changed.submit = self.submit.or(changed.submit);
+        let known = self
+            .replacements
+            .get(&old)
+            .copied()
+            .filter(|known| state.templates.contains_key(known));
+        let template = known.unwrap_or_else(|| attempts.queues.variants.number_template(state));
+        self.replacements.insert(old, template);
+        attempts.queues.classes.place_like(template, old);
+        let ranges = TaskSet::from_iter(tasks.iter().map(|task| (*task, *task)))
+            .ranges()
+            .collect();
+        let contents = known.is_none().then(|| Arc::new(changed));
+        journal.record_before_assignments(
+            MasterEvent::Updated(MovedTasks {
+                template,
+                contents,
+                ranges,
+            }),
+            out,
+        );
+        true
+    }
+}

@@ -1,0 +1,40 @@
+//! Detects that all running tasks wait for their own subtasks, which then never get a slot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::reason::NoteKind;
+use muster_proto::{LinkId, Span, TaskId, Time};
+
+use super::phases::PhaseView;
+use crate::users::delivery::Watchers;
+
+/// The tasks of this project from which commands have connected to the master.
+#[derive(Debug, Default)]
+pub(crate) struct CallingTasks {
+    pub by_link: BTreeMap<LinkId, TaskId>,
+    /// When a task has last been submitted or has ended.
+    pub last_progress: Time,
+}
+
+impl CallingTasks {
+    pub fn deadlock_note(
+        &self,
+        now: Time,
+        watchers: &Watchers,
+        view: PhaseView<'_>,
+    ) -> Option<NoteKind> {
+        let waiting = self.by_link.iter().filter(|(link, task)| {
+            watchers.is_waiting(**link) && view.leases.tasks().lease_of(**task).is_some()
+        });
+        let waiting = BTreeSet::from_iter(waiting.map(|(_, task)| *task));
+        let (first, tasks) = (*waiting.first()?, waiting.len() as u64);
+        let phases = view.activity_summary()?.phases;
+        let is_stuck = now.since(self.last_progress) >= PATIENCE
+            && phases.running + phases.staging <= tasks
+            && phases.queued > 0;
+        is_stuck.then_some(NoteKind::SubtasksStarved { tasks, first })
+    }
+}
+
+/// Longer than it takes until the start of a subtask is reported.
+const PATIENCE: Span = Span::secs(5);

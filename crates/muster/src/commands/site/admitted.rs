@@ -1,0 +1,107 @@
+//! Says whom a site's rules admit and exclude, so that an operator notices a rule that matches nobody.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use muster_frontend::records::dirs;
+use muster_node::daemon::{ForemanRules, read_spool};
+use muster_proto::certificates::PEOPLE;
+use muster_proto::served_people::OWNER;
+use muster_proto::text::escape::escape_control;
+use muster_proto::usage::{Budget, UsageTable, hour_of};
+use muster_report::amounts::number;
+use muster_transport::identity::Authority;
+
+/// Applies the rules to the projects and people that the foreman in `dir` or this host knows.
+pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
+    let spool = read_spool(dir).unwrap_or_default();
+    let mut projects =
+        BTreeSet::from_iter(spool.projects.values().map(|project| project.name.clone()));
+    projects.extend(muster_frontend::connect::find_master::projects_here().unwrap_or_default());
+    let mut people = BTreeSet::from([OWNER.to_owned()]);
+    people.extend(invited_people().unwrap_or_default());
+    people.extend(
+        spool
+            .usage
+            .since(0)
+            .filter(|(account, _)| account.pool.is_none())
+            .map(|(account, _)| account.person.clone()),
+    );
+
+    let (served, budgets) = (&rules.site.people, &rules.site.budgets);
+    let mut lines = vec![
+        split("projects", &projects, |project| {
+            rules.projects.allow_project(project)
+        }),
+        split("people", &people, |person| {
+            served.allow_person(Some(person))
+        }),
+    ];
+    let named_people = served
+        .served
+        .iter()
+        .chain(&served.banned)
+        .chain(budgets.iter().flat_map(|budget| &budget.person));
+    let named_projects = budgets.iter().flat_map(|budget| &budget.project);
+    let unknown = named_people
+        .filter(|name| !people.contains(*name))
+        .chain(named_projects.filter(|name| !projects.contains(*name)));
+    lines.extend(
+        BTreeSet::from_iter(unknown)
+            .into_iter()
+            .map(|name| format!("The rules name {name}, which this site has not seen yet.")),
+    );
+    lines.extend(
+        budgets
+            .iter()
+            .map(|budget| describe_budget(budget, &spool.usage)),
+    );
+    lines
+        .iter()
+        .map(|line| escape_control(line) + "\n")
+        .collect()
+}
+
+fn split(what: &str, names: &BTreeSet<String>, admits: impl Fn(&str) -> bool) -> String {
+    let [admitted, excluded] = [true, false].map(|is_admitted| {
+        let names = Vec::from_iter(
+            names
+                .iter()
+                .map(String::as_str)
+                .filter(|name| admits(name) == is_admitted),
+        );
+        if names.is_empty() {
+            "none".to_owned()
+        } else {
+            names.join(", ")
+        }
+    });
+    format!("Known {what} admitted: {admitted}; excluded: {excluded}")
+}
+
+fn describe_budget(budget: &Budget, usage: &UsageTable) -> String {
+    let covered = usage
+        .since(hour_of(budget.since_ms))
+        .filter(|(account, _)| {
+            account.pool.is_none() && budget.covers(&account.project, &account.person)
+        });
+    let used_s = covered.fold(0.0, |sum, (_, usage)| sum + usage.core_time.as_secs_f64());
+    format!(
+        "Budget of {} in {}: {} of {} core-hours used, without running tasks",
+        budget.person.as_deref().unwrap_or("all people"),
+        budget.project.as_deref().unwrap_or("all projects"),
+        number(used_s / 3_600.0),
+        number(budget.core_time.as_secs_f64() / 3_600.0)
+    )
+}
+
+fn invited_people() -> Option<Vec<String>> {
+    let members = Authority::open(&dirs::keys().ok()?).ok()??.members().ok()?;
+    Some(
+        members
+            .into_iter()
+            .filter(|member| member.peer.site == PEOPLE)
+            .map(|member| member.peer.name)
+            .collect(),
+    )
+}

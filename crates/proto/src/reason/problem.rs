@@ -1,0 +1,147 @@
+//! The one list of problems that all views show: the notes on which a person should act.
+
+use std::fmt;
+
+use super::{Note, NoteKind, Sentence};
+use crate::wire::{StandbyState, StatusReply};
+
+/// A note on which a person should act.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Problem<'a> {
+    /// The type of the problem.
+    pub kind: ProblemKind,
+    /// What has happened, and where.
+    pub note: &'a Sentence<Note>,
+}
+
+/// The type of a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProblemKind {
+    /// The name in JSON and metrics. Its first word is the subject, such as `disk` or `site`.
+    pub name: &'static str,
+    /// Whether something is out of order, which makes `muster net check` fail.
+    pub is_fault: bool,
+    /// What to do, unless the note says that itself.
+    remedy: Option<&'static str>,
+}
+
+impl fmt::Display for Problem<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.note.fmt(f)?;
+        self.kind
+            .remedy
+            .map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
+    }
+}
+
+impl StatusReply {
+    /// Returns the problems of a project and its sites. A healthy project has none.
+    pub fn problems(&self) -> impl Iterator<Item = Problem<'_>> {
+        self.notes.iter().filter_map(Sentence::problem)
+    }
+
+    /// Whether tasks can currently finish. If not, no view predicts an end.
+    pub fn can_progress(&self) -> bool {
+        let halts_master = |note: &Note| {
+            note.origin.is_none()
+                && matches!(
+                    note.kind,
+                    NoteKind::DiskStalled { worker: None, .. }
+                        | NoteKind::MasterDiskFull
+                        | NoteKind::JournalFailed { .. }
+                        | NoteKind::SubtasksStarved { .. }
+                )
+        };
+        let is_halted = self
+            .standby
+            .as_ref()
+            .is_some_and(|standby| standby.state == StandbyState::Blocking)
+            || self
+                .notes
+                .iter()
+                .filter_map(Sentence::typed)
+                .any(halts_master);
+        let phases = self.phases();
+        !is_halted && (phases.running > 0 || self.tasks.leased > phases.unreachable)
+    }
+}
+
+impl Sentence<Note> {
+    /// Returns this note as a problem, unless it only informs.
+    pub fn problem(&self) -> Option<Problem<'_>> {
+        Some(Problem {
+            kind: self.typed()?.kind.problem()?,
+            note: self,
+        })
+    }
+
+    /// Returns the text that views show, which includes the remedy of a problem.
+    pub fn with_remedy(&self) -> String {
+        self.problem()
+            .map_or_else(|| self.to_string(), |problem| problem.to_string())
+    }
+}
+
+impl NoteKind {
+    pub(super) fn problem(&self) -> Option<ProblemKind> {
+        Some(match self {
+NoteKind::JobsPending(_) => warning("jobs_pending").remedy("if that is a limit, ask the cluster's support, or change the pool's account or size"),
+NoteKind::TunnelDown { needs_login: true, .. } => fault("tunnel_needs_login"),
+NoteKind::TunnelDown { .. } => fault("tunnel_down").remedy("check that you can log in there with ssh"),
+NoteKind::QuorumLost => fault("quorum_lost").remedy("start the replicas that `muster catalog status` shows as down"),
+NoteKind::StandbySilent(_) => fault("standby_silent").remedy("start the standby, or check the master from there"),
+NoteKind::StandbyUnreachable { .. } => fault("standby_unreachable"),
+NoteKind::StandbyRefused { .. } => warning("standby_refused"),
+NoteKind::DiskStalled { .. } => fault("disk_stalled").remedy("if it lasts, tell that host's administrator"),
+NoteKind::MasterDiskFull | NoteKind::ForemanDiskFull => fault("disk_full"),
+NoteKind::DiskShort { .. } | NoteKind::QuotaExceeded { .. } => warning("disk_short"),
+NoteKind::JournalFailed { .. } => fault("journal_failed").remedy("run `muster disk` on that host"),
+NoteKind::BudgetLow { budget, used, .. } if *used < budget.core_time => warning("budget_low").remedy(RAISE_BUDGET),
+NoteKind::BudgetLow { .. } => fault("budget_spent").remedy(RAISE_BUDGET),
+NoteKind::SubtasksStarved { .. } => fault("subtasks_starved").remedy("add workers, or cancel the outer tasks and run fewer at once with -j"),
+NoteKind::TooManyFailures { .. } => warning("failure_limit").remedy("fix the cause, and repeat the command with --resume-failed"),
+NoteKind::PoolsIdle { .. } => warning("pool_idle").remedy("see `muster pool list` at that site"),
+NoteKind::SiteLost { .. } => fault("site_lost").remedy("otherwise start its foreman"),
+NoteKind::SiteStopped { .. } => warning("site_stopped").remedy("`muster site start` there ends the stop"),
+NoteKind::ExcludedBySites { .. } => warning("site_excludes"),
+NoteKind::SubmitterExcluded { .. } => warning("site_excludes").remedy("ask the site's operator"),
+NoteKind::NotReached { .. } => fault("link_missing"),
+NoteKind::LinkSilent { .. } => fault("link_silent").remedy(CHECK_LINK),
+NoteKind::LinkLossy { .. } => warning("link_lossy").remedy(CHECK_LINK),
+NoteKind::CertificateExpires { .. } | NoteKind::RenewalWaits { .. } => warning("certificate_expires").remedy("check that a daemon runs on the host with the federation's key"),
+NoteKind::CertificateRefused { .. } => warning("certificate_refused").remedy("see `muster key list`"),
+NoteKind::HostFails(_) => warning("host_fails"),
+NoteKind::ProjectHasTooFew { .. } => warning("resource_short"),
+NoteKind::OutlastsJob { .. } => warning("task_outlasts_job"),
+NoteKind::AttemptsOverlapped { .. } => warning("attempts_overlapped"),
+NoteKind::Restarted(_) | NoteKind::MixedInput(_) | NoteKind::RunningEstimated | NoteKind::ChildSilent { .. } | NoteKind::Quarantined { .. } | NoteKind::Omitted { .. } | NoteKind::NoAnswer { .. } | NoteKind::LinkLost { .. } | NoteKind::ListsNoWorkers { .. } | NoteKind::LinkByTcp { .. } | NoteKind::Recomputing { .. } | NoteKind::Drained { .. } | NoteKind::ProjectResources { .. } | NoteKind::SiteClosed { .. } | NoteKind::Share { .. } | NoteKind::SlotCopies { .. } => return None,
+})
+    }
+}
+
+impl ProblemKind {
+    fn remedy(self, remedy: &'static str) -> ProblemKind {
+        ProblemKind {
+            remedy: Some(remedy),
+            ..self
+        }
+    }
+}
+
+fn warning(name: &'static str) -> ProblemKind {
+    ProblemKind {
+        name,
+        is_fault: false,
+        remedy: None,
+    }
+}
+
+fn fault(name: &'static str) -> ProblemKind {
+    ProblemKind {
+        is_fault: true,
+        ..warning(name)
+    }
+}
+
+const RAISE_BUDGET: &str = "the site's operator can raise it (`muster site rules` there)";
+const CHECK_LINK: &str = "run `muster net check` on that host";

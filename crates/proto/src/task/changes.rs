@@ -1,0 +1,163 @@
+//! The options of a task that can change after its submit.
+
+use serde::{Deserialize, Serialize};
+
+use super::Template;
+use crate::counted::Counted;
+use crate::{Span, tagged_fields};
+
+/// New values for a task's options. `None` keeps an option, and `Some(None)` removes a limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are those of a template")]
+pub struct TaskChanges {
+    pub cores_milli: Option<u32>,
+    pub memory_bytes: Option<u64>,
+    pub disk_bytes: Option<u64>,
+    /// The number of GPUs, and [`Template::gpu_share_milli`].
+    pub gpus: Option<(u32, u32)>,
+    pub counted: Option<Counted>,
+    pub time_limit: Option<Option<Span>>,
+    pub priority: Option<i32>,
+    pub retries: Option<u16>,
+    pub excluded: Option<Vec<String>>,
+    pub running_max: Option<Option<u32>>,
+    pub failure_limit: Option<Option<FailureLimit>>,
+}
+
+tagged_fields!(TaskChanges {
+    fixed: [],
+    required: [
+        cores_milli,
+        memory_bytes,
+        disk_bytes,
+        gpus,
+        counted,
+        time_limit,
+        priority,
+        retries,
+        excluded,
+        running_max,
+        failure_limit
+    ],
+    ignorable: [],
+});
+
+/// The value of `--max-fails`. When more tasks of a command have failed, the master cancels the rest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FailureLimit {
+    /// A random number that identifies the command. Its tasks may have many templates.
+    pub command: u64,
+    /// The number of failures that do not stop the command.
+    pub tolerated: u64,
+    /// Whether running tasks may finish, as with `--halt soon`.
+    pub keeps_running: bool,
+}
+
+impl TaskChanges {
+    /// Returns all changeable options of a template.
+    pub fn of(template: &Template) -> TaskChanges {
+        let Template {
+            resources, policy, ..
+        } = template;
+        TaskChanges {
+            cores_milli: Some(resources.cores_milli),
+            memory_bytes: Some(resources.memory_bytes),
+            disk_bytes: Some(resources.disk_bytes),
+            gpus: Some((resources.gpus, template.gpu_share_milli)),
+            counted: Some(template.counted.clone()),
+            time_limit: Some(policy.wall_max),
+            priority: Some(policy.priority),
+            retries: Some(policy.retries),
+            excluded: Some(template.excluded.clone()),
+            running_max: Some(template.running_max),
+            failure_limit: Some(template.failure_limit),
+        }
+    }
+
+    /// Returns a template with these changes, which remembers the options that it was submitted with.
+    pub fn update(&self, template: &Template) -> Template {
+        let mut changed = self.applied_to(template);
+        if changed != *template {
+            changed
+                .submitted_options
+                .get_or_insert_with(|| Box::new(TaskChanges::of(template)));
+        }
+        changed
+    }
+
+    /// Returns a template whose tasks were submitted again with these options.
+    ///
+    /// Only the options that differ from the previous submit apply. For example, a plain `--resume`
+    /// does not undo `muster update --memory 8G`.
+    pub fn resubmit(&self, template: &Template) -> Template {
+        let before = template
+            .submitted_options
+            .as_deref()
+            .cloned()
+            .unwrap_or_else(|| TaskChanges::of(template));
+        let differences = self.clone().without(&before);
+        let mut changed = differences.applied_to(template);
+        if differences != TaskChanges::default() {
+            changed.submitted_options = Some(Box::new(TaskChanges::of(
+                &self.applied_to(&before.applied_to(template)),
+            )));
+        }
+        changed
+    }
+
+    fn without(mut self, same: &TaskChanges) -> TaskChanges {
+        clear_if_equal(&mut self.cores_milli, same.cores_milli.as_ref());
+        clear_if_equal(&mut self.memory_bytes, same.memory_bytes.as_ref());
+        clear_if_equal(&mut self.disk_bytes, same.disk_bytes.as_ref());
+        clear_if_equal(&mut self.gpus, same.gpus.as_ref());
+        clear_if_equal(&mut self.counted, same.counted.as_ref());
+        clear_if_equal(&mut self.time_limit, same.time_limit.as_ref());
+        clear_if_equal(&mut self.priority, same.priority.as_ref());
+        clear_if_equal(&mut self.retries, same.retries.as_ref());
+        clear_if_equal(&mut self.excluded, same.excluded.as_ref());
+        clear_if_equal(&mut self.running_max, same.running_max.as_ref());
+        clear_if_equal(&mut self.failure_limit, same.failure_limit.as_ref());
+        self
+    }
+
+    fn applied_to(&self, template: &Template) -> Template {
+        let mut changed = template.clone();
+        let (resources, policy) = (&mut changed.resources, &mut changed.policy);
+        resources.cores_milli = self.cores_milli.unwrap_or(resources.cores_milli);
+        resources.memory_bytes = self.memory_bytes.unwrap_or(resources.memory_bytes);
+        resources.disk_bytes = self.disk_bytes.unwrap_or(resources.disk_bytes);
+        (resources.gpus, changed.gpu_share_milli) = self
+            .gpus
+            .unwrap_or((resources.gpus, changed.gpu_share_milli));
+        policy.wall_max = self.time_limit.unwrap_or(policy.wall_max);
+        policy.priority = self.priority.unwrap_or(policy.priority);
+        policy.retries = self.retries.unwrap_or(policy.retries);
+        changed.counted = self.counted.clone().unwrap_or(changed.counted);
+        changed.excluded = self.excluded.clone().unwrap_or(changed.excluded);
+        changed.running_max = self.running_max.unwrap_or(changed.running_max);
+        changed.failure_limit = self.failure_limit.unwrap_or(changed.failure_limit);
+        changed
+    }
+
+    /// Returns an upper bound of the encoded size in bytes.
+    pub(super) fn weight(&self) -> usize {
+        self.applied_to(&Template::default()).weight()
+    }
+}
+
+impl Template {
+    /// Returns this template with the default value for each changeable option.
+    #[must_use]
+    pub fn without_changeable_options(&self) -> Template {
+        Template {
+            submitted_options: None,
+            ..TaskChanges::of(&Template::default()).applied_to(self)
+        }
+    }
+}
+
+fn clear_if_equal<T: PartialEq>(value: &mut Option<T>, other: Option<&T>) {
+    if value.as_ref() == other {
+        *value = None;
+    }
+}

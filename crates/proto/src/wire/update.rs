@@ -1,0 +1,52 @@
+//! The frames that change the options of unfinished tasks.
+
+use serde::{Deserialize, Serialize};
+
+use crate::task::TaskChanges;
+use crate::task_set::TaskRange;
+use crate::{AttemptNo, MasterId, Span, TaskId};
+
+/// Changes unfinished tasks. The reply is [`Updated`]. Repeating the request changes nothing more.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateTasks {
+    /// The tasks. Finished tasks are skipped.
+    pub ranges: Vec<TaskRange>,
+    /// The new options.
+    pub changes: TaskChanges,
+    /// `Some(true)` holds the tasks, and `Some(false)` releases them.
+    pub hold: Option<bool>,
+    /// Whether `changes` has all options of a repeated submit; see [`TaskChanges::resubmit`].
+    pub is_resubmit: bool,
+}
+
+/// The reply to [`UpdateTasks`], when the changes are durable.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Updated {
+    /// The number of unfinished tasks that the request has selected.
+    pub selected: u64,
+    /// How many of these tasks have other options now, or were held or released.
+    pub changed: u64,
+    /// The disconnected sites that may still start changed tasks with their old options.
+    pub unreached: Vec<String>,
+}
+
+/// Tells a child that attempts have outdated options. The child returns the attempts that have not
+/// started. The other attempts continue, but a site does not restart them by itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revise {
+    /// The master that owns the tasks.
+    pub master: MasterId,
+    /// The attempts.
+    pub attempts: Vec<(TaskId, AttemptNo)>,
+    /// The new time limit, or `None` for no limit. It applies only if it is longer than the old limit.
+    pub time_limit: Option<Span>,
+}
+
+impl Updated {
+    /// Returns the warning about a site that the master could not tell of an update.
+    pub fn describe_unreached(site: &str) -> String {
+        format!(
+            "the site {site} cannot be reached; until it reconnects, it may run these tasks as before"
+        )
+    }
+}

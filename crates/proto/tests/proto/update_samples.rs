@@ -1,0 +1,78 @@
+//! Samples of the frames of updates and of the ledger.
+
+use muster_proto::task::{FailureLimit, TaskChanges, Template};
+use muster_proto::usage::UsageRows;
+use muster_proto::wire::{CallingTask, Frame, FrameKind, Header, Revise, UpdateTasks, Updated};
+use muster_proto::{AttemptNo, Epoch, MasterId, Span, TaskId, TaskKey};
+
+pub const LIMIT: FailureLimit = FailureLimit {
+    command: 77,
+    tolerated: 3,
+    keeps_running: false,
+};
+
+pub fn of(kind: FrameKind) -> Vec<Frame> {
+    let (master, task) = (MasterId(7), TaskId(300));
+    let changes = TaskChanges::of(&Template {
+        failure_limit: Some(LIMIT),
+        running_max: Some(4),
+        ..Template::default()
+    });
+    let mut frames: Vec<Frame> = vec![
+        UpdateTasks {
+            ranges: vec![(TaskId(1), task)],
+            changes,
+            hold: Some(true),
+            is_resubmit: false,
+        }
+        .into(),
+        Updated {
+            selected: 300,
+            changed: 2,
+            unreached: vec!["campus".to_owned()],
+        }
+        .into(),
+        Revise {
+            master,
+            attempts: vec![(
+                task,
+                AttemptNo {
+                    epoch: Epoch(1),
+                    n: 2,
+                },
+            )],
+            time_limit: Some(Span::secs(60)),
+        }
+        .into(),
+        UsageRows {
+            rows: vec![muster_testkit::samples::usage_row()],
+        }
+        .into(),
+        CallingTask {
+            key: TaskKey { master, task },
+        }
+        .into(),
+    ];
+    frames.retain(|frame| frame.kind() == kind);
+    frames
+}
+
+#[test]
+fn earlier_daemons_get_frames_that_they_know() {
+    for (kind, substitute) in [
+        (FrameKind::Revise, FrameKind::Recall),
+        (FrameKind::UsageRows, FrameKind::Started),
+    ] {
+        for version in 8..12 {
+            let mut bytes = Vec::new();
+            of(kind)[0].encode_for(version, &mut bytes);
+            let (header, payload) = bytes.split_first_chunk().unwrap();
+            assert_eq!(
+                Frame::decode_from(version, Header::read(*header).unwrap(), payload)
+                    .unwrap()
+                    .kind(),
+                substitute
+            );
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Collects the usage of attempts and batch jobs until a master or foreman writes it to its journal.
+
+use std::collections::BTreeMap;
+
+use muster_proto::logs::site_task::SiteTask;
+use muster_proto::machine::Deadline;
+use muster_proto::usage::{Usage, UsageAccount, UsageRow, UsageTable, hour_of};
+use muster_proto::{Span, Time};
+
+use crate::Meter;
+
+/// The part of the ledger that is not recorded yet. The recorded part is a [`UsageTable`].
+#[derive(Debug, Default)]
+pub struct Ledger {
+    /// The running attempts.
+    pub meter: Meter,
+    /// The name of the foreman; empty at a master.
+    foreman: String,
+    pending: BTreeMap<UsageAccount, Usage>,
+    due: Option<Time>,
+    /// Each pool's last reported total, and when its running jobs are charged next.
+    pools: BTreeMap<String, (Usage, Time)>,
+}
+
+impl Ledger {
+    /// Creates the ledger of a foreman, or of a master if the name is empty.
+    pub fn new(foreman: String, link_timeout: Span) -> Ledger {
+        Ledger {
+            meter: Meter::new(link_timeout),
+            foreman,
+            ..Ledger::default()
+        }
+    }
+
+    /// Returns the account to which an attempt is charged.
+    pub fn account_of(&self, entry: &SiteTask) -> UsageAccount {
+        UsageAccount {
+            site: entry.site.clone(),
+            foreman: self.foreman.clone(),
+            master: entry.master,
+            project: entry.project.clone(),
+            person: entry.person.clone(),
+            pool: None,
+        }
+    }
+
+    /// Charges an attempt. A long attempt is due at once, so that a crash loses little.
+    pub fn add_attempt(&mut self, now: Time, entry: &SiteTask) {
+        let due = if entry.wall >= DELAY {
+            now
+        } else {
+            now + DELAY
+        };
+        self.add(due, self.account_of(entry), entry.usage());
+    }
+
+    /// Notes the `total` time of a pool's jobs, and returns the increase if it is charged now. That
+    /// happens once a minute, and when the total has stopped growing.
+    pub fn add_jobs(
+        &mut self,
+        now: Time,
+        table: &UsageTable,
+        site: &str,
+        pool: &str,
+        total: Usage,
+    ) -> Option<Usage> {
+        let account = UsageAccount {
+            site: site.to_owned(),
+            foreman: self.foreman.clone(),
+            pool: Some(pool.to_owned()),
+            ..UsageAccount::default()
+        };
+        let increase = total
+            .minus(table.total(&account))
+            .minus(self.pending.get(&account).copied().unwrap_or_default());
+        let (reported, due) = self.pools.entry(pool.to_owned()).or_default();
+        let is_growing = std::mem::replace(reported, total) != total;
+        if increase == Usage::default() || is_growing && now < *due {
+            return None;
+        }
+        *due = now + JOBS_INTERVAL;
+        self.add(now, account, increase);
+        Some(increase)
+    }
+
+    /// Returns the charges that are not in the table yet.
+    pub fn pending(&self) -> impl Iterator<Item = (&UsageAccount, Usage)> {
+        self.pending
+            .iter()
+            .map(|(account, usage)| (account, *usage))
+    }
+
+    /// Takes the pending charges as rows to record, if they are due by `time`.
+    pub fn take_rows(&mut self, time: Time, now_ms: u64, table: &UsageTable) -> Vec<UsageRow> {
+        if self.due.take_if(|due| *due <= time).is_none() {
+            return Vec::new();
+        }
+        let hour = hour_of(now_ms);
+        let to_row = |(account, usage): (UsageAccount, Usage)| UsageRow {
+            usage: usage.plus(table.get(&account, hour).unwrap_or_default()),
+            account,
+            hour,
+        };
+        std::mem::take(&mut self.pending)
+            .into_iter()
+            .map(to_row)
+            .collect()
+    }
+
+    /// Returns when the pending charges are due.
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.due.map(|at| Deadline {
+            at,
+            why: "usage is recorded",
+        })
+    }
+
+    fn add(&mut self, due: Time, account: UsageAccount, usage: Usage) {
+        let sum = self.pending.entry(account).or_default();
+        *sum = sum.plus(usage);
+        self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+    }
+}
+
+/// The time for which short attempts are collected into one record.
+const DELAY: Span = Span::secs(1);
+const JOBS_INTERVAL: Span = Span::secs(60);

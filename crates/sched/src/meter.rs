@@ -1,0 +1,235 @@
+//! Measures how long each attempt occupies a worker, for the ledger.
+//!
+//! A result states its run time. An attempt that is evicted, cancelled or lost has no result, so its
+//! time follows from the worker's activity reports. If a worker disconnects, its attempts are charged
+//! up to that moment. If it returns, only the rest of their time is charged.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use muster_proto::limits::{ACTIVITY_DELAY, METERED_RUN_MIN, RESERVE_LIFETIME, RESULTS_HELD_MAX};
+use muster_proto::logs::site_task::SiteTask;
+use muster_proto::outcome::{AttemptEnd, Failure};
+use muster_proto::usage::RunCost;
+use muster_proto::wire::WorkerActivity;
+use muster_proto::{AttemptId, Peer, Span, TaskKey, Time};
+
+/// The running attempts of the workers of one foreman or master.
+///
+/// The methods return entries for the site's log, without the project, the site and the command.
+#[derive(Debug, Default)]
+pub struct Meter {
+    /// The time that it takes to notice that a worker has died.
+    link_timeout: Span,
+    workers: BTreeMap<Peer, BTreeMap<TaskKey, MeteredRun>>,
+    /// The latest results with their run times, because a worker repeats unacknowledged results.
+    charged: BTreeSet<(AttemptId, Span)>,
+    charged_order: VecDeque<(AttemptId, Span)>,
+}
+
+#[derive(Debug)]
+struct MeteredRun {
+    cost: RunCost,
+    state: RunState,
+    /// The run time at `reported_at`.
+    run_time: Span,
+    reported_at: Time,
+    charged_time: Span,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum RunState {
+    Running,
+    Disconnected,
+    /// The attempt has left its slot, and its result may follow.
+    Ended,
+}
+
+impl Meter {
+    /// Creates a meter for links that time out after `link_timeout`.
+    pub fn new(link_timeout: Span) -> Meter {
+        Meter {
+            link_timeout,
+            ..Meter::default()
+        }
+    }
+
+    /// Notes which attempts a worker runs, and charges the attempts that have disappeared.
+    /// `cost_of` is for workers of earlier releases, which report no costs.
+    pub fn note_activity(
+        &mut self,
+        now: Time,
+        worker: &Peer,
+        activity: &WorkerActivity,
+        cost_of: impl Fn(TaskKey) -> Option<RunCost>,
+    ) -> Vec<SiteTask> {
+        let mut costs = BTreeMap::from_iter(activity.costs.iter().cloned());
+        let runs = self.workers.entry(worker.clone()).or_default();
+        let mut before = std::mem::take(runs);
+        for task in &activity.tasks {
+            let Some(run_time) = task.run_time else {
+                continue;
+            };
+            let Some(cost) = costs.remove(&task.key).or_else(|| cost_of(task.key)) else {
+                continue;
+            };
+            let mut run = MeteredRun {
+                state: RunState::Running,
+                run_time,
+                ..MeteredRun::ended(
+                    now,
+                    RunCost {
+                        cores_milli: task.cores_milli,
+                        ..cost
+                    },
+                )
+            };
+            if let Some(same) = before.get(&task.key)
+                && same.state != RunState::Ended
+                && same.run_time <= run_time
+            {
+                run.charged_time = same.charged_time;
+                before.remove(&task.key);
+            }
+            runs.insert(task.key, run);
+        }
+        let mut entries = Vec::new();
+        for (key, mut run) in before {
+            entries.extend(run.interrupt(now, ACTIVITY_DELAY, key, worker));
+            if std::mem::replace(&mut run.state, RunState::Ended) != RunState::Ended
+                || costs.contains_key(&key)
+            {
+                runs.entry(key).or_insert(run);
+            }
+        }
+        for (key, cost) in costs {
+            runs.entry(key)
+                .or_insert_with(|| MeteredRun::ended(now, cost));
+        }
+        entries
+    }
+
+    /// Charges an attempt that has ended. `leased` is its cost, if the worker holds its current lease.
+    pub fn note_end(
+        &mut self,
+        now: Time,
+        worker: &Peer,
+        attempt: AttemptId,
+        end: &AttemptEnd,
+        leased: Option<RunCost>,
+    ) -> Option<SiteTask> {
+        if let AttemptEnd::Ran(ran) = end
+            && self.is_repeated(attempt, ran.measured.wall)
+            && leased.is_none()
+        {
+            return None;
+        }
+        let run = self
+            .workers
+            .get_mut(worker)
+            .and_then(|runs| runs.remove(&attempt.key));
+        let mut run = run.or_else(|| Some(MeteredRun::ended(now, leased?)))?;
+        let AttemptEnd::Ran(ran) = end else {
+            return run.interrupt(now, Span::ZERO, attempt.key, worker);
+        };
+        Some(SiteTask {
+            is_done: ran.result.is_ok(),
+            is_interrupted: ran.interruption.is_some() && ran.is_interrupted(),
+            is_cancelled: ran.result == Err(Failure::Cancelled),
+            cpu: ran.measured.cpu,
+            memory_bytes: ran.measured.rss_bytes_max,
+            ..run.charge(ran.measured.wall, attempt.key, worker)
+        })
+    }
+
+    /// Charges the attempts of a worker whose link is lost.
+    pub fn disconnect(&mut self, now: Time, worker: &Peer) -> Vec<SiteTask> {
+        let mut entries = Vec::new();
+        for (key, run) in self
+            .workers
+            .get_mut(worker)
+            .into_iter()
+            .flatten()
+            .filter(|(_, run)| run.state == RunState::Running)
+        {
+            entries.extend(run.interrupt(now, self.link_timeout, *key, worker));
+            (run.state, run.reported_at) = (RunState::Disconnected, now);
+        }
+        let may_report = |run: &MeteredRun| {
+            run.state == RunState::Running || now.since(run.reported_at) < RESERVE_LIFETIME
+        };
+        self.workers.retain(|_, runs| runs.values().any(may_report));
+        entries
+    }
+
+    /// Returns the running attempts, each with its time that has not been charged yet.
+    pub fn running(&self, now: Time) -> impl Iterator<Item = (TaskKey, &RunCost, Span)> {
+        let running = self
+            .workers
+            .values()
+            .flatten()
+            .filter(|(_, run)| run.state == RunState::Running);
+        running.map(move |(key, run)| {
+            (
+                *key,
+                &run.cost,
+                run.run_time + now.since(run.reported_at) - run.charged_time,
+            )
+        })
+    }
+
+    fn is_repeated(&mut self, attempt: AttemptId, wall: Span) -> bool {
+        if wall < METERED_RUN_MIN {
+            return false;
+        }
+        if !self.charged.insert((attempt, wall)) {
+            return true;
+        }
+        self.charged_order.push_back((attempt, wall));
+        if self.charged_order.len() > RESULTS_HELD_MAX
+            && let Some(oldest) = self.charged_order.pop_front()
+        {
+            self.charged.remove(&oldest);
+        }
+        false
+    }
+}
+
+impl MeteredRun {
+    fn ended(now: Time, cost: RunCost) -> MeteredRun {
+        MeteredRun {
+            cost,
+            state: RunState::Ended,
+            run_time: Span::ZERO,
+            reported_at: now,
+            charged_time: Span::ZERO,
+        }
+    }
+
+    /// Charges a running attempt that stopped `delay` ago.
+    fn interrupt(
+        &mut self,
+        now: Time,
+        delay: Span,
+        key: TaskKey,
+        worker: &Peer,
+    ) -> Option<SiteTask> {
+        let run_time = self.run_time + (now.since(self.reported_at) - delay);
+        (self.state == RunState::Running).then(|| self.charge(run_time, key, worker))
+    }
+
+    fn charge(&mut self, run_time: Span, key: TaskKey, worker: &Peer) -> SiteTask {
+        let wall = run_time - self.charged_time;
+        self.charged_time += wall;
+        SiteTask {
+            master: Some(key.master),
+            task: key.task,
+            person: self.cost.person.clone(),
+            host: worker.name.clone(),
+            wall,
+            cores_milli: self.cost.cores_milli,
+            gpus_milli: self.cost.gpus_milli,
+            is_interrupted: true,
+            ..SiteTask::default()
+        }
+    }
+}

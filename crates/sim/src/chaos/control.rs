@@ -1,0 +1,49 @@
+//! Adds updates, holds and ledgers to a generated world.
+
+use muster_proto::rng::Rng;
+use muster_proto::sort::IndexSort;
+use muster_proto::task::TaskChanges;
+use muster_proto::wire::UpdateTasks;
+use muster_proto::{Span, TaskId, Time};
+
+use super::generate::GeneratedWorld;
+use crate::role_machine::RoleConfig;
+use crate::user::UserAction;
+
+/// Makes users hold and release tasks and change their priorities, which must change no result.
+pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
+    world.config.has_ledgers = true;
+    let duration = world.fault_plan.duration;
+    for actor in &mut world.actors {
+        let RoleConfig::User(script) = &mut actor.config else {
+            continue;
+        };
+        for _ in 0..rng.between(2, 12) {
+            let first = rng.between(1, 30);
+            let request = UpdateTasks {
+                ranges: vec![(TaskId(first), TaskId(first + rng.below(200)))],
+                hold: *rng.pick(&[None, Some(true), Some(false)]),
+                changes: TaskChanges {
+                    priority: *rng.pick(&[None, Some(-1), Some(0), Some(3)]),
+                    ..TaskChanges::default()
+                },
+                is_resubmit: false,
+            };
+            script.actions.push((
+                Time(rng.between(0, duration.0)),
+                UserAction::Update(Box::new(request)),
+            ));
+        }
+        // After the last fault, because a restored backup may bring holds back.
+        let release = UpdateTasks {
+            ranges: vec![(TaskId(1), TaskId(u64::MAX))],
+            hold: Some(false),
+            ..UpdateTasks::default()
+        };
+        script.actions.push((
+            Time(0) + duration + Span::secs(30),
+            UserAction::Update(Box::new(release)),
+        ));
+        script.actions.index_sort_by_key(|(at, _)| *at);
+    }
+}

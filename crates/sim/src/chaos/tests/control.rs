@@ -1,0 +1,309 @@
+//! Updates, holds, the ledger and budgets, compared with the simulator's own record of all runs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use muster_proto::rng::Rng;
+use muster_proto::task::{FailureLimit, TaskChanges, Template};
+use muster_proto::usage::Budget;
+use muster_proto::wire::UpdateTasks;
+use muster_proto::{Span, TaskId, Time};
+
+use super::super::generate::{GeneratedWorld, generate_world};
+use super::super::{ActorId, Observation, Observer, Profile, RoleMachine, World, run_seeds};
+use crate::actor::SimulatedRun;
+use crate::chaos_task::ChaosTask;
+use crate::role_machine::RoleConfig;
+use crate::user::{Script, UserAction};
+
+#[test]
+fn updates_holds_and_budgets_change_no_result_under_faults() {
+    let report = run_seeds(0..25, &Profile::named("updates").unwrap());
+    assert!(report.failures.is_empty(), "{}", super::told(&report));
+}
+
+#[test]
+fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
+    for seed in 0..SEEDS {
+        let mut generated = campaign(seed, |template| {
+            template.policy.wall_max = Some(Span::secs(100))
+        });
+        let (held, released) = (50 + seed, 90 + 9 * seed);
+        let changes = TaskChanges {
+            time_limit: Some(Some(Span::secs(100_000))),
+            memory_bytes: Some(1 << 30),
+            running_max: Some(Some(2)),
+            ..TaskChanges::default()
+        };
+        for (seconds, hold, changes) in [
+            (held, Some(true), TaskChanges::default()),
+            (85, None, changes),
+            (released, Some(false), TaskChanges::default()),
+        ] {
+            let request = UpdateTasks {
+                ranges: vec![(TaskId(1), TaskId(TASKS))],
+                changes,
+                hold,
+                is_resubmit: false,
+            };
+            script(&mut generated)
+                .actions
+                .push((at(seconds), UserAction::Update(Box::new(request))));
+        }
+        let mut world = start(seed, &generated);
+        finish(&mut world);
+
+        let runs = &world.observer.0;
+        assert_eq!(runs.len() as u64, TASKS, "seed {seed}");
+        assert!(
+            runs.iter().all(|run| run.is_done),
+            "seed {seed}: a run kept its old time limit"
+        );
+        for run in runs.iter().filter(|run| run.spec.started > at(held + 1)) {
+            let running = runs.iter().filter(|other| {
+                other.spec.started <= run.spec.started && Some(run.spec.started) < other.end
+            });
+            assert!(
+                running.count() <= 2 && run.spec.started >= at(released),
+                "seed {seed}: {}",
+                run.spec.attempt
+            );
+            assert_eq!(run.spec.resources.memory_bytes, 1 << 30);
+        }
+    }
+}
+
+#[test]
+fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
+    let mut lost_runs = 0;
+    for seed in 0..SEEDS {
+        let (generated, mut rng) = (campaign(seed, |_| {}), Rng::new(seed));
+        let (mut world, roles) = (start(seed, &generated), &generated.actors_by_role);
+        let (master, _) = roles.masters[0];
+        for step in 1..12 {
+            world.run_until(at(60 * step));
+            let (worker, _) = *rng.pick(&roles.workers);
+            let is_graceful = rng.permille(500);
+            if is_graceful {
+                world.drain_process(worker);
+                world.run_until(at(60 * step + 1));
+            }
+            world.kill_process(worker, Some(Span::secs(20)));
+            world.run_until(at(60 * step + 30));
+            let foreman = *rng.pick(&roles.foremen);
+            world.kill_process(
+                *rng.pick(&[master, foreman]),
+                Some(Span::secs(rng.below(10))),
+            );
+        }
+        finish(&mut world);
+
+        let Some(RoleMachine::Master(master)) = world.state_machine(master) else {
+            panic!("the master runs")
+        };
+        let recorded: f64 = master
+            .state()
+            .usage
+            .since(0)
+            .map(|(_, usage)| usage.core_time.as_secs_f64())
+            .sum();
+        let real = core_seconds(world.observer.0.iter(), world.now());
+        assert!(
+            (recorded / real - 1.0).abs() < 0.01,
+            "seed {seed}: {recorded} s recorded, {real} s used"
+        );
+        lost_runs += world.observer.0.iter().filter(|run| !run.is_done).count();
+    }
+    assert!(lost_runs > 100, "only {lost_runs} runs were evicted");
+}
+
+#[test]
+fn no_attempt_starts_beyond_a_budget_without_the_master_or_after_a_restart() {
+    for seed in 0..SEEDS {
+        let mut generated = campaign(seed, |_| {});
+        let (roles, limit) = (generated.actors_by_role.clone(), 150 + 5 * seed);
+        let foreman = *roles.foremen.last().unwrap();
+        let RoleConfig::Foreman { rules, .. } = &mut generated.actors[foreman.0].config else {
+            panic!("a foreman")
+        };
+        rules.budgets = vec![Budget {
+            project: None,
+            person: (seed % 2 == 0).then(|| "owner".to_owned()),
+            since_ms: 0,
+            core_time: Span::secs(limit),
+        }];
+        let mut world = start(seed, &generated);
+        world.run_until(at(50));
+        world.kill_process(roles.masters[0].0, Some(Span::secs(seed % 3 * 200)));
+        world.run_until(at(400));
+        world.kill_process(foreman, Some(Span::secs(1)));
+        world.run_until(at(2_000));
+
+        let runs = world
+            .observer
+            .0
+            .iter()
+            .filter(|run| roles.parents[run.worker.0] == [foreman]);
+        let last_start = runs.clone().map(|run| run.spec.started).max().unwrap();
+        assert!(
+            core_seconds(runs.clone(), last_start) < limit as f64 * 1.01,
+            "seed {seed}"
+        );
+        assert!(
+            core_seconds(runs, world.now()) >= limit as f64,
+            "seed {seed}: the site stopped early"
+        );
+    }
+}
+
+#[test]
+fn sites_apply_the_failure_limit_while_the_master_is_away() {
+    let mut later_starts = 0;
+    for seed in 0..SEEDS {
+        let generated = campaign(seed, |template| {
+            template.policy.wall_max = Some(Span::secs(19));
+            template.failure_limit = Some(FailureLimit {
+                command: 1,
+                tolerated: 3,
+                keeps_running: false,
+            });
+        });
+        let (mut world, roles) = (start(seed, &generated), &generated.actors_by_role);
+        world.run_until(at(48));
+        world.kill_process(roles.masters[0].0, Some(Span::secs(1_000)));
+        world.run_until(at(1_000));
+
+        let runs = &world.observer.0;
+        for run in runs {
+            let is_at_same_site =
+                |other: &&Run| roles.parents[other.worker.0] == roles.parents[run.worker.0];
+            let failed_before = runs.iter().filter(is_at_same_site).filter(|other| {
+                other
+                    .end
+                    .is_some_and(|end| end + Span::secs(1) < run.spec.started)
+            });
+            assert!(
+                failed_before.count() <= 3,
+                "seed {seed}: {}",
+                run.spec.attempt
+            );
+        }
+        later_starts += runs.iter().filter(|run| run.spec.started > at(60)).count();
+        finish(&mut world);
+        assert!(
+            BTreeSet::from_iter(world.observer.0.iter().map(|run| run.spec.attempt.key)).len()
+                < TASKS as usize,
+            "seed {seed}"
+        );
+    }
+    assert!(later_starts > 0, "no site has used its reserve");
+}
+
+const SEEDS: u64 = 20;
+const TASKS: u64 = 120;
+
+#[derive(Debug)]
+struct Run {
+    worker: ActorId,
+    spec: SimulatedRun,
+    end: Option<Time>,
+    is_done: bool,
+}
+
+#[derive(Debug, Default)]
+struct Runs(Vec<Run>);
+
+impl Observer for Runs {
+    fn observe(&mut self, now: Time, observation: &Observation<'_>) {
+        if let Observation::RunStarted { actor, run } = observation {
+            self.0.push(Run {
+                worker: *actor,
+                spec: SimulatedRun::clone(run),
+                end: None,
+                is_done: false,
+            });
+        } else if let Observation::RunEnded { actor, attempt, .. }
+        | Observation::RunKilled { actor, attempt, .. } = observation
+            && let Some(run) = self
+                .0
+                .iter_mut()
+                .rfind(|run| (run.worker, run.spec.attempt) == (*actor, *attempt))
+        {
+            run.end = Some(now);
+            run.is_done = matches!(observation, Observation::RunEnded { result, .. } if result.result.is_ok());
+        }
+    }
+}
+
+/// Draws sites with reserves. At 30 s, one user submits tasks of one core that take minutes.
+fn campaign(seed: u64, change: impl Fn(&mut Template)) -> GeneratedWorld {
+    let mut generated = generate_world(
+        seed,
+        &Profile {
+            masters_max: 1,
+            submits_max: 1,
+            foremen_max: 3,
+            ..Profile::named("sites").unwrap()
+        },
+    );
+    generated.config.has_ledgers = true;
+    for actor in &mut generated.actors {
+        if let RoleConfig::Foreman { rules, .. } = &mut actor.config {
+            rules.reserve = Span::secs(3_600);
+        }
+    }
+    let (_, UserAction::Submit(template, tasks)) = &mut script(&mut generated).actions[0] else {
+        panic!("a submit")
+    };
+    let (template, mut rng) = (Arc::make_mut(template), Rng::new(seed));
+    (template.excluded, template.policy.retries) = (Vec::new(), 0);
+    change(template);
+    tasks.resize(TASKS as usize, Default::default());
+    for (number, task) in (1..).zip(tasks) {
+        task.argv = ChaosTask::plain(number, rng.between(40_000_000, 200_000_000))
+            .to_argv()
+            .unwrap();
+    }
+    generated
+}
+
+fn script(generated: &mut GeneratedWorld) -> &mut Script {
+    let RoleConfig::User(script) = &mut generated.actors.last_mut().unwrap().config else {
+        panic!("the user is the last actor")
+    };
+    script
+}
+
+fn start(seed: u64, generated: &GeneratedWorld) -> World<RoleMachine, Runs> {
+    let mut world = World::new(seed, generated.config.clone(), Runs::default());
+    for actor in &generated.actors {
+        world.add_actor(actor.clone(), Span::ZERO);
+    }
+    world
+}
+
+fn finish(world: &mut World<RoleMachine, Runs>) {
+    while !world
+        .actors()
+        .all(|actor| world.state_machine(actor).is_some_and(RoleMachine::is_idle))
+    {
+        assert!(world.now() < at(100_000), "the campaign does not finish");
+        world.run_until(world.now() + Span::millis(54_321));
+    }
+    world.run_until(world.now() + Span::secs(30));
+}
+
+fn core_seconds<'a>(runs: impl Iterator<Item = &'a Run>, until: Time) -> f64 {
+    runs.map(|run| {
+        run.end
+            .unwrap_or(until)
+            .min(until)
+            .since(run.spec.started)
+            .as_secs_f64()
+    })
+    .sum()
+}
+
+fn at(seconds: u64) -> Time {
+    Time(0) + Span::secs(seconds)
+}
