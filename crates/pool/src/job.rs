@@ -72,6 +72,12 @@ pub struct Job {
     /// The time up to which the job is included in its pool's `paid`.
     #[serde(default)]
     pub(crate) paid_until_ms: WallMs,
+    /// The job's part of its pool's `paid`.
+    #[serde(default)]
+    pub(crate) paid: Usage,
+    /// The cores that the batch system has listed for it, which may be more than it requested.
+    #[serde(default)]
+    pub(crate) granted_cores: u32,
     #[serde(skip)]
     pub(crate) live: LiveJob,
 }
@@ -185,6 +191,8 @@ impl Job {
             end_cause: None,
             needs_sample: false,
             paid_until_ms: now,
+            paid: Usage::default(),
+            granted_cores: 0,
             live: LiveJob::default(),
         }
     }
@@ -241,17 +249,46 @@ impl Job {
         if slots.is_none() && self.is_queued() {
             return Usage::default();
         }
-        let cores_milli = self
-            .shape
-            .cores_milli
-            .saturating_mul(workers_per_job)
-            .max(slots.unwrap_or(1).saturating_mul(1_000));
+        let cores_milli = self.shape.cores_milli.saturating_mul(workers_per_job).max(
+            slots
+                .unwrap_or(1)
+                .max(self.granted_cores)
+                .saturating_mul(1_000),
+        );
         let gpus = self.shape.gpus.saturating_mul(workers_per_job);
-        Usage::of(
+        let cost = Usage::of(
             Span::millis(now.saturating_sub(since)),
             cores_milli,
             gpus.saturating_mul(1_000),
-        )
+        );
+        self.paid = self.paid.plus(cost);
+        cost
+    }
+
+    /// Returns what the batch system has counted beyond [`Job::take_paid`], for example during a prolog.
+    pub(crate) fn take_unpaid(
+        &mut self,
+        now: WallMs,
+        workers_per_job: u32,
+        cores: u32,
+        run_time: Span,
+    ) -> Usage {
+        let gpus = self.shape.gpus.saturating_mul(workers_per_job);
+        let total = Usage::of(
+            run_time,
+            cores.saturating_mul(1_000),
+            gpus.saturating_mul(1_000),
+        );
+        let unpaid = Usage {
+            core_time: total.core_time - self.paid.core_time,
+            gpu_time: total.gpu_time - self.paid.gpu_time,
+            ..Usage::default()
+        };
+        if unpaid != Usage::default() {
+            self.paid_until_ms = now;
+        }
+        (self.paid, self.granted_cores) = (self.paid.plus(unpaid), cores);
+        unpaid
     }
 
     /// Returns how long the job has waited, if it is still queued.

@@ -26,6 +26,8 @@ pub struct ListedJob {
     pub state: ListedState,
     /// Why it is in that state, in the words of the batch system.
     pub reason: String,
+    /// The cores that the job has, and its run time so far, if the list shows them.
+    pub granted: Option<(u32, muster_proto::Span)>,
 }
 
 /// The state of a job as the batch system says.
@@ -74,6 +76,14 @@ impl Pool {
             let Some(number) = definition.job_number(&listed.name).or_else(renamed) else {
                 continue;
             };
+            if let Some((job, (cores, run_time))) = self.jobs.get_mut(&number).zip(listed.granted) {
+                self.paid = self.paid.plus(job.take_unpaid(
+                    now,
+                    definition.workers_per_job(),
+                    cores,
+                    run_time,
+                ));
+            }
             if listed.state == ListedState::Ended {
                 over.push((number, listed.reason));
             } else {

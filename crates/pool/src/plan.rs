@@ -58,7 +58,7 @@ impl Pool {
         }
         self.retire_jobs(now, definition, &waiting);
         self.cancel_jobs(now, definition, &mut plan);
-        if definition.desired == Desired::Running && !self.hold.is_on(now) {
+        if definition.desired == Desired::Running && !self.hold.is_on(now) && !self.is_spent {
             self.submit_jobs(now, definition, waiting, queued_max, &mut plan);
         }
         plan.list = self.is_list_due(now, definition);
@@ -115,6 +115,9 @@ impl Pool {
             let is_over = match definition.desired {
                 Desired::Removed => true,
                 Desired::RemovedWithoutJobs => false,
+                Desired::Paused | Desired::Running if self.is_spent => {
+                    job.is_queued() || job.connected_ms.and(job.live.idle_since_ms).is_some()
+                }
                 Desired::Paused => job.is_queued(),
                 Desired::Running => {
                     is_late
@@ -316,7 +319,8 @@ impl Pool {
             job.id.is_none()
                 || job.missing > 0
                 || job.cancelled_ms.is_some()
-                || !job.live.is_listed && (job.is_drained(now) || job.is_surplus(now))
+                || !job.live.is_listed
+                    && (self.is_spent || job.is_drained(now) || job.is_surplus(now))
                 || job.is_useless(now, definition)
         });
         let is_leaving = definition.desired == Desired::Removed;

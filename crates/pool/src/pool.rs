@@ -29,6 +29,9 @@ pub struct Pool {
     /// The core time and GPU time that all jobs have had so far.
     #[serde(default)]
     pub paid: muster_proto::usage::Usage,
+    /// Whether the site's budget is spent. Only the jobs with running tasks stay.
+    #[serde(skip)]
+    pub is_spent: bool,
     /// Why no jobs are submitted at present, if so.
     pub hold: SubmitBackoff,
     /// Hosts on which no worker is to start. Only pools that choose hosts can heed them.
@@ -322,7 +325,9 @@ impl Pool {
             let mut pool = pool.clone();
             (pool.ends, pool.growing_since_ms, pool.paid) = Default::default();
             let jobs = pool.jobs.values_mut();
-            jobs.for_each(|job| (job.time, job.live, job.paid_until_ms) = Default::default());
+            jobs.for_each(|job| {
+                (job.time, job.live, job.paid_until_ms, job.paid) = Default::default()
+            });
             pool
         };
         without_time(self) == without_time(other)

@@ -207,6 +207,7 @@ fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32)
         now += 300_000;
         pool.observe(now, definition, &BTreeMap::new());
         let ended = ListedJob {
+            granted: None,
             name,
             id: number.to_string(),
             cluster: None,

@@ -467,6 +467,7 @@ impl Site {
         let running = self.jobs.iter().map(|job| (job, ListedState::Running));
         let ended = self.ended.iter().map(|job| (job, ListedState::Ended));
         let jobs = (running.chain(ended)).map(|((number, reason), state)| ListedJob {
+            granted: None,
             name: self.definition.job_name(*number),
             id: number.to_string(),
             cluster: None,

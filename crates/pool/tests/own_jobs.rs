@@ -63,6 +63,7 @@ impl Kept {
     /// Answers with waiting jobs, each with its cluster, number and name.
     fn list(&mut self, jobs: &[(Option<&str>, &str, &str)]) {
         let jobs = jobs.iter().map(|(cluster, id, name)| ListedJob {
+            granted: None,
             name: (*name).to_owned(),
             id: (*id).to_owned(),
             cluster: cluster.map(str::to_owned),
@@ -227,5 +228,49 @@ fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
                 .len();
         }
         assert_eq!(count, cancelled, "{cores} cores");
+    }
+}
+
+#[test]
+fn a_spent_budget_cancels_pending_jobs_at_once() {
+    let mut kept = Kept::new(&[]);
+    kept.submit("7\n");
+    kept.list(&[(None, "7", "muster-p-0a-1")]);
+    kept.definition.max_workers = 5;
+    kept.pool.is_spent = true;
+    assert_eq!(
+        kept.step(),
+        (vec![], vec!["scancel --name=muster-p-0a-1 7".to_owned()])
+    );
+}
+
+#[test]
+fn paid_time_has_the_cores_and_the_run_time_that_slurm_lists() {
+    let mut kept = Kept::new(&["--exclusive"]);
+    kept.submit("7\n");
+    let Kept {
+        definition,
+        mut pool,
+        now,
+    } = kept;
+    for (state, run_time, seconds) in [
+        ("RUNNING", "0:15", 15),
+        ("RUNNING", "0:15", 15),
+        ("COMPLETED", "1-01:00:01", 90_001),
+    ] {
+        let line = format!("7|{state}|muster-p-0a-1|None|4|{run_time}");
+        let jobs = definition
+            .system
+            .listed(&definition, &pool.jobs, &line)
+            .expect("a list");
+        pool.listed(
+            now + seconds * 1_000,
+            &definition,
+            Ok(JobListing {
+                jobs,
+                ..JobListing::default()
+            }),
+        );
+        assert_eq!(pool.paid.core_time, muster_proto::Span::secs(4 * seconds));
     }
 }

@@ -75,6 +75,7 @@ impl Batch {
         }
         let wrong = self.one_in(50);
         let jobs = self.jobs.iter().map(|(number, job)| ListedJob {
+            granted: None,
             name: definition.job_name(*number),
             id: number.to_string(),
             state: if job.starts_ms > now {
@@ -266,6 +267,7 @@ fn a_host_that_does_not_answer_is_avoided_and_keeps_no_pool_from_its_end() {
             let is_up = |number: &&u64| pool.jobs[number].host.as_deref() == Some("up");
             let up = pool.jobs.keys().find(is_up).filter(|_| turn < 100);
             let jobs = up.map(|number| ListedJob {
+                granted: None,
                 name: definition.job_name(*number),
                 id: "7".to_owned(),
                 state: ListedState::Running,

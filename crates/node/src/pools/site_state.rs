@@ -80,13 +80,10 @@ impl SiteLoad {
                     .max_workers
                     .min(left.saturating_mul(definition.workers_per_job()))
             }),
-            min_workers: if self.is_spent {
-                0
-            } else {
-                definition.min_workers
-            },
+
             ..definition.clone()
         };
+        pool.is_spent = self.is_spent;
         let plan = pool.plan(now, &allowed, &waiting);
         let known = (definition.clone(), pool.clone());
         self.pools.insert(definition.name.clone(), known);

@@ -86,6 +86,7 @@ impl Handler for Ec2Settings {
                 .as_str()
                 .filter(|text| !text.is_empty());
             Some(ListedJob {
+                granted: None,
                 name: tag["Value"].as_str()?.to_owned(),
                 id: instance["InstanceId"].as_str()?.to_owned(),
                 cluster: None,

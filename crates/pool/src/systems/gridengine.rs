@@ -68,6 +68,7 @@ impl Handler for GridEngine {
                 _ => (ListedState::Running, "runs"),
             };
             Some(ListedJob {
+                granted: None,
                 name: element(part, "JB_name")?.to_owned(),
                 id: element(part, "JB_job_number")?.to_owned(),
                 cluster: None,

@@ -105,6 +105,7 @@ impl Handler for Hosts {
             }
         }
         let job = |(name, process): (&str, u32)| ListedJob {
+            granted: None,
             name: name.to_owned(),
             id: process.to_string(),
             cluster: None,

@@ -85,6 +85,7 @@ impl Handler for HtCondor {
                 _ => (ListedState::Running, "runs"),
             };
             Some(ListedJob {
+                granted: None,
                 name: name.to_owned(),
                 id: id.to_owned(),
                 cluster: None,

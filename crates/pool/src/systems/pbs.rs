@@ -110,6 +110,7 @@ impl Handler for Pbs {
                 _ => (ListedState::Running, "runs"),
             };
             Some(ListedJob {
+                granted: None,
                 name: attribute("Job_Name")?.to_owned(),
                 id: text.lines().next()?.trim().to_owned(),
                 cluster: None,

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::Span;
 use muster_proto::text::shell::quote;
 use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
 
@@ -62,8 +63,10 @@ impl Handler for Slurm {
         let ask = |cluster: Option<&str>| {
             // Without `--all`, jobs in hidden partitions are left out.
             let mut line = CommandLine::new(["squeue", "--all", "--noheader", "--states=all"]);
-            line.words
-                .extend([format!("--user={user}"), "--format=%A|%T|%j|%r".to_owned()]);
+            line.words.extend([
+                format!("--user={user}"),
+                "--format=%A|%T|%j|%r|%C|%M".to_owned(),
+            ]);
             line.words
                 .extend(cluster.map(|name| format!("--clusters={name}")));
             ListCommand {
@@ -82,10 +85,14 @@ impl Handler for Slurm {
         printed: &str,
     ) -> Result<Vec<ListedJob>, String> {
         let job = |line: &str| {
-            let mut parts = line.trim().splitn(4, '|');
+            let mut parts = line.trim().split('|');
             let (id, state) = (parts.next()?, parts.next()?);
             let (name, reason) = (parts.next()?, parts.next()?);
             Some(ListedJob {
+                granted: parts
+                    .next()
+                    .and_then(|cores| cores.parse().ok())
+                    .zip(parts.next().and_then(run_time)),
                 name: name.to_owned(),
                 id: id.to_owned(),
                 cluster: None,
@@ -304,6 +311,15 @@ pub(super) fn given_clusters(definition: &Definition) -> Vec<&str> {
         .split(',')
         .filter(|name| !name.is_empty())
         .collect()
+}
+
+/// Reads a run time such as `4:05`, `3:04:05` or `2-03:04:05`.
+fn run_time(text: &str) -> Option<Span> {
+    let parts = text.rsplit([':', '-']).zip([1, 60, 3_600, 86_400]);
+    parts
+        .map(|(part, unit)| Some(u64::from(part.parse::<u16>().ok()?) * unit))
+        .sum::<Option<u64>>()
+        .map(Span::secs)
 }
 
 fn state_of(state: &str, reason: &str) -> ListedState {

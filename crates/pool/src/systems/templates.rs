@@ -112,6 +112,7 @@ impl Handler for Templates {
             .map(|(number, id, line)| (number, (id, line)))
             .collect();
         let job = |(number, (id, line)): (u64, (String, &str))| ListedJob {
+            granted: None,
             name: definition.job_name(number),
             id,
             cluster: None,

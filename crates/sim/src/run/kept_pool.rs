@@ -224,6 +224,7 @@ impl KeptPool {
         let queued = requests.submit.iter().map(|(job, _)| (*job, false));
         let known = pilots.iter().map(|(job, pilot)| (*job, pilot.is_up));
         let jobs = known.chain(queued).map(|(job, is_up)| ListedJob {
+            granted: None,
             name: self.definition.job_name(job),
             id: job.to_string(),
             cluster: None,
