@@ -10,6 +10,7 @@ from __future__ import annotations
 import csv
 import html
 import json
+import re
 import signal
 
 from book import until
@@ -69,6 +70,7 @@ class Campaign(Stories):
         assert sorted(self.starts()) == list("abcd")
         assert lab.must("muster submit --wait -q -k --tag 'sleep {}; echo x' ::: 2 0") == "2\tx\n0\tx\n"
         assert lab.run("muster submit --wait --max-fails 1 --array 1-50 'sleep 1; false'").returncode == 8
+        assert lab.run("muster submit --wait -q -k --timeout 20s 'sleep {}; echo {}' ::: 600 0").stdout == "0\n"
 
     def budgets(self) -> None:
         """Evicted and cancelled attempts count, and a spent budget survives a restart."""
@@ -91,15 +93,25 @@ class Campaign(Stories):
         lab.start("muster run --on lab echo finished")
         until("the run names the budget", lambda: "can raise it" in lab.must("cat started.log"))
         assert "finished" not in lab.must("cat started.log").splitlines()
+        (lab.home / RULES).write_text("[[budget]]\ncore_hours = 5,000\n")
+        until("the error is a problem, and the budget holds", lambda: self.kinds() >= {"rules_invalid", "budget_spent"})
         self.set_budgets(owner=1)
         until("the task runs", lambda: "finished" in lab.must("cat started.log").splitlines())
 
     def views(self) -> dict[str, str]:
         """Returns the text of each view for people."""
         browser = "chromium --headless --no-sandbox --disable-gpu --disable-background-networking --dump-dom"
-        commands = ["muster status --on lab", "muster explain --on lab 1", "muster top --on lab", "muster net check --all", "cat run.log"]
+        commands = ["muster status --on lab", "muster explain --on lab 1",  "muster net check --all", "cat run.log"]
         commands.append(f"{browser} '{WEB}/?token=secretOfThisTestRun'")
         return {command: " ".join(html.unescape(self.lab.run(command).stdout).split()) for command in commands}
+
+    def top_screen(self) -> str:
+        """Returns the text on the terminal of `muster top`, which redraws only the cells that have changed."""
+        cells = {}
+        printed = re.sub(r"\x1b\[[\d;?]*[^\d;?H]", "", (self.lab.home / "top.log").read_text(errors="replace"))
+        for row, column, text in re.findall(r"\x1b\[(\d+);(\d+)H([^\x1b]*)", printed):
+            cells.update({(int(row), int(column) + offset): letter for offset, letter in enumerate(text)})
+        return " ".join("".join(cells.get((row, column), " ") for row in range(61) for column in range(101)).split())
 
     def kinds(self) -> set[str]:
         """Returns the kinds of problems that the status lists."""
@@ -116,6 +128,7 @@ class Campaign(Stories):
         self.federate()
         self.start_worker(lab, "first", cores=1)
         lab.start("muster web --on lab --listen 127.0.0.1:8123 --token secretOfThisTestRun")
+        lab.start("""sh -c 'sleep 900 | TERM=xterm script -qfc "stty rows 60 cols 100; muster top --on lab" top.log > /dev/null'""")
         self.carol.must("muster run --on lab sleep 2")
         until("the metrics are served", lambda: "muster_problems" in self.metrics())
         assert not self.kinds() and "muster_problems{" not in self.metrics(), self.status()
@@ -132,11 +145,12 @@ class Campaign(Stories):
         until("the inner run waits", lambda: "subtasks_starved" in self.kinds())
         self.closed.must("rm .ssh/authorized_keys")
         kill_processes(self.closed, "sshd")
-        lab.must("muster service stop muster-catalog")
+        kill_processes(lab, "muster catalog", signal.SIGSTOP)
         with self.stalled(self.b.home):
             until("the status has all problems", lambda: self.kinds() >= PROBLEMS.keys())
             until("the metrics have them", lambda: all(f'kind="{kind}"' in self.metrics() for kind in PROBLEMS))
             until("the run has printed them", lambda: all(words in (lab.home / "run.log").read_text() for words, _ in PROBLEMS.values()))
+            until("top shows them", lambda: all(part in self.top_screen() for words in PROBLEMS.values() for part in words))
             for view, text in self.views().items():
                 missing = [kind for kind, words in PROBLEMS.items() if not all(part in text for part in words)]
                 assert not missing and "done in" not in text, f"{view} lacks {missing}: {text}"

@@ -47,7 +47,9 @@ fn keep_common_options(command: Command) -> Command {
     );
     let command = command.mut_args(|arg| {
         let takes_value = arg.get_action().takes_values();
-        let mut common = (0..).zip(COMMON_OPTIONS);
+        let mut common = (0..)
+            .zip(COMMON_OPTIONS)
+            .filter(|(_, (long, _))| name == "run" || *long != "keep-order");
         match common.find(|(_, (long, _))| arg.get_long() == Some(long)) {
             Some((place, (_, help))) => arg
                 .help(help)

@@ -109,7 +109,14 @@ impl<'a> Waiter<'a> {
     }
 
     /// Prepares to print the tasks of a plan as the options of `muster submit` ask.
-    pub fn expect_submit(&mut self, args: &SubmitArgs, plan: &RunPlan) {
+    ///
+    /// # Errors
+    /// The master cannot be reached.
+    pub async fn expect_submit(
+        &mut self,
+        args: &SubmitArgs,
+        plan: &RunPlan,
+    ) -> Result<(), CommandError> {
         if args.tag {
             self.printer = RunPrinter::new(
                 PrintStyle::Wait,
@@ -124,9 +131,12 @@ impl<'a> Waiter<'a> {
         }
         self.printer.expect(plan);
         self.is_quiet = args.quiet;
-        self.tolerated = args
-            .max_fails
-            .map_or(u64::MAX, |limit| limit.of(plan.ensemble.task_count()));
+        if let Some(limit) = args.max_fails {
+            self.tolerated = limit
+                .of(plan.ensemble.task_count())
+                .saturating_add(plan.count_earlier_failures(self.client).await?);
+        }
+        Ok(())
     }
 
     /// Receives the outcomes of a selection with their outputs, until the timeout or an interrupt.
@@ -162,6 +172,10 @@ impl<'a> Waiter<'a> {
             () = interrupt.received() => Ok(ExitCode::Interrupted),
             never = watch_problems(client, &|| true, print_note) => match never {},
         };
+        self.printer
+            .streams
+            .print_remaining()
+            .map_err(crate::output::stdout_error)?;
         self.printer.summarize(&self.run.report(), self.is_quiet);
         let tally = &self.printer.tally;
         if !self.args.json

@@ -243,6 +243,7 @@ impl RulesFile {
                 budgets: self.budget.iter().map(|rule| rule.0.clone()).collect(),
                 contact: self.contact.clone(),
                 drains: Vec::new(),
+                is_outdated: false,
                 writers: ServedPeople {
                     served: self.writers.clone(),
                     banned: Vec::new(),

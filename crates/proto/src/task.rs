@@ -110,6 +110,8 @@ pub struct Template {
     pub failure_limit: Option<FailureLimit>,
     /// The options of the last submit, if the tasks have been updated. The master sets it.
     pub submitted_options: Option<Box<TaskChanges>>,
+    /// The template before the first update, if `submit` is `None`. Both templates share their limits.
+    pub first_template: Option<crate::TemplateId>,
 }
 
 /// The pattern by which `--output .` is declared. It matches every name, hidden ones included.
@@ -161,7 +163,8 @@ tagged_fields!(Template {
         prefers_bash,
         time_need,
         failure_limit,
-        submitted_options
+        submitted_options,
+        first_template
     ],
     json: legacy::task::Template,
 });

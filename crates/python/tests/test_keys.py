@@ -76,7 +76,7 @@ def test_another_command_is_another_task(open_queue: Callable[[], muster.Queue])
         assert queue.wait_for(queue.submit("echo new", key="same", category="c"), 60).stdout == "new\n"
 
 
-def test_a_task_with_corrected_options_replaces_the_earlier_one(open_queue: Callable[[], muster.Queue]) -> None:
+def test_a_task_with_corrected_options_updates_the_earlier_one(open_queue: Callable[[], muster.Queue]) -> None:
     command = f"until [ -e {Path('go').resolve()} ]; do sleep 0.05; done; echo ran"
     with open_queue() as queue:
         queue.submit(command, key="same", category="c", time_limit=600)
@@ -86,7 +86,14 @@ def test_a_task_with_corrected_options_replaces_the_earlier_one(open_queue: Call
         queue.flush()
         Path("go").touch()
         assert queue.wait_for(corrected, 60).stdout == "ran\n"
-        assert queue.stats().phases["cancelled"] == 1
+        assert queue.stats().phases["cancelled"] == 0
+
+
+def test_an_update_makes_a_task_fit(open_queue: Callable[[], muster.Queue]) -> None:
+    with open_queue() as queue:
+        task = queue.submit("echo ran", cores=500)
+        assert queue.update(task, cores=1) == 1
+        assert queue.wait_for(task, 60).stdout == "ran\n"
 
 
 def test_each_key_gives_one_result_after_a_failure_of_the_program(open_queue: Callable[[], muster.Queue]) -> None:

@@ -48,6 +48,8 @@ pub struct SiteRules {
     pub budgets: Vec<Budget>,
     /// Whom users ask about a budget.
     pub contact: Option<String>,
+    /// Whether these are the previous rules, because the file has an error.
+    pub is_outdated: bool,
 }
 
 /// A rule about the names of projects.
@@ -108,6 +110,12 @@ pub(crate) struct SitePolicy {
 }
 
 impl SitePolicy {
+    /// Says whether the site is stopped or closed, and whether its rules file has an error.
+    pub fn notes(&self) -> impl Iterator<Item = NoteKind> {
+        let error = self.rules.is_outdated.then_some(NoteKind::RulesInvalid);
+        self.rules.note.clone().into_iter().chain(error)
+    }
+
     /// Applies the weight of a master's project.
     pub fn set_weight(&self, sched: &mut Scheduler, spool: &Spool, master: MasterId) {
         let weight =

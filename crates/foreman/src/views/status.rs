@@ -93,7 +93,7 @@ impl Foreman {
                     .flat_map(|activity| activity.table.stall_notes(now)),
             )
             .chain(self.disk.is_full().then_some(NoteKind::ForemanDiskFull))
-            .chain(self.policy.rules.note.clone())
+            .chain(self.policy.notes())
             .chain(self.budget_notes(now, link))
             .chain(self.pools.pending_notes())
             .chain(

@@ -493,8 +493,8 @@ fn other_projects(name: &str) -> String {
     format!(". Your projects on this host: {}", others.join(", "))
 }
 
-/// Names the projects whose state is on this host, and the command that starts one.
-fn stopped_projects() -> String {
+/// Returns the projects whose state is on this host, whether their masters run or not.
+pub fn stored_projects() -> Vec<String> {
     let entries = dirs::state()
         .ok()
         .and_then(|state| fs::read_dir(state.join("masters")).ok());
@@ -502,6 +502,12 @@ fn stopped_projects() -> String {
     let names = names.filter_map(|entry| entry.file_name().into_string().ok());
     let mut names = Vec::from_iter(names.filter(|name| is_name(name)));
     names.index_sort();
+    names
+}
+
+/// Names the projects whose state is on this host, and the command that starts one.
+fn stopped_projects() -> String {
+    let names = stored_projects();
     let name = match &names[..] {
         [] => return String::new(),
         [name] => name,

@@ -80,6 +80,28 @@ impl Adopted {
     }
 }
 
+impl RunPlan {
+    /// Counts the adopted tasks that have already failed. This command's `--max-fails` ignores them.
+    ///
+    /// # Errors
+    /// The master cannot be reached.
+    pub async fn count_earlier_failures(&self, client: &Client) -> Result<u64, CommandError> {
+        if self.adoption.open.is_empty() {
+            return Ok(0);
+        }
+        let tasks =
+            TaskSet::from_iter(self.adoption.open.iter().map(|open| (open.task, open.task)));
+        let states = client.task_states(&tasks).await?;
+        let failed = states
+            .iter()
+            .filter(|found| found.state == KnownState::Failed);
+        Ok(failed
+            .map(|found| found.range)
+            .map(|(first, last)| last.0 - first.0 + 1)
+            .sum())
+    }
+}
+
 /// Ends the outdated tasks of a plan, and marks the rows of the adopted ones as submitted.
 pub(super) async fn adopt(
     client: &Client,

@@ -51,11 +51,10 @@ impl TemplateClasses {
         if std::mem::take(&mut spec.needs_permits) {
             (spec.leased_max, spec.start_interval) =
                 (contents.running_max, contents.start_interval);
-            spec.group = Some(
-                contents
-                    .submit
-                    .map_or(LimitGroup::Template(origin), LimitGroup::Submit),
-            );
+            spec.group = Some(contents.submit.map_or(
+                LimitGroup::Template(contents.first_template.unwrap_or(origin)),
+                LimitGroup::Submit,
+            ));
         }
         if origin != template || contents.allocation != AllocationMode::Fixed {
             // A new allocation moves all waiting tasks of the class to a variant of this template.

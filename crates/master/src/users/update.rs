@@ -171,6 +171,9 @@ impl Update {
             return false;
         }
         changed.submit = self.submit.or(changed.submit);
+        if changed.submit.is_none() {
+            changed.first_template.get_or_insert(old);
+        }
         let known = self
             .replacements
             .get(&old)

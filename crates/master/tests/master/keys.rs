@@ -99,7 +99,7 @@ fn u3_an_input_counts_by_its_contents_whether_a_task_or_the_user_gives_it() {
 }
 
 #[test]
-fn u3_other_options_replace_an_open_task_but_no_success() {
+fn u3_only_another_identity_replaces_an_open_or_successful_task() {
     let (mut harness, user) = delivered();
     let mut submit = |key| submit(&mut harness, user, key, TaskBody::default());
     let with_options = |name| WorkKey {
@@ -110,14 +110,14 @@ fn u3_other_options_replace_an_open_task_but_no_success() {
     assert_eq!(submit(with_options(1)), 1);
     assert_eq!(
         [submit(key(2)), submit(key(2)), submit(with_options(2))],
-        [2, 2, 3]
+        [2, 2, 2]
     );
     assert_eq!(
         submit(WorkKey {
             identity: 5,
             ..key(1)
         }),
-        4
+        3
     );
 }
 

@@ -41,7 +41,7 @@ fn held_tasks_survive_a_restart_and_create_no_demand() {
     let pool = harness.add_user();
     harness.receive(pool, muster_proto::wire::PoolCapacity { workers: 5 });
     assert!(
-        matches!(&harness.take_frames(pool)[..], [Frame::Demand(demand)] if demand.tasks.is_empty())
+        matches!(&harness.take_frames(pool)[..], [.., Frame::Demand(demand)] if demand.tasks.is_empty())
     );
     let worker = harness.add_worker("first", 3);
     assert_eq!(
@@ -116,4 +116,5 @@ fn update(harness: &mut Harness, changes: TaskChanges, hold: Option<bool>) {
             is_resubmit: false,
         },
     );
+    harness.tick();
 }

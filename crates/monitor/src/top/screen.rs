@@ -291,7 +291,8 @@ fn head_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
         project
             .warnings()
             .take(NOTES_SHOWN.max(project.problems().count()))
-            .map(|note| bold(&note.with_remedy())),
+            .flat_map(|note| wrap(&note.with_remedy(), width))
+            .map(|line| bold(&line)),
     );
     let losses = project
         .overview
@@ -341,6 +342,19 @@ fn last_lines(task: &TaskRecord) -> Vec<String> {
         .into_iter()
         .chain(task.stderr.lines().map(str::to_owned))
         .collect()
+}
+
+/// Breaks a text between words, so that the remedy at its end stays visible.
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    for word in text.split(' ') {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < width => line.extend([" ", word]),
+            Some(_) => lines.push(format!("  {word}")),
+            None => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 fn height_of(lines: &[Line<'_>]) -> u16 {

@@ -42,6 +42,9 @@ pub struct SubmitArgs {
     /// With --wait, print neither the task numbers nor a summary
     #[arg(short, long, requires = "wait")]
     pub quiet: bool,
+    /// No effect, as for `muster run`
+    #[arg(long = "bar", aliases = ["eta", "progress", "group", "line-buffer", "lb"], hide = true)]
+    pub shows_progress: bool,
     #[command(flatten)]
     pub receive: ReceiveArgs,
 }

@@ -269,6 +269,7 @@ impl From<RunArgs> for SubmitArgs {
     /// Returns a submit whose tasks have the same commands and files.
     fn from(run: RunArgs) -> SubmitArgs {
         SubmitArgs {
+            shows_progress: false,
             master: run.running_master(),
             receive: ReceiveArgs {
                 output_dir: Some(local_path(&run.output_dir)),

@@ -102,7 +102,7 @@ async fn send(
     warn_of_excluded(client, plan.ensemble.excluded()).await;
     let mut waiter =
         Waiter::begin(client, &args.receive, args.wait.then_some(People::Caller)).await?;
-    waiter.expect_submit(args, &plan);
+    waiter.expect_submit(args, &plan).await?;
     waiter.run.submit(plan, &mut waiter.printer).await?;
     let submitted = waiter.run.complete_submit(&mut waiter.printer).await;
     let ranges = waiter.run.open_tasks();

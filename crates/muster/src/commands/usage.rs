@@ -11,6 +11,7 @@ use crate::output::print;
 use crate::output::print_warnings;
 use clap::{Args, ValueEnum};
 use muster_frontend::FileError;
+use muster_frontend::connect::find_master::stored_projects;
 use muster_frontend::records::dirs;
 use muster_node::daemon::read_task_log;
 use muster_node::daemon::task_log_files;
@@ -195,6 +196,14 @@ impl UsageArgs {
         };
         if projects.is_empty() {
             projects.insert(master.name()?);
+        }
+        if self.on.is_none() {
+            let stopped = stored_projects()
+                .into_iter()
+                .filter(|project| !projects.contains(project));
+            print_warnings(stopped.map(|project| {
+                format!("the project {project} is not included: its master is stopped")
+            }));
         }
         let mut accounts: BTreeMap<UsageAccount, Usage> = BTreeMap::new();
         for project in &projects {

@@ -38,6 +38,11 @@ impl SpilledStreams {
         }
     }
 
+    /// Returns whether no row is stored.
+    pub fn is_empty(&self) -> bool {
+        self.files.is_none()
+    }
+
     /// Stores the streams of a row.
     pub fn insert(&mut self, row: u64, streams: TaggedStreams) -> io::Result<()> {
         let mut record = Vec::new();

@@ -126,6 +126,23 @@ impl Streams {
         Ok(())
     }
 
+    /// Prints the streams that still wait for earlier rows, because the command ends without those.
+    ///
+    /// # Errors
+    /// Standard output or error cannot be written.
+    pub fn print_remaining(&mut self) -> io::Result<()> {
+        while let Order::Submitted {
+            next,
+            early,
+            spilled,
+        } = &self.order
+            && (early.range(*next..).next().is_some() || !spilled.is_empty())
+        {
+            self.add(*next, TaggedStreams::default())?;
+        }
+        Ok(())
+    }
+
     /// Takes the streams of the next row, if its task has ended.
     fn take_due(&mut self) -> io::Result<Option<TaggedStreams>> {
         let Order::Submitted {

@@ -32,7 +32,7 @@ pub struct Tally {
     losses: Vec<(String, u64)>,
     /// The running tasks of the project, and whether some may belong to other commands.
     pub running: (u64, bool),
-    /// Whether no task can currently finish.
+    /// Whether the run cannot finish at present, so that no end is predicted.
     pub is_halted: bool,
     /// Tasks that no worker has.
     waiting: u64,
@@ -134,6 +134,7 @@ impl Tally {
             .any(|link| link.is_below && link.slots > 0)
         {
             self.notes.push("no worker is connected yet".to_owned());
+            self.is_halted |= self.waiting > 0;
         }
         self.losses = status.losses;
     }
@@ -141,6 +142,7 @@ impl Tally {
     /// Notes why the first of the tasks that no worker can run waits, until the next status.
     pub fn set_obstacle(&mut self, reason: String) {
         self.notes.insert(0, reason);
+        self.is_halted |= !self.running.1;
     }
 
     /// Says how many tasks wait and why, unless they only wait for their turn.

@@ -17,6 +17,8 @@ pub struct RulesWatch {
     state_dir: PathBuf,
     weights: Vec<(String, Weight)>,
     file: RulesFile,
+    /// Why the rules file cannot be used now.
+    error: Option<String>,
     current: ForemanRules,
 }
 
@@ -36,6 +38,7 @@ impl RulesWatch {
             state_dir,
             weights,
             file,
+            error: None,
             current: ForemanRules::default(),
         };
         watch.update();
@@ -45,13 +48,13 @@ impl RulesWatch {
     /// Reads the files every two seconds, and publishes each change.
     pub(crate) fn follow(mut self, tasks: &mut Tasks) -> watch::Receiver<ForemanRules> {
         let (sender, rules) = watch::channel(self.current.clone());
-        let (disk, mut last_error) = (Disk::of(&self.state_dir), String::new());
+        let disk = Disk::of(&self.state_dir);
         let poll = move || {
             match RulesFile::read(&self.state_dir) {
-                Ok(file) => self.file = file,
-                Err(error) if error != last_error => {
+                Ok(file) => (self.file, self.error) = (file, None),
+                Err(error) if Some(&error) != self.error.as_ref() => {
                     tracing::warn!(%error, "cannot read the site's rules; keeping the previous rules");
-                    last_error = error;
+                    self.error = Some(error);
                 }
                 Err(_) => {}
             }
@@ -70,6 +73,7 @@ impl RulesWatch {
         let mut rules = self.file.now(StopOrder::read(&self.state_dir).as_ref());
         rules.site.drains =
             drains::read(&self.state_dir).unwrap_or_else(|_| self.current.site.drains.clone());
+        rules.site.is_outdated = self.error.is_some();
         let before = std::mem::replace(&mut self.current, rules);
         before.site != self.current.site
             || before.projects.for_tasks() != self.current.projects.for_tasks()

@@ -160,6 +160,8 @@ pub enum NoteKind {
     SubtasksStarved { tasks: u64, first: TaskId },
     /// The master has cancelled `task` and the other tasks of its command, because of `--max-fails`.
     TooManyFailures { tolerated: u64, task: TaskId },
+    /// The site's rules file has an error, so the foreman keeps its previous rules.
+    RulesInvalid,
 }
 
 /// The failures of one program at a host or site.

@@ -151,6 +151,7 @@ impl Template {
     pub fn without_changeable_options(&self) -> Template {
         Template {
             submitted_options: None,
+            first_template: None,
             ..TaskChanges::of(&Template::default()).applied_to(self)
         }
     }

@@ -185,6 +185,7 @@ impl Display for NoteKind {
                 write_budget(f, budget, *used)?;
                 f.write_str(&ask(contact.as_deref()))
             }
+            NoteKind::RulesInvalid => f.write_str("the site's rules file is invalid, so its previous rules and budgets apply"),
             NoteKind::SubtasksStarved { tasks, first } => write!(
                 f,
                 "deadlock: all slots are held by tasks that wait for their own subtasks ({} such as {first})",

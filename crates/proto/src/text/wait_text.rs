@@ -41,7 +41,7 @@ impl Display for WaitCause {
                 "no worker or foreman is connected; start a worker, or add a pool to a foreman",
             ),
             WaitCause::NoSlots => f.write_str(
-                "the connected sites offer no slots: they have no workers, or are stopped or draining",
+                "the connected sites offer no slots: they have no workers, or are stopped or draining, or have spent their budget",
             ),
             WaitCause::NothingFits {
                 request,
@@ -93,7 +93,7 @@ impl Display for WaitCause {
             ),
             WaitCause::NotServed { is_call } => write!(
                 f,
-                "all sites with large enough workers have refused the task: none runs tasks of its submitter, or their workers are drained, or reach their time limit before the task would finish; {}",
+                "all sites with large enough workers have refused the task: none runs tasks of its submitter, or a budget is spent, or their workers are drained, or reach their time limit before the task would finish; {}",
                 if *is_call {
                     SERVER_REFUSED
                 } else {

@@ -227,6 +227,7 @@ impl Draw {
         Template {
             failure_limit: None,
             submitted_options: None,
+            first_template: None,
             command,
             environment: self.many(100, |draw| (draw.name(), draw.text(300))),
             inputs: self.many(100, Self::input),

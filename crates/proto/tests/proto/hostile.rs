@@ -233,7 +233,7 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
         (0, 1),
         (28, 1),
         (31, 1),
-        (76, 1),
+        (81, 1),
         (u16::MAX, 1),
         (1, 0),
         (1, 2),

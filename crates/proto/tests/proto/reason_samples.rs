@@ -6,7 +6,9 @@ use muster_proto::reason::{
     CacheState, CurrentState, Explanation, FileInCache, FileKeeper, HostFailure, IdlePool, Note,
     NoteKind, OmittedItems, QuarantineCause, Restart, TaskEnd, TaskEvent, Wait, WaitCause,
 };
+use muster_proto::usage::Budget;
 use muster_proto::wire::JobEndCause;
+use muster_proto::wire::{PendingJobs, StandbyState, StandbyStatus};
 use muster_proto::{AttemptNo, Capabilities, Epoch, Peer, RelPath, Resources, Role, Span, TaskId};
 
 use crate::waste_samples::job_end;
@@ -75,6 +77,13 @@ pub fn note_kinds() -> Vec<NoteKind> {
         NoteKind::TunnelDown { site: text("campus"), reason: text("Permission denied"), needs_login: true },
         NoteKind::DiskStalled { worker: None, disk: muster_proto::space::StalledDisk::new("/home", Span::secs(9)) },
         NoteKind::AttemptsOverlapped { tasks: vec![TaskId(2)] },
+        NoteKind::JobsPending(PendingJobs { pool: text("gpu"), jobs: 2, age: TIME, reason: text("Priority") }),
+        NoteKind::QuorumLost,
+        NoteKind::StandbySilent(StandbyStatus { host: text("b"), state: StandbyState::Blocking, lag_records: 2, lag: TIME }),
+        NoteKind::BudgetLow { budget: Budget { project: None, person: None, since_ms: 0, core_time: TIME }, used: TIME, contact: None },
+        NoteKind::SubtasksStarved { tasks: 2, first: TaskId(1) },
+        NoteKind::TooManyFailures { tolerated: 2, task: TaskId(1) },
+        NoteKind::RulesInvalid,
     ]
 }
 

@@ -40,9 +40,9 @@ fn the_samples_lack_no_kind_of_note_or_wait() {
     }
     assert!(is_variant::<NoteKind>(note_kinds().len() - 1));
     assert!(!is_variant::<NoteKind>(note_kinds().len()));
-    // `BehindOthers` and `FasterSite` are newer than the golden frames, and have the next test.
-    assert!(is_variant::<WaitCause>(wait_causes().len() + 1));
-    assert!(!is_variant::<WaitCause>(wait_causes().len() + 2));
+    // The last three causes are newer than the golden frames, and have the next test.
+    assert!(is_variant::<WaitCause>(wait_causes().len() + 2));
+    assert!(!is_variant::<WaitCause>(wait_causes().len() + 3));
 }
 
 #[test]
@@ -59,7 +59,11 @@ fn a_wait_behind_priorities_and_people_names_each_and_survives_the_wire() {
     );
     let line = |cause: WaitCause| state_of_t7(CurrentState::Waiting(cause.into())).into();
     let frame = Frame::from(ExplainReply {
-        lines: vec![line(ahead.into()), line(WaitCause::FasterSite)],
+        lines: vec![
+            line(ahead.into()),
+            line(WaitCause::FasterSite),
+            line(WaitCause::Held),
+        ],
     });
     assert_eq!(decoded(&encoded(&frame)), Some(frame));
 }

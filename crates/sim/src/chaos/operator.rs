@@ -198,6 +198,7 @@ impl Operator {
         let rules = SiteRules {
             budgets: Vec::from_iter(self.sets_budgets.then(|| draw_budget(rng))),
             contact: None,
+            is_outdated: false,
             writers: Default::default(),
             reserve: Span::ZERO,
             state: *rng.pick(&[

@@ -99,6 +99,7 @@ fn is_as_sent(sent: &SentTask, run: &SimulatedRun) -> bool {
         // Users update only the priority; `chaos/tests/control.rs` checks the new values.
         wanted.policy.priority = run.template.policy.priority;
         wanted.submitted_options = Some(submitted.clone());
+        wanted.first_template = run.template.first_template;
     }
     run.argv == sent.body.argv && *run.template == wanted
 }

@@ -12,6 +12,7 @@ use muster_frontend::run::retry::{Reading, RetryCommand};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 
+use crate::args::failure_limit::HaltCondition;
 use crate::args::{MasterAddressArgs, SubmitArgs, TaskHosts};
 use crate::output::print_warnings;
 
@@ -86,6 +87,9 @@ impl RetryCommand for RecordedCommands<'_> {
                 .retain(|(option, _)| !option.is_replaced_by(&changes));
         }
         let mut plan = args.plan(&spec, self.name)?;
+        if let Some(limit) = args.max_fails {
+            HaltCondition::now(limit).add_to(&mut plan);
+        }
         let predecessors = context.predecessors.iter().cloned();
         plan.ensemble_mut()
             .wait_for(predecessors.chain(args.after.outputs()).collect())?;

@@ -125,6 +125,10 @@ impl<'a> Supervisor<'a> {
 
     /// Receives outcomes until every task has one, or too many have failed.
     async fn collect(&mut self, plan: RunPlan) -> Result<Completion, CommandError> {
+        let earlier_failures = match self.halt {
+            Some(_) => plan.count_earlier_failures(self.client).await?,
+            None => 0,
+        };
         self.run.submit(plan, &mut self.output).await?;
         let (mut tick, mut count_slots) = (
             interval(self.output.printer.progress.interval()),
@@ -142,10 +146,9 @@ impl<'a> Supervisor<'a> {
                 _ = count_slots.tick(), if needs_slots => self.update_status().await,
             }
             let RunPrinter { tally, streams, .. } = &self.output.printer;
-            if self
-                .halt
-                .is_some_and(|halt| tally.failed > halt.limit.of(tally.total))
-            {
+            if self.halt.is_some_and(|halt| {
+                tally.failed.saturating_sub(earlier_failures) > halt.limit.of(tally.total)
+            }) {
                 return Ok(Completion::FailureLimit);
             }
             if !streams.is_stdout_open() {

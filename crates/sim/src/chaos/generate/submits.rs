@@ -198,8 +198,6 @@ pub(super) fn draw_template(
     let resources = draw_request(rng, context.largest);
     let counted = draw_counted(rng);
     Template {
-        failure_limit: None,
-        submitted_options: None,
         command: draw_command(rng, is_in_place),
         environment: vec![("SUBMIT".to_owned(), number.to_string())],
         inputs,
@@ -250,6 +248,7 @@ pub(super) fn draw_template(
         submit: rng
             .permille(700)
             .then(|| SubmitKey(u128::from(number).to_le_bytes())),
+        ..Template::default()
     }
 }
 
