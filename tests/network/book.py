@@ -37,7 +37,9 @@ ONLY_SSH = """table inet closed {
     chain input { type filter hook input priority 0; iifname wan tcp dport 22 accept; iifname wan drop; }
     chain output { type filter hook output priority 0; oifname wan tcp sport 22 accept; oifname wan drop; }
 }"""
-ONLY_OUTGOING_SSH = "table inet closed { chain output { type filter hook output priority 0; oifname wan tcp dport 22 accept; oifname wan drop; }; }"
+ONLY_OUTGOING_SSH = (
+    "table inet closed { chain output { type filter hook output priority 0; oifname wan tcp dport 22 accept; oifname wan drop; }; }"
+)
 
 
 def book(start: str) -> str:
@@ -203,7 +205,9 @@ class Story:
             return
         if not (self.lab.home / ".local/state/muster/projects/lab").exists():
             self.type("muster master hand-over --on lab")
-        self.world.nft("b", "table inet wall { chain input { type filter hook input priority 0; meta l4proto { tcp, udp } th dport 9123 drop; }; }")
+        self.world.nft(
+            "b", "table inet wall { chain input { type filter hook input priority 0; meta l4proto { tcp, udp } th dport 9123 drop; }; }"
+        )
         until("the standby is held back", lambda: "unreachable" in (text := self.status()) and "in sync" not in text)
         self.refused("muster net check --all", "will not take over")
         kill_processes(self.lab, "muster master --project lab")

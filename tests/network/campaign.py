@@ -101,7 +101,7 @@ class Campaign(Stories):
     def views(self) -> dict[str, str]:
         """Returns the text of each view for people."""
         browser = "chromium --headless --no-sandbox --disable-gpu --disable-background-networking --dump-dom"
-        commands = ["muster status --on lab", "muster explain --on lab 1",  "muster net check --all", "cat run.log"]
+        commands = ["muster status --on lab", "muster explain --on lab 1", "muster net check --all", "cat run.log"]
         commands.append(f"{browser} '{WEB}/?token=secretOfThisTestRun'")
         return {command: " ".join(html.unescape(self.lab.run(command).stdout).split()) for command in commands}
 
@@ -153,7 +153,7 @@ class Campaign(Stories):
             until("top shows them", lambda: all(part in self.top_screen() for words in PROBLEMS.values() for part in words))
             for view, text in self.views().items():
                 missing = [kind for kind, words in PROBLEMS.items() if not all(part in text for part in words)]
-                assert not missing and "done in" not in text, f"{view} lacks {missing}: {text}"
+                assert not missing and not re.search("(?<!ended: )done in", text), f"{view} lacks {missing}: {text}"
 
 
 if __name__ == "__main__":

@@ -121,7 +121,11 @@ class Federation:
         right, others = self.check()
         kinds = [line.partition(":")[0] for line in right]
         counts = [kinds.count(kind) for kind in ("replica", "master", "standby")]
-        return counts == [3, 1, 1] and sum("with 1 worker" in line for line in right) == len(CAMPUSES) and all("TCP" in line for line in others)
+        return (
+            counts == [3, 1, 1]
+            and sum("with 1 worker" in line for line in right) == len(CAMPUSES)
+            and all("TCP" in line for line in others)
+        )
 
     def work_goes_on(self) -> None:
         """Waits until a workflow has run that began just now."""

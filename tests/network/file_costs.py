@@ -47,11 +47,15 @@ class Stories:
         self.start_master()
         self.lab.start("muster foreman --site lab --parent 127.0.0.1:9123 --listen 127.0.0.1:9124 --state-dir state/foreman")
         self.lab.start("muster worker 127.0.0.1:9124 --site lab --cores 4 --state-dir state/worker")
-        self.carol.must(f"echo {self.lab.must('muster key invite --role submitter --name carol --address 10.200.1.2:9123').strip()} | muster join")
+        self.carol.must(
+            f"echo {self.lab.must('muster key invite --role submitter --name carol --address 10.200.1.2:9123').strip()} | muster join"
+        )
 
     def filter_packets(self, rule: str) -> None:
         """Replaces the router's rule, and counts the bytes that pass from now on."""
-        self.world.nft("net", f"flush ruleset; table inet path {{ chain through {{ type filter hook forward priority 0; {rule}; counter; }}; }}")
+        self.world.nft(
+            "net", f"flush ruleset; table inet path {{ chain through {{ type filter hook forward priority 0; {rule}; counter; }}; }}"
+        )
 
     def passed_bytes(self) -> int:
         """Returns the router's count."""
@@ -64,7 +68,11 @@ class Stories:
         late = f"meta l4proto tcp quota over {FILE_BYTES * 2 // 3} bytes"
         upload = f"head -c {FILE_BYTES} /dev/urandom > data; muster run -q {MASTER} --input data sha256sum data > sum"
         download = f"rm data; muster run -q {MASTER} --output data 'head -c {FILE_BYTES} /dev/urandom > data; sha256sum data' > sum"
-        for fault, rule in (("dropped", f"{late} drop"), ("throttled", f"{late} limit rate over 50 kbytes/second drop"), ("killed", f"{late} drop")):
+        for fault, rule in (
+            ("dropped", f"{late} drop"),
+            ("throttled", f"{late} limit rate over 50 kbytes/second drop"),
+            ("killed", f"{late} drop"),
+        ):
             for name, line in (("upload", upload), ("download", download)):
                 self.filter_packets(rule)
                 began = time.monotonic()
@@ -88,7 +96,9 @@ class Stories:
             self.filter_packets(f"quota over {FILE_BYTES * 2 // 3} bytes drop")
             with subprocess.Popen(self.carol.command(f"exec muster wait {MASTER} last"), stdin=subprocess.DEVNULL) as command:
                 try:
-                    until("half has arrived", lambda: self.carol.run(f"find . -name '.muster-*.part' -size +{FILE_BYTES // 2}c").stdout != "")
+                    until(
+                        "half has arrived", lambda: self.carol.run(f"find . -name '.muster-*.part' -size +{FILE_BYTES // 2}c").stdout != ""
+                    )
                 finally:
                     command.send_signal(sent)
             if is_damaged:

@@ -69,7 +69,9 @@ class Host:
 
     def cut_power(self) -> None:
         """Kills all its processes; their peers get no packet about that."""
-        run(f"ip netns exec {self.namespace} nft -f -", "table inet off { chain out { type filter hook output priority 0; policy drop; }; }")
+        run(
+            f"ip netns exec {self.namespace} nft -f -", "table inet off { chain out { type filter hook output priority 0; policy drop; }; }"
+        )
         kill_all(self.namespace)
 
     def boot(self) -> None:
@@ -170,13 +172,20 @@ class World:
         """Gives a host the third address of its network instead of the second."""
         for version, start, bits in ((4, f"10.200.{number}.", 24), (6, f"fd00:{number}::", 64)):
             if start in subprocess.check_output(["ip", "-n", f"{self.prefix}-{name}", "addr"], text=True):
-                self.ip(name, f"addr del {start}2/{bits} dev wan", f"addr add {start}3/{bits} dev wan", f"-{version} route replace default via {start}1")
+                self.ip(
+                    name,
+                    f"addr del {start}2/{bits} dev wan",
+                    f"addr add {start}3/{bits} dev wan",
+                    f"-{version} route replace default via {start}1",
+                )
 
     def add_far_router(self, name: str, number: int, delay_ms: int) -> None:
         """Adds a router behind a long line, for the network `number`."""
         self.add_namespace(name, forwards=True)
         ends = f"{self.prefix}-net 10.201.{number}.1 {self.prefix}-{name} 10.201.{number}.2 --delay {delay_ms}"
-        line = subprocess.Popen([sys.executable, str(Path(__file__).with_name("line.py")), *ends.split()], stdout=subprocess.PIPE, text=True)
+        line = subprocess.Popen(
+            [sys.executable, str(Path(__file__).with_name("line.py")), *ends.split()], stdout=subprocess.PIPE, text=True
+        )
         self.lines.append(line)
         assert line.stdout is not None and line.stdout.readline() == "ready\n"
         self.ip("net", f"route add 10.200.{number}.0/24 dev wan{number}", f"-6 route add fd00:{number}::/64 dev wan{number}")

@@ -78,7 +78,9 @@ class Stories:
 
     def mount(self, directory: Path) -> None:
         """Makes a directory a disk that can stall."""
-        disk = self.disks[directory] = subprocess.Popen(["bindfs", "-f", "--multithreaded", "--enable-lock-forwarding", directory, directory])
+        disk = self.disks[directory] = subprocess.Popen(
+            ["bindfs", "-f", "--multithreaded", "--enable-lock-forwarding", directory, directory]
+        )
         until("the disk is mounted", directory.is_mount)
         self.cleanup.callback(run, f"umount --lazy {directory}")
         self.cleanup.callback(disk.kill)
@@ -116,7 +118,9 @@ class Stories:
     def start_worker(self, host: Host, name: str, cores: int = 2, options: str = "") -> None:
         """Starts a worker of the host's site, whose state is outside the home directory."""
         site = {"b": "b", "closed": "d"}.get(host.name, "lab")
-        host.start(f"muster worker --site {site} --name {name} --cores {cores} {options} --share none --state-dir {self.shared}/{name}/state")
+        host.start(
+            f"muster worker --site {site} --name {name} --cores {cores} {options} --share none --state-dir {self.shared}/{name}/state"
+        )
         until(f"{name} connects", lambda: name in self.carol.must("muster workers --on lab"))
 
     def starts(self) -> list[str]:
@@ -148,7 +152,9 @@ class Stories:
         tracers = [subprocess.Popen([*trace, "-o", self.shared / f"{process}.trace", "-p", str(process)]) for process in daemons]
         until("strace is attached", lambda: all(status_field(process, "TracerPid") for process in daemons))
         for size in (1_000, 2_000_000, 20_000_000):
-            self.carol.must(f"head -c {size} /dev/urandom > in; muster run --on lab --array 1-8 --input in --output {{}}.out 'sleep 1; echo {{}} | cat - in > {{}}.out'")
+            self.carol.must(
+                f"head -c {size} /dev/urandom > in; muster run --on lab --array 1-8 --input in --output {{}}.out 'sleep 1; echo {{}} | cat - in > {{}}.out'"
+            )
         self.lab.must("muster run --on lab --input b:results/genome --output-to copy=b:results/ cp genome copy")
         self.start_worker(self.node, "second")
         self.lab.must("muster status --on lab && muster report --on lab && muster master backup lab.backup && muster key revoke carol")
@@ -197,12 +203,17 @@ class Stories:
                 if disk == self.node.home:
                     until("the healthy workers take the other tasks", lambda: len(self.starts()) == 24)
         until("the run ends", (self.carol.home / "exit").exists)
-        assert self.carol.must("cat exit") == "0\n" and sorted(map(int, self.starts())) == list(range(1, 25)), self.carol.must("cat started.log")
+        assert self.carol.must("cat exit") == "0\n" and sorted(map(int, self.starts())) == list(range(1, 25)), self.carol.must(
+            "cat started.log"
+        )
         self.carol.must("for n in $(seq 24); do yes $n | head -c $((n % 2 * 2000000 + 9)) | cmp - $n.out || exit; done")
         with self.stalled(self.b.home):
             kill_processes(self.b, "muster foreman", signal.SIGTERM)
             until("the foreman exits during the stall", lambda: "b foreman" not in processes(self.b).values())
-            until("its worker connects to the master", lambda: "b/worker/third side=Child" in self.lab.must("cat .local/state/muster/services/muster-master-lab/log"))
+            until(
+                "its worker connects to the master",
+                lambda: "b/worker/third side=Child" in self.lab.must("cat .local/state/muster/services/muster-master-lab/log"),
+            )
 
     def stalled_neighbour(self) -> None:
         """A large worker's disk stalls. A small worker on the same host and site completes the other tasks."""
@@ -211,7 +222,9 @@ class Stories:
         self.mount(disk)
         for name, cores in (("large", 6), ("small", 1)):
             lab.start(f"muster worker 127.0.0.1:9124 --site lab --cores {cores} --state-dir {self.shared}/{name}/state")
-        task = f"echo {{}} >> {self.ledger}; until [ -e {self.shared}/go ]; do sleep 1; done; sleep 3; yes {{}} | head -c 2000000 > {{}}.out"
+        task = (
+            f"echo {{}} >> {self.ledger}; until [ -e {self.shared}/go ]; do sleep 1; done; sleep 3; yes {{}} | head -c 2000000 > {{}}.out"
+        )
         lab.must(f"muster submit --array 1-7 --output {{}}.out '{task}'")
         until("the tasks run", lambda: len(self.starts()) == 7)
         with self.stalled(disk):
@@ -225,7 +238,9 @@ class Stories:
         """A service starts although a slow command holds its lock, to see whether it runs."""
         self.lab.must("muster up lab --pool none")
         kill_processes(self.lab, "muster master")
-        self.lab.must("flock --close .local/state/muster/services/muster-master-lab/lock sh -c 'setsid --fork muster service start muster-master-lab > started.log 2>&1; sleep 3'")
+        self.lab.must(
+            "flock --close .local/state/muster/services/muster-master-lab/lock sh -c 'setsid --fork muster service start muster-master-lab > started.log 2>&1; sleep 3'"
+        )
         until("the master runs", lambda: "lab master" in processes(self.lab).values())
 
     def stalled_replica(self) -> None:
@@ -248,12 +263,16 @@ class Stories:
     def stalled_journal(self) -> None:
         """A master whose syncs stall stops leasing, and so its memory stays bounded."""
         self.federate()
-        self.carol.must(f"muster submit --on lab --array 1-30000 -- sh -c 'echo {{}} >> {self.ledger}; printf %04000d {{}}; printf %04000d {{}} >&2'")
+        self.carol.must(
+            f"muster submit --on lab --array 1-30000 -- sh -c 'echo {{}} >> {self.ledger}; printf %04000d {{}}; printf %04000d {{}} >&2'"
+        )
         self.start_worker(self.node, "first", cores=4)
         until("tasks run", lambda: len(self.starts()) > 500)
         (master,) = (process for process, name in processes(self.lab).items() if name == "lab master")
         (journal,) = (path.parent.name for path in Path(f"/proc/{master}/task").glob("*/comm") if path.read_text() == "journal\n")
-        with subprocess.Popen(["strace", "-q", "-o", "/dev/null", "-e", "inject=fsync,fdatasync:delay_enter=1000s", "-p", journal]) as tracer:
+        with subprocess.Popen(
+            ["strace", "-q", "-o", "/dev/null", "-e", "inject=fsync,fdatasync:delay_enter=1000s", "-p", journal]
+        ) as tracer:
             try:
                 started = 0
                 while started < (started := len(self.starts())):
@@ -276,7 +295,9 @@ class Stories:
             self.start_worker(self.node, f"worker{number}x", cores=12)
         task = f"echo {{}} >> {self.ledger}; flock -s {self.ledger} true; yes {{}} | head -c 2000000 > {{}}.out"
         with subprocess.Popen(["flock", self.ledger, "cat"], stdin=subprocess.PIPE):
-            command = subprocess.Popen(self.lab.command(f"{prefix} muster run -q --on lab --array 1-288 --output {{}}.out '{task}'"), stdin=subprocess.DEVNULL)
+            command = subprocess.Popen(
+                self.lab.command(f"{prefix} muster run -q --on lab --array 1-288 --output {{}}.out '{task}'"), stdin=subprocess.DEVNULL
+            )
             until("the tasks run", lambda: len(self.starts()) == 288)
         on_login_node, peak = processes(self.lab), {}
         while command.poll() is None:
@@ -294,7 +315,9 @@ class Stories:
         lab = self.lab
         lab.must("muster up lab --pool none")
         lab.start(f"muster worker 127.0.0.1:9124 --site lab --cores 2 --state-dir {self.shared}/first")
-        lab.must(f"echo 'echo $1 >> {self.ledger}; echo begun > $1.out; until [ -e $1.go ]; do sleep 0.1; done; echo ended >> $1.out' > job")
+        lab.must(
+            f"echo 'echo $1 >> {self.ledger}; echo begun > $1.out; until [ -e $1.go ]; do sleep 0.1; done; echo ended >> $1.out' > job"
+        )
         lab.must("muster submit --in-place --array 1-4 sh job {}")
         until("two tasks run", lambda: len(self.starts()) == 2)
         node = [process for process, name in processes(lab).items() if name == "lab worker"]

@@ -39,7 +39,9 @@ class Stories:
         world.nft("closed", ONLY_SSH)
         world.nft("carol", ONLY_OUTGOING_SSH)
         add_accounts(world)
-        self.logs = {host.name: start_sshd(world, host, "AllowTcpForwarding no" if host is self.strict else "") for host in world.hosts.values()}
+        self.logs = {
+            host.name: start_sshd(world, host, "AllowTcpForwarding no" if host is self.strict else "") for host in world.hosts.values()
+        }
         for client in (self.lab, self.spare, self.carol):
             for number, name in enumerate(NAMES, 1):
                 allow_login(client, world.hosts[name], name, f"10.200.{number}.2")
@@ -133,7 +135,9 @@ class Stories:
         self.lab.must("muster site add b --ssh b --pool local && muster site add d --ssh closed --tunnel --pool local")
         self.lab.must("muster key backup keys.backup && muster master backup lab.backup && muster service restart muster-master-lab")
         self.lose_first_host()
-        assert "lab is ready" in self.spare.must("muster key restore keys.backup && muster master restore lab.backup && muster up lab --pool none")
+        assert "lab is ready" in self.spare.must(
+            "muster key restore keys.backup && muster master restore lab.backup && muster up lab --pool none"
+        )
         assert self.spare.must("for other in d b; do muster run --on lab --exclude $other hostname; done") == "b\nclosed\n"
         self.spare.must("muster net check --all")
         refused(self.b, "muster key invite --role submitter --address 10.200.4.2:9124", "joined")

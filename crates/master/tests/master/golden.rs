@@ -9,6 +9,7 @@ use muster_master::{
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
 use muster_proto::submit::{RowRun, SubmitKey};
+use muster_proto::task::FailureLimit;
 use muster_proto::task::{Checkpoint, InputFile, InputKind, MadeInput, TaskBody};
 use muster_proto::wire::{DrainWindow, KnownState, SubmitRecord};
 use muster_proto::{Epoch, Incarnation, RelPath, Role, Span, TaskId, TemplateId};
@@ -237,6 +238,12 @@ fn session() -> Session {
     }
 }
 
+const FAILURE_LIMIT: FailureLimit = FailureLimit {
+    command: 77,
+    tolerated: 3,
+    keeps_running: false,
+};
+
 fn next_part(part: &StatePart) -> Option<StatePart> {
     let task = OpenTask {
         template: TemplateId(1),
@@ -302,14 +309,7 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
         StatePart::Recomputed(..) => keys(),
         StatePart::Keys(_) => StatePart::KeyDirectories(vec![(TaskId(300), 77)]),
         StatePart::KeyDirectories(_) => StatePart::Overlapped(TaskId(2)),
-        StatePart::Overlapped(_) => StatePart::Failures(
-            muster_proto::task::FailureLimit {
-                command: 77,
-                tolerated: 3,
-                keeps_running: false,
-            },
-            2,
-        ),
+        StatePart::Overlapped(_) => StatePart::Failures(FAILURE_LIMIT, 2),
         StatePart::Failures(..) => return None,
     })
 }

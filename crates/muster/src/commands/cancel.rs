@@ -2,16 +2,12 @@
 
 use clap::Args;
 use muster_deploy::cluster::reserves::{unreached, warn_of_unreached};
-use muster_frontend::{Client, TaskRange};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
-use muster_proto::task_set::TaskSet;
-use muster_proto::wire::KnownState;
-use muster_transport::runtime::spawn_blocking;
 
-use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, describe_tasks};
-use crate::output::{confirm, print};
+use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, confirm_others};
+use crate::output::print;
 use crate::task_list::TaskFilter;
 
 /// Cancel waiting or running tasks
@@ -61,42 +57,6 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         );
     }
     print(&format!("{count}\n"))
-}
-
-/// Tells an owner which open tasks among `all` belong to other people. Returns the confirmed tasks.
-pub(super) async fn confirm_others(
-    client: &Client,
-    all: Vec<TaskRange>,
-    question: &'static str,
-) -> Result<Vec<TaskRange>, CommandError> {
-    if client.user().role != Role::User {
-        return Ok(all);
-    }
-    let numbering = client.numbering().await?;
-    let issued = all.iter().flat_map(|range| numbering.issued_in(*range));
-    let issued: TaskSet = issued.map(|issued| issued.range()).collect();
-    let states = client.durable_states(&issued).await?.unwrap_or_default();
-    let open = states.iter().filter(|it| it.state == KnownState::Open);
-    let [own, others] = [true, false].map(|is_own| {
-        Vec::from_iter(
-            open.clone()
-                .filter(|it| it.is_own == is_own)
-                .map(|it| it.range),
-        )
-    });
-    if others.is_empty() {
-        return Ok(all);
-    }
-    eprintln!(
-        " `all` includes tasks of other people: {}",
-        describe_tasks(&others)
-    );
-    let answer = spawn_blocking(move || confirm(question)).await;
-    Ok(if matches!(answer, Ok(None | Some(true))) {
-        all
-    } else {
-        own
-    })
 }
 
 /// Tasks that look queued to the master may have finished in the reserve of this site.

@@ -18,6 +18,7 @@ use crate::args::MasterAddressArgs;
 use crate::args::RecordedRunArgs;
 use crate::output::local_time;
 use crate::output::{print, shell_quote};
+use crate::own_tunnels::with_own_tunnels;
 use crate::task_list::TaskFilter;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::run_record::TaskEntry;
@@ -75,7 +76,7 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
             let tasks = TaskFilter::parse(&args.subject, &master)?;
             master.with_client(async |client| {
                 // First, because the master cannot describe tasks while its disk is stalled.
-                let status = super::status::with_own_tunnels(client.status().await?);
+                let status = with_own_tunnels(client.status().await?);
                 for problem in status.problems() {
                     print(&to_text(&[format!("note: {problem}")]))?;
                 }

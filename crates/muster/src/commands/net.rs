@@ -3,8 +3,6 @@
 mod federation;
 mod probe;
 
-pub use federation::known_projects;
-
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::Duration;

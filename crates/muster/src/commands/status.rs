@@ -29,6 +29,7 @@ use tokio::time::sleep;
 use self::text::Details;
 use crate::args::{KeysArgs, MasterAddressArgs};
 use crate::output::print;
+use crate::own_tunnels::with_own_tunnels;
 use crate::task_list::{ListFormat, print_tasks};
 
 /// Show a project's progress, failures and workers, and why tasks are waiting
@@ -107,16 +108,6 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             sleep(WATCH_INTERVAL).await;
         }
     })
-}
-
-/// Adds the problems of this account's tunnels, which a master on another host does not know.
-pub(super) fn with_own_tunnels(mut status: StatusReply) -> StatusReply {
-    for note in muster_deploy::tunnel::notes().into_iter().map(Into::into) {
-        if !status.notes.contains(&note) {
-            status.notes.push(note);
-        }
-    }
-    status
 }
 
 /// Returns whether a disk of the daemon itself has stalled, so that it may not read its event log.

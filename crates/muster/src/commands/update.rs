@@ -8,8 +8,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::reason::NoteKind;
 use muster_proto::wire::{UpdateTasks, Updated};
 
-use super::cancel::confirm_others;
-use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued};
+use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, confirm_others};
 use crate::error::{EarlierMaster, InvalidOptions};
 use crate::output::{print, print_warnings, warn_of_excluded};
 use crate::task_list::TaskFilter;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use crate::args::values::parse_span;
 use crate::args::{CatalogAddressArgs, MasterAddressArgs};
 use crate::error::{EarlierMaster, InvalidOptions};
+use crate::known_projects::known_projects;
 use crate::output::print;
 use crate::output::print_warnings;
 use clap::{Args, ValueEnum};
@@ -192,7 +193,7 @@ impl UsageArgs {
         };
         let mut projects = match &self.on {
             Some(project) => BTreeSet::from([project.clone()]),
-            None => super::net::known_projects(&master)?,
+            None => known_projects(&master)?,
         };
         if projects.is_empty() {
             projects.insert(master.name()?);

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
 
 PathLike = Union[str, "os.PathLike[str]"]
 
+
 class Maker:
     """The interface of a :class:`muster.Task` whose outputs other tasks use."""
 
@@ -146,7 +147,9 @@ def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[
             files.append((os.path.abspath(result.outputs[output]), name, "auto"))
         elif is_kept(source.task):
             # The output is a directory, whose files the result lists one by one.
-            files.append((os.path.join(getattr(source.task, "output_dir", None) or "", source.task.outputs.get(output) or output), name, "auto"))
+            files.append(
+                (os.path.join(getattr(source.task, "output_dir", None) or "", source.task.outputs.get(output) or output), name, "auto")
+            )
         else:
             awaited.append(dependency(source.task, "input_from", (output, name)))
     return files
@@ -177,7 +180,9 @@ def await_in_place(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) 
             path = result.outputs.get(source.name) if result is not None and source.name not in result._replaced else None
             written = source.name if getattr(source.task, "in_place", False) else path
             if written is None or os.path.abspath(written) != os.path.abspath(name):
-                raise ValueError(f"in_place copies no files, and {source.task!r} has not written {name!r} here: let both tasks run in place")
+                raise ValueError(
+                    f"in_place copies no files, and {source.task!r} has not written {name!r} here: let both tasks run in place"
+                )
             if not is_kept(source.task):
                 awaited.append(dependency(source.task, "after"))
 

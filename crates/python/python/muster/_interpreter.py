@@ -99,6 +99,4 @@ def _pickler() -> str:
 
 def wrong_version(theirs: str) -> WrongPython:
     """Returns the error of a call whose worker has another version of Python."""
-    return WrongPython(
-        f"this is Python {VERSION} and the worker's is {theirs}; choose a matching interpreter with Executor(python=...)"
-    )
+    return WrongPython(f"this is Python {VERSION} and the worker's is {theirs}; choose a matching interpreter with Executor(python=...)")

@@ -136,18 +136,19 @@ class Ensemble:
             self._description.update(_map_run.describe_options(common, directory, self.tasks))
         self._directory = os.getcwd()
         #: The patterns of outputs that are not checked yet, each with its filled text for every task.
-        self._patterns = {
-            name: [row.fill(name) for row in filled]
-            for name in common["outputs"]
-            if _files.is_pattern(name)
-        }
+        self._patterns = {name: [row.fill(name) for row in filled] for name in common["outputs"] if _files.is_pattern(name)}
 
     def _submit(self, queue: Queue) -> None:
         self._queue = queue
         if self.tasks:
             _map_run.submit(queue, self.tasks, self._description, _warn)
         notice = self._notice
-        if notice is not None and notice not in _notices and sys.stderr is not None and not all(_files.is_kept(task) for task in self.tasks):
+        if (
+            notice is not None
+            and notice not in _notices
+            and sys.stderr is not None
+            and not all(_files.is_kept(task) for task in self.tasks)
+        ):
             _notices.add(notice)
             print(f"muster: {notice}", file=sys.stderr)
 
@@ -486,8 +487,7 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
         output_dir = call_dir + "/{#}" if has_own_dir else "."
     elif count > 1 and returned and not holes and not pattern.fills(output_dir):
         raise ValueError(
-            "all tasks would return the same files and overwrite each other's; "
-            "put a placeholder into outputs or output_dir, such as {#}"
+            "all tasks would return the same files and overwrite each other's; put a placeholder into outputs or output_dir, such as {#}"
         )
     base = row.fill(output_dir).replace("{#}", str(row.number))
     fields.setdefault("tag", row.values)
@@ -501,7 +501,9 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
     return task
 
 
-def _add_named_files(pattern: Pattern, tasks: Sequence[Task], rows: Sequence[_Row], common: Mapping[str, Any]) -> tuple[MapFiles, str | None]:
+def _add_named_files(
+    pattern: Pattern, tasks: Sequence[Task], rows: Sequence[_Row], common: Mapping[str, Any]
+) -> tuple[MapFiles, str | None]:
     """Adds the files named in the command to the tasks' inputs. Returns the object that collects
     warnings about the results, and the notice about the files that are not sent.
     """

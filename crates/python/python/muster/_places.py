@@ -24,7 +24,9 @@ def queues() -> Path:
         return _made(state() / "queues")
     own = _made(scratch.absolute() / f"muster-{os.geteuid()}")
     if own.is_symlink() or own.stat().st_uid != os.geteuid():
-        raise PermissionError(f"cannot use {own}: it is a symbolic link, or belongs to another user; set MUSTER_SCRATCH to another directory")
+        raise PermissionError(
+            f"cannot use {own}: it is a symbolic link, or belongs to another user; set MUSTER_SCRATCH to another directory"
+        )
     return _made(own / "queues")
 
 

@@ -126,9 +126,7 @@ def _receive(control: socket.socket) -> tuple[bytes | None, int]:
     return data or None, fds[0] if fds else -1
 
 
-def _begin(
-    connection: int, settings: ProcessSettings, handlers: dict[int, Any], inherited: tuple[socket.socket, ...]
-) -> None:
+def _begin(connection: int, settings: ProcessSettings, handlers: dict[int, Any], inherited: tuple[socket.socket, ...]) -> None:
     """Starts a new fork, restoring the script's signal handlers and closing the fork server's
     sockets.
     """

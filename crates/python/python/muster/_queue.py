@@ -153,9 +153,7 @@ class Queue:
             raise ValueError(f"{task!r} has not been submitted")
         return self._mailbox.wait({task.id}, timeout) or task.result
 
-    def as_completed(
-        self, tasks: Iterable[Task] | None = None, timeout: float | None = None
-    ) -> Iterator[Result]:
+    def as_completed(self, tasks: Iterable[Task] | None = None, timeout: float | None = None) -> Iterator[Result]:
         """Yields results as tasks end. If you pass ``tasks``, yields only their results, including
         results that you have already collected.
 
@@ -378,9 +376,7 @@ class Queue:
     def __enter__(self: Self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self.close()
 
 
@@ -418,9 +414,13 @@ def newest_queue() -> Queue | None:
 def _name(project: str) -> str:
     if not isinstance(project, str):
         raise TypeError(f"project must be a string, not {type(project).__name__}")
-    if not project or len(project) > 64 or project[0] in ".-" or not project.replace("_", "a").replace(
-        "-", "a"
-    ).replace(".", "a").isalnum() or not project.isascii():
+    if (
+        not project
+        or len(project) > 64
+        or project[0] in ".-"
+        or not project.replace("_", "a").replace("-", "a").replace(".", "a").isalnum()
+        or not project.isascii()
+    ):
         raise ValueError(
             f"{project!r} is not a valid project name: use 1 to 64 characters of A-Z a-z 0-9 . _ -, and do not start with - or ."
         )

@@ -98,7 +98,11 @@ class References:
                 key = waiting.pop()
                 yield key
                 value = value_of(key)
-                if isinstance(value, types.ModuleType) and value.__name__ not in seen and (is_own(value.__name__) or goes_along(value.__name__)):
+                if (
+                    isinstance(value, types.ModuleType)
+                    and value.__name__ not in seen
+                    and (is_own(value.__name__) or goes_along(value.__name__))
+                ):
                     seen.add(value.__name__)
                     waiting += [(value.__name__, name) for name in attributes]
 

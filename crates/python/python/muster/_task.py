@@ -353,9 +353,7 @@ class Result:
             )
             warnings.warn(message, stacklevel=2)
         #: The local paths of the downloaded outputs, keyed by their names in the sandbox.
-        self.outputs: dict[str, Path] = {
-            name: Path(path) for name, path, _ in outcome.outputs if path is not None
-        }
+        self.outputs: dict[str, Path] = {name: Path(path) for name, path, _ in outcome.outputs if path is not None}
         #: The outputs whose files a later result has replaced.
         self._replaced: tuple[str, ...] = ()
         #: Second names of outputs that a later ``map`` may replace, by their paths.
@@ -363,7 +361,10 @@ class Result:
         for path in self.outputs.values():
             earlier = _writers.get(os.path.abspath(path))
             if earlier is not None and earlier._outcome is not outcome:
-                names, aside = tuple(name for name, other in earlier.outputs.items() if other == path), earlier._aside.get(os.path.abspath(path))
+                names, aside = (
+                    tuple(name for name, other in earlier.outputs.items() if other == path),
+                    earlier._aside.get(os.path.abspath(path)),
+                )
                 if aside is None:
                     earlier._replaced += names
                 else:
@@ -583,4 +584,3 @@ def _program(command: str | Sequence[str]) -> str:
         words = command.split()
         return words[0] if words else ""
     return os.fspath(command[0])
-

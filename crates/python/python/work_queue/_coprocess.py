@@ -25,9 +25,7 @@ MISSING = 127
 
 def start(program: str, directory: str) -> Tuple[Any, Dict[str, Any]]:
     """Starts the coprocess in a directory; returns it and its description."""
-    process = subprocess.Popen(
-        [program], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=directory
-    )
+    process = subprocess.Popen([program], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=directory)
     assert process.stdout is not None
     length = int(process.stdout.readline())
     return process, json.loads(process.stdout.read(length))

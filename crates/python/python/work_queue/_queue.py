@@ -295,9 +295,7 @@ class WorkQueue(Settings):
         """
         return list(itertools.chain.from_iterable(self._muster_ask(fn, list(seq), coprocess, name, chunksize)))
 
-    def remote_pair(
-        self, fn: str, seq1: Iterable[Any], seq2: Iterable[Any], coprocess: str, name: str, chunksize: int = 1
-    ) -> list[Any]:
+    def remote_pair(self, fn: str, seq1: Iterable[Any], seq2: Iterable[Any], coprocess: str, name: str, chunksize: int = 1) -> list[Any]:
         """:meth:`remote_map` for all pairs."""
         return self.remote_map(fn, itertools.product(seq1, seq2), coprocess, name, chunksize)
 
@@ -384,8 +382,7 @@ class WorkQueue(Settings):
             self._muster_displayed = time.monotonic()
             now = self.stats
             sys.stderr.write(
-                f"{now.workers_connected} workers, {now.tasks_running} tasks running, "
-                f"{now.tasks_waiting} waiting, {now.tasks_done} done\n"
+                f"{now.workers_connected} workers, {now.tasks_running} tasks running, {now.tasks_waiting} waiting, {now.tasks_done} done\n"
             )
 
 

@@ -51,8 +51,7 @@ class Settings:
         self._muster_rules.set_catalog(f"{hostname}:{port}")
 
     def specify_manager_mode(self, mode: int) -> None:
-        """Does nothing, because a named queue always registers with the catalog, if there is one.
-        """
+        """Does nothing, because a named queue always registers with the catalog, if there is one."""
         if mode not in (wq.WORK_QUEUE_MANAGER_MODE_STANDALONE, wq.WORK_QUEUE_MANAGER_MODE_CATALOG):
             raise ValueError(f"{mode!r} is not one of WORK_QUEUE_MANAGER_MODE_*")
         if mode == wq.WORK_QUEUE_MANAGER_MODE_CATALOG and not _places.catalog(None):

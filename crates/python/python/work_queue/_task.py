@@ -222,9 +222,7 @@ class Task:
         self._muster_files.append(("directory", remote, None))
         return True
 
-    def specify_buffer(
-        self, buffer: str | bytes, remote_name: str, flags: int | None = None, cache: bool | None = None
-    ) -> bool:
+    def specify_buffer(self, buffer: str | bytes, remote_name: str, flags: int | None = None, cache: bool | None = None) -> bool:
         """Adds an input file with these bytes or this text."""
         _flags(flags, cache, None)
         contents = buffer.encode() if isinstance(buffer, str) else bytes(buffer)
@@ -349,8 +347,7 @@ class Task:
         self._muster_end_time = float(useconds) / (1e6 if useconds > 1e12 else 1.0) if useconds else None
 
     def specify_start_time_min(self, useconds: float) -> None:
-        """Not supported for times in the future, because a master starts tasks as soon as it can.
-        """
+        """Not supported for times in the future, because a master starts tasks as soon as it can."""
         if useconds / 1e6 > time.time():
             raise refuse("specify_start_time_min")
 

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_frontend::connect::find_master::{self, CONNECT_TIMEOUT, MasterLocation};
-use muster_frontend::connect::joined;
+use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_frontend::user_credentials;
 use muster_node::catalog::CatalogClient;
 use muster_node::copy_request::ask;
@@ -25,6 +24,7 @@ use muster_transport::identity::Credentials;
 use super::Steps;
 use super::probe::{Probe, ProbeFailure};
 use crate::args::MasterAddressArgs;
+use crate::known_projects::master_addresses;
 use crate::output::format_minutes;
 
 /// What the catalog lists.
@@ -49,7 +49,13 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
     if let Some(listed) = &listed {
         check_replicas(&listed.members, &credentials, steps).await;
     }
-    let projects = projects(args, listed.as_ref())?;
+    let projects = master_addresses(
+        args,
+        listed
+            .as_ref()
+            .map(|listed| listed.projects.clone())
+            .unwrap_or_default(),
+    )?;
     if projects.is_empty() {
         steps.add(
             "master",
@@ -86,22 +92,6 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
     }
     check_foremen(&listed.unwrap_or_default().foremen, &credentials, steps).await;
     Ok(())
-}
-
-/// Returns the projects that the catalog lists, or that this host runs or has joined.
-pub fn known_projects(args: &MasterAddressArgs) -> Result<BTreeSet<String>, CommandError> {
-    let mut listed = None;
-    if let Some(replicas) = args.catalog.replicas_or_joined(args.keys.as_deref()) {
-        let credentials = Arc::new(user_credentials(args.keys.clone())?);
-        listed =
-            super::runtime()?.block_on(read_catalog(replicas, &credentials, &mut Steps::default()));
-        if listed.is_none() {
-            eprintln!(
-                " warning: the catalog does not answer, so projects on other hosts may be missing"
-            );
-        }
-    }
-    Ok(projects(args, listed.as_ref())?.into_keys().collect())
 }
 
 async fn read_catalog(
@@ -174,32 +164,6 @@ async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &m
         );
         steps.warn("catalog", text);
     }
-}
-
-/// Returns the addresses of all masters that the options, the catalog, this host or its token name.
-fn projects(
-    args: &MasterAddressArgs,
-    listed: Option<&Registrations>,
-) -> Result<BTreeMap<String, Vec<String>>, CommandError> {
-    if let Some(address) = &args.master {
-        return Ok(BTreeMap::from([(address.clone(), vec![address.clone()])]));
-    }
-    let mut projects = listed.map(|it| it.projects.clone()).unwrap_or_default();
-    for name in find_master::projects_here()? {
-        if let Ok(Some(address)) = find_master::find_on_this_host(&name) {
-            projects
-                .entry(name)
-                .or_insert_with(|| vec![address.to_string()]);
-        }
-    }
-    if let Some(host) = joined::host(args.keys.as_deref()).filter(|_| projects.is_empty()) {
-        for (address, peer) in host.peers_at(host.parents()) {
-            let name = peer.filter(|it| it.role == Role::Master).map(|it| it.name);
-            projects.extend(name.map(|name| (name, vec![address])));
-        }
-    }
-    projects.retain(|name, _| args.project.as_ref().is_none_or(|wanted| wanted == name));
-    Ok(projects)
 }
 
 async fn ask_master(

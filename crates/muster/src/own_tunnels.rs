@@ -1,0 +1,13 @@
+//! Adds the problems of this host's ssh tunnels to a master's status.
+
+use muster_proto::wire::StatusReply;
+
+/// Adds the problems of this account's tunnels, which a master on another host does not know.
+pub fn with_own_tunnels(mut status: StatusReply) -> StatusReply {
+    for note in muster_deploy::tunnel::notes().into_iter().map(Into::into) {
+        if !status.notes.contains(&note) {
+            status.notes.push(note);
+        }
+    }
+    status
+}
