@@ -72,7 +72,7 @@ pub struct Job {
     /// The time up to which the job is included in its pool's `paid`.
     #[serde(default)]
     pub(crate) paid_until_ms: WallMs,
-    /// The job's part of its pool's `paid`.
+    /// The part of its pool's `paid` that the job's current run has cost.
     #[serde(default)]
     pub(crate) paid: Usage,
     /// The cores that the batch system has listed for it, which may be more than it requested.
@@ -241,7 +241,10 @@ impl Job {
         workers_per_job: u32,
         slots: Option<u32>,
     ) -> Usage {
-        if slots.is_none() && !self.is_queued() && (self.has_connected || self.missing > 0) {
+        if slots.is_none()
+            && !self.is_queued()
+            && (self.has_connected || self.missing > 0 || self.granted_cores > 0)
+        {
             return Usage::default();
         }
         let since = std::mem::replace(&mut self.paid_until_ms, now)
@@ -274,6 +277,10 @@ impl Job {
         run_time: Span,
     ) -> Usage {
         let gpus = self.shape.gpus.saturating_mul(workers_per_job);
+        if run_time == Span::ZERO && self.connected_ms.is_none() {
+            // The run time of a requeued job starts again.
+            self.paid = Usage::default();
+        }
         let total = Usage::of(
             run_time,
             cores.saturating_mul(1_000),
@@ -284,11 +291,18 @@ impl Job {
             gpu_time: total.gpu_time - self.paid.gpu_time,
             ..Usage::default()
         };
-        if unpaid != Usage::default() {
-            self.paid_until_ms = now;
-        }
+        self.paid_until_ms =
+            now.min(self.paid_until_ms + unpaid.core_time.0 / 1_000 / u64::from(cores.max(1)));
         (self.paid, self.granted_cores) = (self.paid.plus(unpaid), cores);
         unpaid
+    }
+
+    /// Returns how long the job has been queued since its submission or its last run.
+    pub fn pending_ms(&self, now: WallMs) -> Option<u64> {
+        Some(
+            self.waits_ms(now)?
+                .min(now.saturating_sub(self.live.active_ms)),
+        )
     }
 
     /// Returns how long the job has waited, if it is still queued.

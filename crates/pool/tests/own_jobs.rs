@@ -256,7 +256,9 @@ fn paid_time_has_the_cores_and_the_run_time_that_slurm_lists() {
     for (state, run_time, seconds) in [
         ("RUNNING", "0:15", 15),
         ("RUNNING", "0:15", 15),
-        ("COMPLETED", "1-01:00:01", 90_001),
+        ("PENDING", "0:00", 15),
+        ("RUNNING", "0:05", 20),
+        ("COMPLETED", "1-01:00:01", 90_016),
     ] {
         let line = format!("7|{state}|muster-p-0a-1|None|4|{run_time}");
         let jobs = definition
@@ -271,6 +273,7 @@ fn paid_time_has_the_cores_and_the_run_time_that_slurm_lists() {
                 ..JobListing::default()
             }),
         );
+        pool.observe(now + seconds * 1_000 + 900, &definition, &BTreeMap::new());
         assert_eq!(pool.paid.core_time, muster_proto::Span::secs(4 * seconds));
     }
 }

@@ -259,7 +259,7 @@ fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<Pen
         .jobs
         .values()
         .filter(|job| job.is_queued() && job.cancelled_ms.is_none());
-    let age = Span::millis(jobs.clone().filter_map(|job| job.waits_ms(now)).max()?);
+    let age = Span::millis(jobs.clone().filter_map(|job| job.pending_ms(now)).max()?);
     let reasons = BTreeSet::from_iter(
         jobs.clone()
             .map(|job| job.reason.trim())
