@@ -315,7 +315,9 @@ fn main() -> process::ExitCode {
     });
     // Simulations allocate on all cores.
     if !matches!(muster.command, Command::Sim(_)) {
-        muster_transport::memory::limit_arenas();
+        // A master runs for weeks, and each arena keeps some of the memory that a compaction has freed.
+        let is_master = matches!(muster.command, Command::Master(_));
+        muster_transport::memory::limit_arenas(if is_master { 1 } else { 8 });
     }
     logging::init(muster.command.log_format());
     muster_deploy::notice::set_listener(output::print_notice);

@@ -5,17 +5,21 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// Whether the settings are Muster's. A library must not change the allocator of its host program.
 static IS_TUNED: AtomicBool = AtomicBool::new(false);
 
-/// Limits the allocator's arenas. Call this before threads start.
+/// Limits the allocator to `most` arenas. Call this before threads start.
 ///
 /// By default there are up to eight arenas for each core, and each maps 64 MiB. Under a limit on the
 /// address space, such as `ulimit -v` or Grid Engine's `h_vmem`, all threads share one arena.
-pub fn limit_arenas() {
+#[cfg_attr(
+    not(all(target_os = "linux", target_env = "gnu")),
+    allow(unused_variables, reason = "only glibc has arenas")
+)]
+pub fn limit_arenas(most: i32) {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     set_parameter(
         libc::M_ARENA_MAX,
         match rustix::process::getrlimit(rustix::process::Resource::As).current {
             Some(_) => 1,
-            None => 8,
+            None => most,
         },
     );
 }
