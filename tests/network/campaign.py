@@ -68,6 +68,12 @@ class Campaign(Stories):
         assert "is held" in lab.must("muster explain 3") and "is held" in self.status()
         assert lab.must("muster update 3-4 --release > /dev/null; muster wait 3-4") == "2\n2\n"
         assert sorted(self.starts()) == list("abcd")
+        until("the site has logged all tasks", lambda: self.usage("").get("tasks") == "4")
+        used = json.loads(lab.must("muster status --json"))["people"][0]["core_hours"]
+        assert abs(used - float(self.usage("")["core hours"])) < 0.002, "the running attempts had one core each"
+        lab.must(f"muster submit --cores 9 true && muster submit --after-end 5 'echo summary >> {self.ledger}'")
+        lab.must("muster submit --resume --grace 7s --wait true")
+        assert lab.run("muster wait 6").returncode != 0 and "summary" not in self.starts()
         assert lab.must("muster submit --wait -q -k --tag 'sleep {}; echo x' ::: 2 0") == "2\tx\n0\tx\n"
         assert lab.run("muster submit --wait --max-fails 1 --array 1-50 'sleep 1; false'").returncode == 8
         assert lab.run("muster submit --wait -q -k --timeout 20s 'sleep {}; echo {}' ::: 600 0").stdout == "0\n"

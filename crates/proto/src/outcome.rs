@@ -290,6 +290,8 @@ pub struct ResourceUsage {
     pub disk_bytes: u64,
     /// The level of the worker's CPU, from 1 to 4 on x86-64; 0 if it has none or is not known.
     pub processor_level: u8,
+    /// The attempt's cores in thousandths, if an update changed the task's cores while it ran; otherwise 0.
+    pub cores_milli: u32,
     /// Its end by the worker's clock, in milliseconds since 1970; 0 if it is not known.
     pub ended_ms: u64,
 }
@@ -305,7 +307,7 @@ tagged_fields!(ResourceUsage {
         processor_level
     ],
     required: [],
-    ignorable: [ended_ms],
+    ignorable: [ended_ms, cores_milli],
     json: crate::legacy::outcome::Measured,
 });
 

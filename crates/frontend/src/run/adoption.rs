@@ -114,6 +114,7 @@ pub(super) async fn adopt(
             "{} of an earlier command: cancelled, because the command, an input file, an option or a variable has changed",
             describe_tasks(&Vec::from_iter(adoption.outdated.ranges()))
         )))?;
+        cancel_followers(client, &adoption.outdated, observer).await?;
         client.discard(&adoption.outdated).await?;
     }
     client.discard(&adoption.unsuccessful).await?;
@@ -134,6 +135,37 @@ pub(super) async fn adopt(
         plan.ensemble_mut().mark_submitted(&rows);
     }
     Ok(adopted)
+}
+
+/// Cancels the steps that would otherwise run without the results of the `replaced` tasks.
+async fn cancel_followers(
+    client: &Client,
+    replaced: &TaskSet,
+    observer: &mut dyn RunObserver,
+) -> Result<(), CommandError> {
+    let request = UpdateTasks {
+        ranges: replaced.ranges().collect(),
+        lists_followers: true,
+        ..UpdateTasks::default()
+    };
+    let followers = client.update(request).await?.unwrap_or_default().followers;
+    let followers = TaskSet::from_iter(
+        followers
+            .into_iter()
+            .flat_map(|range| replaced.absent_in(range)),
+    );
+    let states = client.task_states(&followers).await?;
+    let own = Vec::from_iter(
+        states
+            .iter()
+            .filter(|found| found.is_own)
+            .map(|found| found.range),
+    );
+    if own.is_empty() {
+        return Ok(());
+    }
+    observer.observe(RunEvent::Warning(format!("{}: also cancelled, because --after-end or --on-done would now run too early; submit any --after-end step again", describe_tasks(&own))))?;
+    Ok(client.discard(&own.into_iter().collect()).await?)
 }
 
 /// Sends this command's options for the tasks that go on. The master applies those that have changed.
@@ -159,6 +191,7 @@ async fn update_options(
             changes: plan.ensemble.changeable_options(at),
             hold: None,
             is_resubmit: true,
+            lists_followers: false,
         };
         let updated = client.update(request).await?.unwrap_or_default();
         changed += updated.changed;

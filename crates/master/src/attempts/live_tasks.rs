@@ -17,6 +17,8 @@ pub(crate) struct LiveTask {
     pub attempts: u32,
     /// How many of these attempts were numbered before the task's last update.
     pub outdated_attempts: u32,
+    /// The cores of the last outdated attempt, in thousandths.
+    pub outdated_cores_milli: u32,
     /// How many of these attempts a child returned without starting them.
     pub returned: u32,
     /// Runs that a site has started without the master, and that `attempts` does not include.

@@ -168,6 +168,7 @@ impl Leases {
         let counters = live.map_or_else(LiveTask::default, |live| LiveTask {
             attempts: live.attempts,
             outdated_attempts: live.outdated_attempts,
+            outdated_cores_milli: live.outdated_cores_milli,
             returned: live.returned,
             site_runs: live.site_runs,
             stalls: live.stalls,
@@ -324,6 +325,7 @@ impl Attempts {
             self.leases.tasks.close_attempt(journal.state(), attempt);
             return None;
         }
+        self.leases.note_old_cores(journal.state(), run);
         let ran = &mut run.ran;
         if ran.interruption.is_some() {
             if ran.result.is_err() {

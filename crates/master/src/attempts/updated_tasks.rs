@@ -20,6 +20,9 @@ impl Attempts {
         let Some(live) = self.leases.tasks.get_mut(task) else {
             return;
         };
+        if live.outdated_attempts < live.attempts {
+            live.outdated_cores_milli = before.resources.cores_milli;
+        }
         (live.variant, live.outdated_attempts) = (None, live.attempts);
         self.queues.cut_tasks.remove(task);
         if state
@@ -89,6 +92,17 @@ impl Leases {
             if state.held.contains(task) || self.is_outdated(state, task, attempt_no) {
                 self.reserves.withdraw(state, task);
             }
+        }
+    }
+
+    /// Notes in a result the cores that its attempt had, if an update has changed them since.
+    pub(super) fn note_old_cores(&self, state: &DurableState, run: &mut ReportedRun) {
+        if let Some(live) = self.tasks.get(run.task())
+            && run.attempt.attempt_no.n == live.outdated_attempts
+            && let Some((template, _)) = state.described(run.task())
+            && template.resources.cores_milli != live.outdated_cores_milli
+        {
+            std::sync::Arc::make_mut(&mut run.ran).measured.cores_milli = live.outdated_cores_milli;
         }
     }
 

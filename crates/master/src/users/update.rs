@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use muster_proto::limits::{BATCH_MAX, SITES_LISTED_MAX};
+use muster_proto::limits::{BATCH_MAX, RANGES_MAX, SITES_LISTED_MAX};
 use muster_proto::submit::SubmitKey;
-use muster_proto::task::{TaskChanges, Template};
+use muster_proto::task::{DependencyKind, TaskChanges, Template};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{UpdateTasks, Updated};
 use muster_proto::{LinkId, TaskId, TemplateId};
@@ -60,6 +60,9 @@ impl Updates {
         let tasks = update.take_tasks(journal.state());
         update.apply(journal, attempts, &tasks, out);
         if update.remaining.is_empty() {
+            if update.request.lists_followers {
+                update.reply.followers = find_followers(journal.state(), &update.request.ranges);
+            }
             out.push(send_after(journal.last(), link, update.reply));
         } else {
             self.0.push_front((link, update));
@@ -86,6 +89,26 @@ pub(crate) fn update_keyed(
         ..Update::default()
     }
     .apply(journal, attempts, tasks, out);
+}
+
+/// Returns the open tasks that wait for any end of the `selected` tasks or of their successors.
+fn find_followers(state: &DurableState, selected: &[(TaskId, TaskId)]) -> Vec<(TaskId, TaskId)> {
+    let (mut affected, mut followers) = (
+        TaskSet::from_iter(selected.iter().copied()),
+        TaskSet::default(),
+    );
+    for (task, open) in state.open.range(TaskId(1)..) {
+        for dependency in &open.body.dependencies {
+            let range = (dependency.first, dependency.last);
+            if affected.absent_in(range).into_iter().next() != Some(range) {
+                affected.insert(task);
+                if dependency.kind == DependencyKind::Ended {
+                    followers.insert(task);
+                }
+            }
+        }
+    }
+    followers.ranges().take(RANGES_MAX).collect()
 }
 
 impl Update {

@@ -171,6 +171,7 @@ impl TaskWithOutcome {
         record.cores_milli = self.template.resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
         if let OutcomeKind::Ran { ran, .. } = &self.outcome.kind {
+            record.cores_milli = used_cores_milli(&self.template, ran);
             record.input_bytes = bytes_of(self.template.files()).saturating_add(self.input_bytes);
             record.output_bytes = ran
                 .files()
@@ -183,6 +184,13 @@ impl TaskWithOutcome {
             record.inputs = names.take(INPUTS_NAMED_MAX).collect();
         }
         record
+    }
+}
+
+fn used_cores_milli(template: &Template, ran: &muster_proto::outcome::RunResult) -> u32 {
+    match ran.measured.cores_milli {
+        0 => template.resources.cores_milli,
+        before_update => before_update,
     }
 }
 
@@ -199,7 +207,7 @@ impl LogEntry {
             if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
                 sums.add(
                     template.submitter.as_deref(),
-                    template.resources.cores_milli,
+                    used_cores_milli(template, ran),
                     ran.measured.wall,
                 );
             }

@@ -114,6 +114,7 @@ fn update(harness: &mut Harness, changes: TaskChanges, hold: Option<bool>) {
             changes,
             hold,
             is_resubmit: false,
+            lists_followers: false,
         },
     );
     harness.tick();

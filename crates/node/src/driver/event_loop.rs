@@ -216,6 +216,14 @@ where
             self.tick();
             self.flush()?;
             self.observe();
+            if self
+                .machine
+                .deadline()
+                .is_some_and(|deadline| deadline.at <= self.clock.now())
+            {
+                // Work that takes many turns, such as a large update, must not starve the sockets.
+                tokio::task::yield_now().await;
+            }
         }
         Ok(self.shut_down().await)
     }

@@ -336,6 +336,7 @@ fn resource_usage(finished: &FinishedRun) -> ResourceUsage {
         // The worker's state machine sets it.
         processor_level: 0,
         ended_ms: muster_transport::clock::wall_ms(),
+        cores_milli: 0,
     }
 }
 

@@ -273,6 +273,7 @@ impl From<RunResult> for Arc<model::RunResult> {
                 disk_bytes: old.more.disk_bytes,
                 processor_level: old.more.processor_level,
                 ended_ms: 0,
+                cores_milli: 0,
             },
             stdout: old.stdout,
             stderr: old.stderr,

@@ -17,6 +17,8 @@ pub struct UpdateTasks {
     pub hold: Option<bool>,
     /// Whether `changes` has all options of a repeated submit; see [`TaskChanges::resubmit`].
     pub is_resubmit: bool,
+    /// Whether the reply should have [`Updated::followers`].
+    pub lists_followers: bool,
 }
 
 /// The reply to [`UpdateTasks`], when the changes are durable.
@@ -28,6 +30,8 @@ pub struct Updated {
     pub changed: u64,
     /// The disconnected sites that may still start changed tasks with their old options.
     pub unreached: Vec<String>,
+    /// The tasks that would start if the selected tasks were cancelled, such as `--after-end` steps.
+    pub followers: Vec<(TaskId, TaskId)>,
 }
 
 /// Tells a child that attempts have outdated options. The child returns the attempts that have not

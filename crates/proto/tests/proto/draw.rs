@@ -430,6 +430,7 @@ impl Draw {
                 disk_bytes: self.number(),
                 processor_level: (self.small() % 5) as u8,
                 ended_ms: self.number(),
+                cores_milli: 0,
             },
             stdout: self.stream(),
             stderr: self.stream(),

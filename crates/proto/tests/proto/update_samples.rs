@@ -24,12 +24,14 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
             changes,
             hold: Some(true),
             is_resubmit: false,
+            lists_followers: false,
         }
         .into(),
         Updated {
             selected: 300,
             changed: 2,
             unreached: vec!["campus".to_owned()],
+            followers: vec![(TaskId(301), TaskId(302))],
         }
         .into(),
         Revise {

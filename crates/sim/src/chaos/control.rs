@@ -28,6 +28,7 @@ pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
                     ..TaskChanges::default()
                 },
                 is_resubmit: false,
+                lists_followers: false,
             };
             script.actions.push((
                 Time(rng.between(0, duration.0)),

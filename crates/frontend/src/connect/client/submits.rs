@@ -156,6 +156,7 @@ impl Client {
             all.selected += updated.selected;
             all.changed += updated.changed;
             all.unreached.extend(updated.unreached);
+            all.followers.extend(updated.followers);
         }
         Ok(Some(all))
     }

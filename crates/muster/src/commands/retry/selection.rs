@@ -2,6 +2,7 @@
 //! have dropped old tasks.
 
 use muster_frontend::records::superseded::{Superseded, find_resumed};
+use muster_proto::reason::NoteKind;
 use muster_proto::task_set::tasks_of;
 use muster_proto::text::escape::escape_control;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +57,19 @@ impl RetrySelection {
             ..RetrySelection::default()
         };
         selection.list(client, filter, &scope).await?;
+        if filter.state() == Some(TaskState::Failed)
+            && client
+                .status()
+                .await?
+                .notes
+                .iter()
+                .filter_map(|note| note.typed())
+                .any(|note| matches!(note.kind, NoteKind::TooManyFailures { .. }))
+        {
+            eprintln!(
+                " the tasks that --max-fails has cancelled are not included; `muster retry cancelled` runs them"
+            );
+        }
         let tasks = &mut selection.tasks;
         if filter.is_by_state() {
             tasks.retain(|task, it| it.retried_as.is_none() && !submitted_again.contains(task));

@@ -45,6 +45,7 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
                 changes,
                 hold,
                 is_resubmit: false,
+                lists_followers: false,
             };
             script(&mut generated)
                 .actions
