@@ -120,7 +120,15 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         "paid GPU hours",
     ]
     .map(str::to_owned);
-    let mut table = Table::new("Use of the sites", names.chain(numbers));
+    // Without GPUs or batch jobs, scripts get the same lines as from earlier releases.
+    let has_extras = sums
+        .values()
+        .any(|sum| sum.used.gpu_time > Span::ZERO || sum.paid != Usage::default());
+    let shown = if has_extras { numbers.len() } else { 4 };
+    let mut table = Table::new(
+        "Use of the sites",
+        names.chain(numbers.into_iter().take(shown)),
+    );
     let mut rows = Vec::from_iter(sums);
     rows.index_sort_by(|(_, one), (_, other)| other.used.core_time.cmp(&one.used.core_time));
     for (key, Sum { used, paid }) in rows {
@@ -134,7 +142,8 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         .map(|time| number(time.as_secs_f64() / 3_600.0));
         let numbers = [count(used.tasks), count(used.failed)]
             .into_iter()
-            .chain(hours);
+            .chain(hours)
+            .take(shown);
         table.push(key.iter().map(|text| escape_control(text)).chain(numbers));
     }
     print(&if args.csv { table.csv() } else { table.plain() })
