@@ -15,6 +15,12 @@ fn a_resumed_run_takes_up_only_the_tasks_that_it_would_submit() {
             "--time-limit 1h --env V=old --input s 'sh s {}' ::: a/in",
             None,
             "old a\n",
+            1,
+        ),
+        (
+            "--grace 7s --env V=old --input s 'sh s {}' ::: a/in",
+            None,
+            "old a\n",
             2,
         ),
         (first, Some("echo edited"), "edited\n", 2),
