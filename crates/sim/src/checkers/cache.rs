@@ -347,6 +347,7 @@ impl CacheChecker {
         }
         match frame {
             Frame::Assign(assign) => self.tasks_assigned(to, assign),
+            Frame::Revise(revise) => self.tasks_revised(to, revise),
             Frame::Inventory(inventory) => {
                 let running = inventory.held.iter().filter(|it| it.run_time > Span::ZERO);
                 self.listed.extend(running.map(|it| (to, it.attempt.key)));
@@ -407,6 +408,22 @@ impl CacheChecker {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// An updated attempt that has not started is dropped before its return is reported.
+    fn tasks_revised(&mut self, to: ActorId, revise: &muster_proto::wire::Revise) {
+        for &(task, attempt_no) in &revise.attempts {
+            let key = TaskKey {
+                master: revise.master,
+                task,
+            };
+            if let Some(lease) = self.leases.get_mut(&(to, key))
+                && lease.attempt_no == attempt_no
+                && !lease.has_started
+            {
+                lease.certainty = Certainty::Uncertain;
+            }
         }
     }
 

@@ -55,9 +55,11 @@ impl InPlaceChecker {
                         master,
                         task: outcome.task,
                     };
-                    if let (Some(latest), OutcomeKind::Ran { attempt_no, .. }) =
+                    if let (Some(latest), OutcomeKind::Ran { attempt_no, ran }) =
                         (self.0.remove(&key), outcome.kind)
                         && attempt_no < latest
+// A cancelled task returns its last checkpoint, which is not a result.
+&& ran.result != Err(muster_proto::outcome::Failure::Cancelled)
                     {
                         findings.add(
                             "in_place",
