@@ -33,7 +33,7 @@ struct Spending {
 }
 
 impl Foreman {
-    /// Finds the spent budgets, and returns the unstarted leases that they cover.
+    /// Finds the spent budgets, and sends the unstarted leases that they cover back to the masters.
     pub(crate) fn check_budgets(&mut self, now: Time) {
         if self.policy.rules.budgets.is_empty() && self.policy.spent.is_empty() {
             return;
@@ -87,7 +87,7 @@ impl Foreman {
         }
     }
 
-    /// Names the budgets that are nearly spent or spent, except for those of other projects (F6).
+    /// Names the budgets that are nearly spent or spent, except for other projects' budgets (F6).
     pub(crate) fn budget_notes(&self, now: Time, link: LinkId) -> impl Iterator<Item = NoteKind> {
         let SiteRules {
             budgets, contact, ..

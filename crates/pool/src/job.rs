@@ -231,7 +231,7 @@ impl Job {
         }
     }
 
-    /// Returns what the job has cost since the last call. `slots` are those of its connected workers.
+    /// Returns what the job has cost since the last call. `slots` is the sum of its connected workers' slots.
     ///
     /// The batch system lists a job for a while after its workers have left. That time is charged only if
     /// the workers return.

@@ -128,7 +128,7 @@ pub(crate) fn revise_attempts(
     }
 }
 
-/// Returns the leases whose tasks the site may no longer start. Running attempts continue.
+/// Sends leases back to their masters if the site may no longer start their tasks. Running attempts continue.
 pub(crate) fn return_unstarted(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -168,7 +168,7 @@ async fn cancel_followers(
     Ok(client.discard(&own.into_iter().collect()).await?)
 }
 
-/// Sends this command's options for the tasks that go on. The master applies those that have changed.
+/// Sends this command's options for the adopted tasks. The master applies the changed options.
 async fn update_options(
     client: &Client,
     plan: &RunPlan,

@@ -126,7 +126,7 @@ impl Streams {
         Ok(())
     }
 
-    /// Prints the streams that still wait for earlier rows, because the command ends without those.
+    /// Prints all buffered output, skipping unfinished rows. Call this after a timeout or Ctrl-C.
     ///
     /// # Errors
     /// Standard output or error cannot be written.
