@@ -6,6 +6,8 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
+use muster_transport::clock::Clock;
+use muster_proto::{Span, Time};
 use muster_proto::Lsn;
 use muster_proto::machine::{Record, RecordedState};
 use muster_store::{CompactedRecords, Compaction, Journal, JournalError, LockWatch};
@@ -73,7 +75,10 @@ pub(super) struct CompactingJournal<S> {
     running: Option<JoinHandle<Result<CompactedRecords, JournalError>>>,
     /// A file that is made durable before records go.
     synced_first: Option<PathBuf>,
-    state: PhantomData<fn() -> S>,
+    clock: Clock,
+/// When to return freed memory to the system again. `None` before the first compaction.
+release_at: Option<Time>,
+state: PhantomData<fn() -> S>,
 }
 
 impl<S: RecordedState> CompactingJournal<S> {
@@ -83,7 +88,7 @@ impl<S: RecordedState> CompactingJournal<S> {
             compact_at: COMPACTED_BYTES_MIN,
             running: None,
             synced_first,
-            state: PhantomData,
+            clock: Clock::start(), release_at: None, state: PhantomData,
         }
     }
 
@@ -120,7 +125,7 @@ impl<S: RecordedState> CompactingJournal<S> {
 
     /// Ends a compaction whose thread has ended.
     fn finish(&mut self, thread: JoinHandle<Result<CompactedRecords, JournalError>>) {
-        let before = self.journal.live_bytes();
+        self.release_at = Some(self.clock.now()); let before = self.journal.live_bytes();
         let compacted = thread.join().unwrap_or_else(|_| {
             let panicked = std::io::Error::other("the compaction has panicked");
             Err(panicked.into())
@@ -135,7 +140,19 @@ impl<S: RecordedState> CompactingJournal<S> {
         }
     }
 
-    fn postpone(&mut self, error: &JournalError) {
+    /// Returns freed memory to the system, using at most half a percent of the time.
+///
+/// A compaction leaves large holes in the heap. Short-lived allocations touch one hole after
+/// another, so releasing the holes only once does not keep them out of memory.
+fn release_memory(&mut self) {
+let started = self.clock.now();
+if self.release_at.is_some_and(|due| due <= started) {
+muster_transport::memory::release_freed();
+let pause = Span(self.clock.now().since(started).0 * 200);
+self.release_at = Some(started + pause.max(Span::millis(200)));
+}}
+
+fn postpone(&mut self, error: &JournalError) {
         self.compact_at = self.journal.live_bytes() + COMPACTED_BYTES_MIN;
         tracing::warn!(%error, "cannot compact the journal; continuing with the uncompacted journal");
     }
@@ -165,7 +182,7 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
         if self.running.is_none() && self.journal.live_bytes() >= self.compact_at {
             self.begin();
         }
-        self.running.is_some()
+        self.release_memory(); self.running.is_some()
     }
 }
 
