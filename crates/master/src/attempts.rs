@@ -50,7 +50,7 @@ pub(crate) mod verdict;
 use crate::attempts::leases::Leases;
 use crate::attempts::queues::Queues;
 
-/// Both parts. Its methods move a task between a lease and a queue.
+/// The leases and the queues, with the methods that move a task between them.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     pub leases: Leases,

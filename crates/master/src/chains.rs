@@ -17,7 +17,7 @@ pub(crate) mod recompute;
 use crate::chains::awaited_outputs::AwaitedOutputs;
 use crate::chains::dependents::Dependents;
 
-/// The live state of this folder.
+/// The in-memory state of the tasks that wait for other tasks or their outputs.
 #[derive(Debug)]
 pub(crate) struct Chains {
     pub dependents: Dependents,

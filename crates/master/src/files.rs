@@ -36,7 +36,7 @@ use crate::files::site_outputs::UnrecordedOutputs;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect};
 
-/// The live state of this folder.
+/// The in-memory state that decides how long files are kept.
 #[derive(Debug)]
 pub(crate) struct Files {
     pub collector: FileCollector,
@@ -48,17 +48,17 @@ pub(crate) struct Files {
     pub data_requests: DataRequests,
 }
 
-/// What it takes to keep files at sites, and to fetch them from there.
+/// The parts of `attempts` that are needed to retain files at sites and to fetch them.
 pub(crate) struct Sites<'a> {
     pub children: &'a ChildRegistry,
-    /// It is told which child has which files.
+    /// The scheduler tracks which child has which files.
     pub sched: &'a mut Scheduler,
     pub outbox: &'a mut Outbox,
     pub arrivals: &'a mut Arrivals,
 }
 
 impl Files {
-    /// Creates the state of a start, for a store that has the files `stored`.
+    /// Creates the initial state for a store that contains the files `stored`.
     pub fn new(now: Time, state: &DurableState, stored: &[FileRef]) -> Files {
         Files {
             collector: FileCollector::new(stored.iter().map(|file| file.digest).collect()),
@@ -82,8 +82,8 @@ impl Files {
         self.eviction.evict(now, journal, &self.disk, arrivals, out);
     }
 
-    /// Fetches a part of the outputs of each full site. The site says when that was enough. Returns
-    /// whether a site is to be told something in the next turn.
+    /// Fetches some outputs from each full site, until the site reports that it is no longer full.
+    /// Returns whether the next turn has messages to send to a site.
     pub fn bring_outputs_home(
         &mut self,
         now: Time,

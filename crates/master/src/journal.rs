@@ -12,7 +12,7 @@ use muster_sched::JournalPosition;
 
 use crate::{DurableState, Effect, LogEntry, LogEvent, LogRequest, MasterConfig, MasterEvent};
 
-/// The durable state, with the position of the journal that it is the fold of.
+/// The durable state, and the journal position up to which records have been applied to it.
 #[derive(Debug)]
 pub(crate) struct MasterJournal {
     state: DurableState,
@@ -27,7 +27,7 @@ pub(crate) struct MasterJournal {
 }
 
 impl MasterJournal {
-    /// Folds the records of earlier processes.
+    /// Rebuilds the state from the records of earlier processes.
     pub fn replay(
         config: &MasterConfig,
         events: impl IntoIterator<Item = MasterEvent>,
@@ -47,7 +47,7 @@ impl MasterJournal {
         }
         state.take_unused_templates();
         let mut core_times = CoreTimes::default();
-        // The log has counted the first of these records, or a part of it.
+        // The event log has already counted all or part of the first record after `logged`.
         let counted = config.logged.map_or(0, |logged| logged.0 + 1);
         for entry in unlogged.iter().filter(|entry| entry.lsn.0 > counted) {
             entry.add_core_time(&mut core_times);
@@ -69,7 +69,7 @@ impl MasterJournal {
         &self.position
     }
 
-    /// Returns the last record. An answer that follows from the state waits until it is durable.
+    /// Returns the LSN of the last record. Replies based on the state wait until it is durable.
     pub fn last(&self) -> Lsn {
         self.position.last()
     }
@@ -78,7 +78,7 @@ impl MasterJournal {
     pub fn record(&mut self, event: MasterEvent, out: &mut Vec<Effect>) {
         let lsn = self.position.advance();
         if self.has_event_log {
-            // First, because the entry of an outcome needs the open task that the event removes.
+            // Log before applying, because an outcome's entry needs the open task that it removes.
             if let Some(entry) = LogEntry::of(&self.state, lsn, &event) {
                 entry.add_core_time(&mut self.core_times);
                 out.push(Output::Local(LogRequest::Add(entry)));
@@ -88,7 +88,7 @@ impl MasterJournal {
         out.push(Output::Record(event));
     }
 
-    /// Records an event that must be durable before the next assignment leaves.
+    /// Records an event that must be durable before the next assignment is sent.
     pub fn record_before_assignments(&mut self, event: MasterEvent, out: &mut Vec<Effect>) {
         self.record(event, out);
         self.position.hold_assignments();
@@ -98,7 +98,7 @@ impl MasterJournal {
         self.has_event_log
     }
 
-    /// Adds an event that is no record to the event log.
+    /// Adds an event to the event log only, without a journal record.
     pub fn log(&self, event: LogEvent, out: &mut Vec<Effect>) {
         if self.has_event_log {
             out.push(Output::Local(LogRequest::Add(LogEntry {
@@ -136,6 +136,6 @@ impl MasterJournal {
     }
 }
 
-/// Records of the journal whose outcomes are logged after a start. An event log that lacks more was
-/// removed.
+/// The maximum number of journal records that are replayed into the event log at startup. A larger
+/// gap means that the event log was deleted.
 const UNLOGGED_MAX: usize = 10_000;

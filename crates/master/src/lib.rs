@@ -104,23 +104,23 @@ pub type Effect = Output<MasterEvent, LogRequest>;
 /// The settings of a master.
 #[derive(Clone, Copy, Debug)]
 pub struct MasterConfig {
-    /// Seed of its incarnation and of other random choices; drawn at random by the driver.
+    /// The seed for the incarnation and other random choices. The driver draws it at random.
     pub seed: u64,
     /// The master's id if the journal is new; drawn at random by the driver.
     pub new_id: MasterId,
-    /// The record of the journal up to which the event log is complete; `None` if there is none.
+    /// The journal record up to which the event log is complete, or `None` without an event log.
     pub logged: Option<Lsn>,
     /// The last record that a compaction replaced. Replay starts after it.
     pub compacted: Lsn,
-    /// The wall time at its start.
+    /// The wall-clock time at startup.
     pub wall: WallStart,
-    /// If it takes the place of another process with a copy of its state: the greatest epoch that
-    /// the other one is known to have had.
+    /// Set if the master takes over from another process, using a copy of that process's state. The
+    /// value is the highest epoch that the other process is known to have used.
     pub take_over: Option<Epoch>,
     /// Identifies the directory of the journal. A copy of the directory has another value.
     pub location: u64,
-    /// Whether the catalog has made it the primary, because its journal has all that was
-    /// acknowledged. Then this is a restart, in whichever directory.
+    /// Whether the catalog promoted this master to primary because its journal has every
+    /// acknowledged record. The start is then treated as a restart, even in another directory.
     pub is_promoted: bool,
     /// The limit of open tasks.
     pub open_max: QueueSize,

@@ -1,7 +1,7 @@
 //! The [`Master`], which owns all parts of the state, dispatches inputs to them, and orders their
 //! steps.
 //!
-//! Its fields are private to this module, so a part can access only its arguments. When one part
+//! The fields are private to this module, so a part can access only its arguments. When one part
 //! needs another part to act, it returns a value that the router handles.
 //!
 //! | file | routes |
@@ -71,12 +71,12 @@ pub struct Master {
     is_stalled: bool,
     /// When the next input is due at the latest, while the master waits for a child.
     heartbeat: Option<Time>,
-    /// Whether the next tick has effects to hand out.
+    /// Whether the next tick has effects to emit.
     needs_tick: bool,
 }
 
 impl Master {
-    /// Creates a master from the events of its journal; `replay` is empty for a new one.
+    /// Creates a master from the events of its journal. `replay` is empty for a new master.
     ///
     /// `files` lists the files in its store. The master deletes any that stay unreferenced for a
     /// while.
@@ -201,12 +201,12 @@ impl Master {
         self.attempts.leases.sched.set_placement_policy(policy);
     }
 
-    /// The fold of the journal.
+    /// Returns the durable state, with all journal records applied.
     pub fn state(&self) -> &DurableState {
         self.journal.state()
     }
 
-    /// Whether a draining master has handed out all effects.
+    /// Whether a draining master has emitted all its effects.
     pub fn is_drained(&self) -> bool {
         self.is_draining && !self.needs_tick
     }
@@ -219,12 +219,12 @@ impl Master {
             && !self.users.cancellations.is_enforcing_limit()
     }
 
-    /// Returns the id, also before the start is recorded.
+    /// Returns the master's id, even before the start is recorded.
     pub fn id(&self) -> MasterId {
         self.start.opened.master
     }
 
-    /// Returns the epoch of the last start on a copy, which may be this one.
+    /// Returns the epoch of the last start on a copied state, which may be the current start.
     pub fn copy_epoch(&self) -> Epoch {
         if self.skipped_tasks() > 0 {
             self.start.opened.epoch
@@ -233,7 +233,7 @@ impl Master {
         }
     }
 
-    /// Returns the epoch, also before the start is recorded.
+    /// Returns the current epoch, even before the start is recorded.
     pub fn epoch(&self) -> Epoch {
         self.state().epoch.max(self.start.opened.epoch)
     }

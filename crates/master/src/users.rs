@@ -35,7 +35,7 @@ use crate::users::keys::LiveKeys;
 use crate::users::packed_streams::UnsentStreams;
 use crate::users::retry::FailedTaskTimers;
 
-/// The live state of this folder.
+/// The in-memory state of users' connections and requests.
 #[derive(Debug)]
 pub(crate) struct Users {
     pub watchers: Watchers,
@@ -48,7 +48,7 @@ pub(crate) struct Users {
 }
 
 impl Users {
-    /// Creates the state of a start, for a store that has the files `stored`.
+    /// Creates the initial state for a store that contains the files `stored`.
     pub fn new(now: Time, state: &DurableState, stored: &[FileRef]) -> Users {
         Users {
             watchers: Watchers::default(),

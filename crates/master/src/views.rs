@@ -28,7 +28,7 @@ use muster_sched::{ActivityTable, PoolTracker, UserQueries};
 use crate::views::event_log::LoggedSlots;
 use crate::views::load_samples::ProjectActivity;
 
-/// The live state of this folder.
+/// The in-memory state that only queries and logs need.
 #[derive(Debug, Default)]
 pub(crate) struct Views {
     pub queries: UserQueries,
@@ -37,12 +37,12 @@ pub(crate) struct Views {
     pub announces_demand: bool,
     pub calling_tasks: calling_tasks::CallingTasks,
     pub logged_slots: LoggedSlots,
-    /// `None` where no view reads it, as in simulations.
+    /// The children's activity reports. `None` if no view reads them, as in simulations.
     pub activity: Option<Box<ProjectActivity>>,
 }
 
 impl Views {
-    /// Changes the table of what children do, if there is one.
+    /// Applies `change` to the activity table, if activity is tracked.
     pub fn note_activity(&mut self, now: Time, change: impl FnOnce(&mut ActivityTable)) {
         if let Some(activity) = &mut self.activity {
             activity.change_table(now, change);
@@ -50,11 +50,14 @@ impl Views {
     }
 
     pub fn activity_table(&self) -> Option<&ActivityTable> {
-        self.activity.as_ref().map(|it| it.table())
+        self.activity.as_ref().map(|activity| activity.table())
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
-        let sample = self.activity.as_ref().and_then(|it| it.deadline());
+        let sample = self
+            .activity
+            .as_ref()
+            .and_then(|activity| activity.deadline());
         self.queries.deadline().into_iter().chain(sample).min()
     }
 }

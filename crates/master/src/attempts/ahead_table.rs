@@ -10,31 +10,31 @@ use muster_sched::{ChildId, Scheduler};
 
 use crate::DurableState;
 
-/// The leases that hold no slot, and the tasks that may get one.
+/// The leases ahead, which hold no slot yet, and the tasks that may be leased ahead next.
 #[derive(Debug, Default)]
 pub(crate) struct LeasesAhead {
     leases: BTreeMap<TaskId, HeldLease>,
     sites: BTreeMap<ChildId, SiteLeases>,
-    /// Tasks whose successors are to be looked at.
+    /// Tasks whose successors must be checked for a lease ahead.
     leaders: VecDeque<TaskId>,
-    /// Tasks that are to be looked at.
+    /// Tasks that must be checked for a lease ahead.
     candidates: BTreeSet<TaskId>,
     /// Leases that may need a slot now.
     starting: BTreeSet<TaskId>,
-    /// The time from which sites are asked again for successors that wait for slots.
+    /// The earliest time of the next recall of successors that wait for slots.
     next_recall: Time,
 }
 
 /// A lease ahead that has no slot.
 #[derive(Debug)]
 struct HeldLease {
-    /// The predecessor on its longest path of leases ahead.
+    /// The task's predecessor on the longest path of leases ahead.
     predecessor: TaskId,
-    /// The length of that path when it was leased.
+    /// The length of the longest path of leases ahead when the task was leased.
     level: u64,
     priority: i32,
     bytes: usize,
-    /// Tasks that are too far ahead as long as this one has not started.
+    /// Tasks that exceed the depth limit until this task starts.
     too_deep: BTreeSet<TaskId>,
 }
 
@@ -69,7 +69,7 @@ impl LeasesAhead {
         self.leaders.pop_front()
     }
 
-    /// Whether tasks wait to be looked at, or leases for their slots.
+    /// Whether any task must be checked, or any lease may need a slot.
     pub fn has_work(&self) -> bool {
         !self.candidates.is_empty() || !self.leaders.is_empty() || self.has_starting()
     }
@@ -96,8 +96,8 @@ impl LeasesAhead {
         is_due
     }
 
-    /// Whether the limits and the priorities permit a lease of a task that waits for `awaited`.
-    /// Notes when to look again if not.
+    /// Whether the limits and priorities permit leasing ahead a task that waits for `awaited`. A
+    /// task that is too deep or outranked is remembered, so that it is checked again later.
     pub fn has_room(
         &mut self,
         state: &DurableState,
@@ -114,7 +114,7 @@ impl LeasesAhead {
         }
         let (priority, bytes) = priority_and_bytes(state, task, predecessor);
         let site = self.sites.entry(child).or_default();
-        // The site would start it without the master, before the task of the higher priority.
+        // The site would start this task on its own, ahead of the higher-priority task.
         if sched.waiting_priority(child) > Some(priority) {
             site.outranked.insert((priority, task));
             return false;
@@ -123,8 +123,8 @@ impl LeasesAhead {
         site.kept.len() < most && site.bytes + bytes <= LEASES_AHEAD_BYTES_MAX
     }
 
-    /// Takes the leases of each site for whose slots tasks of a higher priority wait, so that they
-    /// are recalled. Makes candidates of the tasks that are outranked no longer.
+    /// Returns the leases to recall from each site because higher-priority tasks wait for its
+    /// slots. Tasks that are no longer outranked become candidates again.
     pub fn apply_priorities(&mut self, sched: &Scheduler) -> Vec<(ChildId, Vec<TaskId>)> {
         let mut recalled = Vec::new();
         self.sites.retain(|child, site| {
@@ -142,7 +142,7 @@ impl LeasesAhead {
         recalled
     }
 
-    /// Adds a lease that is recorded.
+    /// Adds a lease that is already in the journal.
     pub(super) fn add(&mut self, state: &DurableState, task: TaskId, child: ChildId) {
         let (level, predecessor) = self.deepest(state.awaited_by(task));
         let (priority, bytes) = priority_and_bytes(state, task, predecessor);
@@ -168,7 +168,7 @@ impl LeasesAhead {
         if let Some(site) = self.sites.get_mut(&child) {
             site.bytes -= lease.bytes;
             if !site.kept.remove(&(lease.priority, task)) {
-                // It was recalled for others, which may have their slots by now.
+                // The lease was recalled for higher-priority tasks, which may have slots by now.
                 self.candidates.insert(task);
             }
         }
@@ -179,7 +179,7 @@ impl LeasesAhead {
         self.leases.len()
     }
 
-    /// Returns the first lease on the path to `task`, if that path has the greatest length.
+    /// Returns the first lease on the path to `task`, if the path has reached `DEPTH_AHEAD_MAX`.
     fn start_of_full_path(&self, mut task: TaskId) -> Option<TaskId> {
         for _ in 1..DEPTH_AHEAD_MAX {
             task = self.leases.get(&task)?.predecessor;
@@ -189,15 +189,16 @@ impl LeasesAhead {
 
     /// Returns the predecessor at the end of the longest path of leases ahead, and its level.
     fn deepest(&self, predecessors: &[TaskId]) -> (u64, TaskId) {
-        let level = |task: &TaskId| self.leases.get(task).map_or(0, |it| it.level);
+        let level = |task: &TaskId| self.leases.get(task).map_or(0, |lease| lease.level);
         let levels = predecessors.iter().map(|task| (level(task), *task));
         levels.max().unwrap_or_default()
     }
 }
 
-/// Returns the priority of a task, and the bytes that a site needs for it beside its predecessor.
+/// Returns a task's priority and its size in bytes. The size includes the template unless the
+/// predecessor shares it.
 fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -> (i32, usize) {
-    let known = state.open.get(&predecessor).map(|it| it.template);
+    let known = state.open.get(&predecessor).map(|open| open.template);
     let described = state.described(task);
     described.map_or((0, 0), |(template, open)| {
         let is_new = known != Some(open.template);
@@ -206,5 +207,5 @@ fn priority_and_bytes(state: &DurableState, task: TaskId, predecessor: TaskId) -
     })
 }
 
-/// The least time between two recalls of successors. Each may cost a chain of new leases.
+/// The minimum time between recalls of successors, because each may cost a chain of new leases.
 const RECALL_INTERVAL: Span = Span::millis(20);

@@ -12,20 +12,20 @@ pub(crate) struct CategoryUsage {
     tasks: u64,
     memory: Histogram,
     disk: Histogram,
-    /// Cores in thousandths, of tasks that ran for a while.
+    /// CPU usage in thousandths of a core, of tasks that ran for at least `MEASURABLE_MS`.
     cores: Histogram,
 }
 
 /// Measured amounts of a resource. Amounts that differ by less than an eighth are counted together.
 #[derive(Debug, Default)]
 struct Histogram {
-    /// By the greatest amount that belongs there: the number of tasks, and their run times in milliseconds.
+    /// Maps each bucket's upper bound to its task count and their total run time in milliseconds.
     counts: BTreeMap<u64, (u64, u64)>,
 }
 
 impl CategoryUsage {
-    /// Adds a task that has succeeded. Returns whether the allocations are to be chosen anew: after the first few tasks, and
-    /// whenever their number has doubled.
+    /// Adds a successful task. Returns whether the allocations must be recomputed, which happens
+    /// after `TASKS_MIN` tasks and whenever the count has doubled.
     pub fn add(&mut self, measured: &ResourceUsage) -> bool {
         let wall_ms = measured.wall.0 / 1_000;
         self.memory.add(measured.rss_bytes_max, wall_ms);
@@ -37,7 +37,8 @@ impl CategoryUsage {
         self.tasks.is_multiple_of(TASKS_MIN) && (self.tasks / TASKS_MIN).is_power_of_two()
     }
 
-    /// Returns what the next tasks get that ask for these resources. Of memory and disk that is no more than they ask for.
+    /// Returns the allocation for new tasks that request `asked`. Memory and disk never exceed the
+    /// request.
     pub fn allocation(&self, mode: AllocationMode, asked: &Resources) -> Resources {
         let mut resources = *asked;
         if let Some(bytes) = self.memory.first_attempt(mode) {
@@ -48,7 +49,7 @@ impl CategoryUsage {
             // Without a limit the disk is not measured.
             resources.disk_bytes = bytes.min(asked.disk_bytes);
         }
-        // Nothing ends a task that uses more cores than it has, so all get as many as one has used.
+        // A task that exceeds its cores is not killed, so every task gets the highest usage seen.
         if let Some(cores) = self.cores.greatest() {
             let whole = cores.saturating_sub(CORES_TOLERANCE).div_ceil(1_000).max(1);
             resources.cores_milli = u32::try_from(whole * 1_000).unwrap_or(asked.cores_milli);
@@ -56,7 +57,7 @@ impl CategoryUsage {
         resources
     }
 
-    /// The most of a resource that a task has used; 0 if that was not measured.
+    /// Returns the highest usage of a resource by any task, or 0 if it was not measured.
     pub fn greatest(&self, resource: Resource) -> u64 {
         let measured = match resource {
             Resource::Memory => self.memory.greatest(),
@@ -68,7 +69,7 @@ impl CategoryUsage {
 }
 
 impl Histogram {
-    /// Adds a task; nothing if the amount was not measured.
+    /// Adds a task's measurement. An amount of 0 means "not measured" and is ignored.
     fn add(&mut self, amount: u64, wall_ms: u64) {
         if amount > 0 {
             let (tasks, wall) = self.counts.entry(round_up(amount)).or_default();
@@ -81,7 +82,8 @@ impl Histogram {
         self.counts.last_key_value().map(|(amount, _)| *amount)
     }
 
-    /// Returns the amount for first attempts. A task that exceeds it takes the time of another attempt, with the greatest amount.
+    /// Returns the cheapest allocation for first attempts, assuming that a task that exceeds it is
+    /// rerun with the largest measured amount.
     fn first_attempt(&self, mode: AllocationMode) -> Option<u64> {
         let greatest = self.greatest()?;
         let weight = |(tasks, wall): (u64, u64)| match mode {
@@ -110,11 +112,12 @@ fn round_up(amount: u64) -> u64 {
     amount.div_ceil(step).saturating_mul(step)
 }
 
-/// Tasks that have to succeed before others get what they have used.
+/// How many tasks must succeed before their usage determines the allocation.
 const TASKS_MIN: u64 = 5;
 /// The shortest run time for which the measured CPU usage is meaningful.
 const MEASURABLE_MS: u64 = 1_000;
-/// What a program for one core may use more than that, in thousandths, by threads that do little.
+/// CPU usage above a whole core count that is ignored, in thousandths of a core. This allows for
+/// mostly idle helper threads.
 const CORES_TOLERANCE: u64 = 250;
 
 #[cfg(test)]
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_large_tasks_do_not_decide_what_all_get() {
+    fn few_large_tasks_do_not_determine_the_allocation() {
         // 95 tasks of 100 MiB and 5 of 2 000 MiB.
         let usage = usage(&[(95, 100, 60), (5, 2_000, 60)]);
         assert_eq!(memory(&usage, AllocationMode::Max, 0), 2_048);
@@ -158,7 +161,7 @@ mod tests {
 
     #[test]
     fn long_tasks_count_for_waste_and_not_for_throughput() {
-        // Half of the tasks are large, and run a hundred times as long.
+        // 30% of the tasks are large, and run a hundred times as long.
         let usage = usage(&[(70, 100, 10), (30, 400, 1_000)]);
         assert_eq!(memory(&usage, AllocationMode::MinWaste, 0), 416);
         assert_eq!(memory(&usage, AllocationMode::MaxThroughput, 0), 104);

@@ -14,10 +14,10 @@ use crate::files::site_outputs::foreman_peer;
 /// The fetches from children, and the files that arriving results need.
 #[derive(Debug, Default)]
 pub(crate) struct Arrivals {
-    /// Also includes the fetches of site outputs, for which no result waits.
+    /// The downloads from children, including site outputs for which no result waits.
     pub fetches: ResultFetches<TaskId>,
     count: u64,
-    /// The number of arriving results that have each file.
+    /// The number of arriving results that reference each file.
     files: BTreeMap<Digest, u32>,
     /// The files of the results that have arrived or were dropped in this turn.
     released: Vec<Digest>,
@@ -36,7 +36,7 @@ impl Arrivals {
         self.count - self.holding.len() as u64
     }
 
-    /// Returns the number of arriving results that have a file.
+    /// Returns the number of arriving results that reference a file.
     pub fn reference_count(&self, digest: Digest) -> u32 {
         self.files.get(&digest).copied().unwrap_or(0)
     }
@@ -92,20 +92,21 @@ impl Arrivals {
         }
         for task in self.fetches.defer() {
             if let Some(TaskStage::Arriving { result, .. }) =
-                tasks.get_mut(task).map(|it| &mut it.stage)
+                tasks.get_mut(task).map(|live| &mut live.stage)
             {
                 let files: Vec<_> = match foreman_peer(children, result.child) {
                     Some(_) => result.ran.travelling().collect(),
                     None => result.ran.files().collect(),
                 };
-                let digests = files.iter().map(|it| it.digest);
-                dropped.extend(digests.filter(|it| result.missing.insert(*it)));
+                let digests = files.iter().map(|file| file.digest);
+                dropped.extend(digests.filter(|digest| result.missing.insert(*digest)));
             }
         }
         dropped
     }
 
-    /// Fetches the deferred results whose turn it is. Returns whether there were any.
+    /// Restarts the downloads of the deferred results that are next in line. Returns whether there
+    /// were any.
     pub(super) fn resume_deferred(
         &mut self,
         tasks: &LiveTasks,
@@ -120,7 +121,7 @@ impl Arrivals {
                 && children.child_at(result.link).is_some()
             {
                 let files = result.ran.files();
-                for file in files.filter(|it| result.missing.contains(&it.digest)) {
+                for file in files.filter(|file| result.missing.contains(&file.digest)) {
                     self.fetches
                         .start(result.link, file, Urgency::default(), Some(task), out);
                 }

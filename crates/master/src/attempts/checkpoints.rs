@@ -25,7 +25,7 @@ use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent, MasterEvent, OpenTask};
 
-/// Tasks that have asked to be continued without progress, by the end of their back-off.
+/// Tasks that requested a restart without saving progress, ordered by the end of their back-off.
 #[derive(Debug, Default)]
 pub(crate) struct BackOffs(BTreeSet<(Time, TaskId)>);
 
@@ -52,7 +52,10 @@ impl BackOffs {
 
 /// Whether the result of an attempt only interrupts its task.
 pub(crate) fn is_interruption(state: &DurableState, task: TaskId, ran: &RunResult) -> bool {
-    ran.is_interrupted() && state.described(task).is_some_and(|(it, _)| it.checkpoint)
+    ran.is_interrupted()
+        && state
+            .described(task)
+            .is_some_and(|(template, _)| template.checkpoint)
 }
 
 /// Frees the slot of an interrupted attempt, records what it has saved, and lets its task run again.
@@ -72,7 +75,7 @@ pub(crate) fn continue_task(
         leases.counts.add_loss(Loss::FastAbort);
     }
     leases.sched.interrupt(attempt.key, ran.measured.wall);
-    // A user who cancels the task gets what it has saved.
+    // The user who cancels the task receives its saved files.
     if leases.stopping.contains(task) {
         return Err(Failure::Cancelled);
     }
@@ -91,7 +94,7 @@ pub(crate) fn continue_task(
         // A task that runs for months may lose any number of workers.
         (live.stalls, live.losses, live.worker_ends) = Default::default();
     } else if let (Some(named), Err(Failure::Exit(EXIT_CODE_RESTART))) = (named, &ran.result) {
-        // An interruption is not charged, so a program that never saves would run for ever.
+        // An interruption uses up no retry, so a program that never saves would run forever.
         if live.stalls >= STALLS_MAX {
             return Err(Failure::NoCheckpoint(named));
         }
@@ -125,11 +128,11 @@ pub(crate) fn keep_for_retry(
     };
     // The next attempt has the whole time limit.
     let next = newer_checkpoint(open, ran).or(open.body.checkpoint());
-    if let Some(next) = next.map(|it| Checkpoint {
+    if let Some(next) = next.map(|checkpoint| Checkpoint {
         charged_time: Span::ZERO,
-        ..it.clone()
+        ..checkpoint.clone()
     }) {
-        // If it is too large, the previous one stays.
+        // If the new checkpoint is too large, the previous checkpoint is kept.
         record_checkpoint(journal, task, next, out).ok();
     }
 }
@@ -144,7 +147,7 @@ pub(crate) fn finalize_checkpoint(
     let described = journal.state().described(task);
     let saved = described.filter(|(template, _)| template.batch_job.is_none());
     let saved = saved.and_then(|(_, open)| open.body.checkpoint());
-    let Some(saved) = saved.filter(|it| it.layout.is_some()) else {
+    let Some(saved) = saved.filter(|checkpoint| checkpoint.layout.is_some()) else {
         return false;
     };
     let saved = Checkpoint {
@@ -190,12 +193,12 @@ fn record_checkpoint(
     Ok(())
 }
 
-/// Returns the result that the attempt which made a snapshot would have had if it was cancelled.
+/// Builds the result of a cancelled run from the files and streams of a snapshot.
 fn cancelled_run(saved: &Checkpoint) -> RunResult {
     let stream = |part: &Option<InputFile>| CapturedStream {
-        bytes: part.as_ref().map_or(0, |it| it.file.bytes),
+        bytes: part.as_ref().map_or(0, |input| input.file.bytes),
         tail: Vec::new(),
-        file: part.as_ref().map(|it| it.file.digest),
+        file: part.as_ref().map(|input| input.file.digest),
     };
     let returned = saved.files.len().saturating_sub(saved.withheld as usize);
     let mut ran = RunResult::without_run(SAVED_BY.to_owned(), Err(Failure::Cancelled));
@@ -221,12 +224,12 @@ fn returned_file(saved: &InputFile) -> ReturnedFile {
     }
 }
 
-/// Returns the checkpoint of a task after an interruption, and whether the attempt has saved.
+/// Returns a task's checkpoint after an interruption, and whether the attempt saved progress.
 fn next_checkpoint(template: &Template, open: &OpenTask, ran: &RunResult) -> (Checkpoint, bool) {
     let previous = open.body.checkpoint().cloned().unwrap_or_default();
     let wall = ran.measured.wall;
     if ran.interruption.is_none() {
-        // The worker or a foreman has wire version 8. In place, it returns no files.
+        // The worker or a foreman uses wire version 8, where an in-place task returns no files.
         let mut next = previous.clone();
         next.merge(&Vec::from_iter(
             ran.outputs.iter().map(ReturnedFile::to_input),
@@ -248,14 +251,14 @@ fn next_checkpoint(template: &Template, open: &OpenTask, ran: &RunResult) -> (Ch
     (next, ran.checkpoint().is_some())
 }
 
-/// Returns the snapshot of an attempt, unless the task has it or a later one. A report may be
-/// repeated after a restart.
+/// Returns an attempt's snapshot if it is newer than the task's checkpoint. The check is needed
+/// because a report may be repeated after a restart.
 fn newer_checkpoint<'a>(open: &OpenTask, ran: &'a RunResult) -> Option<&'a Checkpoint> {
     ran.checkpoint()
         .filter(|new| new.run_time > open.body.saved_time())
 }
 
-/// Returns the declarations of a task's state. Wire version 8 has them as outputs of failures.
+/// Returns a task's declared checkpoint files. Wire version 8 declares them as failure outputs.
 fn named_files<'a>(
     template: &'a Template,
     open: &'a OpenTask,
@@ -265,17 +268,17 @@ fn named_files<'a>(
             .outputs
             .iter()
             .chain(&open.body.outputs)
-            .filter(move |it| it.when == when)
+            .filter(move |output| output.when == when)
     };
     of(ReturnWhen::Checkpoint).chain(of(ReturnWhen::Failure))
 }
 
-/// Stands for the worker in a result that is made from a snapshot.
+/// The placeholder worker name in a result that is built from a snapshot.
 const SAVED_BY: &str = "checkpoint";
-/// The pause after the first exit with [`EXIT_CODE_RESTART`] that saved nothing. It doubles with
-/// each.
+/// The back-off after the first exit with [`EXIT_CODE_RESTART`] that saved nothing. Each further
+/// exit of this kind doubles the back-off.
 const FIRST_BACK_OFF: Span = Span::millis(160);
-/// The number of these pauses: 4.96 s in all.
+/// The maximum number of consecutive back-offs, which add up to 4.96 s.
 const STALLS_MAX: u8 = 5;
 /// Bytes reserved in a task's body for the rest of its progress data.
 pub(crate) const PROGRESS_BYTES: usize = 256;

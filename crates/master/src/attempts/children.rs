@@ -15,8 +15,7 @@ use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent, OpenTask};
 
 impl Attempts {
-    /// Decides about an attempt that the child at `link` lists: it goes on, is adopted, or is
-    /// cancelled.
+    /// Keeps, adopts or cancels an attempt from the inventory of the child at `link`.
     pub fn reconcile_attempt(
         &mut self,
         now: Time,
@@ -31,7 +30,7 @@ impl Attempts {
         let is_leased = leases.tasks.is_leased(attempt, child);
         let is_current = is_leased || leases.tasks.is_leased_ahead(attempt, child);
         if !is_current && leases.refused.contains(link, attempt) {
-            // A foreman may have taken it back from a worker since.
+            // Cancel again, because a foreman may have taken the attempt back from a worker since.
             return leases.refuse(state, link, attempt);
         }
         if !state.accepts_basis(task, attempt.attempt_no, held.basis) {
@@ -49,7 +48,7 @@ impl Attempts {
             }
             return;
         }
-        // A new attempt from the checkpoint would be further than this one.
+        // An attempt is behind if it has made less progress than the task's checkpoint.
         let is_behind =
             |open: &OpenTask| held.run_time > Span::ZERO && held.run_time < open.body.saved_time();
         let is_unwanted = state.open.get(&task).is_none_or(is_behind) && !is_leased;
@@ -89,7 +88,7 @@ impl Attempts {
         }
     }
 
-    /// Notes that a child has listed all that it holds, so that the recovery need not wait for it.
+    /// Notes that a child's inventory is complete, so that recovery stops waiting for the child.
     pub fn note_settled(&mut self, child: ChildId) {
         let peer = self.leases.children.peer_of(child);
         if let (Some(recovery), Some(peer)) = (self.queues.recovery.as_mut(), peer) {
@@ -111,7 +110,7 @@ impl Attempts {
         let Some(class) = self.queues.class_for(journal.state(), leases, key.task) else {
             return;
         };
-        // The child may have been away for so long that it is no recorded lessee any more.
+        // After a long absence, the journal may no longer list the child as a lessee.
         leases.record_lessee(journal, child, out);
         leases.children.mark_held(child, key);
         leases.sched.adopt(key, class, child);
@@ -129,7 +128,7 @@ impl Attempts {
         leases.ahead.add_leader(key.task);
     }
 
-    /// Cancels the leased attempt of a task, and leases the held one to `child`.
+    /// Cancels a task's leased attempt, and adopts the attempt that `child` holds instead.
     fn switch_attempt(
         &mut self,
         now: Time,
@@ -151,8 +150,8 @@ impl Attempts {
         self.adopt(now, journal, child, held, out);
     }
 
-    /// Leases an attempt at a dependent task to the child that lists it, if that holds the open
-    /// predecessors too. Returns whether it has.
+    /// Adopts an attempt at a dependent task if the child also holds the task's open predecessors.
+    /// Returns whether the attempt was adopted.
     fn adopt_ahead(
         &mut self,
         now: Time,
@@ -165,9 +164,9 @@ impl Attempts {
         let leases = &mut self.leases;
         let mut awaited = journal.state().awaited_by(key.task).iter();
         let live = leases.tasks.get(key.task);
-        if live.is_some_and(|it| it.closed == Some(attempt_no))
+        if live.is_some_and(|live| live.closed == Some(attempt_no))
             || leases.tasks.holder_of(key.task).is_some()
-            || !awaited.all(|it| leases.tasks.holder_of(*it) == Some(child))
+            || !awaited.all(|predecessor| leases.tasks.holder_of(*predecessor) == Some(child))
         {
             return false;
         }
@@ -185,8 +184,8 @@ impl Attempts {
     }
 }
 
-/// Starts the grace of the child at a lost link, and returns it. The grace follows the run time
-/// that no checkpoint has saved.
+/// Starts the grace period of the child at a lost link, and returns the child. The length of the
+/// period depends on the run time that no checkpoint has saved.
 pub(crate) fn disconnect_child(
     now: Time,
     state: &DurableState,
@@ -210,8 +209,8 @@ pub(crate) fn clear_lessee(
     peer: Peer,
     out: &mut Vec<Effect>,
 ) {
-    // It may have lost its link before it listed what it holds of earlier epochs.
-    let is_awaited = recovery.is_some_and(|it| it.awaited.contains(&peer));
+    // The child may have disconnected before it listed its attempts from earlier epochs.
+    let is_awaited = recovery.is_some_and(|recovery| recovery.awaited.contains(&peer));
     if !is_awaited && journal.state().lessees.contains(&peer) {
         journal.record(MasterEvent::Cleared(peer), out);
     }

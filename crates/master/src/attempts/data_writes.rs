@@ -36,9 +36,9 @@ use crate::{DurableState, Effect};
 /// The arriving results that wait for writes.
 #[derive(Debug, Default)]
 pub(crate) struct DataWrites {
-    /// Their tasks, by the site of their first destination.
+    /// The tasks, grouped by the site of their first destination.
     sites: BTreeMap<String, SiteWrites>,
-    /// The task and the file of each request that has no answer.
+    /// The task and the file index of each unanswered request.
     asked: BTreeMap<u64, (TaskId, usize)>,
     count: u64,
     due: Option<Time>,
@@ -50,13 +50,13 @@ struct SiteWrites {
     active: BTreeMap<TaskId, Vec<OutputWrite>>,
 }
 
-/// One file on its way to its place.
+/// The progress of writing one output file to its destination.
 #[derive(Debug)]
 struct OutputWrite {
     place: DataPlace,
     write: FileWrite,
     step: Step,
-    /// The link of the request that has no answer.
+    /// The link on which a request is pending.
     asked_at: Option<LinkId>,
     not_before: Time,
     tries: u32,
@@ -81,7 +81,7 @@ pub(crate) fn unwritten<'a>(
     let is_due = !state.destinations.is_empty() && ran.result.is_ok() && ran.stored_at.is_empty();
     let open = is_due.then(|| state.open.get(&task)).flatten();
     open.filter(|_| !is_interruption(state, task, ran))
-        .map_or(&[], |it| &it.body.destinations)
+        .map_or(&[], |open| &open.body.destinations)
 }
 
 impl DataWrites {
@@ -105,7 +105,7 @@ impl DataWrites {
         }
     }
 
-    /// Takes a site's answer. Returns the file and its place if it is stored now.
+    /// Handles a site's answer. Returns the file and its destination if the file is now stored.
     pub fn accept_answer(
         &mut self,
         now: Time,
@@ -116,14 +116,16 @@ impl DataWrites {
         let files = self
             .sites
             .values_mut()
-            .find_map(|it| it.active.get_mut(&task))?;
-        let file = files.get_mut(at).filter(|it| it.asked_at == Some(link))?;
+            .find_map(|site| site.active.get_mut(&task))?;
+        let file = files
+            .get_mut(at)
+            .filter(|file| file.asked_at == Some(link))?;
         self.asked.remove(&answer.ask);
         file.accept_answer(now, answer.result);
         (file.step == Step::Ended(Ok(()))).then(|| (file.write.version.file, file.place.clone()))
     }
 
-    /// Ends the requests of a lost link. They are repeated when its site is back.
+    /// Fails the pending requests of a lost link. They are retried when the site reconnects.
     pub fn disconnect(&mut self, now: Time, link: LinkId) {
         for ask in Vec::from_iter(self.asked.keys().copied()) {
             self.accept_answer(
@@ -141,7 +143,7 @@ impl DataWrites {
     pub fn obstacle(&self, task: TaskId, site: &str) -> Option<WriteFailure> {
         let active = &self.sites.get(site)?.active;
         let files = active.get(&task).or_else(|| active.values().next())?;
-        files.iter().find_map(|it| it.last_failure)
+        files.iter().find_map(|file| file.last_failure)
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
@@ -183,7 +185,7 @@ impl Leases {
             }
             for (task, files) in &mut site.active {
                 let Some(TaskStage::Arriving { result, .. }) =
-                    self.tasks.get_mut(*task).map(|it| &mut it.stage)
+                    self.tasks.get_mut(*task).map(|live| &mut live.stage)
                 else {
                     continue;
                 };
@@ -203,14 +205,14 @@ impl Leases {
                         );
                     }
                     if file.not_before > now {
-                        *due = Some(due.map_or(file.not_before, |it| it.min(file.not_before)));
+                        *due = Some(due.map_or(file.not_before, |due| due.min(file.not_before)));
                     } else if let Some((link, request)) =
                         file.next_request(state, &self.children, result)
                     {
                         *count += 1;
                         let ask = FIRST_WRITE_REQUEST + *count;
                         asked.insert(ask, (*task, at));
-                        // The outcomes of its predecessors come first.
+                        // The outcomes of the task's predecessors must be durable first.
                         out.push(send_after(
                             journal.last(),
                             link,
@@ -218,7 +220,7 @@ impl Leases {
                         ));
                     }
                 }
-                if files.iter().all(|it| matches!(it.step, Step::Ended(_))) {
+                if files.iter().all(|file| matches!(file.step, Step::Ended(_))) {
                     complete_result(
                         state,
                         *task,
@@ -234,7 +236,7 @@ impl Leases {
     }
 }
 
-/// Returns the writes of the `number`th result that is chosen in this epoch.
+/// Plans the writes of a result. `number` orders the results within this epoch.
 fn plan_writes(
     state: &DurableState,
     children: &ChildRegistry,
@@ -280,7 +282,8 @@ fn plan_writes(
     writes
 }
 
-/// Notes in a result where its outputs are, or makes it a failure. Then they stay as site outputs.
+/// Records in a result where its outputs are stored. If a write failed or an output is missing, the
+/// result becomes a failure and its outputs remain site outputs.
 fn complete_result(state: &DurableState, task: TaskId, files: &[OutputWrite], ran: &mut RunResult) {
     let destinations = unwritten(state, task, ran);
     let failed = files.iter().find_map(|file| {
@@ -294,8 +297,10 @@ fn complete_result(state: &DurableState, task: TaskId, files: &[OutputWrite], ra
     let has_archive = ran.outputs.iter().any(ReturnedFile::is_archive);
     let missing = destinations
         .iter()
-        .find(|it| !has_archive && it.files_of(ran).next().is_none());
-    match failed.or_else(|| missing.map(|it| Failure::OutputMissing(it.name.clone()))) {
+        .find(|destination| !has_archive && destination.files_of(ran).next().is_none());
+    match failed
+        .or_else(|| missing.map(|destination| Failure::OutputMissing(destination.name.clone())))
+    {
         Some(failure) => ran.result = Err(failure),
         None => ran.stored_at = destinations.into(),
     }
@@ -311,7 +316,7 @@ impl OutputWrite {
         is_due
     }
 
-    /// Returns the request of the present step without its number, if it can be sent.
+    /// Returns the request for the current step, if it can be sent. The caller numbers the request.
     fn next_request(
         &mut self,
         state: &DurableState,
@@ -339,13 +344,14 @@ impl OutputWrite {
             self.last_failure = Some(WriteFailure::NoSite);
             return None;
         };
-        self.last_failure.take_if(|it| *it == WriteFailure::NoSite);
+        self.last_failure
+            .take_if(|failure| *failure == WriteFailure::NoSite);
         let request = WriteData {
             ask: 0,
             master: state.master,
             person: state
                 .described(version.task)
-                .and_then(|(it, _)| it.submitter.clone()),
+                .and_then(|(template, _)| template.submitter.clone()),
             place: DataPlace {
                 site: site.clone(),
                 path: self.place.path.clone(),
@@ -365,7 +371,7 @@ impl OutputWrite {
             (Step::Locate, Ok(StorageKind::Directory)) => Step::Write,
             _ if is_at_source => Step::Write,
             (_, Err(NoContents)) if !self.write.sender_has_file => Step::Relay,
-            // These pass, or end with the attempt.
+            // These failures are transient or end with the attempt, so retries are not limited.
             (step, Err(why @ (NoSite | NoContents))) => {
                 (self.not_before, self.last_failure) = (now + WAIT_INTERVAL, Some(why));
                 if why == NoContents { Step::Relay } else { step }
@@ -383,5 +389,5 @@ impl OutputWrite {
     }
 }
 
-/// The time after which a site is asked again that could not take a request.
+/// The delay before resending a request that a site could not accept.
 const WAIT_INTERVAL: Span = Span::secs(5);

@@ -13,8 +13,8 @@ use crate::views::history::TaskEvent;
 use crate::{Effect, LogEvent};
 
 impl Attempts {
-    /// Drops the result of a current lease and queues its task again, if its host may be at fault.
-    /// Returns whether it has. The caller acknowledges the result.
+    /// Drops the result of a current lease and requeues the task, if the host may be at fault.
+    /// Returns whether the task was requeued. The caller acknowledges the result.
     pub fn move_if_host_fails(
         &mut self,
         now: Time,

@@ -33,9 +33,9 @@ use crate::{DurableState, Effect};
 /// The attempts that jobs have cut short, and the tasks that have used up whole jobs.
 #[derive(Debug, Default)]
 pub(crate) struct CutTasks {
-    /// The ends of the jobs of the master's own workers.
+    /// Tracks how the jobs of directly connected workers end.
     pub workers: JobEnds,
-    /// Attempts whose reasons are known, until their ends are reported.
+    /// Attempts whose job is known to have ended, but which are not yet reported as ended.
     pending: Vec<PendingCut>,
     outlasting: BTreeMap<TaskId, Outlasting>,
     next_check: Time,
@@ -54,23 +54,23 @@ struct PendingCut {
 /// A task that has used up a job.
 #[derive(Clone, Copy, Debug)]
 struct Outlasting {
-    /// The last such job.
+    /// The last job that the task used up.
     job: JobEnd,
-    /// The run time of its checkpoint then.
+    /// The run time saved in the task's checkpoint when the job ended.
     saved: Span,
     next: NextJob,
 }
 
-/// The job that such a task waits for.
+/// The job that a task needs after it has used up a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextJob {
     /// A whole job of the same size.
     Same,
-    /// A larger one, unless the pools refuse that.
+    /// A larger job, requested from the pools, which may refuse.
     Requested,
-    /// A larger one that is there. Otherwise the task fails.
+    /// A larger job that is already available. The task fails if there is none.
     Offered,
-    /// None: the task fails.
+    /// No further job: the task fails.
     None,
 }
 
@@ -93,7 +93,7 @@ impl CutTasks {
             }));
     }
 
-    /// Notes what runs at the master's own child at `link`, which leaves.
+    /// Notes which attempts were running on the departing child at `link`.
     pub fn note_departure(
         &mut self,
         now: Time,
@@ -127,10 +127,10 @@ impl CutTasks {
         (known.next != NextJob::Same).then_some(known.job)
     }
 
-    /// Warns of the first tasks that have used up a job and saved nothing since.
+    /// Returns a warning about the first task that has used up a job and saved nothing since.
     pub fn notes<'a>(&'a self, state: &'a DurableState) -> impl Iterator<Item = NoteKind> + 'a {
-        let stalled =
-            (self.outlasting.iter()).filter(|(it, known)| state.saved_time(**it) == known.saved);
+        let stalled = (self.outlasting.iter())
+            .filter(|(task, known)| state.saved_time(**task) == known.saved);
         stalled.take(1).map(|(task, known)| NoteKind::OutlastsJob {
             task: *task,
             job: known.job,
@@ -138,9 +138,12 @@ impl CutTasks {
         })
     }
 
-    /// Returns the time at which tasks that wait for larger jobs are looked at.
+    /// Returns when to next check the tasks that wait for larger jobs.
     pub fn deadline(&self) -> Option<Deadline> {
-        let is_waiting = self.outlasting.values().any(|it| it.next != NextJob::Same);
+        let is_waiting = self
+            .outlasting
+            .values()
+            .any(|outlasting| outlasting.next != NextJob::Same);
         is_waiting.then_some(Deadline {
             at: self.next_check,
             why: "a task may get no larger job",
@@ -151,10 +154,11 @@ impl CutTasks {
     fn count(&mut self, state: &DurableState, cut: &PendingCut) -> NextJob {
         let CutAttempt { task, saved, .. } = cut.attempt;
         let earlier = self.outlasting.get(&task);
-        let earlier = earlier.filter(|it| it.saved == saved && it.job.cause == cut.end.cause);
-        // Workers that do not know their time limit all seem to have more.
+        let earlier =
+            earlier.filter(|earlier| earlier.saved == saved && earlier.job.cause == cut.end.cause);
+        // A worker that does not know its time limit always appears to have more time.
         let is_comparable = cut.was_foreseen || cut.end.cause == JobEndCause::Memory;
-        let next = match earlier.map(|it| it.next) {
+        let next = match earlier.map(|earlier| earlier.next) {
             _ if is_in_place(state, task) => NextJob::Same,
             None if cut.may_grow => NextJob::Requested,
             None => NextJob::Same,
@@ -170,7 +174,7 @@ impl CutTasks {
 }
 
 impl Attempts {
-    /// Acts on the reasons of attempts that have ended. Returns the outcomes of the tasks that no
+    /// Handles the ended attempts that a job cut short. Returns the outcomes of the tasks that no
     /// job can finish.
     pub fn follow_job_ends(
         &mut self,
@@ -188,19 +192,23 @@ impl Attempts {
             let CutAttempt {
                 task, attempt_no, ..
             } = cut.attempt;
-            let current = self.leases.tasks.stage_of(task).and_then(|it| it.attempt());
+            let current = self
+                .leases
+                .tasks
+                .stage_of(task)
+                .and_then(|stage| stage.attempt());
             if current.is_some_and(|(current, _)| current == attempt_no) {
                 self.queues.cut_tasks.pending.push(cut);
             } else if journal.state().open.contains_key(&task) {
-                outcomes.extend(self.follow_cut(now, journal, &cut, out));
+                outcomes.extend(self.handle_cut_attempt(now, journal, &cut, out));
             }
         }
         outcomes.extend(self.check_outlasting(now, journal.state(), pools));
         outcomes
     }
 
-    /// Gives a task what the end of a job has shown it to need.
-    fn follow_cut(
+    /// Raises a task's time or memory requirement, depending on why its job ended.
+    fn handle_cut_attempt(
         &mut self,
         now: Time,
         journal: &MasterJournal,
@@ -220,23 +228,24 @@ impl Attempts {
             JobEndCause::TimeLimit if run_time < quarters(end.time, 1) => return None,
             JobEndCause::TimeLimit if run_time < quarters(end.time, 3) => {
                 let need = TimeNeed::Preferred(rounded_down(run_time));
-                self.change_variant(state, task, |it| {
-                    it.time_need = it.time_need.max(Some(need))
+                self.change_variant(state, task, |difference| {
+                    difference.time_need = difference.time_need.max(Some(need))
                 });
                 return None;
             }
             // It is not known which task used up the memory, so fewer tasks share the next job.
             JobEndCause::Memory if cut.running > 1 => {
                 let share = (end.memory_bytes / u64::from(cut.running / 2)) >> 20 << 20;
-                self.change_variant(state, task, |it| {
-                    it.resources.memory_bytes = it.resources.memory_bytes.max(share);
+                self.change_variant(state, task, |difference| {
+                    difference.resources.memory_bytes =
+                        difference.resources.memory_bytes.max(share);
                 });
                 return None;
             }
             JobEndCause::TimeLimit | JobEndCause::Memory => self.queues.cut_tasks.count(state, cut),
         };
         self.ask_for(state, task, end, next);
-        // The reason may have come after the task has started in another job of the same size.
+        // The task may have started in another job of the same size before the cause was known.
         let (attempt_no, child) = self.leases.tasks.lease_of(task)?;
         if next == NextJob::Same {
             return None;
@@ -274,7 +283,7 @@ impl Attempts {
                 continue;
             }
             let is_refused =
-                || (pools.notes().iter()).any(|it| it.tasks.is_some() && it.concerns(&kind));
+                || (pools.notes().iter()).any(|note| note.tasks.is_some() && note.concerns(&kind));
             if known.next != NextJob::Requested {
                 sched.forget(key);
                 let attempts = self.leases.tasks.or_default(task).begun_attempts();
@@ -291,9 +300,9 @@ impl Attempts {
 
     /// Makes the next attempt at a task need a job like `used`, or a larger one.
     fn ask_for(&mut self, state: &DurableState, task: TaskId, used: JobEnd, next: NextJob) {
-        self.change_variant(state, task, |it| {
+        self.change_variant(state, task, |difference| {
             if used.cause == JobEndCause::Memory {
-                it.resources.memory_bytes = match next {
+                difference.resources.memory_bytes = match next {
                     NextJob::Same | NextJob::None => used.memory_bytes,
                     NextJob::Requested => used.memory_bytes.saturating_mul(2),
                     NextJob::Offered => used.memory_bytes.saturating_add(used.memory_bytes / 8),
@@ -301,18 +310,19 @@ impl Attempts {
             } else if next == NextJob::Same {
                 // The task fails if it uses up this job too, so it must get nearly all of its time.
                 let nearly_all = used.time - Span(used.time.0 / 32).max(LATE_START);
-                it.time_need = Some(TimeNeed::Preferred(
+                difference.time_need = Some(TimeNeed::Preferred(
                     whole_minutes(nearly_all).max(rounded_down(quarters(used.time, 3))),
                 ));
             } else {
-                // An equal job whose worker has started a little faster is not a longer one.
+                // The margin keeps an equal job whose worker started slightly faster from seeming
+                // longer.
                 let span = rounded_down(quarters(used.time, 5) + START_SPREAD);
-                it.time_need = Some(TimeNeed::Required(span));
+                difference.time_need = Some(TimeNeed::Required(span));
             }
         });
     }
 
-    /// Gives an open task another variant, and moves it to that queue if it waits.
+    /// Changes the variant of an open task. A waiting task moves to the new variant's queue.
     fn change_variant(
         &mut self,
         state: &DurableState,
@@ -355,9 +365,9 @@ fn whole_minutes(span: Span) -> Span {
     Span(span.0 - span.0 % Span::secs(60).0)
 }
 
-/// The time for which a job counts as new, however short it is.
+/// How long a job is considered fresh after its start, however short its time limit.
 const LATE_START: Span = Span::secs(60);
-/// The time between two looks at the tasks that wait for larger jobs.
+/// The interval between checks of the tasks that wait for larger jobs.
 const CHECK_INTERVAL: Span = Span::secs(1);
-/// The difference between the times that workers of equal jobs take to start.
+/// The allowance for variation in worker start-up time between equal jobs.
 const START_SPREAD: Span = Span::secs(2);

@@ -34,7 +34,7 @@ use crate::{DurableState, Effect, MasterEvent, OpenTask};
 pub(crate) struct Leases {
     pub sched: Scheduler,
     pub children: ChildRegistry,
-    /// The frames for children that leave at the end of the turn.
+    /// The frames to send to children at the end of the turn.
     pub outbox: Outbox,
     pub arrivals: Arrivals,
     pub writes: DataWrites,
@@ -79,7 +79,7 @@ impl Leases {
         &self.stopping
     }
 
-    /// Lends `files` what it needs of the children.
+    /// Borrows the state of the children that the `files` module needs.
     pub fn sites(&mut self) -> Sites<'_> {
         Sites {
             children: &self.children,
@@ -118,7 +118,7 @@ impl Leases {
                 update_inputs(journal, &self.tasks, task, out);
             }
             let state = journal.state();
-            // What was leased ahead of this task follows an earlier attempt.
+            // Any successors that are leased ahead depend on an earlier attempt at this task.
             self.withdraw_successors(state, task);
             if dependents.is_awaited(task) {
                 self.ahead.add_leader(task);
@@ -137,7 +137,7 @@ impl Leases {
             batches.entry(child).or_default().push(assigned);
         }
         for (child, tasks) in batches {
-            let started = tasks.iter().map(|it| it.task);
+            let started = tasks.iter().map(|assigned| assigned.task);
             log_started(journal, &self.children, child, started, out);
             self.assign(journal, variants, child, tasks, out);
         }
@@ -170,13 +170,13 @@ impl Leases {
             task: attempt.key.task,
             attempt_no: attempt.attempt_no,
             template: variant
-                .filter(|it| variants.origin(*it) == open.template)
+                .filter(|variant| variants.origin(*variant) == open.template)
                 .unwrap_or(open.template),
             body,
         }
     }
 
-    /// Sends a child attempts, with the templates that it lacks.
+    /// Sends attempts to a child, with the templates that the child lacks.
     pub fn assign(
         &mut self,
         journal: &mut MasterJournal,
@@ -213,8 +213,8 @@ impl Leases {
             .assign(child, assignment, template_of, after, out);
     }
 
-    /// Records that a child may hold leases, before its first task leaves. After a restart, the
-    /// recovery waits for the inventories of these children only.
+    /// Records that a child may hold leases, before its first task is sent. After a restart,
+    /// recovery waits only for the inventories of recorded children.
     pub(super) fn record_lessee(
         &mut self,
         journal: &mut MasterJournal,
@@ -230,7 +230,7 @@ impl Leases {
         }
     }
 
-    /// Cancels the attempt of a task that has its outcome or was cancelled; this counts as no loss.
+    /// Cancels the attempt of a finished or cancelled task, without counting a lost attempt.
     pub fn cancel_attempt(&mut self, state: &DurableState, task: TaskId) {
         let key = state.key(task);
         self.end_speculative_run(key);
@@ -253,7 +253,7 @@ impl Leases {
         self.outbox.cancel(link, attempt);
     }
 
-    /// Tells a running task to exit. Returns whether it runs, and was not told before.
+    /// Tells a running task to exit. Returns whether a new stop request was sent.
     pub fn stop_attempt(&mut self, now: Time, state: &DurableState, task: TaskId) -> bool {
         let Some((attempt_no, child)) = self.tasks.lease_of(task) else {
             return false;
@@ -263,7 +263,7 @@ impl Leases {
         else {
             return false;
         };
-        // What a task saves before its predecessors have their outcomes may never count.
+        // Work that a task saves before its predecessors have outcomes may never be accepted.
         if self.stopping.contains(task) || state.is_dependent(task) {
             return false;
         }
@@ -279,7 +279,7 @@ impl Leases {
         self.stopping.take_finished(now, state, &self.tasks)
     }
 
-    /// Releases what a task has held without a slot. Returns the attempt that was under way, and its child.
+    /// Releases the state of a stage that holds no slot. Returns the stage's attempt and child.
     pub(super) fn end_stage(
         &mut self,
         state: &DurableState,
@@ -302,7 +302,7 @@ impl Leases {
         stage.attempt()
     }
 
-    /// Notes that a result is not arriving any more: it is here, or not wanted.
+    /// Cleans up after a result has been downloaded or is no longer wanted.
     pub(super) fn end_arrival(&mut self, attempt: AttemptId, result: &ArrivingResult) {
         let key = attempt.key;
         if let Some(copy) = self.sched.end_speculative_run(key)

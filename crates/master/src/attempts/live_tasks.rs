@@ -15,32 +15,33 @@ pub(crate) struct LiveTasks(SeqMap<TaskId, LiveTask>);
 pub(crate) struct LiveTask {
     /// Attempts leased in this epoch.
     pub attempts: u32,
-    /// How many of these attempts were numbered before the task's last update.
+    /// How many of `attempts` were numbered before the task's last update.
     pub outdated_attempts: u32,
     /// The cores of the last outdated attempt, in thousandths.
     pub outdated_cores_milli: u32,
-    /// How many of these attempts a child returned without starting them.
+    /// How many of `attempts` a child returned without starting them.
     pub returned: u32,
     /// Runs that a site has started without the master, and that `attempts` does not include.
     pub site_runs: u8,
-    /// The variant of its template by which it runs since an attempt has lacked something.
+    /// The template variant that the task uses because an earlier attempt lacked a resource.
     pub variant: Option<TemplateId>,
     /// Attempts in a row that asked to be continued and saved nothing.
     pub stalls: u8,
     /// The run time of the leased attempt.
     pub clock: RunClock,
-    /// The same of its speculative run, while it has one.
+    /// The run time of the speculative run, if there is one.
     pub speculative_clock: RunClock,
     /// Attempts that were lost in this epoch.
     pub losses: u32,
-    /// Workers that have ended with it.
+    /// The workers that ended abruptly while they held this task.
     pub worker_ends: WorkerEnds,
-    /// The last attempt that was aborted as a straggler, or whose result was acknowledged. No run of it is adopted.
+    /// The last attempt that was aborted as a straggler, or whose result was acknowledged. This
+    /// attempt is never adopted again.
     pub closed: Option<AttemptNo>,
     pub stage: TaskStage,
 }
 
-/// The place of a task without an outcome.
+/// Where an open task currently is.
 #[derive(Debug, Default)]
 pub(crate) enum TaskStage {
     /// In the scheduler's queue, or kept from it until recovery is over.
@@ -82,12 +83,12 @@ impl LiveTasks {
         Some(self.stage_of(task)?.attempt()?.1)
     }
 
-    /// Returns the variant by which a task runs since an attempt has lacked something.
+    /// Returns the variant that a task uses because an earlier attempt lacked a resource.
     pub fn variant_of(&self, task: TaskId) -> Option<TemplateId> {
         self.get(task)?.variant
     }
 
-    /// Returns the attempt at a task that has a slot and no result, and its child.
+    /// Returns the attempt and the child of a task in the `Leased` stage.
     pub fn lease_of(&self, task: TaskId) -> Option<(AttemptNo, ChildId)> {
         match self.stage_of(task)? {
             TaskStage::Leased { attempt_no, child } => Some((*attempt_no, *child)),
@@ -95,7 +96,7 @@ impl LiveTasks {
         }
     }
 
-    /// Whether `child` holds the current lease of the attempt's task, and for this attempt.
+    /// Whether this attempt is its task's current lease, and `child` holds it.
     pub fn is_leased(&self, attempt: AttemptId, child: ChildId) -> bool {
         self.lease_of(attempt.key.task) == Some((attempt.attempt_no, child))
     }
@@ -144,7 +145,7 @@ impl LiveTasks {
     /// Whether all open predecessors of a task have reported their success.
     pub fn have_reported(&self, state: &DurableState, task: TaskId) -> bool {
         let mut awaited = state.awaited_by(task).iter();
-        awaited.all(|it| self.reported_success(*it) == Some(true))
+        awaited.all(|predecessor| self.reported_success(*predecessor) == Some(true))
     }
 
     fn reported_success(&self, task: TaskId) -> Option<bool> {
@@ -170,8 +171,8 @@ impl LiveTasks {
         self.0.remove(&task)
     }
 
-    /// Notes that the result of an attempt is acknowledged while its task waits. The attempt may
-    /// have another run at a child that is away.
+    /// Notes that an attempt's result was acknowledged while its task is queued. A disconnected
+    /// child may hold another run of the attempt, which must not be adopted.
     pub(super) fn close_attempt(&mut self, state: &DurableState, attempt: AttemptId) {
         if self.may_exist(state, attempt)
             && let Some(live) = self.get_mut(attempt.key.task)

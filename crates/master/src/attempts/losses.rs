@@ -17,7 +17,7 @@ use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, LogEvent};
 
 impl Attempts {
-    /// Notes a report that a foreman has lost a worker, for the suspects.
+    /// Tells the suspect tracking about the tasks that a foreman lost together with a worker.
     pub fn note_lost_workers(
         &mut self,
         state: &DurableState,
@@ -42,7 +42,7 @@ impl Attempts {
             .note_worker_end(&mut self.leases.tasks, held);
     }
 
-    /// Keeps a leased task from a child whose disk is too small. The caller ends the attempt.
+    /// Keeps a leased task away from a child whose disk is too small. The caller ends the attempt.
     pub fn note_too_large(&mut self, now: Time, child: ChildId, attempt: AttemptId, bytes: u64) {
         if self.leases.tasks.is_leased(attempt, child) {
             self.leases.sched.note_too_large(attempt.key);
@@ -126,7 +126,7 @@ impl Attempts {
         leases
             .history
             .add(now, task, TaskEvent::Lost(attempt_no, loss));
-        // Inputs that do not count may be the cause.
+        // A dependent task is not given up, because its unconfirmed inputs may be the cause.
         if is_exhausted && !state.is_dependent(task) {
             let kind = OutcomeKind::GivenUp(Failure::LostTooOften);
             return Some(outcome_without_site(task, kind, attempts));
@@ -148,7 +148,9 @@ impl Attempts {
         let (attempt_no, child) = leases.tasks.lease_of(task)?;
         let link = leases.children.link_of(child)?;
         let attempt = state.attempt(task, attempt_no);
-        let saves = state.described(task).is_some_and(|(it, _)| it.checkpoint);
+        let saves = state
+            .described(task)
+            .is_some_and(|(template, _)| template.checkpoint);
         if saves && leases.sched.is_capable(child, Capabilities::SNAPSHOTS) {
             // The lease ends with the child's report.
             leases.outbox.vacate(link, attempt);
@@ -162,8 +164,8 @@ impl Attempts {
         given_up
     }
 
-    /// Puts a task back into the queue if a child has returned it because it was asked to. Returns
-    /// whether it has.
+    /// Requeues a task that a child has returned, for example after a recall. Returns whether the
+    /// loss was such a return.
     fn take_back(
         &mut self,
         now: Time,
@@ -200,7 +202,8 @@ impl Attempts {
     }
 }
 
-/// Ends an attempt that has lacked a site output. Its task is in no queue until the file is there.
+/// Ends an attempt that could not get a site output. The task stays out of the queues until the
+/// file is available.
 pub(crate) fn suspend_for_output(now: Time, leases: &mut Leases, run: &ReportedRun, file: FileRef) {
     let AttemptId { key, attempt_no } = run.attempt;
     leases.sched.remove_file(run.child, file);

@@ -8,7 +8,7 @@ use muster_proto::reason::NoteKind;
 use muster_proto::task::Template;
 use muster_sched::Scheduler;
 
-/// Says how much of the project's resources is in use, if it has any.
+/// Returns a status note on the usage of the project's counted resources, if it has any.
 pub(crate) fn project_resources_note(sched: &Scheduler) -> Option<NoteKind> {
     let total = sched.project_resources();
     (!total.is_empty()).then(|| NoteKind::ProjectResources {

@@ -23,7 +23,7 @@ use crate::journal::MasterJournal;
 use crate::views::history::TaskEvent;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// What decides in which queue a task waits, and from when.
+/// The state that decides which queue a task enters, and when.
 #[derive(Debug)]
 pub(crate) struct Queues {
     pub variants: Variants,
@@ -53,7 +53,7 @@ impl Queues {
         }
     }
 
-    /// Keeps the open tasks of a journal from their queues until the children have listed theirs.
+    /// Keeps the journal's open tasks out of the queues until the children have sent inventories.
     pub fn begin_recovery(&mut self, now: Time, state: &DurableState, children: &ChildRegistry) {
         self.recovery = RecoveryWait::of(now, state, children);
     }
@@ -81,10 +81,10 @@ impl Queues {
         &self.too_large
     }
 
-    /// Whether `task` is kept from its queue: a child may hold an attempt at it, even if another
-    /// was just lost.
+    /// Whether recovery keeps `task` out of its queue. A child may still hold an attempt at the
+    /// task, even if another attempt was just lost.
     pub fn is_recovering(&self, task: TaskId) -> bool {
-        self.recovery().is_some_and(|it| it.holds(task))
+        self.recovery().is_some_and(|recovery| recovery.holds(task))
     }
 
     /// Notes that workers have come or gone.
@@ -92,7 +92,7 @@ impl Queues {
         self.second_tries.mark_stale();
     }
 
-    /// Returns the first time at which a task that is held back needs a turn.
+    /// Returns the earliest deadline of the tasks that are held back.
     pub fn deadline(&self) -> Option<Deadline> {
         let recovery = self.recovery().map(RecoveryWait::deadline);
         let deadlines = [
@@ -112,16 +112,20 @@ impl Queues {
         task: TaskId,
         avoid: Option<ChildId>,
     ) {
-        // A late result or an inventory may have given it an attempt while it was held back.
+        // A late result or an inventory may have given the task an attempt while it was held back.
         if !matches!(leases.tasks.stage_of(task), None | Some(TaskStage::Ready)) {
             return;
         }
         leases.withdraw_successors(state, task);
-        // `dependents` queues it when its predecessors have ended.
+        // `dependents` queues the task when its predecessors have ended.
         if state.is_dependent(task) {
             return;
         }
-        if let Some(recovery) = self.recovery.as_mut().filter(|it| it.holds(task)) {
+        if let Some(recovery) = self
+            .recovery
+            .as_mut()
+            .filter(|recovery| recovery.holds(task))
+        {
             return recovery.avoid(task, avoid);
         }
         if state.open.contains_key(&task) && !self.suspects.hold_back(&leases.tasks, task, avoid) {
@@ -129,7 +133,7 @@ impl Queues {
         }
     }
 
-    /// Puts an open task into the queue of the template by which it runs next.
+    /// Queues an open task under the template of its next attempt, unless the task is held.
     pub fn enqueue(
         &mut self,
         state: &DurableState,
@@ -155,7 +159,7 @@ impl Queues {
         self.class_of(state, &mut leases.sched, template)
     }
 
-    /// Returns the class of first attempts at a submitted template's tasks, or that of a variant.
+    /// Returns the scheduler class of a variant, or of first attempts with a submitted template.
     pub fn class_of(
         &mut self,
         state: &DurableState,
@@ -165,7 +169,7 @@ impl Queues {
         self.classes.acquire(state, &self.variants, sched, template)
     }
 
-    /// Returns the template by which the next attempt at an open task runs.
+    /// Returns the template or variant for the next attempt at an open task.
     pub fn variant_for(
         &mut self,
         state: &DurableState,
@@ -178,9 +182,9 @@ impl Queues {
         variants.for_task(state, tasks, task)
     }
 
-    /// Lets a task that has lacked something run again where it has more of that. Returns the event
-    /// of the attempt; none if no worker has more, or if more does not help.
-    pub(super) fn give_more(
+    /// Plans a second try with more of the resource that a run lacked. Returns the history event,
+    /// or `None` if no worker has more or more would not help.
+    pub(super) fn plan_second_try(
         &mut self,
         state: &DurableState,
         leases: &mut Leases,
@@ -191,7 +195,8 @@ impl Queues {
         self.second_tries.plan(state, workers, variants, tasks, run)
     }
 
-    /// Notes what a task has used. Now and then, the waiting tasks of its category get that.
+    /// Records a task's resource usage, and occasionally recomputes the allocation of the waiting
+    /// tasks in its category.
     pub(super) fn note_usage(
         &mut self,
         state: &DurableState,
@@ -205,7 +210,7 @@ impl Queues {
         let workers = self.workers(&leases.sched, &leases.children);
         for (origin, resources) in self.variants.choose_allocations(state, workers, &category) {
             let waiting = self.classes.get(self.variants.first(origin));
-            if let Some(first) = self.variants.begin_with(state, origin, resources)
+            if let Some(first) = self.variants.set_first_allocation(state, origin, resources)
                 && let (Some(from), Some(to)) =
                     (waiting, self.class_of(state, &mut leases.sched, first))
             {
@@ -214,8 +219,8 @@ impl Queues {
         }
     }
 
-    /// Puts a bounded number of recovered tasks back into their queues, once all inventories have
-    /// come or are too late. Returns whether it has taken a step.
+    /// Requeues a bounded number of recovered tasks, once all inventories have arrived or timed
+    /// out. Returns whether recovery made progress.
     pub fn release_recovered(
         &mut self,
         now: Time,
@@ -232,7 +237,7 @@ impl Queues {
         }
         let released = recovery.take_next(journal.state());
         if released.is_empty() {
-            // Children that never came hold nothing any more: the next start need not wait for them.
+            // Children that never reconnected lose their leases, so the next start skips them.
             for peer in recovery.awaited.absent(&leases.children) {
                 journal.record(MasterEvent::Cleared(peer), out);
             }
@@ -257,12 +262,12 @@ impl Queues {
         true
     }
 
-    /// Lets the next suspect run when the last one has its outcome.
+    /// Lets the next suspect run once the previous suspect has its outcome.
     pub fn release_suspect(&mut self, state: &DurableState, leases: &mut Leases) {
         if !self.suspects.take_turn(state) {
             return;
         }
-        // `requeue` makes a task the current suspect, unless it is none any more.
+        // `requeue` makes a task the current suspect, unless it is no longer suspected.
         while let Some((task, avoid)) = self.suspects.pop_unless_running() {
             if state.open.contains_key(&task) {
                 self.requeue(state, leases, task, avoid);
@@ -277,7 +282,7 @@ impl Queues {
         }
     }
 
-    /// Fits the waiting second tries to the workers, if these have changed.
+    /// Adjusts the requests of the waiting second tries if the workers have changed.
     pub fn refit_second_tries(&mut self, state: &DurableState, leases: &mut Leases) {
         for task in self.second_tries.take_stale() {
             let key = state.key(task);
@@ -292,7 +297,7 @@ impl Queues {
         }
     }
 
-    /// Returns the outcomes of the tasks that have had no disk left to try for a while.
+    /// Fails the tasks for which no large enough disk appeared in time, and returns their outcomes.
     pub fn fail_too_large(
         &mut self,
         now: Time,
@@ -303,7 +308,7 @@ impl Queues {
             .take_failed(now, state, &mut leases.sched, &mut leases.tasks)
     }
 
-    /// Tells children which templates no more tasks refer to.
+    /// Tells children which templates are no longer used by any task.
     pub fn retire_templates(&mut self, journal: &mut MasterJournal, leases: &mut Leases) {
         let mut unused = journal.take_unused_templates();
         let variants = unused

@@ -46,7 +46,7 @@ pub(crate) fn send_recall(
     let link = leases.children.link_of(child);
     if let Some(link) = link.filter(|_| !attempts.is_empty()) {
         let master = journal.state().master;
-        // It must not overtake the assignments.
+        // The recall must not overtake the assignments.
         let after = journal.position().assign_after();
         out.push(send_after(after, link, Recall { master, attempts }));
     }

@@ -25,7 +25,7 @@ pub(crate) struct RecoveryWait {
 }
 
 impl RecoveryWait {
-    /// The recovery that a start on this state needs; none without open tasks.
+    /// Returns the recovery needed after a start on `state`, or `None` if no task is open.
     pub fn of(now: Time, state: &DurableState, children: &ChildRegistry) -> Option<RecoveryWait> {
         let graces = state
             .lessees
@@ -63,7 +63,7 @@ impl RecoveryWait {
         released
     }
 
-    /// Returns what the tasks wait for.
+    /// Describes the recovery for status reports.
     pub fn to_restart(&self, now: Time) -> Restart {
         self.awaited.to_restart(now)
     }

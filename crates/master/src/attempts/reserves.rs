@@ -208,7 +208,8 @@ impl Reserves {
         sched.set_reserve_hint(state.key(task), Some(hint));
     }
 
-    /// Returns the site whose reserve has a task, if that site cannot be told of a change now.
+    /// Returns the site that has a task in its reserve, if the site is not connected and
+    /// reconciled.
     pub fn absent_holder(&self, state: &DurableState, task: TaskId) -> Option<String> {
         let holder = &*state.reserves.get(task)?.holder;
         self.sites

@@ -75,12 +75,13 @@ impl Leases {
         })
     }
 
-    /// Notes a run that changes nothing, so that no other run of its attempt is adopted.
+    /// Ignores a run, and closes its attempt so that no other run of the attempt is adopted.
     pub fn ignore_run(&mut self, state: &DurableState, run: &ReportedRun) {
         self.tasks.close_attempt(state, run.attempt);
     }
 
-    /// Takes a run that counts. Returns it, unless it has to wait for files, predecessors or writes.
+    /// Handles an accepted run. Returns the run unless it must wait for files, predecessors or
+    /// writes.
     pub fn take_run(
         &mut self,
         now: Time,
@@ -154,7 +155,7 @@ impl Leases {
         self.history
             .add(now, key.task, TaskEvent::Arriving(attempt_no));
         let described = state.described(key.task);
-        let urgency = Urgency::of(described.map_or(0, |(it, _)| it.policy.priority));
+        let urgency = Urgency::of(described.map_or(0, |(template, _)| template.policy.priority));
         for (digest, bytes) in files {
             let (file, fetches) = (FileRef { digest, bytes }, &mut self.arrivals.fetches);
             fetches.start(link, file, urgency, Some(key.task), out);
@@ -193,7 +194,8 @@ impl Leases {
         self.tasks.insert(task, counters);
     }
 
-    /// Notes that a file from `link` is stored. Returns whether the result of `task` has lacked it.
+    /// Notes that a file from `link` is stored. Returns whether the result of `task` was missing
+    /// it.
     pub fn add_arrived_file(&mut self, link: LinkId, digest: Digest, task: TaskId) -> bool {
         match self.tasks.get_mut(task).map(|live| &mut live.stage) {
             Some(TaskStage::Arriving { result, .. }) => {
@@ -203,8 +205,8 @@ impl Leases {
         }
     }
 
-    /// Lets a child drop the result of `task`, if that lacks a file which cannot be had from
-    /// `link`. Returns whether it does. The caller ends the attempt.
+    /// Tells a child to drop the result of `task` if it needs a file that cannot be fetched from
+    /// `link`. Returns whether the result is dropped. The caller ends the attempt.
     pub fn give_up_result(
         &mut self,
         state: &DurableState,
@@ -227,7 +229,7 @@ impl Leases {
         self.arrivals.defer_stuck(&mut self.tasks, &self.children)
     }
 
-    /// Fetches the deferred results whose turn it is. Returns whether there were any.
+    /// Resumes the deferred results that are next in line. Returns whether there were any.
     pub fn resume_deferred(&mut self, out: &mut Vec<Effect>) -> bool {
         self.arrivals
             .resume_deferred(&self.tasks, &self.children, out)
@@ -256,8 +258,8 @@ impl Leases {
 }
 
 impl Attempts {
-    /// Takes an arriving result that has its files, if the predecessors have their outcomes. A
-    /// child that has lost its link reports it again first.
+    /// Takes an arriving result once its files are stored and its predecessors have outcomes. If
+    /// the child has lost its link, it must first report the result again.
     pub fn take_arrived(
         &mut self,
         now: Time,
@@ -277,7 +279,7 @@ impl Attempts {
             return None;
         }
         let attempt = state.attempt(task, *attempt_no);
-        // Only now that all predecessors have ended is it known which of their runs count.
+        // The basis can only be checked now, because all predecessors have their accepted runs.
         if !state.accepts_basis(task, *attempt_no, result.ran.basis) {
             self.discard_attempt(now, journal, attempt, out);
             return None;
@@ -299,8 +301,8 @@ impl Attempts {
         })
     }
 
-    /// Acknowledges a run whose files are all here, and lets its task go on if it can. Otherwise
-    /// makes `run` the task's result, and returns the number of its attempts.
+    /// Acknowledges a fully downloaded run. Returns `None` if the task continues or is retried.
+    /// Otherwise makes `run` the task's final result, and returns the task's attempt count.
     pub fn settle_run(
         &mut self,
         now: Time,
@@ -309,12 +311,17 @@ impl Attempts {
         out: &mut Vec<Effect>,
     ) -> Option<u32> {
         let (attempt, task) = (run.attempt, run.task());
-        // It leaves when the records of this turn are durable. Then the child drops its copy.
+        // The acknowledgement is sent once this turn's records are durable. The child then drops
+        // its copy.
         self.leases.outbox.acknowledge(run.link, attempt);
         // Read first: the records below replace the checkpoint.
         let open = journal.state().open.get(&task)?;
         let (template, saved) = (open.template, open.body.saved_time());
-        let failures = open.body.progress.as_ref().map_or(0, |it| it.failures);
+        let failures = open
+            .body
+            .progress
+            .as_ref()
+            .map_or(0, |progress| progress.failures);
         if is_interruption(journal.state(), task, &run.ran) {
             let Attempts { leases, queues } = self;
             let continued = continue_task(now, journal, leases, queues, run, out);
@@ -344,7 +351,7 @@ impl Attempts {
         Some(begun.max(u32::from(failures) + 1))
     }
 
-    /// Lets a task whose attempt has failed run again, if it gets more or has retries left.
+    /// Requeues a failed task for a second try or a retry. Returns whether it was requeued.
     fn repeat_failed(
         &mut self,
         now: Time,
@@ -358,15 +365,16 @@ impl Attempts {
             return false;
         };
         let progress = open.body.progress.as_deref();
-        let has_retries = progress.map_or(0, |it| it.failures) < template.policy.retries;
-        // A child that has missed the acknowledgement reports it again, perhaps after later failures.
-        let is_counted = progress.is_some_and(|it| it.last_failure >= Some(attempt_no));
+        let has_retries =
+            progress.map_or(0, |progress| progress.failures) < template.policy.retries;
+        // A child that missed the acknowledgement repeats its report, perhaps after later failures.
+        let is_counted = progress.is_some_and(|progress| progress.last_failure >= Some(attempt_no));
         // A second try comes first, because it uses none of the retries.
         let second_try = if leases.has_hit_old_limit(journal.state(), run) {
             keep_for_retry(journal, task, &run.ran, out);
             Some(TaskEvent::Retried(attempt_no))
         } else {
-            self.queues.give_more(journal.state(), leases, run)
+            self.queues.plan_second_try(journal.state(), leases, run)
         };
         let (event, cause, avoid) = if let Some(event) = second_try {
             (event, "too_little", None)
@@ -383,7 +391,7 @@ impl Attempts {
         leases.tasks.or_default(task).stage = TaskStage::Ready;
         leases.history.add(now, task, event);
         journal.log(LogEvent::Repeated { task, cause }, out);
-        // After a late result it may wait already, by the variant that has failed.
+        // After a late result, the task may already be queued under the variant that failed.
         leases.sched.remove(run.attempt.key);
         self.queues.requeue(journal.state(), leases, task, avoid);
         true
@@ -429,7 +437,7 @@ fn end_of_run(state: &DurableState, attempt: AttemptId, ran: &RunResult) -> RunE
             || state
                 .open
                 .get(&task)
-                .is_some_and(|it| !state.recomputed.updates(&it.body).is_empty())
+                .is_some_and(|open| !state.recomputed.updates(&open.body).is_empty())
     };
     match (&ran.result, missing_site_output(state, task, ran)) {
         (Ok(()), _) => RunEnd::Success,
@@ -443,7 +451,7 @@ fn end_of_run(state: &DurableState, attempt: AttemptId, ran: &RunResult) -> RunE
 fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &ReportedRun) -> LateFacts {
     let (attempt, child, ran) = (run.attempt, run.child, &*run.ran);
     let task = run.task();
-    let saved = |ran: &RunResult| ran.checkpoint().map(|it| it.run_time);
+    let saved = |ran: &RunResult| ran.checkpoint().map(|checkpoint| checkpoint.run_time);
     let is_behind = |other: &RunResult| {
         is_interruption(state, task, other) && (ran.result.is_ok() || saved(other) < saved(ran))
     };
@@ -460,7 +468,7 @@ fn late_facts(now: Time, state: &DurableState, tasks: &LiveTasks, run: &Reported
     let may_exist = state.open.contains_key(&task) && tasks.may_exist(state, attempt);
     LateFacts {
         may_exist,
-        is_held_elsewhere: tasks.holder_of(task).is_some_and(|it| it != child),
+        is_held_elsewhere: tasks.holder_of(task).is_some_and(|holder| holder != child),
         has_later_checkpoint: may_exist && has_later_checkpoint(now, state, tasks, run),
         rival,
     }

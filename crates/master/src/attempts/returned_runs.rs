@@ -12,8 +12,8 @@ use crate::attempts::leases::Leases;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 use crate::attempts::results::ReportedRun;
 
-/// The attempts at each open task that were cancelled on a link. A foreman may list one again before
-/// it has read that, and never reports it.
+/// The cancelled attempts of each open task, with their links. A foreman may list an attempt again
+/// before it reads the cancellation, but never reports that attempt's end.
 #[derive(Debug, Default)]
 pub(crate) struct RefusedAttempts(BTreeMap<TaskId, BTreeSet<(LinkId, AttemptNo)>>);
 
@@ -25,7 +25,7 @@ impl RefusedAttempts {
 
     pub fn contains(&self, link: LinkId, attempt: AttemptId) -> bool {
         let refused = self.0.get(&attempt.key.task);
-        refused.is_some_and(|it| it.contains(&(link, attempt.attempt_no)))
+        refused.is_some_and(|attempts| attempts.contains(&(link, attempt.attempt_no)))
     }
 
     /// Forgets a task that has its outcome.
@@ -34,7 +34,7 @@ impl RefusedAttempts {
     }
 }
 
-/// Whether an attempt that has no lease is to take the place of the leased one.
+/// Whether an attempt without a lease should replace the leased attempt.
 pub(crate) fn has_come_further(
     now: Time,
     state: &DurableState,
@@ -45,14 +45,14 @@ pub(crate) fn has_come_further(
     let Some((attempt_no, child)) = leases.tasks.lease_of(task) else {
         return false;
     };
-    // Its worker has moved from a lost foreman to another.
+    // The attempt's worker has moved from a lost foreman to another foreman.
     let has_moved =
         attempt_no == held.attempt.attempt_no && leases.children.link_of(child).is_none();
     let is_ahead = has_moved || held.run_time > run_time(now, state, &leases.tasks, task);
     is_ahead && held.run_time > Span::ZERO && !leases.stopping.contains(task)
 }
 
-/// Whether the snapshot of an attempt without a lease is ahead of what its task has otherwise.
+/// Whether a run without a lease has saved more progress than its task's lease or checkpoint has.
 pub(crate) fn has_later_checkpoint(
     now: Time,
     state: &DurableState,
@@ -63,7 +63,7 @@ pub(crate) fn has_later_checkpoint(
     run.ran.is_interrupted() && run.ran.checkpoint().is_some_and(is_later)
 }
 
-/// Returns the most run time that a task can have: that of its checkpoint, and of its lease.
+/// Returns an upper bound on a task's run time, from its lease or else its checkpoint.
 fn run_time(now: Time, state: &DurableState, tasks: &LiveTasks, task: TaskId) -> Span {
     match tasks.get(task) {
         Some(live) if matches!(live.stage, TaskStage::Leased { .. }) => live.clock.read(now),

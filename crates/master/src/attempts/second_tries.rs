@@ -24,7 +24,7 @@ pub(crate) struct SecondTries {
     is_stale: bool,
 }
 
-/// What a task has lacked.
+/// The resource that a task exhausted, with the previous and the desired amount.
 #[derive(Clone, Copy, Debug)]
 struct SecondTry {
     resource: Resource,
@@ -51,8 +51,8 @@ impl SecondTries {
         self.tasks.remove(&task);
     }
 
-    /// Plans a second try after a run that has lacked something. Returns the event of the attempt;
-    /// none if no worker has more, or if more does not help.
+    /// Plans a second try after a run that lacked memory, disk or a CPU instruction. Returns the
+    /// history event, or `None` if no worker has more or more would not help.
     pub fn plan(
         &mut self,
         state: &DurableState,
@@ -72,11 +72,12 @@ impl SecondTries {
             let (origin, submitted) = submitted_template(state, task)?;
             let wanted = wanted_amount(variants, submitted, resource, had)?;
             let present = variants.difference_of(tasks.variant_of(task), origin, submitted);
-            let most = most_at_workers(workers, submitted, present, resource);
-            // After a restart, or while the task has no worker at all, a larger one may still come.
+            let most = largest_at_workers(workers, submitted, present, resource);
+            // After a restart, or while the task has no worker, a larger worker may still connect.
             let may_grow = most == 0 || workers.may_return;
             let earlier = self.tasks.get(&task);
-            let is_repeated = earlier.is_some_and(|it| (it.resource, it.had) == (resource, had));
+            let is_repeated =
+                earlier.is_some_and(|earlier| (earlier.resource, earlier.had) == (resource, had));
             if most <= had && (!may_grow || is_repeated) {
                 return None;
             }
@@ -91,15 +92,15 @@ impl SecondTries {
             Some(TaskEvent::NeedsMore(attempt_no, resource))
         } else if let Failure::Signal(SIGILL) | Failure::Exit(SIGILL_OF_SHELL) = failure {
             let level = run.ran.measured.processor_level;
-            give_later_processor(state, workers, variants, tasks, task, level)?;
+            require_newer_cpu(state, workers, variants, tasks, task, level)?;
             Some(TaskEvent::NeedsProcessor(attempt_no, level))
         } else {
             None
         }
     }
 
-    /// Sets the amount of a task's second try, if it has one. Without a larger worker it is the
-    /// amount that it had, so that it runs and ends.
+    /// Fits the request of a task's second try to the workers. Without a larger worker, the task
+    /// keeps its previous amount, so that it runs instead of waiting forever.
     pub fn fit(
         &self,
         state: &DurableState,
@@ -115,7 +116,7 @@ impl SecondTries {
         } = *self.tasks.get(&task)?;
         let (origin, submitted) = submitted_template(state, task)?;
         let mut difference = variants.difference_of(tasks.variant_of(task), origin, submitted);
-        let most = most_at_workers(workers, submitted, difference, resource);
+        let most = largest_at_workers(workers, submitted, difference, resource);
         *extensible(&mut difference.resources, resource)? = wanted.min(most).max(had);
         let variant = variants.variant_of(state, origin, submitted, difference);
         tasks.or_default(task).variant = Some(variant);
@@ -123,8 +124,8 @@ impl SecondTries {
     }
 }
 
-/// Returns the amount of a second try that has run. A worker that enforces less than that does not
-/// make it repeat without end.
+/// Returns the amount granted to a second try that has run. Using this amount prevents endless
+/// reruns on a worker that enforces a lower limit.
 fn granted(
     state: &DurableState,
     variants: &Variants,
@@ -139,7 +140,8 @@ fn granted(
     extensible(&mut resources, resource).copied()
 }
 
-/// Returns twice the amount that a task had. It may exceed what its submit asks for once.
+/// Returns the amount for a second try: double `had`, or the category's peak usage if higher. Only
+/// one try may exceed the submitted request.
 fn wanted_amount(
     variants: &Variants,
     submitted: &Template,
@@ -161,7 +163,7 @@ fn wanted_amount(
 }
 
 /// Gives a task a variant that requires a CPU level above `level`, if any worker can run it.
-fn give_later_processor(
+fn require_newer_cpu(
     state: &DurableState,
     workers: KnownWorkers<'_>,
     variants: &mut Variants,
@@ -184,8 +186,8 @@ fn give_later_processor(
     Some(())
 }
 
-/// Returns the most of a resource that a worker has which has all else that a variant needs.
-fn most_at_workers(
+/// Returns the largest amount of `resource` among the workers that meet a variant's other needs.
+fn largest_at_workers(
     workers: KnownWorkers<'_>,
     submitted: &Template,
     mut difference: Difference,
@@ -206,7 +208,7 @@ fn submitted_template(state: &DurableState, task: TaskId) -> Option<(TemplateId,
     Some((open.template, template))
 }
 
-/// The amount of a resource of which a task can have more than it had.
+/// Returns the field for `resource`, if a second try can increase it.
 fn extensible(resources: &mut Resources, resource: Resource) -> Option<&mut u64> {
     match resource {
         Resource::Memory => Some(&mut resources.memory_bytes),
@@ -217,5 +219,5 @@ fn extensible(resources: &mut Resources, resource: Resource) -> Option<&mut u64>
 
 /// The signal that a process gets for an instruction that its CPU does not support.
 const SIGILL: i32 = 4;
-/// The exit code by which a shell reports it.
+/// The exit code with which a shell reports `SIGILL`.
 const SIGILL_OF_SHELL: i32 = 128 + SIGILL;

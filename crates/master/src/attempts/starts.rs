@@ -13,14 +13,14 @@ use crate::attempts::template_numbers::TemplateNumbers;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterConfig, MasterEvent, NewIncarnation, Opened};
 
-/// The start of this process.
+/// The identifiers that this master process chose at startup.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Start {
     pub opened: Opened,
     pub incarnation: NewIncarnation,
-    /// Whether the two records above were given to the journal.
+    /// Whether `opened` and `incarnation` have been written to the journal.
     is_recorded: bool,
-    /// A number that this process has drawn.
+    /// A random number that identifies this process.
     process: u64,
     /// The time of the start, if it is a take-over.
     took_over_at: Option<Time>,
@@ -69,7 +69,7 @@ impl Start {
         }
     }
 
-    /// Records the start, unless that is done. Returns whether it was not.
+    /// Records the start on the first call. Returns whether this was the first call.
     pub fn record_once(&mut self, journal: &mut MasterJournal, out: &mut Vec<Effect>) -> bool {
         if std::mem::replace(&mut self.is_recorded, true) {
             return false;
@@ -113,8 +113,8 @@ impl Start {
         }
     }
 
-    /// Takes the epoch that outranks an earlier take-over. The children connect again, so that they
-    /// learn it and the leases that they have ignored are reconciled.
+    /// Raises the epoch above that of an earlier take-over. The children must reconnect, so that
+    /// they learn the new epoch and reconcile the leases that they ignored.
     pub fn raise_epoch(
         &self,
         journal: &mut MasterJournal,
@@ -138,8 +138,8 @@ impl Start {
     }
 }
 
-/// Returns the epoch of a take-over: the seconds since 2020, so that a later one from the same copy
-/// has a greater epoch. A clock that is behind `replaced` is not used.
+/// Returns the epoch of a take-over: the seconds since 2020, so that a later take-over from the
+/// same copy has a higher epoch. A clock that is behind `replaced` is not used.
 fn take_over_epoch(replaced: Epoch, wall_ms: u64) -> Epoch {
     let seconds = (wall_ms / 1_000).saturating_sub(YEAR_2020_S);
     let by_clock = u32::try_from(seconds).ok().map(Epoch);
@@ -147,17 +147,17 @@ fn take_over_epoch(replaced: Epoch, wall_ms: u64) -> Epoch {
     by_clock.unwrap_or(Epoch(replaced.0.saturating_add(TAKE_OVER_EPOCHS)))
 }
 
-/// Draws how many numbers a start on a copy skips: one to five million, and fewer as the numbers
-/// run out. The next number ends in 001.
+/// Draws how many task numbers to skip when starting on a copied state: one to five million, and
+/// fewer as the numbers run out. The next task number ends in 001.
 fn draw_skipped_tasks(last_used: u64, rng: &mut Rng) -> u64 {
     let left = TASK_NUMBER_MAX.saturating_sub(last_used);
     let skipped = SKIPPED_TASKS_MIN + rng.between(0, left / 512);
     (last_used + skipped).next_multiple_of(1_000) - last_used
 }
 
-/// The least task numbers that a start on a copy skips.
+/// The minimum count of task numbers to skip when starting on a copied state.
 const SKIPPED_TASKS_MIN: u64 = 1_000_000;
 /// The beginning of 2020 in seconds since 1970.
 const YEAR_2020_S: u64 = 1_577_836_800;
-/// The greatest epoch that a clock or a child can bring about. The others are left for restarts.
+/// The highest epoch that a clock or a child can set. Higher epochs are reserved for restarts.
 const EPOCH_MAX: Epoch = Epoch(1 << 31);

@@ -9,7 +9,7 @@ use muster_proto::{Span, TaskId, Time};
 use crate::DurableState;
 use crate::attempts::live_tasks::{LiveTasks, TaskStage};
 
-/// These tasks, with the times at which their attempts are given up.
+/// The tasks that were told to exit, each with the time at which its attempt is given up.
 #[derive(Debug, Default)]
 pub(crate) struct StoppingTasks(BTreeMap<TaskId, Time>);
 
@@ -20,7 +20,7 @@ impl StoppingTasks {
 
     /// Returns the time at which the next attempt is given up.
     pub fn deadline(&self, tasks: &LiveTasks) -> Option<Deadline> {
-        // The files of a result may take longer.
+        // An arriving result has no deadline, because its files may take longer.
         let running = self
             .0
             .iter()
@@ -56,5 +56,5 @@ impl StoppingTasks {
     }
 }
 
-/// The time that the report of a task may take after its grace time.
+/// How long to wait for a task's report after its grace time.
 const REPORT_TIME_MAX: Span = Span::secs(10);

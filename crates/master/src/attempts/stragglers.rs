@@ -48,7 +48,7 @@ impl Leases {
     ) {
         let (state, task, child) = (journal.state(), second.key.task, second.child);
         let open = state.open.get(&task);
-        let is_ahead = open.is_some_and(|it| it.body.lease_ahead().is_some());
+        let is_ahead = open.is_some_and(|open| open.body.lease_ahead().is_some());
         // Only the site of the predecessors has the inputs, and an earlier release drops the basis.
         if state.is_dependent(task)
             || self.is_result_in_use(state, second.key)
@@ -97,7 +97,7 @@ impl Leases {
         }
     }
 
-    /// Goes on with the speculative run of a task whose first is lost. Returns whether there is one.
+    /// Moves the lease of a lost run to the task's speculative run. Returns whether one exists.
     pub(super) fn go_on_with_speculative_run(
         &mut self,
         now: Time,

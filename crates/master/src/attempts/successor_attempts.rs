@@ -41,7 +41,8 @@ impl Leases {
         }
     }
 
-    /// Notes that `child` has the run of a task that is to count, which has succeeded or may still.
+    /// Notes that `child` has the current run of a task, which has succeeded or still may.
+    /// Successors at that child may start, and successors elsewhere are withdrawn.
     pub(super) fn note_predecessor_at(
         &mut self,
         state: &DurableState,
@@ -57,7 +58,8 @@ impl Leases {
         }
     }
 
-    /// Withdraws all attempts that follow a task whose own attempt has ended without counting.
+    /// Withdraws the attempts of all transitive successors of a task whose attempt was not
+    /// accepted.
     pub fn withdraw_successors(&mut self, state: &DurableState, task: TaskId) {
         if state.successors.is_empty() {
             return;
@@ -68,7 +70,7 @@ impl Leases {
             ended.extend(
                 successors
                     .into_iter()
-                    .filter(|it| self.withdraw(state, *it)),
+                    .filter(|successor| self.withdraw(state, *successor)),
             );
         }
     }
@@ -152,7 +154,7 @@ impl Attempts {
         Some(child)
     }
 
-    /// Drops the attempt of a task that has followed a run which does not count. It runs again.
+    /// Discards an attempt that is based on a rejected run of a predecessor, and requeues its task.
     pub fn discard_attempt(
         &mut self,
         now: Time,
@@ -198,5 +200,5 @@ impl Attempts {
     }
 }
 
-/// Successors that are recalled in one frame.
+/// The maximum number of successors in one recall frame.
 const RECALLED_MAX: usize = 1_000;

@@ -20,47 +20,47 @@ use muster_sched::ChildId;
 use crate::DurableState;
 use crate::attempts::live_tasks::LiveTasks;
 
-/// The suspects, of which one may run.
+/// The suspect tasks, of which only one may run at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Suspects {
-    /// The one that may run.
+    /// The suspect that may run.
     current: Option<TaskId>,
-    /// The others, each with a child to avoid.
+    /// The suspects that wait for their turn, each with a child to avoid.
     waiting: VecDeque<(TaskId, Option<ChildId>)>,
-    /// Workers that have ended with tasks.
+    /// The number of workers that have died while holding tasks.
     ended: u32,
-    /// The value of `ended` when a task has last succeeded.
+    /// The value of `ended` when a task last succeeded.
     survived_at: u32,
     /// Whether the next suspect may run.
     is_vacant: bool,
 }
 
-/// The workers that have ended while they had a task.
+/// Counts the workers that died while they held a particular task.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WorkerEnds {
     count: u8,
-    /// The number of workers that had ended before the first of these.
+    /// The total number of worker deaths before the first one that involved this task.
     before: u32,
-    /// The number of workers that had ended when the task became a suspect.
+    /// The total number of worker deaths when the task became a suspect.
     suspected_at: u32,
     /// How many of the workers died while no other suspect could run, and other tasks survived.
     alone: u8,
 }
 
 impl WorkerEnds {
-    /// Whether the task is to blame.
+    /// Whether enough workers have died with the isolated task to give it up.
     pub fn prove_guilt(self) -> bool {
         u32::from(self.alone) >= ALONE_MAX + self.before.saturating_add(1).ilog2()
     }
 
-    /// Notes that a worker that was taken for ended is back with the task.
+    /// Notes that a worker that was presumed dead has reconnected with the task.
     pub fn note_return(&mut self) {
         self.count = self.count.saturating_sub(1);
         self.alone = self.alone.saturating_sub(1);
     }
 
-    /// Whether the task may be to blame, when so many workers have ended.
-    fn raise_suspicion(self, ended: u32) -> bool {
+    /// Whether the task is a suspect, given that `ended` workers have died in total.
+    fn is_suspect(self, ended: u32) -> bool {
         let since = ended.saturating_sub(self.before);
         self.count >= SUSPICIOUS_MIN && u32::from(self.count) * 4 >= since * 3
     }
@@ -102,7 +102,8 @@ impl Suspects {
         self.survived_at = self.ended;
     }
 
-    /// Whether a task has to wait because another suspect may run. It is remembered then.
+    /// Adds a suspect to the waiting list unless it is its turn. Returns whether the task must
+    /// wait.
     pub(super) fn hold_back(
         &mut self,
         live_tasks: &LiveTasks,
@@ -110,10 +111,10 @@ impl Suspects {
         avoid: Option<ChildId>,
     ) -> bool {
         let ends = live_tasks.get(task).map(|live| live.worker_ends);
-        if !ends.is_some_and(|ends| ends.raise_suspicion(self.ended)) {
+        if !ends.is_some_and(|ends| ends.is_suspect(self.ended)) {
             return false;
         }
-        // So many at once are no neighbours of one task.
+        // This many suspects cannot all have shared a worker with one faulty task.
         if self.waiting.len() >= SUSPECTS_MAX {
             return false;
         }
@@ -130,7 +131,7 @@ impl Suspects {
         std::mem::take(&mut self.is_vacant) || ended.is_some()
     }
 
-    /// Takes the next suspect, unless one may run already.
+    /// Takes the next waiting suspect, unless there is a current suspect.
     pub(super) fn pop_unless_running(&mut self) -> Option<(TaskId, Option<ChildId>)> {
         if self.current.is_some() {
             return None;
@@ -145,9 +146,10 @@ impl Suspects {
     }
 }
 
-/// Workers that end with a task before it is a suspect.
+/// How many workers must die with a task before it becomes a suspect.
 const SUSPICIOUS_MIN: u8 = 3;
-/// Workers that end with a suspect before it is given up. A second one makes an accident unlikely.
+/// How many workers must at least die with an isolated suspect before it is given up. A second
+/// death makes a coincidence unlikely.
 const ALONE_MAX: u32 = 2;
-/// Suspects at once: more than run on one worker.
+/// The maximum number of waiting suspects, chosen to exceed the task count of one worker.
 const SUSPECTS_MAX: usize = 256;

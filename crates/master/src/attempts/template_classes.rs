@@ -15,7 +15,7 @@ use crate::attempts::variants::Variants;
 #[derive(Debug, Default)]
 pub(crate) struct TemplateClasses {
     by_template: BTreeMap<TemplateId, ClassId>,
-    /// Templates whose tasks need site outputs, and are placed where these are.
+    /// Templates whose tasks read site outputs, and therefore prefer the sites that have them.
     near_outputs: BTreeSet<TemplateId>,
 }
 
@@ -25,8 +25,8 @@ impl TemplateClasses {
         self.by_template.get(&template).copied()
     }
 
-    /// Returns the class of first attempts at a submitted template's tasks, or that of a variant.
-    /// It is made if there is none.
+    /// Returns the class of a variant, or of first attempts with a submitted template. Creates the
+    /// class if necessary.
     pub fn acquire(
         &mut self,
         state: &DurableState,

@@ -10,7 +10,7 @@ use muster_proto::TemplateId;
 pub(crate) struct TemplateNumbers(pub u32);
 
 impl TemplateNumbers {
-    /// Advances by `count` numbers. After the greatest number comes 0.
+    /// Advances by `count` numbers, wrapping around to 0.
     pub fn skip(&mut self, count: u64) {
         self.0 = ((u64::from(self.0) + count) % NUMBERS) as u32;
     }
@@ -27,7 +27,7 @@ impl TemplateNumbers {
     }
 }
 
-/// The number that no template has: it is the scheduler's group of all unlimited classes.
+/// A reserved number, which the scheduler uses for the group of all unlimited classes.
 const NO_TEMPLATE: TemplateId = TemplateId(0);
 /// Template numbers stay below the range that masters of wire version 8 used for variants.
 const NUMBERS: u64 = (1 << 32) - (1 << 24);

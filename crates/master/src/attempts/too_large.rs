@@ -22,9 +22,9 @@ pub(crate) struct TooLargeTasks {
 
 #[derive(Debug)]
 struct TooLarge {
-    /// The bytes that its files take at least.
+    /// A lower bound on the size of the task's files.
     bytes: u64,
-    /// The time at which it fails, unless another child could run it before.
+    /// When the task fails, unless a child that could run it appears first.
     fails_at: Time,
 }
 
@@ -34,7 +34,7 @@ impl TooLargeTasks {
         let bytes = self
             .tasks
             .get(&task)
-            .map_or(bytes, |it| it.bytes.max(bytes));
+            .map_or(bytes, |known| known.bytes.max(bytes));
         let fails_at = now + LARGER_DISK_GRACE;
         self.tasks.insert(task, TooLarge { bytes, fails_at });
     }
@@ -75,7 +75,7 @@ impl TooLargeTasks {
 
     /// Returns the disk space that a task needs, if a child has had too little for it.
     pub fn needed_bytes(&self, task: TaskId) -> Option<u64> {
-        self.tasks.get(&task).map(|it| it.bytes)
+        self.tasks.get(&task).map(|known| known.bytes)
     }
 
     pub fn deadline(&self) -> Option<Deadline> {
@@ -86,5 +86,5 @@ impl TooLargeTasks {
     }
 }
 
-/// The time between two looks for children that these tasks have not tried.
+/// The interval between checks for children that the oversized tasks have not tried.
 const CHECK_INTERVAL: Span = Span::secs(1);

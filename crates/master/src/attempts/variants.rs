@@ -28,7 +28,7 @@ pub(crate) struct Variants {
     numbers: BTreeMap<(TemplateId, Difference), TemplateId>,
     /// The variants of first attempts, by submitted template.
     first: BTreeMap<TemplateId, TemplateId>,
-    /// What the tasks of each category have used, if their allocation follows that.
+    /// The resource usage of each category with automatic allocation.
     usage: BTreeMap<String, CategoryUsage>,
 }
 
@@ -39,7 +39,7 @@ struct Variant {
     template: Arc<Template>,
 }
 
-/// What a variant has of its own.
+/// The settings in which a variant differs from its submitted template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Difference {
     pub resources: Resources,
@@ -47,9 +47,9 @@ pub(crate) struct Difference {
     pub processor_level: u8,
     /// The time that a worker must have left.
     pub time_need: Option<TimeNeed>,
-    /// What its tasks need for the outputs of others that they have received.
+    /// The capabilities needed for the inputs that the tasks received from other tasks.
     needs: Capabilities,
-    /// Whether it is for first attempts.
+    /// Whether the variant is for first attempts.
     is_first: bool,
 }
 
@@ -80,7 +80,7 @@ impl Variants {
         self.counter.next_free(is_used)
     }
 
-    /// Records the numbers of new variants. No assignment leaves before that is durable.
+    /// Records the numbers of new variants. No assignment is sent until the record is durable.
     pub fn record_numbers(&self, journal: &mut MasterJournal, out: &mut Vec<Effect>) {
         let count = self.counter.0;
         if count != journal.state().template_count {
@@ -105,12 +105,12 @@ impl Variants {
             .map_or(template, |variant| variant.origin)
     }
 
-    /// The template by which first attempts at the tasks of a submitted one run.
+    /// Returns the variant for first attempts with a submitted template, or the template itself.
     pub fn first(&self, template: TemplateId) -> TemplateId {
         self.first.get(&template).copied().unwrap_or(template)
     }
 
-    /// Returns the template by which the next attempt at an open task runs.
+    /// Returns the template or variant for the next attempt at an open task.
     pub(super) fn for_task(
         &mut self,
         state: &DurableState,
@@ -119,7 +119,11 @@ impl Variants {
     ) -> Option<TemplateId> {
         let open = state.open.get(&task)?;
         let (origin, own) = (open.template, tasks.variant_of(task));
-        let has_pack = open.body.made_inputs().iter().any(|it| it.pack.is_some());
+        let has_pack = open
+            .body
+            .made_inputs()
+            .iter()
+            .any(|made| made.pack.is_some());
         if open.body.progress.is_none() {
             return Some(own.unwrap_or(origin));
         }
@@ -146,7 +150,7 @@ impl Variants {
         Some(self.variant_of(state, origin, submitted, difference))
     }
 
-    /// Returns what the attempts at a task have at present. It may have a variant of its `own`.
+    /// Returns a task's current settings: those of its `own` variant, or else of first attempts.
     pub(super) fn difference_of(
         &self,
         own: Option<TemplateId>,
@@ -163,7 +167,7 @@ impl Variants {
         }
     }
 
-    /// Returns the variant of a submitted template that differs in this, made if there is none.
+    /// Returns the variant of a submitted template with `difference`, creating it if necessary.
     pub(super) fn variant_of(
         &mut self,
         state: &DurableState,
@@ -181,7 +185,7 @@ impl Variants {
         number
     }
 
-    /// Returns what the tasks of a category have used, if their allocation follows that.
+    /// Returns the resource usage of a category with automatic allocation.
     pub(super) fn usage_of(&self, category: &str) -> Option<&CategoryUsage> {
         self.usage.get(category)
     }
@@ -206,7 +210,7 @@ impl Variants {
         usage.add(&ran.measured).then(|| category.clone())
     }
 
-    /// Returns the submitted templates of a category, each with what its first attempts are to get.
+    /// Returns the submitted templates of a category, each with its allocation for first attempts.
     pub(super) fn choose_allocations(
         &self,
         state: &DurableState,
@@ -221,7 +225,7 @@ impl Variants {
             let mut resources = self
                 .usage_of(category)?
                 .allocation(mode, &template.resources);
-            // One worker must have both.
+            // A single worker must have both the memory and the cores.
             let largest = workers.shapes_for(template).max_by_key(|shape| {
                 (
                     shape.memory_bytes.min(resources.memory_bytes),
@@ -233,13 +237,14 @@ impl Variants {
             (largest.memory_bytes > 0).then_some(resources)
         };
         let templates = state.templates.iter();
-        let chosen = templates.filter_map(|(origin, it)| Some((*origin, choose(&it.template)?)));
+        let chosen =
+            templates.filter_map(|(origin, shared)| Some((*origin, choose(&shared.template)?)));
         chosen.collect()
     }
 
-    /// Sets the resources of first attempts at the tasks of a submitted template. Returns their
-    /// variant, if that is another than before.
-    pub(super) fn begin_with(
+    /// Sets the resources for first attempts with a submitted template. Returns the variant for
+    /// first attempts if it has changed.
+    pub(super) fn set_first_allocation(
         &mut self,
         state: &DurableState,
         origin: TemplateId,
@@ -276,8 +281,8 @@ impl Variants {
 }
 
 impl<'a> KnownWorkers<'a> {
-    /// Returns the shapes of the workers that can run the tasks of a template. Earlier releases do
-    /// not say their features, and are assumed to have all.
+    /// Returns the shapes of the workers that can run a template's tasks. Workers of earlier
+    /// releases do not report their features, and are assumed to have all features.
     pub fn shapes_for(self, template: &'a Template) -> impl Iterator<Item = &'a Resources> {
         let is_known = |has: Capabilities| {
             !template.features.is_empty() && has.contains(Capabilities::SNAPSHOTS)
@@ -289,22 +294,25 @@ impl<'a> KnownWorkers<'a> {
             .map(|(shape, _)| shape);
         let (_, counted) = template.counted.split_by(self.sched.project_resources());
         let needed = counted.clone();
-        let featured = self.children.featured_workers().filter(move |(child, it)| {
-            !template.features.is_empty()
-                && !self.sched.is_excluded(*child, &template.excluded)
-                && suffice(&it.features, template)
-                && needed.times_in(&it.counted) > 0
-        });
+        let featured = self
+            .children
+            .featured_workers()
+            .filter(move |(child, worker)| {
+                !template.features.is_empty()
+                    && !self.sched.is_excluded(*child, &template.excluded)
+                    && suffice(&worker.features, template)
+                    && needed.times_in(&worker.counted) > 0
+            });
         let has_counted = move |shape: &&Resources| {
             counted.is_empty()
                 || self
                     .sched
                     .counted_workers()
-                    .any(|it| it.shape == **shape && counted.times_in(&it.counted) > 0)
+                    .any(|worker| worker.shape == **shape && counted.times_in(&worker.counted) > 0)
         };
         unknown
             .filter(has_counted)
-            .chain(featured.map(|(_, it)| &it.shape))
+            .chain(featured.map(|(_, worker)| &worker.shape))
             .filter(|shape| template.resources.times_in(shape) > 0)
     }
 }
@@ -317,7 +325,7 @@ fn needed_level(template: &Template) -> u8 {
 }
 
 impl Difference {
-    /// Returns the variant of a submitted template that differs in this.
+    /// Returns a copy of `template` with these settings applied.
     pub fn apply_to(self, template: &Template) -> Template {
         let mut template = template.clone();
         template.resources = self.resources;
@@ -331,7 +339,7 @@ impl Difference {
         template
     }
 
-    /// The first in order.
+    /// The smallest value in sort order.
     const LEAST: Difference = Difference {
         resources: Resources::cores(0),
         processor_level: 0,
@@ -341,5 +349,5 @@ impl Difference {
     };
 }
 
-/// Categories whose use of resources is remembered: some kilobytes each.
+/// The maximum number of categories whose resource usage is tracked. Each takes a few kilobytes.
 const CATEGORIES_MAX: usize = 4_096;

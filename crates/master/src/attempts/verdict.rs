@@ -23,12 +23,12 @@ pub(crate) enum RunEnd {
     Success,
     /// A failure or an interruption.
     Failure,
-    /// It lacked a site output that exists elsewhere, or can be made again.
+    /// The attempt lacked a site output that exists elsewhere or can be recomputed.
     LacksSiteOutput(FileRef),
-    /// It lacked a file that a new attempt may not need: an output that was recomputed since, or a
-    /// checkpoint from before a restore.
+    /// The attempt lacked a file that a new attempt may not need: an output that has since been
+    /// recomputed, or a checkpoint from before a restore.
     LacksOutdatedInput,
-    /// It lacked any other input.
+    /// The attempt lacked any other input.
     LacksInput,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct LateFacts {
     pub may_exist: bool,
     /// Whether another child holds an attempt at the task.
     pub is_held_elsewhere: bool,
-    /// Whether the run has saved more than the task and its current attempt have done.
+    /// Whether the run has saved more progress than the task's checkpoint and current attempt have.
     pub has_later_checkpoint: bool,
     pub rival: Rival,
 }
@@ -49,7 +49,7 @@ pub(crate) struct LateFacts {
 pub(crate) enum Rival {
     /// No attempt at the task is known since the master's start.
     Nothing,
-    /// Its own earlier report, whose files are arriving.
+    /// An earlier report of the same run, whose files are arriving.
     SameResult,
     /// A task that is queued or leased again, or an arriving interruption that has saved less.
     UnfinishedWork,
@@ -57,16 +57,17 @@ pub(crate) enum Rival {
     OtherResult,
 }
 
-/// What becomes of a run. The child gets an acknowledgement in each case.
+/// What the master does with a run. The child gets an acknowledgement in every case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It is the result of the current lease.
+    /// The run is accepted as the result of the current lease.
     Accept,
-    /// It takes the place of whatever else the task has under way.
+    /// The run is accepted, and replaces any other attempt at the task.
     AcceptLate,
-    /// It changes nothing.
+    /// The run has no effect on the task.
     Ignore,
-    /// It has run ahead on results that do not count. The task waits for its predecessors again.
+    /// The run used predecessor results that were not accepted. The task waits for its predecessors
+    /// again.
     Discard,
     /// The task runs again when this file is available.
     AwaitOutput(FileRef),
@@ -88,7 +89,7 @@ pub(crate) fn judge(facts: RunFacts) -> Verdict {
             RunEnd::Success | RunEnd::Failure | RunEnd::LacksInput => Verdict::Accept,
         };
     };
-    // Another site that holds a dependent task has the predecessors that are to count.
+    // If another site holds a dependent task, that site has the current runs of the predecessors.
     if !late.may_exist || facts.is_dependent && late.is_held_elsewhere {
         return Verdict::Ignore;
     }
@@ -132,7 +133,7 @@ mod tests {
     };
 
     #[test]
-    fn a_current_run_counts_unless_its_inputs_were_wrong() {
+    fn current_run_is_accepted_unless_its_inputs_were_wrong() {
         for (end, is_dependent, has_valid_basis, wanted) in [
             (Success, false, true, Accept),
             (Failure, true, true, Accept),
@@ -153,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_run_counts_if_it_is_ahead_of_its_rival() {
+    fn late_run_is_accepted_if_it_is_ahead_of_its_rival() {
         for (end, has_later_checkpoint, rival, wanted) in [
             (Failure, false, Nothing, AcceptLate),
             (LacksInput, false, Nothing, Ignore),

@@ -29,8 +29,8 @@ impl AwaitedOutputs {
         self.tasks.entry(digest).or_default().insert(task);
     }
 
-    /// Puts the tasks that wait for an output back into their queues: it is available again, or
-    /// lost for good.
+    /// Requeues the tasks that wait for an output, which is either available again or lost for
+    /// good.
     pub fn requeue(&mut self, state: &DurableState, attempts: &mut Attempts, digest: Digest) {
         for task in self.tasks.remove(&digest).unwrap_or_default() {
             if state.open.contains_key(&task) {
@@ -60,7 +60,7 @@ impl AwaitedOutputs {
             && is_site_disconnected(state, children, digest)
             && let Some(output) = state.site_outputs.get(&digest)
         {
-            // The outputs of a lost chain are missed one after the other, and share one wait.
+            // The outputs of a lost chain turn out to be missing one by one, and share one wait.
             let since = self.absent_since(output.holder.clone(), now);
             let due = since + maker.wall.max(FOREMAN_GRACE);
             self.start_timeout(due.max(now), digest);
@@ -79,7 +79,7 @@ impl AwaitedOutputs {
         self.tasks.keys().copied().collect()
     }
 
-    /// Returns since when a disconnected foreman is away; `now` unless an earlier call has said so.
+    /// Returns when a foreman was first seen to be disconnected. The first call records `now`.
     pub fn absent_since(&mut self, foreman: Peer, now: Time) -> Time {
         *self.absent.entry(foreman).or_insert(now)
     }

@@ -31,36 +31,36 @@ use crate::{DurableState, Effect, MasterEvent};
 pub(crate) struct Dependents {
     /// The tasks that wait for each dependency.
     waiting: BTreeMap<Dependency, Vec<TaskId>>,
-    /// For each of some open tasks, the dependencies that are looked at when it ends.
+    /// For each watched open task, the dependencies to check when the task ends.
     watched: BTreeMap<TaskId, Vec<Dependency>>,
-    /// The number of things that each task still waits for.
+    /// The number of unmet dependencies of each task.
     unmet: BTreeMap<TaskId, usize>,
-    /// Dependencies to look at in this turn.
+    /// Dependencies to check in this turn.
     due: BTreeSet<Dependency>,
 }
 
 /// The effects of finished tasks on their dependents.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
-    /// Tasks that wait for nothing any more.
+    /// Tasks whose dependencies are all met.
     pub ready: Vec<TaskId>,
-    /// Tasks that would wait for ever.
+    /// Tasks with a dependency that can never be met.
     pub failed: BTreeMap<TaskId, Failure>,
-    /// The met dependencies on outputs, by the task that gets these.
+    /// The newly met dependencies on outputs, by the task that receives the outputs.
     pub made: BTreeMap<TaskId, Vec<Dependency>>,
 }
 
-/// Whether something has happened for which tasks wait.
+/// The state of a dependency.
 enum Progress {
-    /// It depends on this open task.
+    /// The dependency waits for this open task.
     Waiting(TaskId),
     Met,
-    /// This task prevents it.
+    /// The dependency cannot be met because of this task's outcome.
     Impossible(TaskId),
 }
 
 impl Dependents {
-    /// The tasks of a journal that wait.
+    /// Rebuilds the waiting lists from the durable state.
     pub fn of(state: &DurableState) -> Dependents {
         let mut dependents = Dependents::default();
         for (task, open) in state.open.iter() {
@@ -69,7 +69,7 @@ impl Dependents {
         dependents
     }
 
-    /// Adds what a task waits for. Returns whether it waits.
+    /// Registers a task's dependencies. Returns whether it has any.
     fn add(&mut self, task: TaskId, dependencies: &[Dependency]) -> bool {
         for dependency in dependencies {
             self.waiting
@@ -89,17 +89,18 @@ impl Dependents {
         self.unmet.len() as u64
     }
 
-    /// Whether a task waits.
+    /// Whether a task waits for other tasks.
     pub fn contains(&self, task: TaskId) -> bool {
         self.unmet.contains_key(&task)
     }
 
-    /// Whether a task is the first that another still waits for.
+    /// Whether `task` is the first open task of some dependency.
     pub fn is_awaited(&self, task: TaskId) -> bool {
         self.watched.contains_key(&task)
     }
 
-    /// Returns the tasks for which this is the first that they still wait for, and some that have ended.
+    /// Returns the tasks with a dependency whose first open task is `task`. The result may include
+    /// tasks that have already ended.
     pub fn waiting_for(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
         let watched = self.watched.get(&task).into_iter().flatten();
         let waiting = watched.filter_map(|dependency| self.waiting.get(dependency));
@@ -118,13 +119,13 @@ impl Dependents {
         self.unmet.remove(&task);
     }
 
-    /// Whether there are dependencies to look at.
+    /// Whether any dependency must be checked.
     pub fn has_due(&self) -> bool {
         !self.due.is_empty()
     }
 
-    /// Returns what a task still waits for, as dependencies on single open tasks. There are none
-    /// unless a site can meet them by itself.
+    /// Returns a task's unmet dependencies, split into one per open predecessor. Returns `None`
+    /// unless a site can meet them without the master.
     pub fn open_dependencies(&self, state: &DurableState, task: TaskId) -> Option<Vec<Dependency>> {
         if *self.unmet.get(&task)? > PREDECESSORS_AHEAD_MAX {
             return None;
@@ -156,13 +157,13 @@ impl Dependents {
         Some(single.into_iter().collect())
     }
 
-    /// Looks at the dependencies that are due, and notes the tasks that may be leased ahead now.
+    /// Checks the dependencies that are due, and notes the tasks that may now be leased ahead.
     pub fn take_released(&mut self, state: &DurableState, leases: &mut Leases) -> Released {
         let mut released = Released::default();
         let mut leaders = BTreeSet::new();
         for dependency in std::mem::take(&mut self.due) {
             let preventing = match state.progress(&dependency) {
-                // One open task of a range is enough to watch: the range is not met before its end.
+                // Watching one open task is enough, because the range cannot be met until it ends.
                 Progress::Waiting(task) => {
                     self.watched.entry(task).or_default().push(dependency);
                     leaders.insert(task);
@@ -216,10 +217,10 @@ impl DurableState {
             .map_or(&[], |open| &open.body.dependencies)
     }
 
-    /// The task for which another waits, if it does.
+    /// Returns an open predecessor that `task` is waiting for, if any.
     pub(crate) fn awaited_task(&self, task: TaskId) -> Option<TaskId> {
         let dependencies = self.dependencies(task).iter();
-        let mut awaited = dependencies.filter_map(|it| match self.progress(it) {
+        let mut awaited = dependencies.filter_map(|dependency| match self.progress(dependency) {
             Progress::Waiting(task) => Some(task),
             Progress::Met | Progress::Impossible(_) => None,
         });
@@ -233,7 +234,12 @@ impl DurableState {
         // A dependent always has a higher number than its predecessors.
         for (task, failed) in self.failed.iter() {
             let mut dependencies = failed.body.dependencies.iter();
-            let follows = dependencies.any(|it| known.range(it.first..=it.last).next().is_some());
+            let follows = dependencies.any(|dependency| {
+                known
+                    .range(dependency.first..=dependency.last)
+                    .next()
+                    .is_some()
+            });
             if follows && known.insert(task) {
                 followers.push(task);
             }
@@ -241,7 +247,7 @@ impl DurableState {
         followers
     }
 
-    /// The last number under which a task was submitted.
+    /// Returns the number of a task's latest retry, or its own number if it was never retried.
     pub(crate) fn newest(&self, mut task: TaskId) -> TaskId {
         while let Some(new) = self.failed.retried_as(task).filter(|new| *new > task) {
             task = new;
@@ -271,9 +277,11 @@ impl DurableState {
             .chain(retries.filter(|task| self.open.contains_key(task)))
     }
 
-    /// Returns a task because of which one with this body has not run.
+    /// Returns a task whose outcome makes one of the dependencies of `body` impossible.
     pub(crate) fn prevented_by(&self, body: &TaskBody) -> Option<TaskId> {
-        body.dependencies.iter().find_map(|it| self.preventing(it))
+        body.dependencies
+            .iter()
+            .find_map(|dependency| self.preventing(dependency))
     }
 
     /// Returns a task whose outcome keeps a dependency from being met.
@@ -329,8 +337,8 @@ pub(crate) fn await_or_enqueue(
     }
 }
 
-/// Gives a task the outputs that meet these dependencies, also if it waits for more: its reference
-/// keeps them from being deleted.
+/// Gives a task the outputs of the `met` dependencies. This happens even if the task waits for
+/// more, because its reference keeps the outputs from being deleted.
 pub(crate) fn give_outputs(
     journal: &mut MasterJournal,
     classes: &mut TemplateClasses,
@@ -353,7 +361,7 @@ pub(crate) fn give_outputs(
         let Some(name) = dependency.input_name() else {
             continue;
         };
-        // Clients of this release refuse both at the submit.
+        // Clients of this release reject both cases at submission.
         if template.in_place.is_some() || index.has_rival(&open.body, dependency) {
             return Err(Failure::InputMissing(name.clone()));
         }
@@ -367,7 +375,7 @@ pub(crate) fn give_outputs(
     let template = open.template;
     let digests = made
         .iter()
-        .flat_map(|it| &it.files)
+        .flat_map(|input| &input.files)
         .map(|input| input.file.digest);
     for digest in digests.filter(|digest| state.site_outputs.contains_key(digest)) {
         classes.place_near_outputs(template);
@@ -383,7 +391,7 @@ pub(crate) fn fail_dependents(
     leases: &mut Leases,
     failed: BTreeMap<TaskId, Failure>,
 ) -> Vec<Outcome> {
-    // They may have been leased ahead, and others ahead of them.
+    // The failed tasks and their successors may have been leased ahead.
     for task in failed.keys() {
         leases.withdraw_successors(state, *task);
         leases.cancel_attempt(state, *task);

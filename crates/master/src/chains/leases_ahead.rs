@@ -32,9 +32,9 @@ use crate::{DurableState, Effect, LeasedAhead, MasterEvent};
 struct Successor {
     task: TaskId,
     child: ChildId,
-    /// What it still waits for, each of one task.
+    /// The unmet dependencies, each on a single task.
     dependencies: Vec<Dependency>,
-    /// These tasks, each once.
+    /// The open predecessors, without duplicates.
     awaited: Vec<TaskId>,
 }
 
@@ -58,13 +58,17 @@ pub(crate) fn lease_ahead(
         // Each grant adds a leader. Candidates go first, so that the search is breadth-first.
         if let Some(task) = leases.ahead.pop_candidate() {
             if !state.held.contains(task)
-                && let Some(it) = as_successor(state, leases, queues, dependents, task)
-                && leases
-                    .ahead
-                    .has_room(state, &leases.sched, task, it.child, &it.awaited)
+                && let Some(successor) = as_successor(state, leases, queues, dependents, task)
+                && leases.ahead.has_room(
+                    state,
+                    &leases.sched,
+                    task,
+                    successor.child,
+                    &successor.awaited,
+                )
             {
-                let batch = batches.entry(it.child).or_default();
-                batch.extend(grant(now, journal, leases, queues, it, out));
+                let batch = batches.entry(successor.child).or_default();
+                batch.extend(grant(now, journal, leases, queues, successor, out));
             }
         } else if let Some(leader) = leases.ahead.pop_leader() {
             add_successors(leases, dependents, leader);
@@ -74,12 +78,12 @@ pub(crate) fn lease_ahead(
     }
     for (child, mut tasks) in batches {
         // A foreman accepts a lease only after the leases of its predecessors.
-        tasks.sort_unstable_by_key(|it| it.task);
+        tasks.sort_unstable_by_key(|assigned| assigned.task);
         leases.assign(journal, &queues.variants, child, tasks, out);
     }
 }
 
-/// Makes candidates of the tasks that wait for a task: as many as its site can start at once.
+/// Makes the successors of `leader` candidates, up to as many as its site can start at once.
 fn add_successors(leases: &mut Leases, dependents: &Dependents, leader: TaskId) {
     let holder = leases.tasks().holder_of(leader);
     if let Some(child) = holder.filter(|child| leases.sched.takes_leases_ahead(*child)) {
@@ -103,16 +107,19 @@ fn as_successor(
         return None;
     }
     let dependencies = dependents.open_dependencies(state, task)?;
-    let awaited = BTreeSet::from_iter(dependencies.iter().map(|it| it.last));
+    let awaited = BTreeSet::from_iter(dependencies.iter().map(|dependency| dependency.last));
     let child = tasks.holder_of(*awaited.first()?)?;
-    // A run on a result that does not count is discarded, but its side effects would stay.
+    // A run that is based on a rejected result is discarded, but its side effects would remain.
     let is_plain = |task: TaskId| {
         let described = state.described(task);
         described.is_some_and(|(template, _)| !template.has_side_effects())
     };
     // A batch is sorted by number, and a site needs the predecessors first.
-    let is_there = |it: &TaskId| {
-        *it < task && tasks.holder_of(*it) == Some(child) && !tasks.has_failed(*it) && is_plain(*it)
+    let is_there = |predecessor: &TaskId| {
+        *predecessor < task
+            && tasks.holder_of(*predecessor) == Some(child)
+            && !tasks.has_failed(*predecessor)
+            && is_plain(*predecessor)
     };
     // An automatic allocation may change before the task starts.
     let is_fixed = state.described(task)?.0.allocation == AllocationMode::Fixed;
@@ -135,7 +142,7 @@ fn as_successor(
         })
 }
 
-/// Records a lease ahead. Returns what its site needs.
+/// Records a lease ahead. Returns the assignment to send to the site.
 fn grant(
     now: Time,
     journal: &mut MasterJournal,
@@ -170,7 +177,7 @@ fn grant(
     })
 }
 
-/// Successors of one task that are looked at, however few slots its site has.
+/// The lower bound on the limit for candidate successors per task, for sites with few slots.
 const BRANCHES_MIN: usize = 4;
-/// The same, however many it has.
+/// The upper bound on the limit for candidate successors per task, for sites with many slots.
 const BRANCHES_MAX: usize = 256;

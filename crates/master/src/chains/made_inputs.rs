@@ -28,9 +28,9 @@ impl DurableState {
         if let Some(updated) = self.recomputed.update(made) {
             *made = updated;
         }
-        let is_at_site = outputs
-            .iter()
-            .any(|it| it.location.is_at_site() && it.name.below(&made.output).is_some());
+        let is_at_site = outputs.iter().any(|returned| {
+            returned.location.is_at_site() && returned.name.below(&made.output).is_some()
+        });
         let exists = |input: &InputFile| {
             let digest = input.file.digest;
             self.site_outputs.contains_key(&digest)

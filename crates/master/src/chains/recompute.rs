@@ -22,10 +22,10 @@ use crate::{DurableState, Effect, Maker, MasterEvent, Submitted};
 pub const RECOMPUTE_SESSION: u64 = u64::MAX;
 
 impl DurableState {
-    /// Returns the task to run for lost contents: their source, or else a step that has passed them
-    /// on and has other bytes to read by now.
+    /// Returns the task to rerun for a lost file: its original producer, or else a task that passed
+    /// the file through and whose own input has since been recomputed with different contents.
     pub(crate) fn maker_of(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
-        let reads_other_bytes = |(_, maker): &(TaskId, &Maker)| {
+        let has_recomputed_input = |(_, maker): &(TaskId, &Maker)| {
             let body = self.with_new_inputs(&maker.body);
             maker
                 .template
@@ -35,13 +35,17 @@ impl DurableState {
         };
         self.lineage
             .maker(digest)
-            .or_else(|| self.lineage.passers(digest).find(reads_other_bytes))
+            .or_else(|| self.lineage.passers(digest).find(has_recomputed_input))
     }
 
-    /// Returns a task with the present contents of the outputs that it reads.
+    /// Returns a copy of `body` whose inputs refer to the latest recomputed outputs.
     fn with_new_inputs(&self, body: &TaskBody) -> TaskBody {
         let mut body = body.clone();
-        for made in body.progress.iter_mut().flat_map(|it| &mut it.made_inputs) {
+        for made in body
+            .progress
+            .iter_mut()
+            .flat_map(|progress| &mut progress.made_inputs)
+        {
             if let Some(new) = self.recomputed.update(made) {
                 *made = new;
             }
@@ -50,7 +54,8 @@ impl DurableState {
     }
 }
 
-/// Returns the task that makes a lost output again, if there is one and numbers are left.
+/// Returns a submission that recomputes a lost output, if its producer is known and task numbers
+/// are left.
 pub(crate) fn plan_recomputation(
     state: &DurableState,
     variants: &mut Variants,
@@ -95,7 +100,7 @@ pub(crate) fn missing_site_output(
     let Err(Failure::InputMissing(name)) = &ran.result else {
         return None;
     };
-    // Its own producer has other bytes by now, even if a later step still has the lost ones.
+    // The task needs the recomputed contents, even if a later step still has the old contents.
     if !state
         .recomputed
         .updates(&state.open.get(&task)?.body)
@@ -103,31 +108,32 @@ pub(crate) fn missing_site_output(
     {
         return None;
     }
-    let may_come = |input: &&InputFile| {
+    let may_recover = |input: &&InputFile| {
         let digest = input.file.digest;
         let is_kept = state.site_outputs.contains_key(&digest);
         let may_be_made = state.lineage.is_pending(digest) || state.maker_of(digest).is_some();
         input.name == *name && (is_kept || may_be_made)
     };
-    // A made input replaces a submitted one of its name, which a step may have passed on to a site.
+    // A made input takes precedence over a submitted input of the same name, even if an earlier
+    // step passed the submitted file on as a site output.
     let made = state
         .open
         .get(&task)?
         .body
         .made_inputs()
         .iter()
-        .flat_map(|it| &it.files);
-    let mut made = made.filter(|it| it.name == *name).peekable();
+        .flat_map(|made| &made.files);
+    let mut made = made.filter(|input| input.name == *name).peekable();
     let input = if made.peek().is_some() {
-        made.find(may_come)
+        made.find(may_recover)
     } else {
-        state.inputs(task).find(may_come)
+        state.inputs(task).find(may_recover)
     };
     input.map(|input| input.file)
 }
 
-/// Gives a task the new contents of inputs that were computed again, if it has any. It begins anew:
-/// its checkpoint and its attempts so far come from the lost contents.
+/// Replaces a task's inputs with their recomputed contents, if any. The task restarts from scratch,
+/// because its checkpoint and earlier attempts are based on the lost contents.
 pub(crate) fn update_inputs(
     journal: &mut MasterJournal,
     tasks: &LiveTasks,
@@ -158,7 +164,7 @@ pub(crate) fn update_inputs(
     journal.record_before_assignments(MasterEvent::Received(task, made), out);
 }
 
-/// Marks the outcomes of tasks that have read an input which exists in two forms.
+/// Marks the outcomes of tasks that read an input whose contents changed on recomputation.
 pub(crate) fn mark_mixed_inputs(state: &DurableState, outcomes: &mut [Outcome]) {
     if state.recomputed.is_empty() {
         return;
@@ -166,13 +172,14 @@ pub(crate) fn mark_mixed_inputs(state: &DurableState, outcomes: &mut [Outcome]) 
     for outcome in outcomes {
         if matches!(outcome.kind, OutcomeKind::Ran { .. }) {
             let open = state.open.get(&outcome.task);
-            let mixed = open.and_then(|it| state.recomputed.mixed_input(outcome.task, &it.body));
+            let mixed =
+                open.and_then(|open| state.recomputed.mixed_input(outcome.task, &open.body));
             outcome.mixed_input = mixed.map(Box::new);
         }
     }
 }
 
-/// Says which outputs tasks have read in two forms.
+/// Returns status notes on the outputs that tasks have read in two different versions.
 pub(crate) fn mixture_notes(state: &DurableState) -> impl Iterator<Item = NoteKind> {
     state
         .recomputed
@@ -181,11 +188,11 @@ pub(crate) fn mixture_notes(state: &DurableState) -> impl Iterator<Item = NoteKi
         .map(NoteKind::MixedInput)
 }
 
-/// Says how many tasks are recomputing outputs, if any.
+/// Returns a status note on how many tasks are recomputing outputs, if any are.
 pub(crate) fn recompute_note(state: &DurableState) -> Option<NoteKind> {
     let tasks = state.lineage.recomputing_count() as u64;
     (tasks > 0).then_some(NoteKind::Recomputing { tasks })
 }
 
-/// Notes of the status about changed outputs. `explain` and the event log have all.
+/// The maximum number of status notes on changed outputs. `explain` and the event log show all.
 const MIXTURES_NOTED_MAX: usize = 8;

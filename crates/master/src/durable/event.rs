@@ -29,13 +29,13 @@ use crate::users::submit_table::SubmitPart;
 pub enum MasterEvent {
     /// The master started.
     Opened(Opened),
-    /// The numbers of a start.
+    /// The identifiers that the master chose at a start.
     NewIncarnation(NewIncarnation),
     /// The master has taken this epoch, to outrank an earlier take-over.
     EpochRaised(Epoch),
     /// The template numbers up to this one are used.
     TemplatesNumbered(u32),
-    /// These sessions have no link, and keep their templates no longer.
+    /// The listed sessions have disconnected, and no longer hold their templates.
     SessionsEnded(Vec<u64>),
     /// A user's tasks were accepted.
     Submitted(Submitted),
@@ -51,15 +51,17 @@ pub enum MasterEvent {
     Kept(Peer, Vec<FileRef>),
     /// No site keeps these outputs any more.
     Freed(Vec<Digest>),
-    /// Failed tasks run again under these numbers. One that follows the last task is new.
+    /// Failed tasks are retried, given as pairs of old and new number. A new number directly after
+    /// the last used number creates a task.
     Retried(Vec<(TaskId, TaskId)>),
     /// Failed tasks are not kept any longer.
     Dropped(Vec<TaskId>),
-    /// A task has saved these files, or others have made them for it. Only earlier releases write it.
+    /// A task saved these files, or received them from other tasks. Only earlier releases write
+    /// this event.
     Continued(TaskId, Vec<InputFile>),
-    /// Tasks wait for others no longer. Earlier releases list the inputs that they have got.
+    /// The listed tasks have no unmet dependencies. Earlier releases add the received inputs.
     Ready(Vec<(TaskId, Vec<InputFile>)>),
-    /// A task gets these outputs of others.
+    /// A task receives these outputs of other tasks as inputs.
     Received(TaskId, Vec<MadeInput>),
     /// An attempt is leased while predecessors of its task are open.
     LeasedAhead(LeasedAhead),
@@ -67,25 +69,26 @@ pub enum MasterEvent {
     Checkpointed(TaskId, Box<Checkpoint>),
     /// An attempt has failed, and another follows.
     AttemptFailed(TaskId, AttemptNo),
-    /// The attempts at a task up to this one had other inputs than it has now, and do not count.
+    /// A task's attempts up to this number used outdated inputs, so their results are rejected.
     Outdated(TaskId, AttemptNo),
-    /// Failed tasks have other files for their retry.
+    /// The files of failed tasks were replaced for a retry.
     Amended(Amended),
     /// The delivered outputs of these tasks are not kept any longer.
     OutputsDropped(Vec<TaskId>),
     /// The delivered outcomes of these tasks are undelivered again, because their keys were submitted.
     KeysReclaimed(Vec<TaskId>),
-    /// These tasks have keys no longer.
+    /// The listed tasks no longer have keys.
     KeysReleased(Vec<TaskId>),
     /// The streams of these outcomes are in this file, and not in memory.
     StreamsPacked(Digest, Vec<TaskId>),
     /// A site has read these contents from this path of its data directories.
     DataRead(Digest, RelPath),
-    /// That path is at this site, below the foreman that keeps the contents.
+    /// The path in `DataRead` belongs to this site, a descendant of the foreman that keeps the
+    /// file.
     DataSite(Digest, String),
     /// An invited person submits the next tasks, from the first to the last.
     SubmittedBy(TaskId, TaskId, String),
-    /// Hosts that the tasks are kept away from: all of them.
+    /// The complete list of drained hosts, which receive no tasks.
     Drained(Vec<DrainWindow>),
     /// A site has been linked for the first time.
     SiteLinked(String),
@@ -93,19 +96,19 @@ pub enum MasterEvent {
     SiteForgotten(String),
     /// A foreman may start these attempts while the master is away.
     Reserved(Peer, Vec<(TaskId, AttemptNo)>),
-    /// These tasks have left their reserves.
+    /// The listed tasks have left their reserves.
     Unreserved(Vec<TaskId>),
     /// An earlier in-place attempt continued after this task had succeeded.
     Overlapped(TaskId),
-    /// Open tasks have other options.
+    /// The options of open tasks were changed.
     Updated(MovedTasks),
-    /// These open tasks start no new attempt.
+    /// The listed open tasks start no new attempt.
     Held(Vec<TaskRange>),
-    /// These tasks are no longer held.
+    /// The listed tasks are no longer held.
     Released(Vec<TaskRange>),
     /// New or changed rows of the ledger.
     Used(Vec<UsageRow>),
-    /// A part of the state, which a compaction has written in the place of all records before it.
+    /// A part of the snapshot with which a compaction replaces all earlier records.
     Restored(StatePart),
 }
 
@@ -114,7 +117,7 @@ pub enum MasterEvent {
 pub struct Opened {
     /// The master's id, drawn when the journal was new.
     pub master: MasterId,
-    /// Greater than all before: by one at a restart.
+    /// Higher than all earlier epochs. A restart increments it by one.
     pub epoch: Epoch,
 }
 
@@ -127,15 +130,15 @@ pub struct Submitted {
     pub sequence: u64,
     /// The template of all the tasks.
     pub template: TemplateId,
-    /// Its contents, if this is its first use.
+    /// The template's contents, if this is its first use.
     pub contents: Option<Arc<Template>>,
     /// The number of the first task; the others follow.
     pub first: TaskId,
-    /// The tasks.
+    /// The task bodies, in the order of their numbers.
     pub tasks: Vec<TaskBody>,
-    /// What they add to the submit that their template names.
+    /// What the tasks add to the submit that their template names.
     pub part: Option<SubmitPart>,
-    /// The key of each task, or none.
+    /// The key of each task. Empty if the tasks have no keys.
     pub keys: Vec<WorkKey>,
 }
 
@@ -145,14 +148,14 @@ tagged_fields!(Submitted {
     ignorable: [part],
 });
 
-/// Failed tasks of one template, with other files.
+/// Failed tasks of one template whose files were replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amended {
-    /// Their template from now on.
+    /// The template that the tasks use from now on.
     pub template: TemplateId,
-    /// Its contents, if this is its first use.
+    /// The template's contents, if this is its first use.
     pub contents: Option<Arc<Template>>,
-    /// The tasks.
+    /// The new body of each task.
     pub tasks: Vec<(TaskId, TaskBody)>,
 }
 
@@ -232,7 +235,9 @@ impl Record for MasterEvent {
             (18, 1) => read(payload).map(MasterEvent::SessionsEnded),
             (19, 1) => read(payload).map(MasterEvent::EpochRaised),
             (20, TAGGED) => read(payload).map(|(task, made)| MasterEvent::Received(task, made)),
-            (21, TAGGED) => read(payload).map(|(task, it)| MasterEvent::Checkpointed(task, it)),
+            (21, TAGGED) => {
+                read(payload).map(|(task, saved)| MasterEvent::Checkpointed(task, saved))
+            }
             (22, 1) => read(payload).map(|(task, number)| MasterEvent::AttemptFailed(task, number)),
             (23, TAGGED) => read(payload).map(MasterEvent::Amended),
             (24, 1) => read(payload).map(MasterEvent::OutputsDropped),

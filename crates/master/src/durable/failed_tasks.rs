@@ -15,11 +15,11 @@ use crate::durable::state::OpenTask;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FailedTasks {
     tasks: BTreeMap<TaskId, OpenTask>,
-    /// The weight of their bodies.
+    /// The total weight of the task bodies.
     weight: u64,
-    /// For each task whose output some of them have not received, the number of these.
+    /// For each producer, the number of failed tasks that have not received its output.
     awaited: BTreeMap<TaskId, u32>,
-    /// Consecutive tasks that run again under consecutive numbers, by the first of them.
+    /// Runs of consecutive tasks that were retried under consecutive numbers, by first old number.
     retried: BTreeMap<u64, RetriedRun>,
 }
 
@@ -35,7 +35,7 @@ impl FailedTasks {
         self.tasks.len()
     }
 
-    /// Whether none can run again.
+    /// Whether no task can be retried.
     pub fn is_empty(&self) -> bool {
         self.tasks.is_empty()
     }
@@ -86,7 +86,7 @@ impl FailedTasks {
         Some(TaskId(run.new + (task.0 - first)))
     }
 
-    /// Adds a failed task. Beyond a limit, the oldest one is returned, which cannot run again any more.
+    /// Adds a failed task. If the size limit is exceeded, evicts and returns the oldest task.
     #[must_use]
     pub(crate) fn add(&mut self, task: TaskId, failed: OpenTask) -> Option<OpenTask> {
         self.weight += failed.body.weight() as u64;
@@ -147,7 +147,7 @@ impl FailedTasks {
         }
     }
 
-    /// Appends the run that begins at `task` to the one before, if it continues that.
+    /// Merges the run that begins at `task` into the previous run, if the two are contiguous.
     fn join_at(&mut self, task: u64) {
         let next = self.retried.get(&task).copied();
         if let Some((next, (first, run))) = next.zip(self.retried.range_mut(..task).next_back())
@@ -161,7 +161,7 @@ impl FailedTasks {
 
 fn producers(task: &OpenTask) -> impl Iterator<Item = TaskId> {
     let dependencies = task.body.dependencies.iter();
-    dependencies.filter_map(|it| it.output().map(|_| it.last))
+    dependencies.filter_map(|dependency| dependency.output().map(|_| dependency.last))
 }
 
 #[cfg(test)]
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_of_new_numbers_answer_as_a_map_of_single_tasks_does() {
+    fn retried_runs_match_a_per_task_map() {
         for seed in 0..200 {
             let (mut rng, mut failed) = (Rng::new(seed), FailedTasks::default());
             let mut model = BTreeMap::new();
@@ -186,7 +186,7 @@ mod tests {
             assert!(
                 failed
                     .retried_in(first, last)
-                    .eq(model.range(first..=last).map(|it| *it.0))
+                    .eq(model.range(first..=last).map(|entry| *entry.0))
             );
             assert_eq!(failed.retried_as(last), model.get(&last).copied());
             let mut in_order = FailedTasks::default();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::task::{FailureLimit, Template};
 
-/// The counts of the limits that some template still has.
+/// The failure count of each limit that is still used by a template.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct FailureCounts {
     templates: BTreeMap<FailureLimit, u64>,

@@ -8,18 +8,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::task::{Dependency, MadeInput, TaskBody};
 use muster_proto::{RelPath, TaskId};
 
-/// The indexes of some open tasks.
+/// The indexes of the open tasks that wait for many outputs.
 #[derive(Debug, Default)]
 pub(crate) struct FanIns(BTreeMap<TaskId, FanIn>);
 
 /// The index of one task.
 #[derive(Debug)]
 pub(crate) struct FanIn {
-    /// The positions of its dependencies, by the names of their inputs.
+    /// The positions of the task's dependencies, by input name.
     awaited: BTreeMap<RelPath, BTreeSet<usize>>,
-    /// The names of its made inputs.
+    /// The names of the inputs that the task has received.
     received: BTreeSet<RelPath>,
-    /// The weight of its body.
+    /// The weight of the task's body.
     pub weight: usize,
 }
 
@@ -47,7 +47,7 @@ impl FanIns {
     }
 }
 
-/// Two states are equal whatever their indexes.
+/// The indexes are derived data, so comparisons of states ignore them.
 impl PartialEq for FanIns {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -67,19 +67,21 @@ impl FanIn {
         }
         FanIn {
             awaited,
-            received: (body.made_inputs().iter().map(|it| it.name.clone())).collect(),
+            received: (body.made_inputs().iter().map(|made| made.name.clone())).collect(),
             weight: body.weight(),
         }
     }
 
     /// Whether another dependency of `body` gives an input of the same name.
     pub fn has_rival(&self, body: &TaskBody, dependency: &Dependency) -> bool {
-        let same_name = dependency.input_name().and_then(|it| self.awaited.get(it));
+        let same_name = dependency
+            .input_name()
+            .and_then(|name| self.awaited.get(name));
         (same_name.into_iter().flatten()).any(|at| body.dependencies[*at] != *dependency)
     }
 
-    /// Gives `body` these inputs in the place of dependencies and inputs of their names. Returns the
-    /// inputs that they replace.
+    /// Adds `made` to the inputs of `body`, replacing the dependencies and inputs with the same
+    /// names. Returns the replaced inputs.
     pub fn receive(&mut self, body: &mut TaskBody, made: &[MadeInput]) -> Vec<MadeInput> {
         let names: BTreeSet<&RelPath> = made.iter().map(|input| &input.name).collect();
         for name in &names {
@@ -114,7 +116,8 @@ impl FanIn {
     }
 }
 
-/// Awaited outputs from which an index is kept. A smaller one is built for each arrival.
+/// An index is kept only for at least this many awaited outputs, and is otherwise rebuilt each
+/// time.
 const INDEXED_MIN: usize = 16;
 
 #[cfg(test)]
@@ -125,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kept_index_changes_a_task_as_a_search_does() {
+    fn indexed_updates_match_a_linear_search() {
         let name = |number: u64| RelPath::new(&format!("part{number}")).unwrap();
         for seed in 0..50 {
             let mut rng = Rng::new(seed);
@@ -156,7 +159,7 @@ mod tests {
 
                 let replaced = index.receive(&mut body, &[made]);
 
-                awaited.retain(|it| it.input_name() != Some(&name(number)));
+                awaited.retain(|dependency| dependency.input_name() != Some(&name(number)));
                 awaited.sort();
                 let mut left = body.dependencies.to_vec();
                 left.sort();

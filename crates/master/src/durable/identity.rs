@@ -14,11 +14,11 @@ use crate::{DurableState, Opened};
 /// The record that follows [`Opened`] at each start: where the numbers of this process begin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewIncarnation {
-    /// Drawn at random.
+    /// A random identifier of this start.
     pub incarnation: Incarnation,
     /// Identifies the directory of the journal.
     pub location: u64,
-    /// Task numbers that are skipped. There are some exactly if the state may be a copy.
+    /// How many task numbers are skipped. Nonzero if and only if the state may be a copy.
     pub skipped_tasks: u64,
     /// New templates get the numbers after this one.
     pub template_count: u32,
@@ -29,9 +29,9 @@ pub struct NewIncarnation {
 pub struct StartHistory {
     /// Identifies the directory of the journal at the last start that recorded it.
     pub location: Option<u64>,
-    /// The epoch of the last start on a copy.
+    /// The epoch of the last start on a copied state.
     pub copy_epoch: Epoch,
-    /// The first and last of epochs that only take-overs from other copies can have had.
+    /// Inclusive ranges of epochs that only take-overs from other copies can have used.
     pub foreign_epochs: Vec<(Epoch, Epoch)>,
 }
 
@@ -41,12 +41,12 @@ impl DurableState {
         self.starts.location
     }
 
-    /// Whether an attempt of an earlier epoch ran the task that has this number here, with the
-    /// inputs that it has here.
+    /// Whether an attempt from an earlier `epoch` ran the same task, with the same inputs, that the
+    /// number `task` denotes in this state.
     pub(crate) fn accepts_earlier_attempt(&self, task: TaskId, epoch: Epoch) -> bool {
         let issued = self.numbering.range_of(task);
         let mut foreign = self.starts.foreign_epochs.iter();
-        // The original may have run it after other attempts at the tasks that it waits for.
+        // The original master may have run the task with different results of its predecessors.
         let has_other_inputs =
             epoch < self.starts.copy_epoch && self.dependent_in_copy.contains(task);
         issued.is_some_and(|range| range.epoch <= epoch)
@@ -63,13 +63,15 @@ impl DurableState {
             .map_or(&[][..], |open| open.body.made_inputs());
         let mut digests = made
             .iter()
-            .flat_map(|it| &it.files)
-            .map(|it| it.file.digest);
+            .flat_map(|made| &made.files)
+            .map(|input| input.file.digest);
         self.is_dependent(task)
             || digests.any(|digest| {
                 self.lineage.maker(digest).is_some() || self.lineage.is_pending(digest)
             })
-            || made.iter().any(|it| self.recomputed.update(it).is_some())
+            || made
+                .iter()
+                .any(|input| self.recomputed.update(input).is_some())
     }
 
     pub(crate) fn begin_epoch(&mut self, opened: Opened) {
@@ -81,7 +83,8 @@ impl DurableState {
         self.advance_epoch(opened.epoch, TAKE_OVER_EPOCHS);
     }
 
-    /// Goes on to `epoch`. Of the skipped epochs, the first `restarts` may be the original's.
+    /// Advances to `epoch`. The first `restarts` skipped epochs may belong to restarts of the
+    /// original master, and the rest are recorded as foreign.
     pub(crate) fn advance_epoch(&mut self, epoch: Epoch, restarts: u32) {
         let first_foreign = Epoch(self.epoch.0.saturating_add(restarts + 1));
         let foreign = &mut self.starts.foreign_epochs;

@@ -18,13 +18,13 @@ use crate::durable::state::for_each_file;
 /// The key of a task. A part of the journal's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyEntry {
-    /// The person, unless it is the owner.
+    /// The invited person who submitted the task, or `None` for the project's owner.
     pub person: Option<String>,
-    /// The key.
+    /// The key under which the task was submitted.
     pub key: WorkKey,
     /// The digest of the inputs with which the task has succeeded.
     pub inputs: Option<u64>,
-    /// Its outcome, if that is a success and was delivered.
+    /// The task's outcome, once it has succeeded and been delivered.
     pub held: Option<Outcome>,
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct KeyTable {
     entries: BTreeMap<TaskId, KeyEntry>,
     /// The tasks of a person's key: at most one for each directory.
     by_name: BTreeMap<([u8; 16], Option<String>), Vec<TaskId>>,
-    /// The digest of the directory that each task has come from, if its client has told that.
+    /// The digest of each task's submit directory, if the client sent the directory.
     pub directories: BTreeMap<TaskId, u64>,
 }
 
@@ -46,8 +46,8 @@ impl KeyTable {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the task of a key that another task from `directory` replaces. A task whose directory
-    /// is unknown counts for every directory.
+    /// Returns the task that a new task with this key from `directory` replaces. An unknown
+    /// directory matches every directory.
     pub fn find_rival(
         &self,
         person: Option<&str>,
@@ -137,7 +137,7 @@ impl DurableState {
         self.keys
             .entries
             .entry(task)
-            .and_modify(|it| it.inputs = inputs);
+            .and_modify(|entry| entry.inputs = inputs);
     }
 
     /// Keeps a delivered outcome, if it is the success of a task with a key.
@@ -150,7 +150,7 @@ impl DurableState {
         }
     }
 
-    /// Makes the outcome that a key holds an undelivered one again.
+    /// Moves the outcome that a key holds back to the undelivered outcomes.
     pub(crate) fn reclaim_key(&mut self, task: TaskId) {
         let entry = self.keys.entries.get_mut(&task);
         if let Some(outcome) = entry.and_then(|entry| entry.held.take()) {
@@ -166,7 +166,7 @@ impl DurableState {
         !self.open.contains_key(&task) && !self.undelivered.contains_key(&task)
     }
 
-    /// Whether the task `earlier` of a key stands for a wanted task, and gives its result.
+    /// Whether the key's `earlier` task can provide the result for a newly submitted task.
     pub(crate) fn continues_key(
         &self,
         earlier: TaskId,
@@ -178,14 +178,17 @@ impl DurableState {
             return false;
         };
         let inputs = match self.described(earlier) {
-            Some((its_template, open)) => (entry.key.options == key.options
-                || fixed_options(its_template) == fixed_options(template))
-            .then(|| self.inputs_digest(its_template, &open.body)),
+            Some((earlier_template, open)) => (entry.key.options == key.options
+                || fixed_options(earlier_template) == fixed_options(template))
+            .then(|| self.inputs_digest(earlier_template, &open.body)),
             None => entry.inputs,
         };
-        // Task numbers only grow, so a predecessor with a greater one has been submitted again.
-        let mut awaited = body.dependencies.iter().filter(|it| it.output().is_none());
-        let is_current = awaited.all(|it| it.last < earlier)
+        // Task numbers only grow, so a predecessor with a higher number has been resubmitted.
+        let mut awaited = body
+            .dependencies
+            .iter()
+            .filter(|dependency| dependency.output().is_none());
+        let is_current = awaited.all(|dependency| dependency.last < earlier)
             && inputs == Some(self.inputs_digest(template, body));
         let state = match (self.open.contains_key(&earlier), is_current) {
             _ if entry.key.identity != key.identity => EarlierTask::Absent,
@@ -198,8 +201,8 @@ impl DurableState {
         !runs_again(state, Resumed::Unchanged)
     }
 
-    /// Returns a digest of the names and contents of a task's inputs. An output of another task
-    /// counts by its contents if these are known, and otherwise by that task.
+    /// Returns a digest of the names and contents of a task's inputs. Another task's output is
+    /// identified by its contents if they are known, and otherwise by its producer.
     fn inputs_digest(&self, template: &Template, body: &TaskBody) -> u64 {
         let (mut made, mut awaited) = (body.made_inputs().to_vec(), BTreeSet::new());
         for dependency in &body.dependencies {
@@ -216,7 +219,8 @@ impl DurableState {
         }
         let files = template.inputs.iter().chain(&body.inputs);
         let files = files.chain(made.iter().flat_map(MadeInput::all_files));
-        let files = BTreeSet::from_iter(files.map(|it: &InputFile| (&it.name, it.file.digest)));
+        let files =
+            BTreeSet::from_iter(files.map(|input: &InputFile| (&input.name, input.file.digest)));
         let (mut bytes, mut digest) = (Vec::new(), [0; 8]);
         tagged::append(&(files, awaited), &mut bytes);
         digest.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..8]);

@@ -35,7 +35,7 @@ type OpenTasks = Vec<(TaskId, TemplateId, TaskBody)>;
 /// The last schema of records with tasks.
 const TASK_SCHEMA: u8 = 4;
 
-/// Decodes such a record. All others are of a later release.
+/// Decodes a record in a legacy format. An unknown kind or schema must come from a later release.
 pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent, InvalidRecord> {
     Ok(match (kind, schema) {
         (2, 1..=TASK_SCHEMA) => {
@@ -76,7 +76,7 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent
             read_measurements(schema.into(), rest, results)?;
             MasterEvent::Restored(part.into())
         }
-        // These have only outputs of tasks, whose form as inputs has not changed.
+        // Kinds 13 and 14 contain only task outputs, whose encoding as inputs has not changed.
         (13, 1..=TASK_SCHEMA) => {
             let (task, saved) = read(payload)?;
             MasterEvent::Continued(task, saved)

@@ -24,9 +24,9 @@ use crate::durable::snapshot::{ITEM_BYTES, StatePart};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     makers: BTreeMap<TaskId, Maker>,
-    /// The source of each output: a task that does not depend on these contents.
+    /// The source of each output: a task that produced the file without depending on it.
     made: BTreeMap<Digest, TaskId>,
-    /// Each output with the tasks that have it as an input too.
+    /// Pairs of a file and a task that has the file both as an input and as an output.
     passed_on: BTreeSet<(Digest, TaskId)>,
     /// Tasks that recompute outputs, with these outputs.
     recomputing: BTreeMap<TaskId, Vec<Digest>>,
@@ -34,7 +34,7 @@ pub struct Lineage {
     pending: BTreeSet<Digest>,
     /// The number of makers that have each file as an input.
     needed: BTreeMap<Digest, u32>,
-    /// Files that no maker has needed since these were last taken.
+    /// Files that makers have stopped needing since the last `take_unneeded`.
     unneeded: Vec<Digest>,
     /// Outputs that no site keeps any more. They can be made again for the makers that need them.
     gone: BTreeSet<Digest>,
@@ -45,24 +45,24 @@ pub struct Lineage {
 /// A task whose outputs stay at a site, as it was submitted.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Maker {
-    /// The template that it shared with other tasks.
+    /// The template with which the task ran.
     pub template: Arc<Template>,
-    /// Its own part.
+    /// The task-specific part of the description.
     pub body: TaskBody,
-    /// Its run time, without waiting and transfers.
+    /// The run time, excluding waiting and transfers.
     pub wall: Span,
-    /// Its outputs that are still kept.
+    /// The task's outputs that are still kept.
     outputs: Vec<Digest>,
 }
 
 /// The part of a [`Maker`] that a compaction writes beside its template.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MadeOutputs {
-    /// The task's own part.
+    /// The task-specific part of the description.
     pub body: TaskBody,
-    /// Its run time.
+    /// The run time, excluding waiting and transfers.
     pub wall: Span,
-    /// Its outputs that are still kept.
+    /// The task's outputs that are still kept.
     pub outputs: Vec<Digest>,
 }
 
@@ -72,7 +72,7 @@ impl MadeOutputs {
     }
 }
 
-/// The most bytes that a task's number and digests take.
+/// Returns an upper bound on the encoded size of a task number with these digests.
 fn weight_of(digests: &[Digest]) -> usize {
     ITEM_BYTES + size_of_val(digests)
 }
@@ -126,14 +126,14 @@ impl Lineage {
     pub(crate) fn begin(&mut self, task: TaskId, of: TaskId, bodies: &[TaskBody]) {
         let maker = self.makers.get(&of);
         let mut outputs = maker.map_or_else(Vec::new, |maker| maker.outputs.clone());
-        // It must not wait for itself.
-        let shared = maker.into_iter().flat_map(|it| it.template.files());
+        // The task's own inputs are excluded, so that it does not wait for itself.
+        let shared = maker.into_iter().flat_map(|maker| maker.template.files());
         let inputs: BTreeSet<Digest> = shared
             .chain(bodies.iter().flat_map(TaskBody::files))
-            .map(|it| it.file.digest)
+            .map(|input| input.file.digest)
             .collect();
-        outputs.retain(|it| {
-            !inputs.contains(it) && self.made.get(it).is_none_or(|source| *source == of)
+        outputs.retain(|digest| {
+            !inputs.contains(digest) && self.made.get(digest).is_none_or(|source| *source == of)
         });
         self.pending.extend(&outputs);
         self.recomputing.insert(task, outputs);
@@ -167,7 +167,7 @@ impl Lineage {
             for digest in template
                 .files()
                 .chain(body.files())
-                .map(|it| it.file.digest)
+                .map(|input| input.file.digest)
             {
                 if self.made.contains_key(&digest)
                     || self.pending.contains(&digest)
@@ -179,9 +179,12 @@ impl Lineage {
         }
         // Outputs that were sent to the master keep the original task's version, as do symbolic
         // links and empty directories.
-        let has_gone_home = |it: &ReturnedFile| it.is_archive() || it.is_for_user();
-        let origin = body.progress.as_ref().and_then(|it| it.recomputes);
-        let first_run = origin.filter(|_| ran.outputs.iter().any(has_gone_home));
+        let is_sent_to_master = |output: &ReturnedFile| output.is_archive() || output.is_for_user();
+        let origin = body
+            .progress
+            .as_ref()
+            .and_then(|progress| progress.recomputes);
+        let first_run = origin.filter(|_| ran.outputs.iter().any(is_sent_to_master));
         let outputs: Vec<Digest> = ran
             .staying()
             .map(|file| file.digest)
@@ -201,7 +204,7 @@ impl Lineage {
             self.pending.remove(&digest);
             if self.made.get(&digest) != Some(&outcome.task) {
                 changed.reader = changed.reader.or(self.readers.get(&digest).copied());
-                // After a failure, the site may still return with it.
+                // After a failed recomputation, the site may still reconnect with the output.
                 changed.lost.extend(ran.result.is_ok().then_some(digest));
                 match origin.filter(|_| ran.result.is_ok()) {
                     Some(origin) => self.forget_of(digest, origin),
@@ -215,7 +218,7 @@ impl Lineage {
         changed.outputs.extend(
             ran.outputs
                 .iter()
-                .filter(|it| it.location.is_at_site())
+                .filter(|output| output.location.is_at_site())
                 .cloned(),
         );
         Some(changed)
@@ -229,15 +232,19 @@ impl Lineage {
             self.gone.remove(digest);
         }
         // Contents that another maker reads may be an ancestor of this task, as in `gzip` and `gunzip`.
-        maker.outputs.retain(|it| {
-            inputs.contains(it) || !self.needed.contains_key(it) || wanted.contains(it)
+        maker.outputs.retain(|digest| {
+            inputs.contains(digest) || !self.needed.contains_key(digest) || wanted.contains(digest)
         });
         if maker.outputs.is_empty() {
             return;
         }
-        let own = maker.outputs.iter().filter(|it| !inputs.contains(it));
-        let replaced = Vec::from_iter(own.filter_map(|it| Some((*it, *self.made.get(it)?))));
-        // First, because an earlier source may be the last that needs an input.
+        let own = maker
+            .outputs
+            .iter()
+            .filter(|digest| !inputs.contains(digest));
+        let replaced =
+            Vec::from_iter(own.filter_map(|digest| Some((*digest, *self.made.get(digest)?))));
+        // Insert first, because a replaced source may be the last maker that needs an input.
         self.insert_maker(task, maker);
         self.remove_entries(replaced);
     }
@@ -247,8 +254,8 @@ impl Lineage {
         self.gone.remove(&digest);
     }
 
-    /// Notes that no site keeps an output any more. It is forgotten when no other output is made of
-    /// it, and not while it is recomputed: that may need the makers of its inputs.
+    /// Notes that no site keeps an output any more. Its lineage is kept while another output
+    /// derives from it, and during its recomputation, which may need the makers of its inputs.
     pub(crate) fn free(&mut self, digest: Digest) {
         let is_needed = self.needed.contains_key(&digest) || self.pending.contains(&digest);
         if is_needed && self.made.contains_key(&digest) {
@@ -265,15 +272,19 @@ impl Lineage {
         self.drop_reader(digest);
     }
 
-    /// Forgets contents that the task `origin` did not give again. Later steps still have them as outputs.
+    /// Forgets that `origin` produced a file, because its rerun did not reproduce the file. Later
+    /// steps that passed the file on keep their entries.
     fn forget_of(&mut self, digest: Digest, origin: TaskId) {
         let is_own = |(_, task): &(Digest, TaskId)| {
             let progress = self
                 .makers
                 .get(task)
-                .and_then(|it| it.body.progress.as_ref());
+                .and_then(|maker| maker.body.progress.as_ref());
             self.made.get(&digest) == Some(task)
-                || progress.and_then(|it| it.recomputes).unwrap_or(*task) == origin
+                || progress
+                    .and_then(|progress| progress.recomputes)
+                    .unwrap_or(*task)
+                    == origin
         };
         self.remove_entries(self.entries_of(digest).into_iter().filter(is_own).collect());
         self.drop_reader(digest);
@@ -297,7 +308,7 @@ impl Lineage {
         }
     }
 
-    /// Removes outputs from their makers, and then the outputs that only these have needed.
+    /// Removes outputs from their makers, and then the outputs that only those makers needed.
     fn remove_entries(&mut self, mut entries: Vec<(Digest, TaskId)>) {
         while let Some((digest, task)) = entries.pop() {
             if self.passed_on.remove(&(digest, task)) {
@@ -332,7 +343,7 @@ impl Lineage {
         }
     }
 
-    /// Appends what a compaction writes of the lineage.
+    /// Appends the lineage to a snapshot.
     pub(crate) fn add_parts(&self, parts: &mut Vec<StatePart>) {
         let made = |(task, maker): &(&TaskId, &Maker)| {
             let made = MadeOutputs {
@@ -364,7 +375,7 @@ impl Lineage {
         );
     }
 
-    /// Adds a maker that a compaction has written.
+    /// Restores a maker from a snapshot.
     pub(crate) fn restore_maker(
         &mut self,
         task: TaskId,
@@ -380,13 +391,13 @@ impl Lineage {
         self.insert_maker(task, maker);
     }
 
-    /// Notes that no site keeps an output of a maker that a compaction has written.
+    /// Notes that no site keeps an output of a restored maker.
     pub(crate) fn restore_gone(&mut self, digest: Digest) {
         self.gone
             .extend(self.made.contains_key(&digest).then_some(digest));
     }
 
-    /// Adds a task that recomputes outputs, as a compaction has written it.
+    /// Restores a recomputing task from a snapshot.
     pub(crate) fn restore_recomputing(&mut self, task: TaskId, outputs: &[Digest]) {
         self.pending.extend(outputs);
         self.recomputing.insert(task, outputs.to_vec());
@@ -416,12 +427,12 @@ impl Lineage {
 }
 
 impl Maker {
-    /// Returns the inputs that must stay, or stay computable, for its outputs. If it only passes
-    /// inputs on, these do not count: they would keep themselves for ever.
+    /// Returns the inputs that must stay available or computable to recompute the outputs. If the
+    /// task only passes inputs on, those files are excluded, or they would keep themselves alive.
     fn needed_inputs(&self) -> BTreeSet<Digest> {
         let mut inputs: BTreeSet<Digest> =
             self.inputs().filter(|_| !self.outputs.is_empty()).collect();
-        if self.outputs.iter().all(|it| inputs.contains(it)) {
+        if self.outputs.iter().all(|output| inputs.contains(output)) {
             for output in &self.outputs {
                 inputs.remove(output);
             }

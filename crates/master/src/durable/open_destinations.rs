@@ -33,14 +33,14 @@ impl OpenDestinations {
     pub fn covers(&self, place: &DataPlace) -> bool {
         let text = place.path.as_str();
         if let Ok(path) = RelPath::new(&format!("{text}/ ")) {
-            // No name is less than a space.
+            // No file name sorts before a space, so this is the first possible path below `place`.
             let first = DataPlace {
                 site: place.site.clone(),
                 path,
             };
             let next = self.0.range(first..).next();
-            if next.is_some_and(|(it, _)| {
-                it.site == place.site && it.path.below(&place.path).is_some()
+            if next.is_some_and(|(other, _)| {
+                other.site == place.site && other.path.below(&place.path).is_some()
             }) {
                 return true;
             }

@@ -11,16 +11,16 @@ use crate::DurableState;
 /// An attempt that is leased while predecessors of its task are open. A part of the journal's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasedAhead {
-    /// The task.
+    /// The successor that is leased ahead.
     pub task: TaskId,
-    /// The attempt.
+    /// The number under which the site runs the successor.
     pub attempt_no: AttemptNo,
     /// The open predecessors.
     pub awaited: Vec<TaskId>,
 }
 
 impl DurableState {
-    /// Whether an attempt has followed the runs that count, as far as these are known.
+    /// Whether an attempt used the accepted runs of its predecessors, as far as those are known.
     ///
     /// An attempt that was leased ahead fails this test if a child has dropped its `basis`.
     pub(crate) fn accepts_basis(&self, task: TaskId, attempt_no: AttemptNo, basis: Basis) -> bool {
@@ -28,7 +28,7 @@ impl DurableState {
             return true;
         };
         let lease = open.body.lease_ahead();
-        match lease.filter(|it| attempt_no <= it.attempt_no) {
+        match lease.filter(|lease| attempt_no <= lease.attempt_no) {
             Some(lease) => !lease.awaited.is_empty() || basis == lease.basis,
             None => open.body.dependencies.is_empty(),
         }
@@ -37,13 +37,18 @@ impl DurableState {
     /// Returns the tasks that were leased ahead of an open task.
     pub(crate) fn successors_of(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
         let range = (task, TaskId(0))..=(task, TaskId(u64::MAX));
-        self.successors.range(range).map(|(_, it)| *it)
+        self.successors
+            .range(range)
+            .map(|(_, successor)| *successor)
     }
 
     /// Returns the open predecessors of a task that was leased ahead.
     pub(crate) fn awaited_by(&self, task: TaskId) -> &[TaskId] {
-        let lease = self.open.get(&task).and_then(|it| it.body.lease_ahead());
-        lease.map_or(&[], |it| &it.awaited)
+        let lease = self
+            .open
+            .get(&task)
+            .and_then(|open| open.body.lease_ahead());
+        lease.map_or(&[], |lease| &lease.awaited)
     }
 
     pub(crate) fn lease_ahead(&mut self, leased: &LeasedAhead) {
@@ -61,7 +66,7 @@ impl DurableState {
         let earlier = progress.lease_ahead.replace(lease);
         self.open_weight = self.open_weight + open.body.weight() - weight;
         self.forget_predecessors(leased.task, earlier.as_ref());
-        let pairs = leased.awaited.iter().map(|it| (*it, leased.task));
+        let pairs = leased.awaited.iter().map(|awaited| (*awaited, leased.task));
         self.successors.extend(pairs);
     }
 
@@ -76,14 +81,14 @@ impl DurableState {
             self.fan_ins.forget(successor);
             let open = self.open.get_mut(&successor);
             let progress = open.and_then(|open| open.body.progress.as_mut());
-            if let Some(lease) = progress.and_then(|it| it.lease_ahead.as_mut()) {
+            if let Some(lease) = progress.and_then(|progress| progress.lease_ahead.as_mut()) {
                 lease.follow(outcome.task, run);
             }
         }
     }
 
     pub(crate) fn forget_predecessors(&mut self, task: TaskId, lease: Option<&LeaseAhead>) {
-        for predecessor in lease.into_iter().flat_map(|it| &it.awaited) {
+        for predecessor in lease.into_iter().flat_map(|lease| &lease.awaited) {
             self.successors.remove(&(*predecessor, task));
         }
     }

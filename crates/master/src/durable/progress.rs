@@ -23,7 +23,7 @@ impl DurableState {
         if self
             .open
             .get(&task)
-            .is_some_and(|it| it.body.checkpoint().is_some())
+            .is_some_and(|open| open.body.checkpoint().is_some())
         {
             self.change_task(task, |body| {
                 body.progress.get_or_insert_default().checkpoint = None
@@ -31,7 +31,7 @@ impl DurableState {
         }
     }
 
-    /// Counts a failed attempt that another follows.
+    /// Counts a failed attempt that is retried.
     pub(crate) fn count_failure(&mut self, task: TaskId, attempt_no: AttemptNo) {
         self.change_task(task, |body| {
             let progress = body.progress.get_or_insert_default();
@@ -40,8 +40,8 @@ impl DurableState {
         });
     }
 
-    /// Gives an open task outputs of others, in the place of dependencies or inputs of their names.
-    /// It does not count all references anew, because a task may get thousands one by one.
+    /// Gives an open task the outputs of other tasks, replacing dependencies or inputs with the
+    /// same names. References are updated incrementally, because thousands may arrive one by one.
     pub(crate) fn receive_inputs(&mut self, task: TaskId, made: &[MadeInput]) {
         let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
             return;
@@ -59,10 +59,14 @@ impl DurableState {
     pub(crate) fn make_ready(&mut self, task: TaskId, found: &[InputFile]) {
         self.change_task(task, |body| {
             body.inputs.extend_from_slice(found);
-            // A failure has happened, whatever a retry of that task does.
+            // A dependency on a failure stays met even if that task is retried, so it is not kept.
             let met = mem::take(&mut body.dependencies).into_iter();
-            let met = met
-                .filter(|it| matches!(it.kind, DependencyKind::Succeeded | DependencyKind::Ended));
+            let met = met.filter(|dependency| {
+                matches!(
+                    dependency.kind,
+                    DependencyKind::Succeeded | DependencyKind::Ended
+                )
+            });
             body.progress.get_or_insert_default().met.extend(met);
         });
     }
@@ -76,7 +80,7 @@ impl DurableState {
             }
             let is_given = |name: &RelPath| files.iter().any(|file| file.name == *name);
             body.dependencies
-                .retain(|it| !it.input_name().is_some_and(is_given));
+                .retain(|dependency| !dependency.input_name().is_some_and(is_given));
             let mut inputs = mem::take(&mut body.inputs).into();
             replace_inputs(&mut inputs, files);
             body.inputs = inputs.into();
@@ -93,25 +97,32 @@ impl DurableState {
             return;
         };
         let made = progress.made_inputs.iter().map(MadeInput::dependency);
-        let again = progress.met.iter().cloned().chain(made).filter(|it| {
-            let mut retried = self.failed.retried_in(it.first, it.last);
-            retried.any(|predecessor| self.newest(predecessor) > earlier)
-        });
+        let again = progress
+            .met
+            .iter()
+            .cloned()
+            .chain(made)
+            .filter(|dependency| {
+                let mut retried = self.failed.retried_in(dependency.first, dependency.last);
+                retried.any(|predecessor| self.newest(predecessor) > earlier)
+            });
         let again: BTreeSet<_> = again.collect();
         if again.is_empty() {
             return;
         }
         self.change_task(task, |body| {
             let progress = body.progress.get_or_insert_default();
-            progress.met.retain(|it| !again.contains(it));
+            progress
+                .met
+                .retain(|dependency| !again.contains(dependency));
             progress
                 .made_inputs
-                .retain(|it| !again.contains(&it.dependency()));
+                .retain(|input| !again.contains(&input.dependency()));
             body.dependencies.extend(again);
         });
     }
 
-    /// Replaces failed tasks by the same with other files.
+    /// Replaces the files of failed tasks.
     pub(crate) fn amend(&mut self, amended: &Amended) {
         let template = amended.template;
         if let Some(contents) = &amended.contents {
@@ -132,7 +143,7 @@ impl DurableState {
         }
     }
 
-    /// Changes the body of an open task, and counts its weight and its files anew.
+    /// Changes the body of an open task, and updates its weight and its file references.
     fn change_task(&mut self, task: TaskId, change: impl FnOnce(&mut TaskBody)) {
         let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
             return;
@@ -148,7 +159,7 @@ impl DurableState {
     }
 }
 
-/// Returns a task as a new run begins it: with its made inputs, and without its attempts.
+/// Returns `body` for a fresh run: with its made inputs, but without the state of earlier attempts.
 pub(crate) fn without_attempts(mut body: TaskBody) -> TaskBody {
     if let Some(progress) = &mut body.progress {
         (

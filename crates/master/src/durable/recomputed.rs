@@ -17,11 +17,12 @@ pub(crate) struct RecomputedOutputs(pub BTreeMap<TaskId, Recomputed>);
 /// The changed outputs of one task. A part of the journal's format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recomputed {
-    /// The contents that they had.
+    /// The digests of the lost versions.
     pub lost: Vec<Digest>,
     /// The site outputs of the last run.
     pub outputs: Vec<ReturnedFile>,
-    /// The first task that has read lost contents, or the task itself if it has other outputs of that run.
+    /// The first task that read a lost version, or the producer itself if other outputs of its
+    /// earlier run remain.
     pub reader: Option<TaskId>,
 }
 
@@ -31,7 +32,7 @@ impl RecomputedOutputs {
         self.0.is_empty()
     }
 
-    /// Notes that the outputs of `producer` have changed, perhaps once more.
+    /// Notes that the outputs of `producer` have changed, merging this with earlier changes.
     pub fn add(&mut self, producer: TaskId, new: Recomputed) {
         let known = self.0.entry(producer).or_default();
         known.lost.extend(new.lost);
@@ -44,14 +45,14 @@ impl RecomputedOutputs {
         }
     }
 
-    /// Returns an input with the new contents, if it has lost ones.
+    /// Returns the recomputed version of an input, if the input refers to lost contents.
     pub fn update(&self, made: &MadeInput) -> Option<MadeInput> {
         let changed = self.0.get(&made.producer)?;
         let is_lost = |input: &InputFile| changed.lost.contains(&input.file.digest);
         if !made.files.iter().any(is_lost) {
             return None;
         }
-        // The new run may have other files in a directory, so it is listed anew.
+        // The new run may have produced different files in a directory, so the list is rebuilt.
         let renamed = |output: &ReturnedFile| {
             Some(InputFile {
                 name: output.name.moved(&made.output, &made.name)?,
@@ -62,12 +63,12 @@ impl RecomputedOutputs {
         if files.is_empty() {
             return None;
         }
-        let names = BTreeSet::from_iter(files.iter().map(|it| it.name.clone()));
-        let digests = BTreeSet::from_iter(files.iter().map(|it| it.file.digest));
-        let has_gone_home = |it: &&InputFile| {
-            !is_lost(it) && !names.contains(&it.name) && !digests.contains(&it.file.digest)
+        let names = BTreeSet::from_iter(files.iter().map(|input| input.name.clone()));
+        let digests = BTreeSet::from_iter(files.iter().map(|input| input.file.digest));
+        let is_sent_to_master = |input: &&InputFile| {
+            !is_lost(input) && !names.contains(&input.name) && !digests.contains(&input.file.digest)
         };
-        files.extend(made.files.iter().filter(has_gone_home).cloned());
+        files.extend(made.files.iter().filter(is_sent_to_master).cloned());
         (files != made.files).then(|| MadeInput {
             files,
             ..made.clone()
@@ -82,7 +83,7 @@ impl RecomputedOutputs {
             .collect()
     }
 
-    /// Returns an input of `task`, which has run, that exists in two forms which both were read.
+    /// Returns a recomputed input of the finished `task` whose lost version some task has read.
     pub fn mixed_input(&self, task: TaskId, body: &TaskBody) -> Option<MixedInput> {
         body.made_inputs().iter().find_map(|made| {
             let own = self.update(made).map(|_| task);
@@ -94,7 +95,8 @@ impl RecomputedOutputs {
         })
     }
 
-    /// Returns whether the outputs of `first` have changed, and the last task up to which that holds.
+    /// Returns whether the outputs of `first` have changed, and the last task of the range to which
+    /// that answer applies.
     pub fn state_of_range(&self, first: TaskId, last: TaskId) -> (ChangedOutputs, TaskId) {
         match self.0.range(first..=last).next() {
             Some((task, _)) if *task > first => (ChangedOutputs::None, TaskId(task.0 - 1)),
@@ -104,7 +106,7 @@ impl RecomputedOutputs {
         }
     }
 
-    /// Notes a reader of lost contents that has ended after they were replaced.
+    /// Records a reader of a lost version that finished after the output was recomputed.
     pub fn add_reader(&mut self, mixed: MixedInput) {
         if let Some(changed) = self.0.get_mut(&mixed.producer) {
             changed.reader.get_or_insert(mixed.earlier_reader);

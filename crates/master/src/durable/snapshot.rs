@@ -1,6 +1,6 @@
 //! Encodes the durable state as a few records, which replace the journal during compaction.
 //!
-//! What can be computed from the rest, such as references to files, is not written.
+//! Derived data, such as the reference counts of files, is not written.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -24,9 +24,9 @@ use crate::{DurableState, MasterEvent, OpenTask, Recomputed, Session, SiteOutput
 /// A part of a durable state. The parts of one state are applied to an empty one, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StatePart {
-    /// The first part: who the master is, and how many tasks it has had.
+    /// The first part: the master's identity and its task counts.
     Counters(Counters),
-    /// Templates, which the parts behind refer to.
+    /// The templates that later parts refer to.
     Templates(Vec<(TemplateId, Arc<Template>)>),
     /// Tasks without an outcome.
     Open(Vec<(TaskId, OpenTask)>),
@@ -40,13 +40,13 @@ pub enum StatePart {
     Sessions(Vec<(u64, Session)>),
     /// Outputs that stay at their site.
     SiteOutputs(Vec<(Digest, SiteOutput)>),
-    /// Copies that their holder is to drop.
+    /// Redundant copies of site outputs, which their holders must delete.
     SurplusCopies(Vec<(Peer, Digest)>),
     /// Tasks of one template that made site outputs.
     Makers(Arc<Template>, Vec<(TaskId, MadeOutputs)>),
-    /// Tasks that recompute outputs, with these.
+    /// Recomputing tasks, each with the outputs that it recomputes.
     Recomputing(Vec<(TaskId, Vec<Digest>)>),
-    /// Tasks that did not succeed. It is read, and [`StatePart::Ends`] is written.
+    /// Tasks that did not succeed. This part is only read: [`StatePart::Ends`] has replaced it.
     Unsuccessful(Vec<TaskId>),
     /// The task numbers and the earlier starts. Without it, the numbers are consecutive.
     Identity(Numbering, StartHistory),
@@ -54,17 +54,17 @@ pub enum StatePart {
     DependentInCopy(Vec<TaskRange>),
     /// Ended tasks that are not known to have succeeded.
     Ends(Vec<(TaskRange, KnownState)>),
-    /// A submit, or further tasks of it.
+    /// A submit, or more tasks of a submit.
     Submit(SavedSubmit),
     /// The outputs of delivered tasks.
     CachedOutputs(Vec<(TaskId, Vec<ReturnedFile>)>),
     /// The first readers of site outputs.
     Readers(Vec<(Digest, TaskId)>),
-    /// Outputs that were computed again with other bytes.
+    /// Outputs that were recomputed with different contents.
     Recomputed(TaskId, Recomputed),
     /// Tasks with keys.
     Keys(Vec<(TaskId, KeyEntry)>),
-    /// The digests of the directories from which such tasks have come.
+    /// The digests of the submit directories of tasks with keys.
     KeyDirectories(Vec<(TaskId, u64)>),
     /// A successful in-place task whose files may be corrupt.
     Overlapped(TaskId),
@@ -77,13 +77,13 @@ pub enum StatePart {
 pub struct Counters {
     /// The master's id.
     pub master: MasterId,
-    /// The number of its starts.
+    /// The epoch of the last start.
     pub epoch: Epoch,
-    /// Tasks accepted.
+    /// The number of accepted tasks.
     pub submitted: u64,
-    /// Outcomes that users have.
+    /// The number of delivered outcomes.
     pub delivered: u64,
-    /// Templates numbered.
+    /// The last template number that was used or skipped.
     pub template_count: u32,
 }
 
@@ -192,7 +192,7 @@ impl DurableState {
         paths.chain(sites.map(|(digest, site)| MasterEvent::DataSite(*digest, site.clone())))
     }
 
-    /// Adds a part of the state that a compaction has written.
+    /// Restores one part of a snapshot.
     pub(crate) fn restore(&mut self, part: &StatePart) {
         match part {
             StatePart::Counters(counters) => self.restore_counters(*counters),
@@ -208,7 +208,7 @@ impl DurableState {
             StatePart::Recomputed(task, changed) => self.recomputed.add(*task, changed.clone()),
             StatePart::Keys(keys) => keys
                 .iter()
-                .for_each(|(task, it)| self.bind_key(*task, it.clone())),
+                .for_each(|(task, entry)| self.bind_key(*task, entry.clone())),
             StatePart::KeyDirectories(tasks) => self.keys.directories.extend(tasks.iter().copied()),
             StatePart::Submit(saved) => self.submits.restore(saved),
             StatePart::DependentInCopy(tasks) => self.dependent_in_copy.extend(tasks.clone()),
@@ -265,7 +265,7 @@ impl DurableState {
         }
     }
 
-    /// Appends what a compaction writes of delivered outputs, keys and recomputed outputs.
+    /// Appends the delivered outputs, the keys and the recomputed outputs to a snapshot.
     fn add_output_parts(&self, parts: &mut Vec<StatePart>) {
         let cached = self
             .output_cache
@@ -274,13 +274,13 @@ impl DurableState {
         let batches = cut(cached, |(_, outputs)| {
             outputs
                 .iter()
-                .map(|it| it.name.as_str().len() + 2 * ITEM_BYTES)
+                .map(|output| output.name.as_str().len() + 2 * ITEM_BYTES)
                 .sum()
         });
         parts.extend(batches.into_iter().map(StatePart::CachedOutputs));
         let keys = self.keys.iter().map(|(task, entry)| (task, entry.clone()));
-        let weight = |(_, it): &(TaskId, KeyEntry)| {
-            it.held.as_ref().map_or(0, Outcome::weight) + OUTPUT_BYTES
+        let weight = |(_, entry): &(TaskId, KeyEntry)| {
+            entry.held.as_ref().map_or(0, Outcome::weight) + OUTPUT_BYTES
         };
         parts.extend(cut(keys, weight).into_iter().map(StatePart::Keys));
         let directories = self
@@ -298,7 +298,7 @@ impl DurableState {
             self.recomputed
                 .0
                 .iter()
-                .map(|(task, it)| StatePart::Recomputed(*task, it.clone())),
+                .map(|(task, changed)| StatePart::Recomputed(*task, changed.clone())),
         );
     }
 
@@ -320,7 +320,7 @@ impl DurableState {
     }
 }
 
-/// The most bytes that a number and what belongs to it take.
+/// An upper bound on the encoded size of a small entry, such as a task number with a digest.
 pub(crate) const ITEM_BYTES: usize = 64;
-/// The most bytes that an output and its holder take.
+/// An upper bound on the encoded size of a site output with its holder.
 const OUTPUT_BYTES: usize = 256;

@@ -75,9 +75,9 @@ pub struct DurableState {
     pub(crate) failure_counts: super::failure_counts::FailureCounts,
     /// The ledger of the master's own workers, and this project's part of its sites' ledgers.
     pub usage: muster_proto::usage::UsageTable,
-    /// For open tasks that have got recomputed inputs, the last attempt with the lost ones.
+    /// For each open task with recomputed inputs, the last attempt that used the lost inputs.
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
-    /// Each open task with one that was leased ahead of it.
+    /// Pairs of an open task and a successor that was leased ahead of it.
     pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
     /// The paths of the site outputs that sites have read from their data directories.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
@@ -96,13 +96,13 @@ pub struct DurableState {
     pub(crate) keys: KeyTable,
     /// The files that hold the streams of undelivered outcomes, and of outcomes that keys hold.
     pub(crate) packed_streams: BTreeMap<TaskId, Digest>,
-    /// Times in which tasks are kept away from hosts.
+    /// The time windows in which hosts are drained.
     pub drains: Vec<DrainWindow>,
     /// The sites that have been linked, and were not forgotten since.
     pub known_sites: BTreeSet<String>,
     /// Tasks accepted since the journal began.
     pub submitted: u64,
-    /// Outcomes that users have.
+    /// The number of delivered outcomes.
     pub delivered: u64,
     /// The last template number that was used or skipped.
     pub template_count: u32,
@@ -110,25 +110,25 @@ pub struct DurableState {
     pub(crate) open_weight: usize,
     /// The number of references to each file by open tasks, templates and undelivered outcomes.
     references: BTreeMap<Digest, u32>,
-    /// Files that lost their last reference since these were last taken.
+    /// Files that lost their last reference since the last `take_unreferenced`.
     unreferenced: Vec<Digest>,
-    /// Templates that lost their last user since these were last taken.
+    /// Templates that lost their last user since the last `take_unused_templates`.
     unused_templates: Vec<TemplateId>,
 }
 
 /// A task without an outcome. A part of the journal's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenTask {
-    /// The template that it shares with other tasks.
+    /// The template that the task shares with other tasks.
     pub template: TemplateId,
-    /// Its own part.
+    /// The task-specific part of the description.
     pub body: TaskBody,
 }
 
 /// A template, and how many tasks and sessions use it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SharedTemplate {
-    /// The template.
+    /// The settings that the tasks share.
     pub template: Arc<Template>,
     users: u64,
 }
@@ -136,24 +136,25 @@ pub struct SharedTemplate {
 /// An output that stays at its site. A part of the journal's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteOutput {
-    /// The foreman that keeps it; or, if it is kept at the master, the worker that made it or the master.
+    /// The foreman that keeps the file. For a file at the master, this is the master or the worker
+    /// that produced the file.
     pub holder: Peer,
-    /// Its length.
+    /// The file size.
     pub bytes: u64,
 }
 
 /// The last submit of a session, which is one submitting command. A part of the journal's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
-    /// Its sequence number.
+    /// The submit's sequence number within the session.
     pub sequence: u64,
-    /// The number of its first task.
+    /// The number of the submit's first task.
     pub first: TaskId,
-    /// The number of tasks that it had.
+    /// How many tasks the submit had.
     pub count: u32,
-    /// Its template, which is kept for the next submit until the session has ended.
+    /// The submit's template, which is kept for the next submit until the session ends.
     pub template: TemplateId,
-    /// The number of submitted tasks at its last use.
+    /// The total count of submitted tasks when the session was last used, for LRU eviction.
     pub last_used: u64,
 }
 
@@ -162,7 +163,7 @@ pub struct Session {
 const SUBMITTERS_MAX: usize = 1_024;
 
 impl DurableState {
-    /// Returns the fold of events.
+    /// Builds the state by applying `events` in order.
     pub fn of(events: &[MasterEvent]) -> DurableState {
         let mut state = DurableState::default();
         events.iter().for_each(|event| state.apply(event));
@@ -214,9 +215,11 @@ impl DurableState {
             MasterEvent::OutputsDropped(tasks) => {
                 tasks.iter().for_each(|task| self.drop_outputs(*task))
             }
-            MasterEvent::KeysReclaimed(tasks) => tasks.iter().for_each(|it| self.reclaim_key(*it)),
+            MasterEvent::KeysReclaimed(tasks) => {
+                tasks.iter().for_each(|task| self.reclaim_key(*task))
+            }
             MasterEvent::KeysReleased(tasks) => {
-                tasks.iter().for_each(|it| drop(self.release_key(*it)))
+                tasks.iter().for_each(|task| drop(self.release_key(*task)))
             }
             MasterEvent::DataRead(digest, path) => {
                 drop(self.data_paths.insert(*digest, path.clone()))
@@ -321,7 +324,7 @@ impl DurableState {
     /// Checks the invariants.
     ///
     /// # Panics
-    /// If one is broken.
+    /// Panics if an invariant is violated.
     pub fn check(&self) {
         let accounted = self.accounted();
         assert_eq!(
@@ -391,18 +394,19 @@ impl DurableState {
             self.add_users(*template, tasks.len() as u64);
             return self.lineage.begin(*first, TaskId(*sequence), tasks);
         }
-        // The session is one more user. It counts before its last submit releases the same template.
+        // The session is one more user. It is added before its previous submit releases the
+        // template.
         self.add_users(*template, tasks.len() as u64 + 1);
         // Each group of a submit has a record of its own.
         let before = self
             .sessions
             .get(session)
-            .filter(|it| it.sequence == *sequence);
+            .filter(|previous| previous.sequence == *sequence);
         let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
         let last_submit = Session {
             sequence: *sequence,
-            first: before.map_or(*first, |it| it.first),
-            count: before.map_or(count, |it| it.count.saturating_add(count)),
+            first: before.map_or(*first, |previous| previous.first),
+            count: before.map_or(count, |previous| previous.count.saturating_add(count)),
             template: *template,
             last_used: self.submitted,
         };
@@ -417,7 +421,8 @@ impl DurableState {
         if self.submitters.len() >= SUBMITTERS_MAX {
             let open = self.open.keys().next();
             let failed = self.failed.iter().next().map(|(task, _)| task);
-            // Later tasks may read the outputs of these.
+            // Later tasks may read cached outputs and site outputs, so their submitters are kept
+            // too.
             let (cached, kept) = (self.output_cache.first_task(), self.lineage.first_maker());
             let oldest = [
                 open,
@@ -440,7 +445,7 @@ impl DurableState {
             };
             self.lineage.note_kept(file.digest);
             let before = self.site_outputs.insert(file.digest, output);
-            // The site of an output that has moved home is connected, and is told at once.
+            // If an output has moved to the master, its site is connected and is told immediately.
             let before = before.filter(|_| peer.role != muster_proto::peer::Role::Master);
             let before = before.map(|output| (output.holder, file.digest));
             self.surplus_copies.extend(before);
@@ -454,7 +459,7 @@ impl DurableState {
         self.numbering.issue_up_to(last, self.epoch);
     }
 
-    /// Releases the template of a session, unless that is done.
+    /// Releases the template of a session, unless the session has already ended.
     fn end_session(&mut self, id: u64) {
         if let Some(session) = self.sessions.get(&id)
             && self.ended_sessions.insert(id)
@@ -479,14 +484,14 @@ impl DurableState {
             .insert(id, SharedTemplate { template, users: 0 });
     }
 
-    /// Adds an open task. Its template has one more user.
+    /// Adds an open task. The caller counts the task as a user of its template.
     pub(crate) fn add_task(&mut self, task: TaskId, open: OpenTask) {
         self.add_references(open.body.files());
         self.open_weight += open.body.weight();
         self.destinations.add(&open.body);
         if let Some(lease) = open.body.lease_ahead() {
             self.successors
-                .extend(lease.awaited.iter().map(|it| (*it, task)));
+                .extend(lease.awaited.iter().map(|awaited| (*awaited, task)));
         }
         self.open.insert(task, open);
     }
@@ -532,7 +537,11 @@ impl DurableState {
         if let Some(mixed) = &outcome.mixed_input {
             self.recomputed.add_reader(**mixed);
         }
-        let producer = task.body.progress.as_ref().and_then(|it| it.recomputes);
+        let producer = task
+            .body
+            .progress
+            .as_ref()
+            .and_then(|progress| progress.recomputes);
         if is_failed && producer.is_none() {
             self.failure_counts.add_failure(&shared.template);
         }
@@ -553,7 +562,7 @@ impl DurableState {
             if let Some(kept) = kept {
                 self.keep_failed(outcome.task, kept);
             }
-            // No user waits for it, and a crash may lose the record of its delivery.
+            // No user waits for a batch job's outcome, and a crash could lose a delivery record.
             if is_batch_job {
                 self.deliver(outcome.task);
             }
@@ -569,8 +578,8 @@ impl DurableState {
         }
     }
 
-    /// Gives up lost outputs that a recomputation did not give again. A site that returns with
-    /// them drops them.
+    /// Gives up the lost outputs that a recomputation did not reproduce. A site that reconnects
+    /// with these outputs deletes them.
     fn replace_outputs(&mut self, producer: Option<TaskId>, changed: crate::Recomputed) {
         for digest in &changed.lost {
             let copy = self
@@ -603,7 +612,8 @@ impl DurableState {
         dropped.iter().for_each(|task| self.release(task));
     }
 
-    /// Runs a failed task again as `new`, unless a user has submitted `new` for it.
+    /// Reopens a failed task as `new`, unless a user has already submitted `new` as its
+    /// replacement.
     fn retry(&mut self, task: TaskId, new: TaskId) {
         self.overlapped.remove(&task);
         match self.failed.take(task, Some(new)) {

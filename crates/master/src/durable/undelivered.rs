@@ -62,7 +62,7 @@ impl UndeliveredOutcomes {
         self.0.values().map(WaitingOutcome::outcome)
     }
 
-    /// Returns the map, for questions that need no decoding.
+    /// Returns the underlying map, for queries that need no decoding.
     pub(crate) fn by_task(&self) -> &SeqMap<TaskId, WaitingOutcome> {
         &self.0
     }
@@ -94,8 +94,8 @@ impl UndeliveredOutcomes {
 }
 
 impl WaitingOutcome {
-    /// Encodes the outcome of a run. An earlier worker's list with its own order cannot lose its
-    /// outputs, so that outcome stays as it is.
+    /// Encodes the outcome of a run. A result with an older worker's custom `list_layout` cannot be
+    /// separated from its outputs, so it stays decoded.
     fn encode(mut outcome: Outcome) -> WaitingOutcome {
         let outputs = match &mut outcome.kind {
             OutcomeKind::Ran { ran, .. } if ran.list_layout == Default::default() => {
@@ -124,7 +124,6 @@ impl WaitingOutcome {
         }
     }
 
-    /// Returns the state of its task.
     pub fn state(&self) -> KnownState {
         match self {
             WaitingOutcome::Decoded(outcome) => state_of(outcome),
@@ -132,7 +131,7 @@ impl WaitingOutcome {
         }
     }
 
-    /// Returns the outputs of its task; none if no attempt counts.
+    /// Returns the task's outputs, or `None` if it ended without an accepted run.
     pub fn outputs(&self) -> Option<&[ReturnedFile]> {
         match self {
             WaitingOutcome::Decoded(outcome) => outputs_of(outcome),
@@ -141,7 +140,7 @@ impl WaitingOutcome {
     }
 }
 
-/// A compaction may change the form of an outcome, so the form does not count.
+/// Compares the decoded outcomes, because a compaction may change how an outcome is stored.
 impl PartialEq for WaitingOutcome {
     fn eq(&self, other: &WaitingOutcome) -> bool {
         self.outcome() == other.outcome()
@@ -162,7 +161,7 @@ impl EncodedOutcome {
     }
 }
 
-/// Returns the outputs of a task; none if no attempt counts.
+/// Returns a task's outputs, or `None` if it ended without an accepted run.
 pub(crate) fn outputs_of(outcome: &Outcome) -> Option<&[ReturnedFile]> {
     match &outcome.kind {
         OutcomeKind::Ran { ran, .. } => Some(&ran.outputs),
@@ -245,8 +244,10 @@ mod tests {
             assert_eq!(waiting.state(), state_of(&given));
             assert_eq!(waiting.outputs(), outputs_of(&given));
             match waiting {
-                WaitingOutcome::Encoded(it) => assert!(it.bytes.len() < 128, "{it:?}"),
-                WaitingOutcome::Decoded(it) => assert_eq!(outputs_of(it), None),
+                WaitingOutcome::Encoded(encoded) => {
+                    assert!(encoded.bytes.len() < 128, "{encoded:?}")
+                }
+                WaitingOutcome::Decoded(decoded) => assert_eq!(outputs_of(decoded), None),
             }
             assert_eq!(outcomes.remove(&given.task), Some(given));
         }

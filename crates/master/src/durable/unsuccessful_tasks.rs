@@ -11,7 +11,7 @@ use muster_proto::wire::KnownState;
 pub(crate) struct UnsuccessfulTasks {
     failed: TaskSet,
     cancelled: TaskSet,
-    /// The ends of the tasks up to this one are forgotten.
+    /// The final states of the tasks up to this number are forgotten.
     forgotten: TaskId,
 }
 
@@ -56,7 +56,7 @@ impl UnsuccessfulTasks {
         self.cancelled.present_in(range)
     }
 
-    /// Returns the state of the first of these ended tasks, and the task up to which it holds.
+    /// Returns the final state of `first`, and the last task of the run that shares this state.
     pub fn state_of_range(&self, first: TaskId, mut last: TaskId) -> (KnownState, TaskId) {
         if first <= self.forgotten {
             return (KnownState::Forgotten, last.min(self.forgotten));

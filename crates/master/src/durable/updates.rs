@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::DurableState;
 
-/// Open tasks that have other options from now on. Part of the journal's format.
+/// Open tasks that move to a template with different options. Part of the journal's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MovedTasks {
     /// The new template.
     pub template: TemplateId,
     /// The template's contents, if this is its first use.
     pub contents: Option<Arc<Template>>,
-    /// The tasks.
+    /// The numbers of the moved tasks.
     pub ranges: Vec<TaskRange>,
 }
 

@@ -66,7 +66,7 @@ impl Files {
         let state = journal.state();
         for digest in collector.take_candidates(now) {
             collector.schedule_here(now, digest);
-            let Some(bytes) = state.site_outputs.get(&digest).map(|it| it.bytes) else {
+            let Some(bytes) = state.site_outputs.get(&digest).map(|output| output.bytes) else {
                 continue;
             };
             collector.schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
@@ -83,7 +83,7 @@ impl Files {
         }
         for digest in journal.take_unneeded() {
             collector.schedule_here(now, digest);
-            // Without a timer the site's grace for the file is over.
+            // If the file has no timer, its grace period at the site is already over.
             if journal.state().site_outputs.contains_key(&digest)
                 && !collector.is_scheduled_at_site(digest)
             {
@@ -92,8 +92,8 @@ impl Files {
         }
     }
 
-    /// Lets the site of an unreferenced output delete it, and returns whether it has. A disconnected
-    /// site is asked again after another grace period.
+    /// Lets the site of an unreferenced output delete it, and returns whether the output was freed.
+    /// A disconnected site is asked again after another grace period.
     fn free_site_output(
         &mut self,
         now: Time,

@@ -12,13 +12,13 @@ use crate::files::file_timers::FileTimers;
 /// The live state of the garbage collection of files.
 #[derive(Debug, Default)]
 pub(crate) struct FileCollector {
-    /// Files for submits that have not come, by the time until which they are kept.
+    /// Files that were announced for a future submit, with the time until which they are kept.
     announced: FileTimers,
     /// The announced files, each with the open connections that have announced it.
     senders: BTreeSet<(Digest, u64)>,
     /// The announced files whose last connection has broken.
     orphaned: BTreeSet<Digest>,
-    /// The part of their grace period that files do not get, because the disk is short of space.
+    /// How much the grace period is shortened because the disk is low on space.
     grace_cut: Span,
     /// Files whose references are counted again at the end of the turn.
     candidates: Vec<Digest>,
@@ -37,17 +37,22 @@ impl FileCollector {
         }
     }
 
-    /// Keeps a file until a submit names it: its user relies on the answer that it is here.
+    /// Keeps a file until a submit names it, because the client was told that it is in the store.
     pub fn keep_for_submit(&mut self, now: Time, digest: Digest, sender: u64) {
         self.announced.set(now + ANNOUNCED_GRACE, digest);
         self.senders.insert((digest, sender));
         self.orphaned.remove(&digest);
     }
 
-    /// Releases the files that a connection has announced. If it broke, they stay until the disk is
-    /// full, because the user may send the rest over the next one.
+    /// Releases the files that a connection announced. If the connection broke, the files stay
+    /// until the disk is full, because the user may reconnect and upload the rest.
     pub fn end_sender(&mut self, sender: u64, may_return: bool) {
-        let own = Vec::from_iter(self.senders.iter().filter(|(_, it)| *it == sender).copied());
+        let own = Vec::from_iter(
+            self.senders
+                .iter()
+                .filter(|(_, other)| *other == sender)
+                .copied(),
+        );
         for (digest, sender) in own {
             self.senders.remove(&(digest, sender));
             if self.first_sender(digest).is_some() {
@@ -74,7 +79,7 @@ impl FileCollector {
         self.grace_cut = Span(UNNEEDED_GRACE.0 - grace.0);
     }
 
-    /// Whether a file is kept for a submit that has not come.
+    /// Whether a file is kept for a future submit.
     pub fn is_announced(&self, digest: Digest) -> bool {
         self.announced.contains(digest)
     }
@@ -107,7 +112,7 @@ impl FileCollector {
         self.candidates.extend(digests);
     }
 
-    /// Returns each candidate once, with the files whose submit has not come in time.
+    /// Takes the deduplicated candidates, including announced files whose submit is overdue.
     pub fn take_candidates(&mut self, now: Time) -> Vec<Digest> {
         while let Some(digest) = self.announced.pop_due(now) {
             self.end_announcement(digest);
@@ -118,7 +123,7 @@ impl FileCollector {
         candidates
     }
 
-    /// Starts the grace period of a file in the master's store anew.
+    /// Restarts the grace period of a file in the master's store.
     pub fn schedule_here(&mut self, now: Time, digest: Digest) {
         self.due_here.set(now + UNNEEDED_GRACE, digest);
     }
@@ -147,9 +152,9 @@ impl FileCollector {
 
     /// Returns the time at which the first timer ends.
     pub fn deadline(&self) -> Option<Deadline> {
-        let here = self.due_here.deadline().map(|it| Deadline {
-            at: Time(it.at.0 - self.grace_cut.0),
-            ..it
+        let here = self.due_here.deadline().map(|deadline| Deadline {
+            at: Time(deadline.at.0 - self.grace_cut.0),
+            ..deadline
         });
         [
             here,

@@ -18,7 +18,7 @@ pub(crate) struct OwnDisk {
     space: DiskSpace,
     /// The part of the disk that delivered outputs may take.
     cache_bytes_max: u64,
-    /// The time until which a failed write counts.
+    /// Until this time, the disk is treated as full because a write has failed.
     full_until: Time,
 }
 
@@ -33,7 +33,7 @@ impl Default for OwnDisk {
 }
 
 impl OwnDisk {
-    /// Takes over a measurement. The cache may take a quarter of the space that is free without it.
+    /// Stores a new measurement. The cache may take a quarter of the space that is free without it.
     pub fn set_space(&mut self, now: Time, state: &DurableState, space: DiskSpace) {
         self.space = space;
         self.cache_bytes_max = (space.free_bytes + state.output_cache.bytes) / 4;
@@ -55,7 +55,7 @@ impl OwnDisk {
         now < self.full_until || arrivals.fetches.lacks_space()
     }
 
-    /// Sets the grace period of unneeded files by the space of the disk.
+    /// Shortens the grace period of unneeded files while the disk is low on space.
     pub fn adjust_grace(&self, now: Time, arrivals: &Arrivals, collector: &mut FileCollector) {
         let (space, is_full) = (self.space, self.is_full(now, arrivals));
         if is_full {
@@ -74,8 +74,9 @@ impl OwnDisk {
 /// The time for which files are deleted early after a failed write. It outlasts [`SHORT_GRACE`].
 const PRESSURE_TIME: Span = Span::secs(3);
 
-/// The grace period of unneeded files on a tight disk. A user who has requested one opens it meanwhile.
+/// The grace period of unneeded files when space is low. It leaves time to open a file that a user
+/// has just requested.
 const SHORT_GRACE: Span = Span::millis(300);
 
-/// The free bytes of a large disk that a minute of delivered results may fill.
+/// The free space below which a large disk is low on space: what a minute of results may fill.
 const TIGHT_BYTES: u64 = 8 << 30;

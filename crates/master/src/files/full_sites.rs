@@ -12,12 +12,12 @@ use crate::files::site_outputs::outputs_at;
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The site outputs on their way home.
+/// The site outputs that are being moved to the master.
 #[derive(Debug, Default)]
 pub(crate) struct FullSites {
-    /// Each with the link over which it comes.
+    /// The link over which each output is being downloaded.
     moving: BTreeMap<Digest, LinkId>,
-    /// Whether a full site may have outputs that are to move next.
+    /// Whether the full sites must be checked again for outputs to move.
     is_stale: bool,
 }
 
@@ -36,8 +36,8 @@ impl FullSites {
         self.moving.retain(|_, source| *source != link);
     }
 
-    /// Fetches a quarter of the outputs of a full site, as far as they fit into `space`, unless
-    /// some are moving. Returns whether it has freed data files there.
+    /// Fetches up to a quarter of a full site's outputs, limited by `space`, unless a move from
+    /// that site is in progress. Returns whether any data files were freed at the site.
     pub(super) fn relieve(
         &mut self,
         state: &DurableState,
@@ -51,12 +51,13 @@ impl FullSites {
             return false;
         };
         let (data, outputs): (Vec<_>, Vec<_>) =
-            outputs_at(state, site).partition(|it| state.data_paths.contains_key(&it.digest));
+            outputs_at(state, site).partition(|file| state.data_paths.contains_key(&file.digest));
         // The site can reread its own data when a task needs it. Inputs of open tasks are freed
         // last, because a task fails if its input has changed in the meantime.
-        let data = data.iter().map(|it| it.digest);
-        let unused =
-            Vec::from_iter(data.filter(|it| outputs.is_empty() || !state.is_referenced(*it)));
+        let data = data.iter().map(|file| file.digest);
+        let unused = Vec::from_iter(
+            data.filter(|digest| outputs.is_empty() || !state.is_referenced(*digest)),
+        );
         let has_freed = !unused.is_empty();
         sites.end_retention(state, link, unused);
         let (mut bytes, count) = (0, outputs.len().div_ceil(4).min(MOVING_MAX));
@@ -72,8 +73,8 @@ impl FullSites {
         has_freed
     }
 
-    /// Notes the end of a fetch that may have brought an output home. If it has, the site may drop
-    /// its copy once the record is durable.
+    /// Handles the end of a fetch that may have moved an output to the master. If it did, the site
+    /// may delete its copy once the record is durable.
     pub fn end_move(
         &mut self,
         journal: &mut MasterJournal,
@@ -92,7 +93,7 @@ impl FullSites {
             .state()
             .site_outputs
             .get(&digest)
-            .and_then(|it| sites.children.find(&it.holder));
+            .and_then(|output| sites.children.find(&output.holder));
         if let Some((file, (child, link))) = stored.zip(holder) {
             let home = Peer {
                 role: Role::Master,
@@ -118,7 +119,8 @@ pub(crate) fn free_unknown_outputs(
         .child_at(link)
         .and_then(|child| sites.children.peer_of(child));
     let is_unknown = |(master, digest): &&(MasterId, Digest)| {
-        *master == state.master && state.site_outputs.get(digest).map(|it| &it.holder) != site
+        *master == state.master
+            && state.site_outputs.get(digest).map(|output| &output.holder) != site
     };
     let unknown = Vec::from_iter(
         retained
@@ -129,5 +131,5 @@ pub(crate) fn free_unknown_outputs(
     sites.end_retention(state, link, unknown);
 }
 
-/// Outputs that move from one site at once.
+/// The maximum number of outputs that move from one site at once.
 const MOVING_MAX: usize = 1_024;

@@ -18,7 +18,7 @@ pub(crate) struct IntermediateOutputs {
     unused_bytes: u64,
     /// The foremen whose disks are full.
     full_sites: BTreeSet<Peer>,
-    /// Whether one of them may hold an unused output.
+    /// Whether a full site may hold an unused output.
     needs_room: bool,
 }
 
@@ -79,8 +79,9 @@ impl IntermediateOutputs {
         if !std::mem::take(&mut self.needs_room) {
             return Vec::new();
         }
-        let is_at_full =
-            |file: &FileRef| holder_of(file.digest).is_some_and(|it| self.full_sites.contains(it));
+        let is_at_full = |file: &FileRef| {
+            holder_of(file.digest).is_some_and(|holder| self.full_sites.contains(holder))
+        };
         let taken: Vec<FileRef> = self.unused.values().copied().filter(is_at_full).collect();
         for file in &taken {
             if let Some(number) = self.release_numbers.remove(&file.digest) {

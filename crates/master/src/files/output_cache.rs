@@ -30,11 +30,11 @@ pub(crate) struct CacheEviction {
     pub bytes_max: u64,
     /// The tasks in the order of their delivery, with the time at which they are dropped.
     due: VecDeque<(Time, TaskId)>,
-    /// Tasks whose outputs are past their time or the limits, and that a failed task needs.
+    /// Tasks whose outputs are due for eviction, but are kept because a failed task needs them.
     pinned: BTreeSet<TaskId>,
-    /// The number of their files, and their bytes. They do not count against the limits.
+    /// The file count and the bytes of the pinned outputs, which do not count against the limits.
     pinned_size: (usize, u64),
-    /// Tasks of which the store lacked an output at the start.
+    /// Tasks with an output that was missing from the store at startup.
     incomplete: BTreeSet<TaskId>,
 }
 
@@ -79,8 +79,8 @@ impl CacheEviction {
             bytes_max: OUTPUT_CACHE_BYTES,
             incomplete: due
                 .iter()
-                .filter(|it| it.0 == Time(0))
-                .map(|it| it.1)
+                .filter(|entry| entry.0 == Time(0))
+                .map(|entry| entry.1)
                 .collect(),
             due: due.into(),
             pinned: BTreeSet::new(),
@@ -88,17 +88,17 @@ impl CacheEviction {
         }
     }
 
-    /// Starts the time of a delivered task's outputs.
+    /// Starts the expiry timer of a delivered task's outputs.
     pub fn add(&mut self, now: Time, state: &DurableState, task: TaskId) {
         match state.output_cache.get(task).map(disk_bytes) {
-            // It would push out all others, and then go too.
+            // Oversized outputs go first, or they would evict all others and then be evicted too.
             Some(bytes) if bytes > self.bytes_max => self.due.push_front((Time(0), task)),
             Some(_) => self.due.push_back((now + OUTPUT_CACHE_AGE_MAX, task)),
             None => {}
         }
     }
 
-    /// Lets the pinned outputs go that no failed task needs any more.
+    /// Unpins the outputs that no failed task needs any more.
     pub fn unpin(&mut self, state: &DurableState) {
         if self.pinned.is_empty() {
             return;
@@ -200,7 +200,7 @@ impl DurableState {
 fn stored_files(outputs: &[ReturnedFile]) -> impl Iterator<Item = FileRef> {
     outputs
         .iter()
-        .filter(|it| !it.location.is_at_site() && it.direct_number.is_none())
+        .filter(|output| !output.location.is_at_site() && output.direct_number.is_none())
         .map(|output| output.file)
 }
 

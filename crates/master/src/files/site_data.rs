@@ -17,8 +17,8 @@ use crate::files::site_outputs::{foreman_peer, is_site_disconnected, link_to_hol
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The numbers of requests to foremen begin here. A foreman of an earlier release takes them for reads of an output, which have smaller
-/// numbers.
+/// The first number of data requests to foremen. A foreman of an earlier release mistakes these
+/// requests for output reads, which have smaller numbers.
 pub(crate) const FIRST_DATA_REQUEST: u64 = 1 << 62;
 /// The numbers of requests to write outputs begin here.
 pub(crate) const FIRST_WRITE_REQUEST: u64 = 1 << 63;
@@ -133,9 +133,13 @@ impl DataRequests {
         ));
     }
 
-    /// Passes a foreman's answer on to the user who has asked, if one has.
+    /// Forwards a foreman's answer to a write check to the user who asked, if any.
     pub fn answer_check(&mut self, link: LinkId, answer: DataWritten, out: &mut Vec<Effect>) {
-        if let Some(check) = self.checks.get(&answer.ask).filter(|it| it.foreman == link) {
+        if let Some(check) = self
+            .checks
+            .get(&answer.ask)
+            .filter(|check| check.foreman == link)
+        {
             out.push(send_now(
                 check.user,
                 DataWritten {
@@ -147,8 +151,8 @@ impl DataRequests {
         }
     }
 
-    /// Asks the site of a data file to read it again. Returns whether the file is one, and a
-    /// foreman is there to ask.
+    /// Asks the site of a data file to read it again. Returns `false` if `digest` is not a data
+    /// file or no foreman of the site is connected.
     pub fn read_again(
         &mut self,
         state: &DurableState,
@@ -182,7 +186,7 @@ impl DataRequests {
         true
     }
 
-    /// Asks another foreman of its site for a data file whose foreman is away.
+    /// Requests a data file from another foreman of the same site, if its holder is disconnected.
     pub fn read_elsewhere(
         &mut self,
         state: &DurableState,
@@ -197,7 +201,9 @@ impl DataRequests {
 
     /// Takes the request that the foreman at `link` has answered.
     pub fn take_answered(&mut self, link: LinkId, ask: u64) -> Option<UserDataRequest> {
-        self.open.get(&ask).filter(|it| it.foreman == link)?;
+        self.open
+            .get(&ask)
+            .filter(|request| request.foreman == link)?;
         self.open.remove(&ask)
     }
 
@@ -265,7 +271,10 @@ pub(crate) fn record_data_path(
     if link_to_holder(state, children, digest) != Some(link) {
         return;
     }
-    let of_holder = state.site_outputs.get(&digest).map(|it| &it.holder.site);
+    let of_holder = state
+        .site_outputs
+        .get(&digest)
+        .map(|output| &output.holder.site);
     if state.data_sites.get(&digest).or(of_holder) != Some(&place.site) {
         journal.record(MasterEvent::DataSite(digest, place.site), out);
     }
@@ -274,7 +283,7 @@ pub(crate) fn record_data_path(
     }
 }
 
-/// Puts the paths of their site data before the assignments to foremen in `out[first..]`.
+/// Inserts the paths of any site data inputs before each assignment to a foreman in `out[first..]`.
 pub(crate) fn insert_data_paths(
     state: &DurableState,
     children: &ChildRegistry,
@@ -292,11 +301,15 @@ pub(crate) fn insert_data_paths(
         } = &effect
             && children
                 .child_at(*link)
-                .is_some_and(|it| foreman_peer(children, it).is_some())
+                .is_some_and(|child| foreman_peer(children, child).is_some())
         {
-            let shared = assign.templates.iter().flat_map(|(_, it)| it.files());
-            let inputs = shared.chain(assign.tasks.iter().flat_map(|it| it.body.files()));
-            let known = inputs.filter_map(|it| state.data_paths.get_key_value(&it.file.digest));
+            let shared = assign
+                .templates
+                .iter()
+                .flat_map(|(_, template)| template.files());
+            let inputs = shared.chain(assign.tasks.iter().flat_map(|task| task.body.files()));
+            let known =
+                inputs.filter_map(|input| state.data_paths.get_key_value(&input.file.digest));
             let known = BTreeMap::from_iter(known.map(|(digest, path)| (*digest, path.clone())));
             for files in cut(known, |(_, path)| path.as_str().len() + 48) {
                 let frame = DataPaths {

@@ -49,10 +49,11 @@ impl UnrecordedOutputs {
         self.0.push((peer, files));
     }
 
-    /// Notes a data file that the foreman at `link` has read. Returns whether there is one.
+    /// Notes a data file that the foreman at `link` has read. Returns `false` if no child is there.
     pub fn add_data(&mut self, sites: &mut Sites<'_>, link: LinkId, file: FileRef) -> bool {
         let child = sites.children.child_at(link);
-        let Some((child, peer)) = child.and_then(|it| Some((it, sites.children.peer_of(it)?)))
+        let Some((child, peer)) =
+            child.and_then(|child| Some((child, sites.children.peer_of(child)?)))
         else {
             return false;
         };
@@ -80,7 +81,7 @@ impl Files {
         let state = journal.state();
         let is_surplus = |file: &FileRef| {
             let output = state.site_outputs.get(&file.digest);
-            output.is_some_and(|it| it.holder != peer)
+            output.is_some_and(|output| output.holder != peer)
                 && !is_site_disconnected(state, sites.children, file.digest)
         };
         let (surplus, files): (Vec<FileRef>, _) = files.into_iter().partition(is_surplus);
@@ -99,8 +100,8 @@ impl Files {
 }
 
 impl Sites<'_> {
-    /// Tells a child again which outputs it retains: its result had counted already, and it does
-    /// not know that.
+    /// Tells a child again which outputs to retain, because it has repeated a result that was
+    /// already accepted.
     pub fn repeat_retention(&mut self, state: &DurableState, run: &ReportedRun) {
         let peer = self.children.peer_of(run.child);
         let is_held = |file: &FileRef| {
@@ -145,7 +146,7 @@ impl Sites<'_> {
     }
 
     pub(super) fn fetch(&mut self, link: LinkId, file: FileRef, out: &mut Vec<Effect>) {
-        // It is not known for which task it is.
+        // The task that needs the file is unknown, and so is its priority.
         let urgency = Urgency::default();
         self.arrivals.fetches.start(link, file, urgency, None, out);
     }

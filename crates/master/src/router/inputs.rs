@@ -53,7 +53,7 @@ impl Machine for Master {
             }
             Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
             Input::Missed { digest } => self.fetch_from_site(now, digest, out),
-            // An outcome is recorded when its files are stored as a whole.
+            // An outcome is only recorded once its files are completely stored.
             Input::Arriving { .. } => {}
             Input::Announced { digest, sender } => {
                 self.files.collector.keep_for_submit(now, digest, sender)
@@ -100,13 +100,13 @@ impl Machine for Master {
 }
 
 impl Master {
-    /// Clears up after the last process, before the first input.
+    /// Cleans up after the previous process, before the first input is handled.
     fn finish_start(&mut self, now: Time, out: &mut Vec<Effect>) {
-        // No link has survived.
+        // No connection survives a restart, so all sessions have ended.
         let sessions = self.state().sessions.keys().copied().collect();
         end_sessions(&mut self.journal, sessions, out);
         self.journal.log_replayed(out);
-        // Before any task gets outputs that the store lacks.
+        // Evict now, before any task receives cached outputs that are missing from the store.
         let arrivals = &self.attempts.leases.arrivals;
         self.files
             .evict_outputs(now, &mut self.journal, arrivals, out);
@@ -130,15 +130,16 @@ impl Master {
             }
             Frame::WithdrawReserves(_) => {
                 leases.reserves.suspend(now);
-                // At once, so that a status that follows on the same link shows the result.
+                // Update immediately, so that the next status request on this link shows the
+                // result.
                 self.attempts
                     .update_reserves(now, journal, &views.pools, out);
             }
-            Frame::Activity(it) => {
+            Frame::Activity(report) => {
                 if views.activity.is_some() {
-                    note_sites(journal, &it, out);
+                    note_sites(journal, &report, out);
                 }
-                views.note_activity(now, |table| table.set_report(now, link, it))
+                views.note_activity(now, |table| table.set_report(now, link, report))
             }
             Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
             Frame::InspectReply(reply) => views.queries.add_workers(link, reply),
@@ -323,14 +324,14 @@ impl Master {
                 files.full_sites.mark_stale();
             }
             StoreEvent::Stalls(stalls) => self.is_stalled = stalls.holds_work,
-            // A master can fetch nothing again.
+            // Nothing can be cleaned, because a master cannot fetch its files again.
             StoreEvent::CleanRequested => {}
             StoreEvent::SenderGone { sender, may_return } => {
                 files.collector.end_sender(sender, may_return)
             }
             StoreEvent::Saved(pack) => {
-                // All its outcomes may have been delivered meanwhile.
-                files.collector.add_candidates(pack.map(|it| it.digest));
+                // All outcomes in the pack may have been delivered while it was being saved.
+                files.collector.add_candidates(pack.map(|file| file.digest));
                 users.streams.record_pack(now, journal, pack, out);
             }
             StoreEvent::Loaded(digest, bytes) => {

@@ -78,7 +78,7 @@ impl Master {
         }
     }
 
-    /// Takes over what a child offers.
+    /// Handles a child's new offer.
     pub(super) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
         self.attempts
             .leases
@@ -111,7 +111,7 @@ impl Master {
         views.pools.add_sample(link, offer, children, sched);
     }
 
-    /// Notes the time after which a worker ends by itself.
+    /// Notes how much time a worker has left before it exits.
     pub(super) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
         let Leases {
             sched, children, ..
@@ -180,7 +180,7 @@ impl Master {
         }
     }
 
-    /// Gives up the leases of children whose grace is over.
+    /// Gives up the leases of children whose grace period is over.
     pub(super) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Leases {
             sched, children, ..

@@ -19,7 +19,7 @@ impl Master {
         if outcomes.is_empty() {
             return;
         }
-        // One frame may report two attempts at a task. The first counts.
+        // One frame may report two attempts at a task. Only the first outcome is accepted.
         let mut accounted = BTreeSet::new();
         outcomes.retain(|outcome| accounted.insert(outcome.task));
         // This must precede the outcomes, because their lineage includes only outputs that a site
@@ -30,7 +30,7 @@ impl Master {
         // Read first: the record of an outcome ends its recomputation.
         let recomputed = outcomes
             .iter()
-            .flat_map(|it| state.lineage.recomputed_by(it.task));
+            .flat_map(|outcome| state.lineage.recomputed_by(outcome.task));
         let recomputed: Vec<Digest> = recomputed.copied().collect();
         for outcomes in cut(outcomes, Outcome::weight) {
             for outcome in &outcomes {
@@ -40,17 +40,22 @@ impl Master {
             let (state, keys) = (self.journal.state(), &mut self.users.keys);
             let is_unwanted =
                 |task: &TaskId| keys.take_replaced(*task) || state.batch_job(*task).is_some();
-            let unwanted = Vec::from_iter(outcomes.iter().map(|it| it.task).filter(is_unwanted));
+            let unwanted = Vec::from_iter(
+                outcomes
+                    .iter()
+                    .map(|outcome| outcome.task)
+                    .filter(is_unwanted),
+            );
             self.journal.record(MasterEvent::Accounted(outcomes), out);
             self.record_delivery(now, unwanted, out);
         }
-        // Also if the recomputation has failed: the tasks find out when they run.
+        // Requeue even if the recomputation failed. The tasks then find the input missing.
         for digest in recomputed {
             self.requeue_waiting(digest);
         }
     }
 
-    /// Tells the parts of an outcome that is about to be recorded.
+    /// Notifies all parts of the master of an outcome that is about to be recorded.
     fn end_task(&mut self, now: Time, outcome: &Outcome, out: &mut Vec<Effect>) {
         let task = outcome.task;
         self.attempts.end_task(now, self.journal.state(), outcome);
@@ -70,7 +75,7 @@ impl Master {
         }
     }
 
-    /// Records that a user has these outcomes, and starts the times of their keys and outputs.
+    /// Records the delivery of outcomes, and starts the expiry timers of their keys and outputs.
     pub(super) fn record_delivery(&mut self, now: Time, tasks: Vec<TaskId>, out: &mut Vec<Effect>) {
         if tasks.is_empty() {
             return;

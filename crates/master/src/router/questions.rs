@@ -35,7 +35,7 @@ impl Master {
         count_tasks(self.state(), &self.attempts.leases)
     }
 
-    /// Returns the number of tasks that run, as their workers report it. Costs O(children).
+    /// Returns the number of running tasks, as reported by the workers. Costs O(children).
     pub fn running_count(&self) -> u64 {
         self.phase_view().running_count()
     }
@@ -132,7 +132,7 @@ impl Master {
         self.views.queries.read_output(link, read, child, out);
     }
 
-    /// Sends the answers for which the sites have replied, or are too late.
+    /// Answers the queries for which all sites have replied or timed out.
     pub(super) fn send_answers(&mut self, now: Time, out: &mut Vec<Effect>) {
         let children = &self.attempts.leases.children;
         for (link, answer) in self.views.queries.take_answers(now, children) {

@@ -27,7 +27,7 @@ impl Master {
         if frame.master != self.state().master {
             return;
         }
-        // First, while the leases still show which tasks the worker had.
+        // This must come first, while the leases still show which tasks the lost worker had.
         self.attempts
             .note_lost_workers(self.journal.state(), child, &frame.reports);
         // The outcomes of a frame share one record.
@@ -36,10 +36,10 @@ impl Master {
             let (state, task, end) = (self.state(), report.task, report.end);
             let attempt = state.attempt(task, report.attempt_no);
             if !state.successors.is_empty() && !state.awaited_by(task).is_empty() {
-                // Its predecessors may be among these.
+                // The outcomes collected so far may include this task's predecessors.
                 self.account(now, std::mem::take(&mut outcomes), out);
             }
-            // Its site has started it, so it ends like an ordinary lease.
+            // A lease ahead that its site has started ends like an ordinary lease.
             if self.attempts.leases.tasks().is_leased_ahead(attempt, child)
                 && end != AttemptEnd::Lost(Loss::Returned)
             {
@@ -83,7 +83,7 @@ impl Master {
         self.account(now, outcomes, out);
     }
 
-    /// Performs the verdict on a run. Returns the outcome if no files have to be fetched first.
+    /// Judges a run and acts on the verdict. Returns the outcome if the task ends immediately.
     fn accept_run(
         &mut self,
         now: Time,
@@ -100,7 +100,7 @@ impl Master {
         let leases = &mut attempts.leases;
         match verdict {
             Verdict::Accept if is_moved => {}
-            // It is acknowledged only when its files are here.
+            // An accepted run is acknowledged only when its files have been downloaded.
             Verdict::Accept | Verdict::AcceptLate => {
                 let run = leases.take_run(now, state, run, verdict, out)?;
                 return self.accept_result(now, run, out);
@@ -129,7 +129,7 @@ impl Master {
         None
     }
 
-    /// Accepts the arriving result of a task, if it waits for nothing any more.
+    /// Accepts the arriving result of a task, once it is complete.
     pub(super) fn accept_arrived(
         &mut self,
         now: Time,
@@ -140,8 +140,8 @@ impl Master {
         self.accept_result(now, run, out)
     }
 
-    /// Accepts a result whose files are all here: it becomes the outcome, unless the task goes on.
-    /// The caller accounts the outcome, which records the site outputs too.
+    /// Accepts a fully downloaded result, which becomes the outcome unless the task runs again. The
+    /// caller passes the outcome to `account`, which also records the site outputs.
     fn accept_result(
         &mut self,
         now: Time,
@@ -174,7 +174,7 @@ impl Master {
                 files
                     .full_sites
                     .end_move(journal, sites, link, digest, Some(file), out);
-                // Its result may have been dropped meanwhile.
+                // The result that needed the file may have been dropped during the download.
                 files.collector.add_candidates([digest]);
                 let mut complete = Vec::new();
                 for task in waiting {

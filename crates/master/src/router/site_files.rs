@@ -27,14 +27,15 @@ impl Master {
         }
     }
 
-    /// Queues the tasks that wait for an output: it is available again, or lost for good.
+    /// Requeues the tasks that wait for an output, which is either available again or lost for
+    /// good.
     pub(super) fn requeue_waiting(&mut self, digest: Digest) {
         let awaited_outputs = &mut self.chains.awaited_outputs;
         awaited_outputs.requeue(self.journal.state(), &mut self.attempts, digest);
     }
 
-    /// Handles the reconnect of a child. A foreman has its outputs again, and may read the data
-    /// files of another at its site.
+    /// Handles a child's reconnect. A foreman's outputs become available again, and the foreman may
+    /// read data files in place of a disconnected foreman of the same site.
     pub(super) fn restore_site_outputs(&mut self, child: ChildId, out: &mut Vec<Effect>) {
         let (state, attempts) = (self.journal.state(), &mut self.attempts);
         let awaited_outputs = &mut self.chains.awaited_outputs;
@@ -76,7 +77,7 @@ impl Master {
         }
     }
 
-    /// Fetches a file that was requested here and is not stored, if it stays at a connected site.
+    /// Fetches a requested file that is missing from the store, if a connected site keeps it.
     pub(super) fn fetch_from_site(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
         let (state, leases) = (self.journal.state(), &mut self.attempts.leases);
         if is_kept_here(state, digest) {
@@ -87,7 +88,7 @@ impl Master {
         }
     }
 
-    /// Handles the reply of a site that it does not have an output which stays there.
+    /// Handles a site's reply that it no longer has one of its site outputs.
     pub(super) fn handle_absent_output(
         &mut self,
         now: Time,
@@ -122,10 +123,10 @@ impl Master {
     /// Recomputes an output that no site has any more. If that is impossible, the tasks that need it
     /// find out when they run.
     fn replace_lost_output(&mut self, now: Time, digest: Digest, out: &mut Vec<Effect>) {
-        // First: the lineage forgets the maker of a freed output, unless it is being recomputed.
-        let may_come = self.recompute(now, digest, out);
+        // Recompute before freeing, because the lineage otherwise forgets the output's maker.
+        let may_recover = self.recompute(now, digest, out);
         self.journal.record(MasterEvent::Freed(vec![digest]), out);
-        if !may_come {
+        if !may_recover {
             self.requeue_waiting(digest);
         }
     }
@@ -147,7 +148,7 @@ impl Master {
         true
     }
 
-    /// Records what a foreman has found in its data directories, and tells who has asked.
+    /// Records what a foreman has found in its data directories, and answers the requester.
     pub(super) fn answer_data(
         &mut self,
         now: Time,
@@ -182,7 +183,8 @@ impl Master {
             }
             Asker::Lost(digest) => {
                 if !found.is_ok_and(|file| file.digest == digest) {
-                    // The file has changed or is gone. Its tasks fail, and name it.
+                    // The file has changed or is gone. Its readers fail with an error that names
+                    // it.
                     let mut sites = self.attempts.leases.sites();
                     sites.end_retention(self.journal.state(), link, [digest]);
                     self.journal.record(MasterEvent::Freed(vec![digest]), out);
@@ -192,8 +194,8 @@ impl Master {
         }
     }
 
-    /// Passes on what a foreman says of a task's output. A foreman of an earlier release answers
-    /// requests for data like this, too.
+    /// Forwards a foreman's reply with a task's live output. A foreman of an earlier release also
+    /// answers data requests with this frame.
     pub(super) fn forward_output(
         &mut self,
         now: Time,
@@ -210,14 +212,18 @@ impl Master {
         self.accept_written(now, link, DataWritten { ask, result }, out);
     }
 
-    /// Goes on with the writes of outputs, and accepts the results that have all of them behind them.
+    /// Advances the writes of outputs to site storage, and accepts the results whose writes ended.
     pub(super) fn write_outputs(&mut self, now: Time, out: &mut Vec<Effect>) {
         let mut outcomes = Vec::new();
         for task in self.attempts.leases.advance_writes(now, &self.journal, out) {
             let leases = &self.attempts.leases;
             if let Some(TaskStage::Arriving { result, .. }) = leases.tasks().stage_of(task) {
-                // A relayed copy goes before the outcome refers to it.
-                let relayed = result.ran.stored().map(|(it, _)| it.file.digest).collect();
+                // Delete relayed copies now, before the outcome adds references to them.
+                let relayed = result
+                    .ran
+                    .stored()
+                    .map(|(output, _)| output.file.digest)
+                    .collect();
                 self.files
                     .delete_deferred(&self.journal, &leases.arrivals, relayed, out);
             }
@@ -226,7 +232,7 @@ impl Master {
         self.account(now, outcomes, out);
     }
 
-    /// Takes a site's answer about a write. Later tasks read a written output as that site's data.
+    /// Handles a site's answer to a write. Later tasks read a written output as that site's data.
     pub(super) fn accept_written(
         &mut self,
         now: Time,

@@ -32,7 +32,7 @@ impl Master {
     ) {
         let (session, sequence, has_keys) = (submit.session, submit.sequence, submit.has_keys());
         self.users.watchers.set_session(link, session);
-        // Before the checks: a submit that was accepted is not refused when it is repeated.
+        // This precedes the checks, so that a repeat of an accepted submit is never refused.
         if let Some(answer) = answer_known_session(&self.journal, link, &submit) {
             return out.push(answer);
         }
@@ -186,7 +186,8 @@ impl Master {
         {
             return self.users.keys.await_exit(earlier, body);
         }
-        // Each step leads to the next: a cancelled task is undelivered, and kept if it has saved.
+        // The order matters: a cancelled task becomes undelivered, and is also kept as a failed
+        // task if it has a checkpoint.
         if self.state().open.contains_key(&earlier) {
             self.cancel_tasks(now, &[earlier], out);
         }
@@ -223,7 +224,8 @@ impl Master {
             self.users.watchers.watch_new_tasks(journal.state(), first);
         }
         self.files.eviction.unpin(journal.state());
-        // Clients name the followers too if there are more.
+        // The reply is limited to one batch. With more tasks, clients list the followers
+        // themselves.
         let tasks = known.into_iter().chain(new).take(BATCH_MAX).collect();
         out.push(send_after(journal.last(), link, Retried { tasks }));
     }

@@ -39,7 +39,7 @@ impl Master {
         self.needs_tick |= self.attempts.leases.resume_deferred(out);
         self.write_outputs(now, out);
 
-        // 3. The ends so far release or fail successors. These may need lost outputs again.
+        // 3. Finished tasks release or fail their successors, which may need lost outputs again.
         let Attempts { leases, queues } = &mut self.attempts;
         leases
             .sched
@@ -47,24 +47,24 @@ impl Master {
         self.start_successors(now, out);
         self.release_dependents(now, out);
         self.recompute_absent(now, out);
-        // What waits for the tasks that have ended in this step is looked at in the next turn.
+        // The dependents of tasks that ended in this step are checked in the next turn.
         self.needs_tick |= self.chains.dependents.has_due();
 
-        // 4. Kept files expire. Successors have taken theirs by now.
+        // 4. Kept files expire. Successors hold references to their inputs by now.
         self.expire_kept_files(now, out);
 
         // 5. Ready tasks get slots. A lease ahead needs the site of its predecessors.
         if self.may_lease() {
             self.place_tasks(now, out);
             self.lease_ahead(now, out);
-            // Slots that are free now are free for long runs, too.
+            // Slots that are still free can be used for stragglers.
             self.handle_stragglers(now, out);
             recall_tasks(now, &self.journal, &mut self.attempts.leases, out);
         }
         self.attempts
             .update_reserves(now, &mut self.journal, &self.views.pools, out);
 
-        // 6. Frames leave, behind the records above. Only streams that no user took are packed.
+        // 6. Frames are sent, after the records above. Only unsent streams are packed.
         let Master {
             journal,
             users,
@@ -159,11 +159,11 @@ impl Master {
                 self.chains.dependents.note_ready(task);
                 let Attempts { leases, queues } = &mut self.attempts;
                 if leases.tasks().holder_of(task).is_some() {
-                    // It was leased ahead, and its result may be here already.
+                    // The task was leased ahead, so its result may already have arrived.
                     self.attempts.give_slot(now, &self.journal, task, out);
                     outcomes.extend(self.accept_arrived(now, task, out));
                 } else if !queues.is_recovering(task) {
-                    // One of an earlier epoch is released by the recovery.
+                    // A task from an earlier epoch is queued by the recovery instead.
                     queues.enqueue(self.journal.state(), leases, task, None);
                 }
             }
@@ -202,10 +202,10 @@ impl Master {
         self.needs_tick |= leases.ahead.has_work();
     }
 
-    /// Aborts slow attempts, or starts them at another child, too.
+    /// Aborts slow attempts, or starts speculative copies of them at other children.
     fn handle_stragglers(&mut self, now: Time, out: &mut Vec<Effect>) {
         let stragglers = self.attempts.leases.sched.take_stragglers(now);
-        // They are placed in the next turn.
+        // Aborted tasks are placed again in the next turn.
         self.needs_tick |= !stragglers.aborted.is_empty();
         for straggler in stragglers.aborted {
             let given_up = self

@@ -19,7 +19,7 @@ use crate::{DurableState, Effect, MasterEvent, RECOMPUTE_SESSION, Session, Submi
 #[derive(Debug)]
 pub(crate) struct Sender {
     pub link: LinkId,
-    /// The person, unless it is the owner.
+    /// The invited person, or `None` for the project's owner.
     pub person: Option<String>,
     pub session: u64,
     pub sequence: u64,
@@ -27,17 +27,18 @@ pub(crate) struct Sender {
     pub part: SubmitPart,
 }
 
-/// Returns the answer to a submit that adds nothing: the session has sent it before, or is the
-/// master's own.
+/// Handles a submit that adds no tasks: repeats the answer to a duplicate, or closes the link if
+/// the submit uses the master's own session. Returns `None` for a new submit.
 pub(crate) fn answer_known_session(
     journal: &MasterJournal,
     link: LinkId,
     submit: &Submit,
 ) -> Option<Effect> {
     let sequence = submit.sequence;
-    // A repeated submit with keys finds its tasks by these.
-    let is_repeated =
-        |it: &&Session| it.sequence > sequence || it.sequence == sequence && !submit.has_keys();
+    // A repeated submit with keys is processed again, and finds its tasks by their keys.
+    let is_repeated = |session: &&Session| {
+        session.sequence > sequence || session.sequence == sequence && !submit.has_keys()
+    };
     let before = journal.state().sessions.get(&submit.session);
     if let Some(before) = before.filter(is_repeated) {
         let result = Ok((before.first, before.count));
@@ -82,7 +83,7 @@ pub(crate) fn number_group(
         keys,
     } = group;
     let first = journal.state().numbering.next_task();
-    // Before the tasks, so that no crash leaves them as the owner's.
+    // The submitter is recorded first, so that a crash cannot attribute the tasks to the owner.
     if let Some(name) = sender.person.clone().filter(|_| !tasks.is_empty()) {
         let last = TaskId(first.0 + tasks.len() as u64 - 1);
         journal.record(MasterEvent::SubmittedBy(first, last, name), out);
@@ -91,7 +92,10 @@ pub(crate) fn number_group(
     let part = template.submit.map(|_| sender.part.clone());
     let state = journal.state();
     // The frames of a session usually have one template, which is recorded once.
-    let last = state.sessions.get(&sender.session).map(|it| it.template);
+    let last = state
+        .sessions
+        .get(&sender.session)
+        .map(|session| session.template);
     let known = last.filter(|known| {
         let shared = state.templates.get(known);
         shared.is_some_and(|shared| shared.template == template)
@@ -123,7 +127,10 @@ pub(crate) fn accept_tasks(
 ) {
     let (template, first, count) = (submitted.template, submitted.first, submitted.tasks.len());
     let own = submitted.tasks.iter().flat_map(TaskBody::files);
-    let shared = submitted.contents.iter().flat_map(|it| it.files());
+    let shared = submitted
+        .contents
+        .iter()
+        .flat_map(|template| template.files());
     let site_outputs = &journal.state().site_outputs;
     if own
         .chain(shared)
@@ -131,11 +138,11 @@ pub(crate) fn accept_tasks(
     {
         attempts.queues.classes.place_near_outputs(template);
     }
-    // Such tasks have no variant, and need no lookup each.
+    // Tasks without dependencies or progress have no variant, so they share one class lookup.
     let is_plain = submitted
         .tasks
         .iter()
-        .all(|it| it.dependencies.is_empty() && it.progress.is_none());
+        .all(|body| body.dependencies.is_empty() && body.progress.is_none());
     journal.record_before_assignments(MasterEvent::Submitted(submitted), out);
     let (state, sched) = (journal.state(), &mut attempts.leases.sched);
     let Some(class) = attempts.queues.class_of(state, sched, template) else {
@@ -165,7 +172,7 @@ pub(crate) fn end_sessions(
     }
 }
 
-/// Sets the fields of a submitted template that are the master's to set.
+/// Fills in a template's submitter and required capabilities, which only the master may set.
 fn complete_template(template: &mut Arc<Template>, person: Option<&str>, tasks: &[TaskBody]) {
     let needs: Capabilities = tasks.iter().map(TaskBody::needs).collect();
     let heaviest = tasks.iter().map(TaskBody::weight).max().unwrap_or(0);

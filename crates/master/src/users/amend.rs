@@ -49,7 +49,7 @@ pub(crate) fn amend_tasks(
     for (template, tasks) in by_template {
         let recorded = &journal.state().templates[&template].template;
         let needs: Capabilities = tasks.values().map(TaskBody::needs).collect();
-        // The record of the first task stands for all: they have the same options.
+        // The first task is representative, because all the tasks have the same options.
         let first = tasks.values().next();
         let is_kept = |name: &RelPath| {
             returned.contains(name) || first.is_some_and(|body| is_written(recorded, body, name))
@@ -137,7 +137,7 @@ fn amended_body(
     let is_made = |name: &RelPath| {
         new.dependencies
             .iter()
-            .any(|it| it.input_name() == Some(name))
+            .any(|dependency| dependency.input_name() == Some(name))
     };
     let is_kept = |name: &RelPath| {
         is_made(name) || returned.contains(name) || is_written(template, recorded, name)
@@ -149,35 +149,41 @@ fn amended_body(
     }
 }
 
-/// Whether the user's file of this name may be one that the failed task has returned. A retry that
-/// read it would repeat a part of the work, or with a checkpoint skip the steps before it. An input
-/// that only lies in an output directory, or matches a pattern, may be the corrected script. With
-/// `--output .`, so may a new file.
+/// Whether the user's file `name` may have been written by the failed task.
+///
+/// A retry that read such a file would repeat part of the work or, with a checkpoint, skip the
+/// earlier steps. An input that is merely inside an output directory or matches a pattern may
+/// instead be the corrected script. With `--output .`, the same applies to a new file.
 fn is_written(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
     let was_input = || {
         template
             .inputs
             .iter()
             .chain(&body.inputs)
-            .any(|it| it.name == *name)
+            .any(|input| input.name == *name)
     };
     let mut outputs = template.outputs.iter().chain(&body.outputs);
     let is_declared = |output: &OutputFile| output.name == *name;
-    outputs.any(|it| {
-        it.overlaps(name)
-            && (template.checkpoint || is_declared(it) || !was_input() && !it.is_whole_directory())
+    outputs.any(|output| {
+        output.overlaps(name)
+            && (template.checkpoint
+                || is_declared(output)
+                || !was_input() && !output.is_whole_directory())
     })
 }
 
-/// Returns the names of the `inputs` that are the `outputs` of a failed task. Of packed outputs
-/// only the declarations are known.
+/// Returns the names of the `inputs` that are `outputs` of a failed task. Packed outputs are
+/// matched by their declarations, because their individual files are unknown.
 fn returned_inputs(
     template: &Template,
     body: &TaskBody,
     outputs: &[ReturnedFile],
     inputs: &[InputFile],
 ) -> BTreeSet<RelPath> {
-    let by_name: BTreeMap<&RelPath, _> = outputs.iter().map(|it| (&it.name, it.file)).collect();
+    let by_name: BTreeMap<&RelPath, _> = outputs
+        .iter()
+        .map(|output| (&output.name, output.file))
+        .collect();
     let are_many = outputs.len() > SEPARATE_FILES_MAX;
     let is_returned = |input: &&InputFile| {
         by_name.get(&input.name) == Some(&input.file)

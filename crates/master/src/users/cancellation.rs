@@ -32,7 +32,7 @@ pub(crate) struct Cancellations {
 struct Cancellation {
     /// The link that awaits the reply; `None` if a failure limit has caused the request.
     link: Option<LinkId>,
-    /// The ranges that are not done.
+    /// The task ranges that remain to be processed.
     ranges: Vec<(TaskId, TaskId)>,
     running_tasks: RunningTasks,
     /// Tasks cancelled so far.
@@ -41,14 +41,14 @@ struct Cancellation {
     stopping: Vec<TaskId>,
 }
 
-/// The treatment of running tasks.
+/// What a cancellation does with running tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunningTasks {
-    /// They are cancelled at once. What they save is dropped.
+    /// Running tasks are cancelled immediately, and anything that they save is discarded.
     Dropped,
-    /// They are cancelled when they have ended. What they save is returned.
+    /// Running tasks are told to exit, and their saved files are returned.
     Stopped,
-    /// They are not cancelled.
+    /// Running tasks continue.
     Kept,
 }
 
@@ -88,7 +88,7 @@ impl Cancellations {
             let open = state.open.range(first..=last).map(|(task, _)| task);
             tasks.extend(open.take(PLACEMENTS_PER_CALL_MAX - tasks.len()));
             if tasks.len() == PLACEMENTS_PER_CALL_MAX {
-                // Tasks that exit stay open for a while, so the range goes on behind them.
+                // Stopping tasks stay open for a while, so the range must resume after them.
                 let done = tasks.last().map_or(last, |task| *task);
                 cancellation.ranges.pop();
                 let rest = (TaskId(done.0.saturating_add(1)), last);

@@ -24,13 +24,12 @@ pub(crate) struct Watchers(BTreeMap<LinkId, Watcher>);
 /// A user's link: the tasks it watches, and the outcomes under way to it.
 #[derive(Debug)]
 struct Watcher {
-    /// Who uses the link.
     person: Person,
-    /// The session of its last submit.
+    /// The session of the link's last submit.
     session: Option<u64>,
-    /// The number from which it also watches the tasks that its person submits later.
+    /// If set, the link also watches its person's future tasks from this number on.
     future_from: Option<TaskId>,
-    /// In order, without overlaps.
+    /// The watched tasks, as sorted and disjoint ranges.
     ranges: Vec<(TaskId, TaskId)>,
     /// Outcomes that were sent and not acknowledged.
     in_flight: BTreeSet<TaskId>,
@@ -41,7 +40,7 @@ struct Watcher {
     open: u64,
     /// Watched tasks whose outcome came since outcomes were last sent.
     new: Vec<TaskId>,
-    /// Whether it may lack more outcomes than the new ones.
+    /// Whether there may be unsent outcomes besides those in `new`.
     is_behind: bool,
 }
 
@@ -69,14 +68,16 @@ impl Watchers {
         self.0.get(&link).map(|watcher| &watcher.person)
     }
 
-    /// Returns the name of who uses a link; none for the owner.
+    /// Returns the name of the person at a link, or `None` for the owner.
     pub fn name(&self, link: LinkId) -> Option<&str> {
         self.person(link)?.name.as_deref()
     }
 
     /// Whether a person has a link.
     pub fn is_connected(&self, name: Option<&str>) -> bool {
-        self.0.values().any(|it| it.person.name.as_deref() == name)
+        self.0
+            .values()
+            .any(|watcher| watcher.person.name.as_deref() == name)
     }
 
     /// Notes the session of a link's last submit.
@@ -86,8 +87,8 @@ impl Watchers {
         }
     }
 
-    /// Replaces the watch of a link. Only an owner who names their numbers gets the outcomes of
-    /// other people's tasks.
+    /// Replaces the set of tasks that a link watches. Only an owner gets the outcomes of other
+    /// people's tasks, and only by listing their numbers.
     pub fn watch(
         &mut self,
         state: &DurableState,
@@ -99,7 +100,8 @@ impl Watchers {
             return;
         };
         let mut ranges = merge_ranges(watch.ranges);
-        // Clients that check no incarnations would wait for ever, or take the silence for success.
+        // On a skipped task number, a client that does not check incarnations would wait forever or
+        // mistake the silence for success.
         if ranges
             .iter()
             .any(|(_, last)| state.numbering.is_skipped(*last))
@@ -108,7 +110,7 @@ impl Watchers {
             return out.push(Output::Close { link, code });
         }
         let name = watcher.person.name.as_deref();
-        // A range without an end stands for all tasks of the person, also for later ones.
+        // An open-ended range means all of the person's tasks, including future tasks.
         let future_from = ranges
             .pop_if(|(_, last)| last.0 == u64::MAX)
             .map(|(first, _)| first);
@@ -135,7 +137,8 @@ impl Watchers {
         };
     }
 
-    /// Replaces the watch of a link by one task of any person. All people may read what tasks write.
+    /// Makes a link watch a single task of any person. Everyone may read a task's stdout and
+    /// stderr.
     pub fn follow(&mut self, state: &DurableState, link: LinkId, task: TaskId) {
         if let Some(watcher) = self.0.get_mut(&link) {
             *watcher = Watcher {
@@ -167,7 +170,7 @@ impl Watchers {
 
     /// Notes that a task has its outcome.
     pub fn add_outcome(&mut self, task: TaskId) {
-        for watcher in self.0.values_mut().filter(|it| it.watches(task)) {
+        for watcher in self.0.values_mut().filter(|watcher| watcher.watches(task)) {
             watcher.open = watcher.open.saturating_sub(1);
             watcher.new.push(task);
         }
@@ -328,8 +331,8 @@ impl Watcher {
     }
 }
 
-/// Sorts and merges ranges, so that no two overlap or touch: a user may name a task twice, or an empty range, and many submits one after
-/// the other.
+/// Sorts and merges ranges, so that no two overlap or touch. A user's ranges may contain
+/// duplicates, empty ranges and many adjacent submits.
 pub(crate) fn merge_ranges(ranges: Vec<(TaskId, TaskId)>) -> Vec<(TaskId, TaskId)> {
     TaskSet::from_iter(ranges).ranges().collect()
 }

@@ -8,7 +8,7 @@ use muster_sched::{ChildRegistry, Scheduler, send_after};
 use crate::journal::MasterJournal;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// Changes the drains as a user wishes, tells the foremen, and answers with all that there are.
+/// Applies a user's change to the drains, tells the foremen, and replies with the full list.
 pub(crate) fn change_drains(
     journal: &mut MasterJournal,
     sched: &mut Scheduler,

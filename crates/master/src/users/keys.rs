@@ -26,7 +26,7 @@ pub(crate) struct LiveKeys {
 }
 
 impl LiveKeys {
-    /// Starts the times of the keys in a journal anew.
+    /// Restarts the expiry timers of the keys of all delivered tasks.
     pub fn of(now: Time, state: &DurableState) -> LiveKeys {
         let tasks = state.keys.iter().map(|(task, _)| task);
         let delivered = tasks.filter(|task| state.is_delivered(*task));
@@ -36,12 +36,12 @@ impl LiveKeys {
         }
     }
 
-    /// Starts the time of a delivered task's key.
+    /// Starts the expiry timer of a delivered task's key.
     pub fn add(&mut self, now: Time, task: TaskId) {
         self.due.push_back((now + KEY_AGE_MAX, task));
     }
 
-    /// Makes `body` wait until the task that it replaces has exited: that may write the same files.
+    /// Makes `body` wait for the task that it replaces, because both may write the same files.
     pub fn await_exit(&mut self, earlier: TaskId, body: &mut TaskBody) {
         body.dependencies.push(Dependency {
             first: earlier,
@@ -91,7 +91,7 @@ impl LiveKeys {
     }
 }
 
-/// Sends the outcomes of continued tasks again, also if they were delivered.
+/// Sends the outcomes of continued tasks again, even if they were already delivered.
 pub(crate) fn reclaim_keys(
     journal: &mut MasterJournal,
     watchers: &mut Watchers,
@@ -100,7 +100,7 @@ pub(crate) fn reclaim_keys(
     out: &mut Vec<Effect>,
 ) {
     let state = journal.state();
-    for task in tasks.iter().filter(|it| !state.open.contains_key(it)) {
+    for task in tasks.iter().filter(|task| !state.open.contains_key(task)) {
         watchers.send_again(link, *task);
     }
     tasks.retain(|task| state.is_delivered(*task));
@@ -124,7 +124,8 @@ pub(crate) fn release_keys(
     }
     tasks.retain(|task| {
         let entry = state.keys.get(*task);
-        entry.is_some_and(|it| it.person.as_deref() == person) && !state.open.contains_key(task)
+        entry.is_some_and(|entry| entry.person.as_deref() == person)
+            && !state.open.contains_key(task)
     });
     let undelivered = tasks.iter().filter(|task| !state.is_delivered(**task));
     let undelivered = Vec::from_iter(undelivered.copied());

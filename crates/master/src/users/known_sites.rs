@@ -29,9 +29,9 @@ pub(crate) fn forget_site(journal: &mut MasterJournal, site: String, out: &mut V
 
 /// Adds the known sites that `sites` lacks, and removes the lost ones that were forgotten.
 pub(crate) fn add_lost_sites(state: &DurableState, sites: &mut Vec<SiteActivity>) {
-    sites.retain(|it| !it.is_lost() || state.known_sites.contains(&it.site));
+    sites.retain(|activity| !activity.is_lost() || state.known_sites.contains(&activity.site));
     for name in &state.known_sites {
-        if let Err(at) = sites.binary_search_by(|it| it.site.cmp(name))
+        if let Err(at) = sites.binary_search_by(|activity| activity.site.cmp(name))
             && sites.len() < SITES_LISTED_MAX
         {
             let site = SiteActivity {

@@ -14,12 +14,12 @@ use crate::views::history::{TaskEvent, TaskHistory};
 /// People and their tasks, in ranges without overlaps.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Submitters {
-    /// By the first task of each range: the last one, and the person.
+    /// Maps the first task of each range to the last task and the submitter.
     ranges: BTreeMap<TaskId, (TaskId, String)>,
 }
 
 impl Submitters {
-    /// Adds tasks of a person; they follow all others.
+    /// Adds a person's tasks, which must have higher numbers than all known tasks.
     pub(crate) fn add(&mut self, first: TaskId, last: TaskId, name: &str) {
         if let Some(mut before) = self.ranges.last_entry()
             && before.get().0.0 + 1 == first.0
@@ -54,7 +54,7 @@ impl Submitters {
         (*last >= task).then_some(name.as_str())
     }
 
-    /// Returns who submitted the first task of a range, and the task up to which that holds.
+    /// Returns the submitter of a range's first task, and the last consecutive task of that person.
     pub(crate) fn of_range(&self, range: TaskRange) -> (Option<&str>, TaskId) {
         let (first, last) = range;
         if let Some((_, (end, name))) = self.ranges.range(..=first).next_back()
@@ -69,7 +69,7 @@ impl Submitters {
         )
     }
 
-    /// Returns the parts of `ranges` that a person has submitted; without a name, the owner.
+    /// Returns the parts of `ranges` that `name` submitted. `None` means the owner.
     pub(crate) fn own(&self, ranges: &[TaskRange], name: Option<&str>) -> Vec<TaskRange> {
         let mut own = Vec::new();
         for (first, last) in ranges {
@@ -97,16 +97,16 @@ impl Submitters {
 /// A person who uses a master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Person {
-    /// The name; none for commands of the federation's own home.
+    /// The name, or `None` for commands that run from the federation's own home.
     pub name: Option<String>,
-    /// Whether only tasks of this name may be touched.
+    /// Whether the person may only act on their own tasks.
     pub is_limited: bool,
     /// Whether the results of the project's owner count as this person's own too.
     pub is_deputy: bool,
 }
 
 impl Person {
-    /// Returns who a peer is that uses the master.
+    /// Derives the person and their permissions from a peer's identity.
     pub(crate) fn of(peer: &Peer) -> Person {
         let is_deputy = peer.role == Role::User && peer.site == DEPUTIES;
         Person {
@@ -124,7 +124,7 @@ pub(crate) fn check_reader(
     person: Option<&Person>,
     submit: &Submit,
 ) -> Result<(), SubmitRefusal> {
-    let Some(person) = person.filter(|it| it.is_limited) else {
+    let Some(person) = person.filter(|person| person.is_limited) else {
         return Ok(());
     };
     let tasks = submit.templates().flat_map(|(_, tasks)| tasks);
@@ -133,7 +133,7 @@ pub(crate) fn check_reader(
         submit
             .amends
             .get(at)
-            .is_none_or(|it| state.submitters.of(*it) == person.name.as_deref())
+            .is_none_or(|task| state.submitters.of(*task) == person.name.as_deref())
     };
     let tasks = tasks
         .enumerate()
@@ -152,7 +152,7 @@ pub(crate) fn check_reader(
     Ok(())
 }
 
-/// Returns a frame of a user without the tasks of other people, if the user may touch only their own.
+/// Removes other people's tasks from a frame, if its sender may only act on their own tasks.
 pub(crate) fn limit_to_own(
     now: Time,
     state: &DurableState,
@@ -202,7 +202,7 @@ pub(crate) fn limit_to_own(
     frame
 }
 
-/// Tasks of others whose history says that somebody wanted to cancel them, for each request.
+/// The maximum number of tasks per request whose history records a refused cancellation.
 const REFUSALS_NOTED_MAX: usize = 100;
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::journal::MasterJournal;
 use crate::users::delivery::Watchers;
 use crate::{DurableState, Effect, MasterEvent};
 
-/// The ends of standard output and standard error, by task. A part of the store's format.
+/// The tails of stdout and stderr, by task. Part of the store's format.
 type Pack = BTreeMap<TaskId, [Vec<u8>; 2]>;
 
 /// The streams in memory that no watcher has been sent.
@@ -30,7 +30,7 @@ pub(crate) struct UnsentStreams {
     bytes_max: usize,
     /// The tasks of the pack that is being saved.
     saving: Vec<TaskId>,
-    /// No pack is saved before this time, because the disk has refused one.
+    /// No pack is saved before this time, because the last save failed.
     paused_until: Time,
     /// The packs that are being loaded.
     loading: BTreeSet<Digest>,
@@ -68,12 +68,12 @@ impl UnsentStreams {
         self.bytes -= self.bytes_by_task.remove(&task).unwrap_or(0);
     }
 
-    /// Sets the bytes of unsent streams from which they go to the store.
+    /// Sets the total size of unsent streams above which they are moved to the store.
     pub fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
     }
 
-    /// Loads a pack, unless that is under way.
+    /// Loads a pack, unless it is already being loaded.
     pub fn load(&mut self, pack: Digest, out: &mut Vec<Effect>) {
         if self.loading.insert(pack) {
             out.push(Output::Store(StoreRequest::Load(pack)));
@@ -94,7 +94,7 @@ impl UnsentStreams {
             packed_bytes += bytes;
             let outcome = state.undelivered.get(&task);
             let tails = outcome.as_deref().and_then(tails);
-            pack.extend(tails.map(|it| (task, it.map(<[u8]>::to_vec))));
+            pack.extend(tails.map(|tails| (task, tails.map(<[u8]>::to_vec))));
         }
         if !pack.is_empty() {
             let mut bytes = Vec::new();
@@ -104,7 +104,7 @@ impl UnsentStreams {
         }
     }
 
-    /// Records the pack that was saved. Without one, its streams stay in memory for now.
+    /// Records a saved pack. If saving failed, the streams stay in memory for now.
     pub fn record_pack(
         &mut self,
         now: Time,
@@ -121,17 +121,20 @@ impl UnsentStreams {
             tasks
                 .iter()
                 .filter_map(|task| journal.state().undelivered.get(task))
-                .for_each(|it| self.add(&it));
+                .for_each(|outcome| self.add(&outcome));
         }
     }
 
-    /// Gives the outcomes that wait for a pack their streams. If it is lost, they fail by its name.
+    /// Restores the streams of the outcomes that wait for a pack. If the pack is lost, successful
+    /// outcomes are delivered as failures with `OutputGone`.
     pub fn unpack(&mut self, watchers: &mut Watchers, digest: Digest, bytes: Option<&[u8]>) {
         self.loading.remove(&digest);
-        let payload = bytes.and_then(|it| it.strip_prefix(&[PACK_FORMAT.0, PACK_FORMAT.1]));
-        let pack: Pack = payload.and_then(|it| read(it).ok()).unwrap_or_default();
+        let payload = bytes.and_then(|bytes| bytes.strip_prefix(&[PACK_FORMAT.0, PACK_FORMAT.1]));
+        let pack: Pack = payload
+            .and_then(|payload| read(payload).ok())
+            .unwrap_or_default();
         for (outcome, awaited) in watchers.queued_mut() {
-            if awaited.take_if(|it| *it == digest).is_some()
+            if awaited.take_if(|awaited| *awaited == digest).is_some()
                 && let OutcomeKind::Ran { ran, .. } = &mut outcome.kind
             {
                 let ran = Arc::make_mut(ran);
@@ -184,7 +187,7 @@ impl DurableState {
         }
     }
 
-    /// Returns what a compaction writes of the packs.
+    /// Returns the records that restore the pack references after a compaction.
     pub(crate) fn pack_records(&self) -> impl Iterator<Item = MasterEvent> + use<> {
         let mut packs: BTreeMap<Digest, Vec<TaskId>> = BTreeMap::new();
         for (task, digest) in &self.packed_streams {
@@ -206,11 +209,11 @@ fn tails(outcome: &Outcome) -> Option<[&[u8]; 2]> {
 /// The kind and the schema with which a pack begins.
 const PACK_FORMAT: (u8, u8) = (1, PLAIN);
 
-/// Bytes of streams in one pack. A turn encodes or decodes them in some milliseconds.
+/// The size limit of a pack, chosen so that encoding or decoding takes a few milliseconds.
 const PACK_BYTES_MAX: usize = 1 << 20;
 
 /// Bytes of the standard error of a failed task that stay in memory.
 const ERROR_BYTES_KEPT: usize = 256;
 
-/// The time until a pack is saved again that the disk has refused.
+/// The delay before retrying after a pack could not be saved.
 const SAVE_PAUSE: Span = Span::secs(5);

@@ -11,12 +11,12 @@ use crate::journal::MasterJournal;
 #[derive(Debug)]
 pub(crate) struct ProjectIdentity {
     pub name: String,
-    /// The person who has created it.
+    /// The person who created the project.
     pub owner: String,
 }
 
 impl ProjectIdentity {
-    /// Tells a foreman that has connected of the project.
+    /// Sends the project's name and owner to a newly connected foreman.
     pub fn announce(&self, journal: &MasterJournal, link: LinkId, out: &mut Vec<Effect>) {
         let project = ProjectInfo {
             master: journal.state().master,

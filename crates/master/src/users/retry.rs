@@ -18,7 +18,7 @@ use crate::{DurableState, Effect, MasterEvent};
 /// The timers after which failed tasks are dropped.
 #[derive(Debug, Default)]
 pub(crate) struct FailedTaskTimers {
-    /// In the order in which they are due.
+    /// The failed tasks with their expiry times, earliest first.
     due: VecDeque<(Time, TaskId)>,
     /// Tasks that cannot run again, because the store lacks one of their files.
     incomplete: Vec<TaskId>,
@@ -46,7 +46,7 @@ impl FailedTaskTimers {
         timers
     }
 
-    /// Starts the time of a failed task.
+    /// Starts the retention timer of a failed task.
     pub fn add(&mut self, now: Time, task: TaskId) {
         self.due.push_back((now + FAILED_TASK_AGE_MAX, task));
     }
@@ -155,7 +155,7 @@ pub(crate) fn record_retried(
     }));
     journal.record_before_assignments(MasterEvent::Retried(tasks.to_vec()), out);
     for (new, saved) in saved {
-        // A task that gets other inputs from a predecessor begins anew.
+        // A task that will receive new inputs from a predecessor restarts from scratch.
         if !journal.state().is_dependent(new) {
             journal.record_before_assignments(MasterEvent::Checkpointed(new, saved), out);
         }
@@ -176,5 +176,5 @@ pub(crate) fn record_retried(
     }
 }
 
-/// Tasks of one record.
+/// The maximum number of tasks in one `Dropped` record.
 const DROPPED_MAX: usize = 4_096;

@@ -23,7 +23,7 @@ use crate::{DurableState, Effect};
 pub struct SubmitPart {
     /// The time in milliseconds since 1970.
     pub at_ms: u64,
-    /// The client's note, if the submit begins anew.
+    /// The client's note. Only set in a frame that starts or restarts the submit.
     pub begins: Option<Vec<u8>>,
     /// The rows of the tasks.
     pub rows: Vec<Rows>,
@@ -32,13 +32,13 @@ pub struct SubmitPart {
 /// A submit with some of its tasks, as a compaction writes it. A part of the journal's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedSubmit {
-    /// The person, unless it was the owner.
+    /// The invited person, or `None` for the project's owner.
     pub person: Option<String>,
-    /// The submit.
+    /// The submit's key, time and note, with one batch of its task runs.
     pub record: SubmitRecord,
-    /// The row after the last that it has had.
+    /// One past the highest row that the submit has ever had.
     pub next_row: u64,
-    /// The table's size from which old submits are forgotten.
+    /// The table size above which old submits are forgotten.
     pub sweep_bytes: usize,
 }
 
@@ -46,11 +46,11 @@ pub struct SavedSubmit {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Submits {
     submits: BTreeMap<SubmitName, Submit>,
-    /// The tasks of all submits, by the first of each run.
+    /// The runs of consecutive tasks of all submits, keyed by each run's first task.
     runs: BTreeMap<TaskId, (SubmitName, RowRun)>,
     /// An estimate of the table's memory.
     bytes: usize,
-    /// The size from which old submits are forgotten, if that exceeds [`SUBMITS_BYTES_MAX`].
+    /// Old submits are forgotten when the table exceeds both this size and [`SUBMITS_BYTES_MAX`].
     sweep_bytes: usize,
 }
 
@@ -62,7 +62,7 @@ struct Submit {
     at_ms: u64,
     note: Vec<u8>,
     next_row: u64,
-    /// The first task of each of its runs.
+    /// The first task of each run of consecutive tasks.
     runs: BTreeSet<TaskId>,
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn send_submit(
     out.push(send_after(journal.last(), link, SubmitInfo { record }));
 }
 
-/// Returns how far the oldest submits with open tasks are, and the latest submits.
+/// Returns the progress of the oldest submits with open tasks, and of the latest submits.
 pub(crate) fn submit_progress(state: &DurableState, owner: Option<&str>) -> Vec<SubmitProgress> {
     let submits = &state.submits;
     let mut shown: BTreeSet<&SubmitName> = BTreeSet::new();
@@ -174,7 +174,9 @@ impl DurableState {
         part: &SubmitPart,
     ) {
         let template = self.templates.get(&template).map(|shared| &shared.template);
-        let Some(name) = template.and_then(|it| Some((it.submit?, it.submitter.clone()))) else {
+        let Some(name) =
+            template.and_then(|template| Some((template.submit?, template.submitter.clone())))
+        else {
             return;
         };
         self.submits.add(&name, first, count, part);
@@ -190,7 +192,7 @@ impl DurableState {
 }
 
 impl Submits {
-    /// Gives `new` the submit and the row of `task`, which it runs again.
+    /// Gives the retry `new` the same submit and row as the failed `task`.
     pub fn add_retry(&mut self, task: TaskId, new: TaskId) {
         let found = self.runs_in((task, task)).next();
         if let Some((name, row)) =
@@ -250,7 +252,7 @@ impl Submits {
         let rows = part
             .rows
             .iter()
-            .map(|it| (it.row, u64::from(it.count), it.digest));
+            .map(|rows| (rows.row, u64::from(rows.count), rows.digest));
         for (row, count, digest) in rows.chain(next) {
             self.add_run(
                 name,
@@ -304,13 +306,13 @@ impl Submits {
         }
     }
 
-    /// Forgets the oldest tasks that are not `is_live`, until the table has half of its limit. The
-    /// next sweep comes when it has doubled, so that an addition costs O(log n) on average.
+    /// Forgets the oldest tasks that are not `is_live`, until the table is down to half its limit.
+    /// The next sweep runs when the size has doubled, so an addition costs amortised O(log n).
     fn forget_oldest(&mut self, newest: &SubmitName, is_live: impl Fn(TaskRange) -> bool) {
         let empty = self
             .submits
             .iter()
-            .filter(|(name, it)| it.runs.is_empty() && *name != newest);
+            .filter(|(name, submit)| submit.runs.is_empty() && *name != newest);
         let empty: Vec<SubmitName> = empty.map(|(name, _)| name.clone()).collect();
         let ended = self.runs.values().filter(|(_, run)| !is_live(run.range()));
         for first in ended.map(|(_, run)| run.first).collect::<Vec<_>>() {
@@ -341,7 +343,7 @@ impl Submits {
         runs.take_while(move |(_, run)| run.first <= last)
     }
 
-    /// Returns a submit with its first runs that have tasks of a range.
+    /// Returns a submit with up to `BATCH_MAX` of its runs that overlap `range`.
     fn record(&self, name: &SubmitName, range: TaskRange) -> Option<SubmitRecord> {
         let (first, last) = range;
         let submit = self.submits.get(name)?;
@@ -349,7 +351,7 @@ impl Submits {
         let runs = submit
             .runs
             .range(from.unwrap_or(first)..)
-            .map(|it| self.runs[it].1);
+            .map(|task| self.runs[task].1);
         let runs = runs.skip_while(|run| run.range().1 < first);
         Some(SubmitRecord {
             key: name.0,
@@ -367,11 +369,11 @@ impl Submits {
 const SUBMIT_BYTES: usize = 256;
 /// The memory of a run.
 const RUN_BYTES: usize = 128;
-/// Submits with open tasks in an overview.
+/// The maximum number of submits with open tasks in an overview.
 const OPEN_SHOWN_MAX: usize = 30;
-/// Latest submits in an overview, ended or not.
+/// How many of the latest submits an overview shows, whether or not they have ended.
 const LATEST_SHOWN_MAX: usize = 5;
-/// Runs that are looked at to find either.
+/// The maximum number of runs that are scanned to find the open or the latest submits.
 const RUNS_SEARCHED_MAX: usize = 1_000;
-/// Ranges of a submit in an overview.
+/// The maximum number of task ranges per submit in an overview.
 const RANGES_SHOWN_MAX: usize = 256;

@@ -36,5 +36,5 @@ impl CallingTasks {
     }
 }
 
-/// Longer than it takes until the start of a subtask is reported.
+/// How long without progress suggests a deadlock. Longer than it takes to report a subtask's start.
 const PATIENCE: Span = Span::secs(5);

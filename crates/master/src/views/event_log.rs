@@ -96,7 +96,7 @@ pub(crate) fn log_started(
     }
 }
 
-/// Tells the log the pools, if they have changed.
+/// Logs the pool summaries, if they have changed.
 pub(crate) fn log_pools(journal: &MasterJournal, pools: &mut PoolTracker, out: &mut Vec<Effect>) {
     if pools.take_changed() {
         let event = LogEvent::Pools(pools.summaries());

@@ -19,7 +19,7 @@ use crate::users::submit_table::explain_submit;
 use crate::views::demand::pool_notes_of;
 use crate::views::history::HistoryEntry;
 
-/// What explanations are made from.
+/// The state from which explanations are built.
 pub(crate) struct Explainer<'a> {
     pub state: &'a DurableState,
     pub leases: &'a Leases,
@@ -53,7 +53,7 @@ impl Explainer<'_> {
         lines.extend(self.explain_allocation(task));
         lines.extend(self.explain_checkpoint(task));
         let mut mixed = self.state.recomputed.mixed();
-        let mixed = mixed.find(|it| it.producer == task || it.earlier_reader == task);
+        let mixed = mixed.find(|mixed| mixed.producer == task || mixed.earlier_reader == task);
         lines.extend(mixed.map(Explanation::MixedInput));
         lines.push(self.explain_state(now, task));
         ExplainReply {
@@ -71,7 +71,7 @@ impl Explainer<'_> {
         })
     }
 
-    /// Says what a task gets, if that is not what its submit asks for.
+    /// Describes a task's allocation, if it differs from the submitted request.
     fn explain_allocation(&self, task: TaskId) -> Option<Explanation> {
         let submitted = self.state.open.get(&task)?.template;
         let own = self.leases.tasks().variant_of(task);
@@ -183,7 +183,11 @@ impl Explainer<'_> {
         if let Some(task) = self.state.awaited_task(task) {
             return Some(WaitCause::Predecessor { task });
         }
-        if let Some(recovery) = self.queues.recovery().filter(|it| it.holds(task)) {
+        if let Some(recovery) = self
+            .queues
+            .recovery()
+            .filter(|recovery| recovery.holds(task))
+        {
             return Some(WaitCause::Restart(recovery.to_restart(now)));
         }
         if self.queues.back_offs().is_delayed(task) {
@@ -259,5 +263,5 @@ impl Explainer<'_> {
     }
 }
 
-/// The lines of a task's explanation that are no events.
+/// The number of lines in a task's explanation that are reserved for anything but events.
 const OTHER_LINES_MAX: usize = 7;

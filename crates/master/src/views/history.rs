@@ -24,7 +24,7 @@ pub(crate) struct HistoryEntry {
 pub(crate) type TaskEvent = reason::TaskEvent<ChildId>;
 
 impl TaskHistory {
-    /// Adds an event.
+    /// Adds an event, and drops the oldest event if the history is full.
     pub fn add(&mut self, at: Time, task: TaskId, event: TaskEvent) {
         if self.entries.len() == HISTORY_MAX {
             self.entries.pop_front();

@@ -17,7 +17,7 @@ use crate::views::task_list::open_record;
 /// A question that the event log answers.
 #[derive(Debug)]
 pub enum LogQuestion {
-    /// Complete these records, which are in order: the log knows more of ended tasks.
+    /// Complete these sorted records with the log's details about finished tasks.
     Tasks(Vec<TaskRecord>),
     /// See [`Question::Failures`](muster_proto::wire::Question::Failures).
     Failures,
@@ -37,15 +37,15 @@ pub(crate) fn overview(now: Time, status: &StatusView<'_>, explainer: &Explainer
     }
 }
 
-/// Returns the first queues, and the first blocked ones behind them: a task that fits no worker is
-/// often served last. Costs O(children + queues) for each queue, whatever its length.
+/// Returns the first queues, followed by later queues that are blocked, because a task that fits no
+/// worker is often served last. Costs O(children + queues) per queue, whatever its length.
 fn waiting_queues(now: Time, explainer: &Explainer<'_>) -> Vec<WaitingQueue> {
     let sched = &explainer.leases.sched;
     let queues = sched.queues().take(QUEUES_EXAMINED_MAX).enumerate();
     let listed = queues.filter_map(|(place, queue)| {
         let is_blocked = sched
             .explain_wait(queue.first)
-            .is_some_and(|it| it.is_blocking());
+            .is_some_and(|reason| reason.is_blocking());
         (is_blocked || place < FIRST_QUEUES_MAX).then(|| WaitingQueue {
             tasks: queue.count.into(),
             last: queue.last.task,
@@ -113,9 +113,10 @@ fn open_records(view: PhaseView<'_>, tasks: impl Iterator<Item = TaskId>) -> Vec
     tasks.take(LISTED_MAX).filter_map(record).collect()
 }
 
-/// Queues in an overview.
+/// The maximum number of queues in an overview.
 const QUEUES_MAX: usize = 32;
-/// The first queues, which it has even if they are not blocked.
+/// How many of the first queues an overview lists even if they are not blocked.
 const FIRST_QUEUES_MAX: usize = 8;
-/// Queues among which blocked ones are sought. Views ask every second, and tasks may all differ.
+/// The maximum number of queues that are checked for being blocked. Views poll every second, and
+/// every task may have its own queue.
 const QUEUES_EXAMINED_MAX: usize = 512;

@@ -49,8 +49,8 @@ impl ProjectActivity {
         self.debounce.note_change(now);
     }
 
-    /// Ends a turn: measures the load after a change. Returns a sample that is complete and is to be
-    /// logged. Samples follow each other while tasks run; an idle project writes none.
+    /// Measures the load at the end of a turn, if it has changed. Returns a finished sample to log.
+    /// Samples are contiguous while tasks run, and an idle project logs no samples.
     pub fn sample_load(
         &mut self,
         now: Time,
@@ -64,13 +64,13 @@ impl ProjectActivity {
         if std::mem::replace(&mut self.counts, counts) != counts {
             self.debounce.note_change(now);
         }
-        let is_complete = |it: &(LoadSample, Time, Time)| it.2 <= now;
+        let is_complete = |sample: &(LoadSample, Time, Time)| sample.2 <= now;
         if !self.debounce.take_due(now) && !self.sample.as_ref().is_some_and(is_complete) {
             return None;
         }
         let has_open_tasks = !state.open.is_empty();
         self.measure(now, has_open_tasks);
-        let complete = self.sample.take_if(|it| is_complete(it));
+        let complete = self.sample.take_if(|sample| is_complete(sample));
         let view = PhaseView {
             state,
             leases,
@@ -93,13 +93,14 @@ impl ProjectActivity {
         if !self.running.is_empty() {
             self.measure(now, has_open_tasks);
         }
-        let mut sample = sample.filter(|it| it.phases != self.logged || !it.run_ms.is_empty())?;
+        let mut sample =
+            sample.filter(|sample| sample.phases != self.logged || !sample.run_ms.is_empty())?;
         self.logged = sample.phases;
         sample.limit_sites();
         Some(sample)
     }
 
-    /// Adds the run time up to now to the sample, which begins if there is none.
+    /// Adds the run time up to `now` to the current sample, starting a sample if necessary.
     fn measure(&mut self, now: Time, has_open_tasks: bool) {
         self.busy_since = has_open_tasks.then(|| self.busy_since.unwrap_or(now));
         let busy = now.since(self.busy_since.unwrap_or(now));
@@ -115,8 +116,8 @@ impl ProjectActivity {
     }
 }
 
-/// A sample is this part of the time for which the project has been busy, within the next two
-/// limits. A month takes 44 000 lines.
+/// The sample interval is the project's busy time divided by this number, clamped between
+/// `INTERVAL_MIN` and `INTERVAL_MAX`. A busy month takes 44 000 log lines.
 const SAMPLES_PER_BUSY_TIME: u64 = 600;
 const INTERVAL_MIN: Span = Span::secs(1);
 const INTERVAL_MAX: Span = Span::secs(60);

@@ -12,7 +12,7 @@ use crate::attempts::live_tasks::TaskStage;
 use crate::chains::dependents::Dependents;
 use crate::users::known_sites::add_lost_sites;
 
-/// What the phases of tasks are made from.
+/// The state from which the phases of tasks are derived.
 #[derive(Clone, Copy)]
 pub(crate) struct PhaseView<'a> {
     pub state: &'a DurableState,
@@ -23,13 +23,13 @@ pub(crate) struct PhaseView<'a> {
 }
 
 impl PhaseView<'_> {
-    /// Returns the number of tasks that run, as their workers report it. Costs O(children).
+    /// Returns the number of running tasks, as reported by the workers. Costs O(children).
     pub fn running_count(&self) -> u64 {
         let running = Load::of_sites(&self.site_activities()).running;
         running.min(self.state.open.len() as u64)
     }
 
-    /// Returns the tasks by phase, and the sites; none if the activity of children is not kept.
+    /// Returns the task counts by phase, and the sites. Returns `None` if activity is not tracked.
     pub(crate) fn activity_summary(&self) -> Option<Box<ActivitySummary>> {
         self.activity?;
         let mut sites = self.site_activities();
@@ -62,7 +62,8 @@ impl PhaseView<'_> {
     }
 
     pub(crate) fn count_phases(&self, sites: &[SiteActivity]) -> PhaseCounts {
-        // Two runs of one task, or a report of a moment ago, take no task from the master's queues.
+        // Cap the reported load at the tasks handed out, so that speculative copies and stale
+        // reports do not reduce the count of queued tasks.
         let given = self.leases.sched.counts().leased
             + self.leases.arrivals.count()
             + self.leases.ahead.len() as u64;
@@ -91,7 +92,7 @@ impl PhaseView<'_> {
             Some(TaskStage::Arriving { .. }) => Phase::Staging,
             Some(TaskStage::Leased { child, .. }) => match self.leases.children.link_of(*child) {
                 None => Phase::Unreachable,
-                Some(link) if self.activity.is_some_and(|it| it.is_reporting(link)) => {
+                Some(link) if self.activity.is_some_and(|table| table.is_reporting(link)) => {
                     Phase::Queued
                 }
                 Some(_) => Phase::Running,
@@ -106,7 +107,8 @@ impl PhaseView<'_> {
         }
     }
 
-    /// Returns the open tasks of a range that are in a phase, or may be by their workers' reports.
+    /// Returns the open tasks of a range that may be in `phase`. For the phases that only workers
+    /// know, this includes every task that a child holds.
     pub(crate) fn open_candidates(
         &self,
         range: TaskRange,

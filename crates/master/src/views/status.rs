@@ -26,7 +26,7 @@ use crate::users::drains::drain_notes;
 use crate::views::demand::{idle_pools, pool_notes};
 use crate::views::phases::PhaseView;
 
-/// What the status is made from.
+/// The state from which the status is built.
 pub(crate) struct StatusView<'a> {
     pub phases: PhaseView<'a>,
     pub recovery: Option<&'a RecoveryWait>,
@@ -58,24 +58,24 @@ impl StatusView<'_> {
         let PhaseView { state, leases, .. } = self.phases;
         let losses = leases.counts().losses();
         let pool_notes = pool_notes(self.pools, &leases.sched);
-        // Commands know an obstacle by its type. A pool of another release may have sent none.
+        // Clients recognise obstacles by a note's type, which a pool of another release may omit.
         let untyped = pool_notes.iter().filter(|note| note.typed().is_none());
         let untyped = untyped.map(Sentence::to_sent_text).collect();
         let activity = self.phases.activity_summary();
-        let sites = activity.iter().flat_map(|it| &it.sites);
-        // After a start, the sites have yet to connect.
-        let lost = sites.filter(|it| it.is_lost() && self.recovery.is_none());
+        let sites = activity.iter().flat_map(|summary| &summary.sites);
+        // No site is reported as lost during recovery, because the sites have yet to reconnect.
+        let lost = sites.filter(|site| site.is_lost() && self.recovery.is_none());
         let notes = self
             .recovery
             .iter()
             .map(|recovery| NoteKind::Restarted(recovery.to_restart(now)))
             .chain(self.task_notes(now))
             .chain(leases.children.notes(now, &leases.sched))
-            .chain(lost.map(|it| NoteKind::SiteLost {
-                site: it.site.clone(),
+            .chain(lost.map(|site| NoteKind::SiteLost {
+                site: site.site.clone(),
             }))
             .chain(host_notes(now, &leases.sched, |_| true))
-            .chain(self.phases.activity.and_then(|it| it.copies_note()))
+            .chain(self.phases.activity.and_then(|table| table.copies_note()))
             .chain(self.cut_tasks.notes(state))
             .chain(recompute_note(state))
             .chain(mixture_notes(state))

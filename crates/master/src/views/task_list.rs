@@ -31,22 +31,22 @@ pub enum LogRequest {
     List {
         /// The user who asks.
         link: LinkId,
-        /// The first task.
+        /// The start of the range.
         first: TaskId,
-        /// The last task.
+        /// The inclusive end of the range.
         last: TaskId,
-        /// Tasks without an outcome in that range, as many as are listed at once.
+        /// The first open tasks in the range, at most `LISTED_MAX`.
         open: Vec<TaskRecord>,
-        /// Unsuccessful and undelivered tasks in that range, for the case that the log lacks them.
+        /// The unsuccessful and undelivered tasks in the range, in case the log lacks them.
         ended: Vec<TaskRecord>,
     },
     /// Answer the question of a view.
     Answer {
         /// The user who asks.
         link: LinkId,
-        /// The number of the question.
+        /// The request number, which the reply repeats.
         ask: u64,
-        /// The question.
+        /// What to look up in the log.
         question: LogQuestion,
     },
 }
@@ -54,11 +54,11 @@ pub enum LogRequest {
 /// An event for the event log.
 #[derive(Clone, Debug)]
 pub struct LogEntry {
-    /// The record of the journal that it belongs to.
+    /// The journal record that the event belongs to.
     pub lsn: Lsn,
-    /// The event.
+    /// What happened.
     pub event: LogEvent,
-    /// Whether it happened before this process started.
+    /// Whether the event happened before this process started.
     pub is_replayed: bool,
 }
 
@@ -67,23 +67,23 @@ pub struct LogEntry {
 pub enum LogEvent {
     /// Tasks were submitted.
     Submitted {
-        /// The first of them; the others follow.
+        /// The first of the consecutive task numbers.
         first: TaskId,
-        /// Their number.
+        /// How many tasks were submitted.
         count: u64,
-        /// The person who has submitted them, if that person was invited.
+        /// The invited person who submitted the tasks, or `None` for the owner.
         submitter: Option<String>,
     },
     /// Tasks were handed to a worker or foreman.
     Started {
         /// The worker or foreman.
         peer: Peer,
-        /// The tasks.
+        /// The tasks that were leased to `peer`.
         tasks: Vec<TaskId>,
     },
-    /// The pools may have changed; these are all of them.
+    /// The complete list of pools, after a possible change.
     Pools(Vec<PoolSummary>),
-    /// A span of the project's load has ended.
+    /// A sample of the project's load is complete.
     Sampled(LoadSample),
     /// Tasks have their outcomes.
     Ended(Vec<TaskWithOutcome>),
@@ -93,20 +93,20 @@ pub enum LogEvent {
     Overlapped(TaskId),
     /// A person's total core time in the ledger.
     CoreTimeUsed(String, muster_proto::Span),
-    /// A worker, or the workers of a foreman, can run so many one-core tasks now; none if it has left.
+    /// The capacity of a worker, or of a foreman's workers, has changed.
     Slots {
         /// The worker or foreman.
         peer: Peer,
-        /// The number.
+        /// How many one-core tasks `peer` can run at once, or 0 if it has disconnected.
         slots: u32,
         /// The sizes of the workers.
         workers: Vec<muster_proto::logs::event::LoggedWorkers>,
     },
-    /// An attempt has ended and is followed by another, for this reason in a word.
+    /// An attempt has ended, and the task will run again.
     Repeated {
-        /// The task.
+        /// The task that runs again.
         task: TaskId,
-        /// The reason.
+        /// A one-word reason, such as `failed` or `interrupted`.
         cause: &'static str,
     },
 }
@@ -123,17 +123,17 @@ pub struct LogReply {
 /// A task with its outcome.
 #[derive(Clone, Debug)]
 pub struct TaskWithOutcome {
-    /// The outcome.
+    /// How the task ended.
     pub outcome: Outcome,
     /// The command line.
     pub argv: Argv,
-    /// Its template.
+    /// The settings that the task shared with other tasks.
     pub template: Arc<Template>,
-    /// The inputs of its own, if it failed.
+    /// The task's own submitted inputs. Empty if the task succeeded.
     pub inputs: Box<[InputFile]>,
-    /// The bytes of the inputs of its own.
+    /// The total size of the task's own inputs, excluding the template's.
     pub input_bytes: u64,
-    /// Its files, predecessors and settings.
+    /// The task's files, predecessors and settings.
     pub work: TaskWork,
 }
 
@@ -161,7 +161,7 @@ impl TaskWithOutcome {
         })
     }
 
-    /// Returns its record.
+    /// Returns the record that task lists show for this task.
     pub fn record(&self, ended_ms: Option<u64>) -> TaskRecord {
         let mut record = TaskRecord::ended(&self.outcome, &self.argv, ended_ms);
         record.is_in_bash = self.outcome.is_in_bash(self.template.prefers_bash);
@@ -297,14 +297,14 @@ impl DurableState {
                     TaskState::Failed
                 },
                 failure: kept
-                    .and_then(|it| self.prevented_by(&it.body))
+                    .and_then(|kept| self.prevented_by(&kept.body))
                     .map(Failure::Dependency),
                 ..TaskRecord::waiting(task, &argv)
             },
         };
         record.retried_as = self.failed.retried_as(task);
         record.is_partial = kept.is_none();
-        record.has_checkpoints = kept.is_some_and(|it| it.body.checkpoint().is_some());
+        record.has_checkpoints = kept.is_some_and(|kept| kept.body.checkpoint().is_some());
         if let Some(shared) = kept.and_then(|kept| self.templates.get(&kept.template)) {
             record.category.clone_from(&shared.template.category);
             record.batch_job.clone_from(&shared.template.batch_job);
@@ -315,7 +315,10 @@ impl DurableState {
     /// The command line of a task.
     fn argv(&self, task: &OpenTask) -> Argv {
         let (own, shared) = (&task.body.argv, self.templates.get(&task.template));
-        shared.map_or_else(|| own.shortened(), |it| it.template.command.listed(own))
+        shared.map_or_else(
+            || own.shortened(),
+            |shared| shared.template.command.listed(own),
+        )
     }
 }
 
@@ -354,15 +357,16 @@ pub(crate) fn open_record(view: PhaseView<'_>, task: TaskId, open: &OpenTask) ->
         is_in_bash: shared.is_some_and(|shared| shared.template.prefers_bash),
         category: category.unwrap_or_default(),
         batch_job: view.state.batch_job(task).map(str::to_owned),
-        has_checkpoints: shared
-            .is_some_and(|it| it.template.checkpoint && it.template.batch_job.is_none()),
+        has_checkpoints: shared.is_some_and(|shared| {
+            shared.template.checkpoint && shared.template.batch_job.is_none()
+        }),
         submitter: view.state.submitters.of(task).map(str::to_owned),
         open_phase: Some(view.open_phase(task)),
         first_in_queue: view
             .leases
             .sched
             .first_in_queue(view.state.key(task))
-            .map(|it| it.task),
+            .map(|key| key.task),
         ..TaskRecord::waiting(task, &view.state.argv(open))
     };
     let live = view.leases.tasks().get(task);
@@ -388,7 +392,7 @@ fn bytes_of<'a>(inputs: impl Iterator<Item = &'a InputFile>) -> u64 {
     bytes.fold(0, u64::saturating_add)
 }
 
-/// Names of inputs in the record of a failed task.
+/// The maximum number of input names in the record of a failed task.
 const INPUTS_NAMED_MAX: usize = 20;
-/// Tasks of one answer.
+/// The maximum number of tasks in one answer.
 pub const LISTED_MAX: usize = 1_000;

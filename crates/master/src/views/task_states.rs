@@ -24,7 +24,8 @@ pub(crate) fn describe_queue(
         open_max,
         owner: owner.map(str::to_owned),
     };
-    // It acknowledges nothing, and a user needs it while the disk is full too.
+    // The reply does not wait for the journal, because it acknowledges nothing and is also needed
+    // while the disk is full.
     out.push(send_now(link, info));
 }
 
@@ -70,8 +71,8 @@ impl DurableState {
                 (KnownState::Open, task)
             } else {
                 let live = [
-                    open.peek().map(|it| it.0),
-                    undelivered.peek().map(|it| it.0),
+                    open.peek().map(|entry| entry.0),
+                    undelivered.peek().map(|entry| entry.0),
                 ];
                 let ends = live.into_iter().flatten().map(|live| TaskId(live.0 - 1));
                 self.unsuccessful

@@ -120,7 +120,10 @@ fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
 
     let first_again = harness.take_tasks(site).remove(0);
     assert_eq!(
-        first_again.body.progress.and_then(|it| it.recomputes),
+        first_again
+            .body
+            .progress
+            .and_then(|progress| progress.recomputes),
         Some(TaskId(1))
     );
 }
@@ -135,7 +138,7 @@ fn with_output() -> (Harness, LinkId) {
     (harness, site)
 }
 
-/// Lets a reader find that the site has lost the output, and the recomputation give other bytes.
+/// Fails `reader` on a lost site output, and recomputes the output with different contents.
 fn recompute(harness: &mut Harness, site: LinkId, reader: TaskAttempt) {
     harness.fail_without_input(site, reader);
     harness.finish_fetch(site, SITE_OUTPUT, FetchResult::Absent);

@@ -25,7 +25,7 @@ fn m13_a_snapshot_replaces_the_one_before_and_survives_a_restart() {
 
     let tasks = harness.take_tasks(worker);
     assert_eq!(
-        tasks[0].body.checkpoint().map(|it| &it.files[..]),
+        tasks[0].body.checkpoint().map(|saved| &saved.files[..]),
         Some(&[input(20)][..])
     );
 }
@@ -156,7 +156,8 @@ fn the_count_of_retries_survives_a_restart_and_charges_a_repeated_report_once() 
 }
 
 impl Harness {
-    /// Ends an attempt with code 85 and a snapshot of so many seconds, whose file has that number.
+    /// Ends an attempt with exit code 85 and a snapshot. `seconds` is both the snapshot's run time
+    /// and the number of its sample file.
     pub fn save(&mut self, link: LinkId, attempt: TaskAttempt, seconds: u8) {
         self.end(link, attempt, interrupted(Some(snapshot(seconds))));
         self.finish_fetch(link, seconds, FetchResult::Stored);

@@ -12,7 +12,7 @@ use crate::harness::{Harness, attempt_no, cancelled, peer, template};
 use crate::site_outputs::SITE_OUTPUT;
 
 #[test]
-fn copies_give_new_tasks_and_templates_numbers_that_no_other_has_given() {
+fn copies_issue_distinct_task_and_template_numbers() {
     let copy = copy_with_tasks(2);
     let mut masters = [
         Harness::with(&copy, |_| {}),
@@ -42,8 +42,8 @@ fn copies_give_new_tasks_and_templates_numbers_that_no_other_has_given() {
 }
 
 #[test]
-fn a_copy_counts_the_results_of_its_own_tasks_and_no_others() {
-    // The copy was made while the original ran, and it looks like a restart.
+fn copy_accepts_only_results_of_its_own_tasks() {
+    // The copy was made while the original ran, and starting on it looks like a plain restart.
     let mut harness = Harness::with(&copy_with_tasks(1), |_| {});
     harness.submit_tasks(template(0), 2);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
@@ -57,7 +57,7 @@ fn a_copy_counts_the_results_of_its_own_tasks_and_no_others() {
 }
 
 #[test]
-fn attempts_of_a_take_over_from_another_copy_do_not_count() {
+fn attempts_from_another_copys_take_over_are_rejected() {
     let copy = copy_with_tasks(2);
     let other = take_over(&copy, 1).master.epoch();
     let mut harness = take_over(&copy, 2).restart();
@@ -68,7 +68,7 @@ fn attempts_of_a_take_over_from_another_copy_do_not_count() {
 }
 
 #[test]
-fn a_task_that_waited_in_the_copy_runs_after_the_attempt_that_counts_there() {
+fn copy_rejects_the_originals_result_of_a_dependent_task() {
     let mut original = Harness::with(&copy_with_tasks(1), |_| {});
     let (first, last, kind) = (TaskId(1), TaskId(1), DependencyKind::Succeeded);
     let tasks = vec![TaskBody {
@@ -96,7 +96,7 @@ fn a_task_that_waited_in_the_copy_runs_after_the_attempt_that_counts_there() {
 }
 
 #[test]
-fn a_reader_of_a_site_output_runs_again_because_the_original_may_have_recomputed_that() {
+fn copy_rejects_the_originals_result_of_a_site_output_reader() {
     let mut original = Harness::with(&copy_with_tasks(1), |_| {});
     let site = original.add_foreman("f1");
     let maker = original.take_assigned(site)[0];
@@ -112,7 +112,7 @@ fn a_reader_of_a_site_output_runs_again_because_the_original_may_have_recomputed
 }
 
 #[test]
-fn a_later_take_over_has_a_greater_epoch_by_the_clock_or_by_the_word_of_a_child() {
+fn later_take_over_gets_a_higher_epoch_from_the_clock_or_a_child() {
     let copy = copy_with_tasks(1);
     let earlier = take_over(&copy, 100).master.epoch();
     assert!(take_over(&copy, 101).master.epoch() > earlier);
@@ -152,7 +152,7 @@ fn copy_with_tasks(count: usize) -> Vec<MasterEvent> {
     original.journal
 }
 
-/// Takes over from a copy when the clock shows this second of some day.
+/// Takes over from a copied journal, `second` seconds after a fixed wall-clock time.
 fn take_over(copy: &[MasterEvent], second: u64) -> Harness {
     Harness::with(copy, |config| {
         config.take_over = Some(Epoch(0));

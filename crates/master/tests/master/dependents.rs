@@ -10,7 +10,7 @@ use muster_proto::{Capabilities, LinkId, RelPath, TaskId};
 
 use crate::harness::{Harness, digest, file, ran, template};
 
-/// Submits a task that waits for these: first, last and kind.
+/// Submits a task with dependencies, each given as (first task, last task, kind).
 fn submit_after(harness: &mut Harness, user: LinkId, waits: &[(u64, u64, DependencyKind)]) {
     let dependency = |(first, last, kind): &(u64, u64, DependencyKind)| Dependency {
         first: TaskId(*first),
@@ -118,7 +118,7 @@ fn a_cancelled_task_never_counts_as_succeeded() {
 }
 
 #[test]
-fn a_retried_task_takes_what_waited_for_it_along() {
+fn retry_includes_failed_dependents() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
@@ -178,9 +178,9 @@ fn a_task_that_does_not_exist_cannot_be_waited_for() {
     assert!(frames.iter().any(is_refused), "{frames:?}");
 }
 
-/// A site whose outputs stay there: `out200` of one task is the input of the next.
+/// Task 1 leaves `out200` at its site, and task 2 reads that file.
 #[test]
-fn without_a_cache_an_output_for_another_task_goes_with_it_and_can_be_made_again() {
+fn uncached_intermediate_output_is_freed_and_can_be_recomputed() {
     let mut harness = Harness::new();
     harness.master = harness.master.with_output_cache(0);
     let user = harness.add_user();
@@ -224,7 +224,7 @@ fn without_a_cache_an_output_for_another_task_goes_with_it_and_can_be_made_again
     harness.tick();
     assert!(!is_kept(&harness, 200), "no task needs it");
     assert!(is_kept(&harness, 201), "a user may want it");
-    // A later task wants it after all.
+    // A later task needs the freed output after all.
     let again = InputFile {
         name: RelPath::new("out200").expect("a name"),
         file: file(200),

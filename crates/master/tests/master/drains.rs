@@ -113,7 +113,7 @@ fn s4_every_site_that_is_not_drained_hears_of_all_waiting_tasks() {
         for site in sites {
             harness.receive(site, PoolCapacity { workers: 10 });
         }
-        // The second question finds the answers to the first.
+        // Ask again, now that the master has answered every site once.
         sites.map(|site| {
             harness.take_frames(site);
             harness.receive(site, PoolCapacity { workers: 10 });

@@ -43,7 +43,7 @@ impl Harness {
         Harness::on(Time(0), Vec::new(), Vec::new(), |_| {})
     }
 
-    /// Starts a master on a journal, with other settings.
+    /// Starts a master on a journal, with a configuration modified by `change`.
     pub fn with(journal: &[MasterEvent], change: impl FnOnce(&mut MasterConfig)) -> Harness {
         Harness::on(Time(0), journal.to_vec(), Vec::new(), change)
     }
@@ -180,8 +180,8 @@ impl Harness {
         panic!("the master never rests");
     }
 
-    /// Lets time pass. The master gets a tick within ten seconds of each deadline, because it would take
-    /// a later tick for a sign that its process has slept.
+    /// Advances the clock. The master gets a tick within ten seconds of each deadline, because a
+    /// later tick would make it assume that its process was suspended.
     pub fn advance(&mut self, span: Span) {
         let end = self.now + span;
         while let Some(deadline) = self.master.deadline().filter(|deadline| deadline.at < end) {
@@ -322,7 +322,7 @@ impl Harness {
         self.submit_as(user, 5, sequence, template, tasks);
     }
 
-    /// Submits tasks in a session of its own.
+    /// Submits tasks in the given session.
     pub fn submit_as(
         &mut self,
         user: LinkId,
@@ -381,7 +381,7 @@ impl Harness {
         link
     }
 
-    /// Submits tasks as a user who disconnects then.
+    /// Submits tasks as a user who then disconnects.
     pub fn submit_tasks(&mut self, template: Template, tasks: usize) {
         let user = self.add_user();
         let sequence = self.journal.len() as u64;
@@ -445,7 +445,9 @@ impl Harness {
     /// Ends the turn and takes the attempts that a child was assigned.
     pub fn take_assigned(&mut self, link: LinkId) -> Vec<TaskAttempt> {
         let tasks = self.take_tasks(link).into_iter();
-        tasks.map(|it| (it.task, it.attempt_no)).collect()
+        tasks
+            .map(|assigned| (assigned.task, assigned.attempt_no))
+            .collect()
     }
 
     /// Ends the turn and takes the tasks that a child was assigned.

@@ -23,7 +23,7 @@ fn a_host_without_the_program_fails_no_task_and_is_named() {
 }
 
 #[test]
-fn a_host_where_a_kind_only_fails_at_once_loses_its_tasks_to_one_where_it_works() {
+fn tasks_move_away_from_a_host_where_they_fail_immediately() {
     let mut harness = Harness::new();
     let hosts = [("bad", Err(Failure::Exit(1))), ("good", Ok(()))];
 
@@ -106,14 +106,14 @@ fn a_submit_that_fails_everywhere_ends_with_few_extra_runs_and_blames_no_host() 
         let runs = run_all(&mut harness, 200, &hosts);
 
         assert_eq!(harness.outcomes().len(), 200);
-        // What a host has prefetched moves too, until the others have failed.
+        // A host's prefetched tasks also move, until the other hosts have failed too.
         assert!(runs.iter().sum::<usize>() < 280, "{failure:?}: {runs:?}");
         assert_eq!(notes_of(&mut harness), "");
     }
 }
 
-/// Runs tasks at workers of one core, each on a named host with one result for all tasks. A failure
-/// comes at once, and a success after five rounds. Returns the number of runs at each.
+/// Runs tasks on one-core workers, each on a named host that gives every task the same result.
+/// Failures are immediate, and successes take five rounds. Returns the number of runs per worker.
 fn run_all(
     harness: &mut Harness,
     tasks: usize,
@@ -122,7 +122,7 @@ fn run_all(
     run_for(harness, 2_000, tasks, hosts)
 }
 
-/// The same, for at most so many rounds.
+/// Like `run_all`, but stops after at most `rounds` rounds.
 fn run_for(
     harness: &mut Harness,
     rounds: u32,
@@ -130,7 +130,7 @@ fn run_for(
     hosts: &[(&str, Result<(), Failure>)],
 ) -> Vec<usize> {
     let links =
-        Vec::from_iter((hosts.iter().enumerate()).map(|(n, it)| add_host(harness, n, it.0)));
+        Vec::from_iter((hosts.iter().enumerate()).map(|(n, host)| add_host(harness, n, host.0)));
     harness.submit_tasks(template(0), tasks);
     let mut runs = vec![0; hosts.len()];
     for round in 0..rounds {
@@ -168,7 +168,11 @@ fn add_host(harness: &mut Harness, number: usize, host: &str) -> LinkId {
 }
 
 fn count_done(harness: &Harness) -> usize {
-    harness.outcomes().iter().filter(|it| it.is_done()).count()
+    harness
+        .outcomes()
+        .iter()
+        .filter(|outcome| outcome.is_done())
+        .count()
 }
 
 fn notes_of(harness: &mut Harness) -> String {

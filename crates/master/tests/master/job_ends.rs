@@ -45,7 +45,7 @@ fn the_second_try_waits_for_nearly_a_whole_job() {
 }
 
 #[test]
-fn a_worker_with_more_time_gets_such_a_task() {
+fn task_that_outlasts_jobs_moves_to_a_longer_job() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 1);
     use_up_job(&mut harness, "job1");
@@ -66,7 +66,7 @@ fn a_worker_with_more_time_gets_such_a_task() {
 }
 
 #[test]
-fn a_task_in_place_is_only_warned_of() {
+fn in_place_task_that_outlasts_jobs_only_causes_a_warning() {
     let mut harness = Harness::new();
     let in_place = InPlace {
         directory: "/data/work".to_owned(),

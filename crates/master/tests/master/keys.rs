@@ -89,8 +89,8 @@ fn u3_an_input_counts_by_its_contents_whether_a_task_or_the_user_gives_it() {
         ..TaskBody::default()
     };
 
-    let tasks =
-        [made.clone(), given(7), given(8), made].map(|it| submit(&mut harness, user, key(2), it));
+    let tasks = [made.clone(), given(7), given(8), made]
+        .map(|body| submit(&mut harness, user, key(2), body));
 
     assert_eq!(tasks, [2, 2, 3, 4]);
     let counts = harness.counts();

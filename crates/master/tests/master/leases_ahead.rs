@@ -51,7 +51,7 @@ fn chain(steps: u64) -> (Harness, LinkId) {
     (harness, site)
 }
 
-/// Returns the basis of a task that has followed this run.
+/// Returns the basis of a successor that used the result of `run`.
 fn basis_after(attempt: TaskAttempt, run: &RunResult) -> Basis {
     let (task, attempt_no) = attempt;
     let mut lease = LeaseAhead {
@@ -63,7 +63,7 @@ fn basis_after(attempt: TaskAttempt, run: &RunResult) -> Basis {
     lease.basis
 }
 
-/// Returns the success of a task that has followed this run.
+/// Returns the successful result of a successor that used the result of `run`.
 fn success_after(attempt: TaskAttempt, run: &RunResult) -> Arc<RunResult> {
     let mut result = ran(Ok(()), &[]);
     Arc::make_mut(&mut result).basis = basis_after(attempt, run);
@@ -71,7 +71,10 @@ fn success_after(attempt: TaskAttempt, run: &RunResult) -> Arc<RunResult> {
 }
 
 fn done(harness: &Harness) -> Vec<u64> {
-    let outcomes = harness.outcomes().into_iter().filter(|it| it.is_done());
+    let outcomes = harness
+        .outcomes()
+        .into_iter()
+        .filter(|outcome| outcome.is_done());
     outcomes.map(|outcome| outcome.task.0).collect()
 }
 
@@ -91,7 +94,7 @@ fn a_site_of_one_slot_gets_a_whole_chain_and_each_step_runs_once() {
 
     let tasks = harness.take_tasks(site);
 
-    let awaited = tasks.iter().map(|it| it.body.dependencies.len());
+    let awaited = tasks.iter().map(|task| task.body.dependencies.len());
     assert_eq!(Vec::from_iter(awaited), [0, 1, 1]);
     assert_eq!((harness.counts().leased, harness.counts().attempts), (1, 1));
     assert!(harness.explain(3).concat().contains("leased ahead to"));
@@ -140,7 +143,7 @@ fn a_result_that_has_followed_another_run_is_discarded_and_runs_again() {
 }
 
 #[test]
-fn a_result_counts_only_after_that_of_its_predecessor() {
+fn result_is_accepted_only_after_its_predecessors_result() {
     let (mut harness, site) = chain(2);
     harness.take_assigned(site);
     let with_file = ran(Ok(()), &[9]);
@@ -267,7 +270,7 @@ fn a_task_of_a_higher_priority_gets_the_slot_before_the_next_step() {
 }
 
 #[test]
-fn what_only_the_master_can_decide_waits_for_it() {
+fn tasks_that_need_the_master_are_not_leased_ahead() {
     let plain = template(0);
     let with_effects = Template {
         side_effects: true,

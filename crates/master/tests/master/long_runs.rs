@@ -53,7 +53,7 @@ fn a_short_task_moves_before_a_long_one_of_the_same_site() {
 }
 
 #[test]
-fn of_two_runs_the_one_that_is_further_along_goes_on() {
+fn run_with_more_progress_continues() {
     for (returned_s, is_kept) in [(80, true), (10, false)] {
         let (mut harness, other) = cut_off_after(Harness::new(), Span::secs(1));
         harness.advance(FOREMAN_GRACE);

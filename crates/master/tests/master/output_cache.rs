@@ -17,7 +17,7 @@ fn a_task_gets_a_delivered_output_also_after_a_restart() {
 }
 
 #[test]
-fn the_oldest_outputs_go_when_their_blocks_exceed_the_limit() {
+fn oldest_outputs_are_evicted_above_the_size_limit() {
     let (mut harness, worker) = with_delivered(2 * DISK_BLOCK_BYTES, 3);
     harness.advance(UNNEEDED_GRACE);
     assert_eq!(harness.forgotten, [digest(1)]);
@@ -28,7 +28,7 @@ fn the_oldest_outputs_go_when_their_blocks_exceed_the_limit() {
 }
 
 #[test]
-fn outputs_go_when_they_are_too_old() {
+fn cached_outputs_expire() {
     let (mut harness, worker) = with_delivered(u64::MAX, 1);
     harness.advance(Span(OUTPUT_CACHE_AGE_MAX.0 - 1));
     assert!(can_read(&mut harness, worker, 1));
@@ -44,7 +44,7 @@ fn an_output_that_the_store_lacks_after_a_restart_is_gone() {
     assert!(!can_read(&mut harness, worker, 1));
 }
 
-/// Returns a master whose tasks each had an output of their number, and are delivered.
+/// Returns a master with delivered tasks, where task `n` has produced sample file `n`.
 fn with_delivered(cache_bytes: u64, tasks: u8) -> (Harness, LinkId) {
     let mut harness = Harness::new();
     harness.master = harness.master.with_output_cache(cache_bytes);
@@ -59,7 +59,8 @@ fn with_delivered(cache_bytes: u64, tasks: u8) -> (Harness, LinkId) {
     (harness, worker)
 }
 
-/// Submits a reader of a task's output. Returns whether it runs with that; otherwise it is told why not.
+/// Submits a reader of a task's output, and returns whether the reader receives the output. A
+/// reader that does not run must fail with `OutputGone`.
 fn can_read(harness: &mut Harness, worker: LinkId, task: u8) -> bool {
     harness.submit_reader(template(0), task.into(), task);
     let Some(reader) = harness.take_tasks(worker).pop() else {

@@ -157,7 +157,7 @@ fn the_interval_after_a_speculative_run_at_a_site_begins_with_its_start() {
 }
 
 #[test]
-fn a_draining_master_rests_although_a_recall_is_due() {
+fn draining_master_becomes_idle_although_a_recall_is_due() {
     let mut harness = Harness::new();
     harness.add_foreman("f1");
     harness.submit_tasks(template(0), 1);

@@ -225,7 +225,10 @@ fn a_late_result_that_passes_on_the_awaited_input_leaves_no_lease() {
 
     harness.finish(other, needing, &[SITE_OUTPUT]);
 
-    assert_eq!(harness.outcomes().pop().map(|it| it.task), Some(TaskId(2)));
+    assert_eq!(
+        harness.outcomes().pop().map(|outcome| outcome.task),
+        Some(TaskId(2))
+    );
     assert_eq!(harness.take_assigned(other), []);
     assert_eq!(harness.counts().leased, 0);
 }
@@ -275,7 +278,7 @@ fn the_inputs_of_a_task_are_kept_as_long_as_its_site_outputs() {
     harness.finish(holder, attempt, &[SITE_OUTPUT]);
     let user = harness.add_user();
     harness.deliver(user, &[1]);
-    // The command that submitted it may still submit more; afterwards others have taken its place.
+    // The original session could still submit more tasks, so evict it with new sessions.
     for session in 0..=SESSIONS_MAX as u64 {
         harness.receive(
             user,

@@ -121,7 +121,7 @@ fn an_expired_child_that_came_back_with_work_is_awaited_again() {
 }
 
 #[test]
-fn a_result_that_was_held_during_the_restart_counts() {
+fn result_held_during_a_restart_is_accepted() {
     let (mut harness, attempt) = interrupted();
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.offer(foreman, 1);

@@ -40,7 +40,7 @@ fn a_repeated_report_is_acknowledged_again_and_counts_once() {
 }
 
 #[test]
-fn a_report_that_stands_twice_in_a_frame_counts_once() {
+fn duplicate_report_in_a_frame_is_accepted_once() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 2);
     let user = harness.add_user();
@@ -65,7 +65,7 @@ fn a_report_that_stands_twice_in_a_frame_counts_once() {
 }
 
 #[test]
-fn a_late_success_counts_and_the_newer_attempt_is_cancelled() {
+fn late_success_is_accepted_and_cancels_the_newer_attempt() {
     let (mut harness, first, early) = Harness::with_attempt();
     harness.disconnect(first);
     harness.advance(WORKER_GRACE);
@@ -169,7 +169,7 @@ fn losses_do_not_count_as_retries_and_have_their_own_limit() {
 }
 
 #[test]
-fn a_result_counts_when_all_its_files_are_here() {
+fn result_is_accepted_once_all_its_files_are_stored() {
     let (mut harness, worker, attempt) = Harness::with_attempt();
     harness.finish(worker, attempt, &[1, 2]);
     assert_eq!(harness.fetches.len(), 2);
@@ -214,7 +214,7 @@ fn a_file_of_a_lost_attempt_does_not_complete_the_next() {
         "the only worker gets it again"
     );
     harness.finish(worker, again, &[2, 3]);
-    // The fetch of file 2 was begun for the first attempt; it serves the second, for one file of two.
+    // The fetch of file 2 began for the first attempt. It provides one of the second's two files.
     harness.finish_fetch(worker, 2, FetchResult::Stored);
     assert_eq!(harness.outcomes().len(), 0);
     harness.finish_fetch(worker, 3, FetchResult::Stored);
@@ -265,7 +265,7 @@ fn a_child_cannot_mark_the_lease_of_another_as_started() {
 
 #[test]
 fn a_straggler_gets_more_time_with_each_abort() {
-    let (mut harness, worker, other, attempts) = eleven_watched();
+    let (mut harness, worker, other, attempts) = eleven_with_fast_abort();
     let (slow, quick) = attempts.split_at(1);
     for attempt in quick {
         harness.succeed(worker, *attempt);
@@ -274,13 +274,13 @@ fn a_straggler_gets_more_time_with_each_abort() {
         let losses = harness.status().losses;
         losses.first().map_or(0, |(_, count)| *count)
     };
-    // The others took a second each: 150 % of that, then 300 %.
+    // The other tasks took a second each. The limit is first 150% of the mean, and then 300%.
     harness.start(worker, slow);
     harness.advance(Span::millis(1_600));
     assert_eq!(aborts(&mut harness), 1);
     let again = harness.take_assigned(other);
     harness.start(other, &again);
-    // The mean is all time of the category, divided by the runs that were done.
+    // The mean is the category's total run time, divided by the number of completed runs.
     harness.advance(Span::millis(3_300));
     assert_eq!(aborts(&mut harness), 1, "it is given more time than before");
     harness.advance(Span::millis(300));
@@ -289,7 +289,7 @@ fn a_straggler_gets_more_time_with_each_abort() {
 
 #[test]
 fn an_aborted_straggler_is_not_adopted_from_an_inventory_sent_before_its_cancellation() {
-    let (mut harness, worker, other, attempts) = eleven_watched();
+    let (mut harness, worker, other, attempts) = eleven_with_fast_abort();
     let (slow, quick) = attempts.split_first().expect("all are leased");
     harness.start(worker, &[*slow]);
     for attempt in quick {
@@ -311,9 +311,9 @@ fn an_aborted_straggler_is_not_adopted_from_an_inventory_sent_before_its_cancell
     assert_eq!(harness.outcomes().len(), 11);
 }
 
-/// A worker that runs eleven tasks, each aborted when it takes 1.5 times as long as others of its category, and another that is
-/// free.
-fn eleven_watched() -> (Harness, LinkId, LinkId, Vec<(TaskId, AttemptNo)>) {
+/// Returns a worker that runs eleven tasks, and a second, idle worker. A task is aborted when it
+/// takes 1.5 times as long as others of its category.
+fn eleven_with_fast_abort() -> (Harness, LinkId, LinkId, Vec<(TaskId, AttemptNo)>) {
     let mut harness = Harness::new();
     let mut watched = template(0);
     watched.policy.fast_abort_percent = Some(150);

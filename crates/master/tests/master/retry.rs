@@ -114,7 +114,7 @@ fn a_task_that_its_user_has_submitted_again_is_not_kept() {
 #[test]
 fn inputs_of_failed_tasks_stay_for_a_week() {
     let (mut harness, user, _) = half_failed();
-    // Its session uses the template until it is forgotten; the body's own inputs would go now.
+    // After this grace period, an input without references would be deleted.
     harness.advance(UNNEEDED_GRACE);
     harness.tick();
     assert!(harness.master.state().is_referenced(digest(7)));

@@ -100,7 +100,7 @@ fn a_task_that_lacks_its_input_waits_for_the_input_and_not_for_recovery() {
     let attempt = harness.take_assigned(holder)[0];
     harness.disconnect(other);
     let mut harness = harness.restart();
-    // The site of the input, which is awaited for what it may run, stays away.
+    // The input's site stays disconnected, so recovery keeps waiting for its inventory.
     let other = harness.connect(&peer(Role::Foreman, "f1"));
     harness.offer(other, 8);
     harness.list_held(other, &[attempt]);
@@ -125,7 +125,7 @@ fn a_result_that_is_arriving_is_not_run_again_when_the_input_is_back() {
     assert_eq!(second.0, attempt.0);
     harness.fail_without_input(other, second);
     assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "the repeat");
-    // It has run at the site of its input after all.
+    // The first attempt turns out to have finished at the input's site.
     let holder = harness.connect(&peer(Role::Foreman, "f2"));
     harness.offer(holder, 1);
     harness.finish(holder, attempt, &[1]);
@@ -173,11 +173,11 @@ fn an_output_that_two_sites_have_made_stays_at_one_of_them() {
         if is_away {
             harness.disconnect(holder);
         }
-        // One for each that is here.
+        // Submit enough tasks for every connected foreman to get one.
         harness.submit_tasks(template(0), 2);
         let attempt = harness.take_assigned(other)[0];
         harness.finish(other, attempt, &[SITE_OUTPUT]);
-        // The last word counts.
+        // The last retention message is the one that applies.
         let told = retentions(&harness.take_frames(other))
             .pop()
             .map(|(retentions, _)| retentions);
@@ -246,7 +246,7 @@ fn a_requested_site_output_is_fetched_once() {
     harness.request_missing();
     assert_eq!(harness.fetches, [(holder, digest(SITE_OUTPUT), 10)]);
     harness.finish_fetch(holder, SITE_OUTPUT, FetchResult::Stored);
-    // When the site has lost it, too, it is no longer recorded.
+    // Once the site has lost the output too, the master stops fetching it.
     harness.request_missing();
     harness.finish_fetch(holder, SITE_OUTPUT, FetchResult::Absent);
     harness.fetches.clear();

@@ -6,7 +6,7 @@ use muster_proto::{LinkId, Role, Span};
 
 use crate::harness::{Harness, TaskAttempt, cancelled, peer, template};
 
-/// A worker that takes long for a task, another that runs it, too, and the attempt.
+/// Returns a slow worker, a second worker that runs a speculative copy, and their shared attempt.
 fn run_twice() -> (Harness, LinkId, LinkId, TaskAttempt) {
     let mut harness = Harness::new();
     let mut watched = template(0);
@@ -66,7 +66,10 @@ fn s1_a_straggler_at_a_full_site_runs_a_second_time_at_another() {
         harness.advance(Span::secs(10));
 
         let second = harness.take_assigned(idle);
-        assert_eq!(Vec::from_iter(second.iter().map(|it| it.0)), [late.0]);
+        assert_eq!(
+            Vec::from_iter(second.iter().map(|attempt| attempt.0)),
+            [late.0]
+        );
         let is_aborted = cancelled(&harness.take_frames(slow)) == [*late];
         assert_eq!(is_aborted, !speculation);
     }

@@ -160,7 +160,7 @@ fn an_outcome_has_the_output_directory_of_its_task() {
     let harness = harness.restart();
     let outcomes = harness.master.state().undelivered.values();
     assert_eq!(
-        Vec::from_iter(outcomes.map(|it| it.output_dir.clone())),
+        Vec::from_iter(outcomes.map(|outcome| outcome.output_dir.clone())),
         [dir("common"), dir("own")]
     );
 }

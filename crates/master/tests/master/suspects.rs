@@ -6,7 +6,7 @@ use muster_proto::{LinkId, Role, TaskId};
 
 use crate::harness::{Harness, peer, template};
 
-/// Ends a worker without a word.
+/// Disconnects a worker abruptly, and waits for its grace period to end.
 fn kill(harness: &mut Harness, worker: LinkId) {
     harness.disconnect(worker);
     harness.advance(WORKER_GRACE);
@@ -53,7 +53,7 @@ fn a_task_that_ends_worker_after_worker_is_given_up_and_its_neighbours_are_not()
 }
 
 #[test]
-fn a_worker_that_comes_back_with_its_tasks_had_not_ended() {
+fn reconnecting_worker_does_not_make_its_tasks_suspects() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 2);
     let who = peer(Role::Worker, "w1");

@@ -36,12 +36,12 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     let Some(Frame::TaskStates(reply)) = harness.take_frames(user).pop() else {
         panic!("no reply");
     };
-    let found = reply.ranges.iter().map(|it| {
+    let found = reply.ranges.iter().map(|part| {
         (
-            it.range.0.0..=it.range.1.0,
-            it.state,
-            it.is_undelivered,
-            it.is_own,
+            part.range.0.0..=part.range.1.0,
+            part.state,
+            part.is_undelivered,
+            part.is_own,
         )
     });
     let wanted = [
@@ -62,7 +62,10 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     let Some(LogRequest::List { ended, .. }) = harness.log_requests.pop() else {
         panic!("no list");
     };
-    let ended: Vec<_> = ended.iter().map(|it| (it.task.0, it.state)).collect();
+    let ended: Vec<_> = ended
+        .iter()
+        .map(|record| (record.task.0, record.state))
+        .collect();
     assert_eq!(
         ended,
         [
@@ -97,6 +100,9 @@ fn a_watch_of_all_tasks_gets_those_of_its_person_and_later_ones_too() {
                 Frame::Outcomes(frame) => frame.outcomes,
                 _ => Vec::new(),
             });
-        assert_eq!(outcomes.map(|it| it.task.0).collect::<Vec<_>>(), wanted);
+        assert_eq!(
+            outcomes.map(|outcome| outcome.task.0).collect::<Vec<_>>(),
+            wanted
+        );
     }
 }

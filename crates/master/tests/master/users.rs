@@ -12,7 +12,7 @@ use muster_proto::{LinkId, Peer, RelPath, Role, TaskId};
 
 use crate::harness::{Harness, cancelled, failure, peer, template};
 
-/// The outcomes that a watcher was sent, and how many tasks were open with the last.
+/// Returns the outcomes sent to a watcher, and the count of open tasks in the last frame.
 fn news(harness: &mut Harness, user: LinkId) -> (Vec<Outcome>, Option<u64>) {
     let mut sent = Vec::new();
     let mut open = None;

@@ -48,7 +48,7 @@ fn with_memory(cores: u32, mib: u64) -> Resources {
     }
 }
 
-/// The result of a task that has run for a minute and taken so much memory.
+/// Returns the result of a task that ran for a minute and used `mib` MiB of memory.
 fn used(result: Result<(), Failure>, mib: u64) -> Arc<RunResult> {
     let mut ran = ran(result, &[]);
     let measured = &mut Arc::make_mut(&mut ran).measured;

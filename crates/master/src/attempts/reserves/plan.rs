@@ -23,7 +23,7 @@ pub(super) struct Plan {
     pub withdrawn: Vec<TaskId>,
     /// Each foreman with the tasks to add to its reserve.
     pub sites: Vec<(Peer, SiteSummary, Vec<TaskId>)>,
-    /// The number of tasks that the planner has looked at.
+    /// The number of tasks that the planner examined.
     steps: usize,
     is_partial: bool,
 }
@@ -66,7 +66,7 @@ struct SitePlan<'a> {
     added: Vec<TaskId>,
 }
 
-/// What one task of a class means for a site that can run the class.
+/// The run time and the slots of a task class at a site that can run the class.
 #[derive(Clone, Copy)]
 struct Fit {
     site: usize,
@@ -348,8 +348,8 @@ fn own_files(open: &OpenTask) -> impl Iterator<Item = FileRef> {
     open.body.files().map(|input| input.file)
 }
 
-/// Whether an input of the task alone is kept at another site. The task will probably run there, so
-/// relaying the file for a reserve would be wasted.
+/// Whether one of the task's own inputs is kept at another site. The task will probably run there,
+/// so relaying the file for a reserve would be wasted.
 fn reads_other_site(state: &DurableState, open: &OpenTask, foreman: &Peer) -> bool {
     let mut kept = own_files(open).filter_map(|file| state.site_outputs.get(&file.digest));
     kept.any(|output| output.holder.role == Role::Foreman && output.holder != *foreman)
@@ -410,14 +410,14 @@ impl PlanTimer {
     }
 }
 
-/// The tasks that one plan may add. A larger reserve may double with each plan.
+/// How many tasks any plan may add. Larger reserves may double with each plan.
 const ADDED_MIN: usize = 512;
-/// The tasks that one plan looks at, which bounds the time for which it blocks the master.
+/// The maximum number of tasks that a plan examines, which bounds how long it blocks the master.
 const STEPS_MAX: usize = 2 * RESERVED_TASKS_MAX;
 /// The time from a change to the next plan. Changes within this time share one plan.
 const DELAY: Span = Span::millis(500);
-/// The same after a change of less than one in [`REFILL_PARTS`] reserved tasks.
+/// The time to the next plan if fewer than one in [`REFILL_PARTS`] reserved tasks have changed.
 const DELAY_MAX: Span = Span::secs(5 * 60);
 const REFILL_PARTS: u64 = 32;
-/// The pause after a plan for each task that it has looked at.
+/// The pause after a plan, per task examined.
 const PAUSE_PER_STEP: Span = Span(50);

@@ -38,7 +38,7 @@ impl Leases {
         self.number_attempt(state, task)
     }
 
-    /// Counts an attempt that `child` has started from its reserve. Returns whether it is one.
+    /// Counts an attempt if `child` started it from its reserve, and returns whether that is so.
     pub fn note_reserve_start(
         &mut self,
         journal: &MasterJournal,
