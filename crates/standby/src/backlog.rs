@@ -13,14 +13,14 @@ pub struct Backlog {
     entries: VecDeque<Entry>,
     /// The number of entries that were released.
     released: u64,
-    /// The last record.
+    /// The LSN of the last record that was added.
     last: Lsn,
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct Entry {
-    /// The number of the record; for a deletion, that of the record before it.
+    /// The record's LSN. A deletion has the LSN of the preceding record.
     lsn: Lsn,
     change: Change,
 }
@@ -38,22 +38,22 @@ enum Change {
 /// What the driver sends next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// These contents, if the store has them. If not, it calls [`Cursor::mark_absent`].
+    /// Send this file. If the store lacks it, the driver calls [`Cursor::mark_absent`] instead.
     File(Digest),
-    /// This record.
+    /// Send this journal record.
     Record(Lsn, Arc<[u8]>),
-    /// The deletion of these contents.
+    /// Tell the standby to delete this file.
     Forget(Digest),
 }
 
-/// The place of one connection in a backlog.
+/// The position of one connection in a backlog.
 #[derive(Debug)]
 pub struct Cursor {
     /// The last record that the standby had when the connection began.
     start: Lsn,
-    /// The number of entries that were passed.
+    /// The number of entries that the cursor has passed, including released entries.
     passed: u64,
-    /// The contents that the standby has, or gets by earlier steps.
+    /// The files that the standby already has, or will receive through earlier steps.
     files: BTreeSet<Digest>,
 }
 
@@ -179,5 +179,5 @@ impl Cursor {
     }
 }
 
-/// The steps after which a call returns. The event loop waits while it runs.
+/// The number of steps after which `next_steps` returns, because it blocks the event loop.
 const STEPS_MAX: usize = 1_024;

@@ -11,7 +11,7 @@ pub enum CatalogCall {
     Read,
     /// Replace the record if it has the version `expect`, which is 0 if there is none.
     Swap {
-        /// The version.
+        /// The version that the current record must have for the swap to succeed.
         expect: u64,
         /// The new record.
         record: PrimaryRecord,
@@ -30,9 +30,9 @@ pub enum CatalogAnswer {
 /// A record in the catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recorded {
-    /// Its version.
+    /// The version that a swap must expect in order to replace this record.
     pub version: u64,
-    /// The record.
+    /// The current primary, and its in-sync mirror if it has one.
     pub record: PrimaryRecord,
 }
 

@@ -35,8 +35,8 @@ use muster_proto::Span;
 
 /// The interval of heartbeats in both directions.
 pub const HEARTBEAT_INTERVAL: Span = Span::millis(500);
-/// The silence after which a primary tries to go on alone.
+/// How long a standby may be silent before the primary tries to continue alone.
 pub const STANDBY_TIMEOUT: Span = Span::secs(3);
-/// The silence after which a standby tries to take over. It is the longer one, so that the primary
-/// stays if only the link between them is cut.
+/// How long the primary may be silent before a standby tries to take over. This exceeds
+/// `STANDBY_TIMEOUT`, so that the primary keeps its role if only the link between them is cut.
 pub const PRIMARY_TIMEOUT: Span = Span::secs(6);

@@ -10,15 +10,15 @@ use crate::STANDBY_TIMEOUT;
 pub(crate) struct Mirror {
     pub id: MirrorId,
     pub link: Option<LinkId>,
-    /// The last record on the standby's disk; none until the snapshot is there.
+    /// The last record on the standby's disk, or `None` until the snapshot is installed.
     pub confirmed: Option<Lsn>,
-    /// Whether records for it were dropped.
+    /// Whether the backlog was dropped, so that the standby cannot catch up.
     pub is_broken: bool,
-    /// Whether the catalog named it when it last answered.
+    /// Whether the catalog's last answer named this mirror.
     pub was_named: bool,
     stage: Stage,
     heard_at: Time,
-    /// The last time at which the standby had stored something or lacked nothing.
+    /// When the standby last stored something or was fully caught up.
     progress_at: Time,
     items: u64,
 }
@@ -26,7 +26,7 @@ pub(crate) struct Mirror {
 #[derive(Clone, Copy, Debug)]
 enum Stage {
     Snapshot,
-    /// The standby receives the records up to `target`, which was the last one at `since`.
+    /// The standby is receiving the records up to `target`, the end of the journal at `since`.
     CatchingUp {
         target: Lsn,
         since: Time,
@@ -67,7 +67,7 @@ impl Mirror {
         self.confirmed.is_some() && self.limit() == self.confirmed
     }
 
-    /// Returns the time at which the standby counts as failed, unless it is heard.
+    /// Returns when the standby will be considered failed, unless it reports first.
     pub fn fails_at(&self) -> Time {
         let silent_at = self.heard_at + STANDBY_TIMEOUT;
         if self.link.is_none() || self.is_broken {
@@ -79,7 +79,7 @@ impl Mirror {
         }
     }
 
-    /// Whether a standby at `position` can go on from there. Its disk may have been rolled back.
+    /// Whether a standby can resume from `position`. It cannot if its disk was rolled back.
     pub fn can_resume(&self, position: MirrorPosition) -> bool {
         let is_whole = self
             .confirmed
@@ -91,7 +91,7 @@ impl Mirror {
         (self.link, self.heard_at, self.items) = (Some(link), now, 0);
     }
 
-    /// Takes a message of the standby. `last` is the primary's last record.
+    /// Handles a progress report from the standby. `last` is the primary's last record.
     pub fn add_progress(&mut self, now: Time, progress: Progress, last: Lsn) {
         self.heard_at = now;
         self.confirmed = self
@@ -123,9 +123,10 @@ impl Mirror {
     }
 }
 
-/// The time for which acknowledgements wait for a standby that answers and stores nothing.
+/// How long acknowledgements wait for a standby that responds but stores nothing.
 const STALL_TIMEOUT: Span = Span::secs(10);
-/// A standby that has caught up in this time delays acknowledgements no longer than that.
+/// Mirroring becomes synchronous once a catch-up round takes at most this long, because the standby
+/// then delays acknowledgements by no more than that.
 const SHORT_ROUND: Span = Span::secs(1);
-/// The rounds after which the primary slows down to a standby that does not come closer.
+/// After this many catch-up rounds, mirroring becomes synchronous even if that slows the primary.
 const ROUNDS_MAX: u32 = 8;

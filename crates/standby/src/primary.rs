@@ -14,9 +14,9 @@ use crate::mirror::Mirror;
 /// The settings of a primary.
 #[derive(Clone, Debug)]
 pub struct PrimaryConfig {
-    /// Its record, without a standby.
+    /// The primary's own catalog record, without a standby.
     pub own: PrimaryRecord,
-    /// Whether it was told to take over.
+    /// Whether this process was told to take over from another primary.
     pub takes_over: bool,
 }
 
@@ -36,15 +36,15 @@ impl PrimaryConfig {
 pub enum PrimaryInput {
     /// The deadline has passed.
     Tick,
-    /// The journal ends with this record. The driver says so before every other input.
+    /// The journal now ends with this record. The driver sends this before every other input.
     Appended(Lsn),
     /// The answer to a call.
     Catalog(CatalogAnswer),
     /// A standby that the owner allows has connected.
     Connected {
-        /// Its link.
+        /// The link to the standby.
         link: LinkId,
-        /// What it has.
+        /// How far the standby's existing mirror has progressed, if it has one.
         position: Option<MirrorPosition>,
     },
     /// A standby has reported.
@@ -58,7 +58,7 @@ pub enum PrimaryInput {
     /// Whether the standby may take over. If not, it still gets the mirror, but the catalog does
     /// not name it. This takes effect with the next input.
     AllowTakeOver(bool),
-    /// The process shuts down. It leaves its standby in the record, so that that takes over.
+    /// The process is shutting down. The standby stays in the record, so that it takes over.
     Leaving,
 }
 
@@ -68,7 +68,7 @@ pub enum PrimaryOutput {
     /// Call the catalog. Before a swap names a mirror, the driver notes durably that this state
     /// directory may not start without the catalog.
     Catalog(CatalogCall),
-    /// That note can go: no standby can take over.
+    /// No standby can take over, so the state directory may start without the catalog again.
     Alone,
     /// Start a backlog. Send a snapshot on the link, and then the backlog.
     Begin(LinkId, MirrorId),
@@ -84,7 +84,7 @@ pub enum PrimaryOutput {
     AskToTakeOver(LinkId),
     /// The hand-over does not take place.
     HandOverFailed(CopyRefusal),
-    /// The catalog names another process. This one acknowledges nothing more.
+    /// The catalog names another process as the primary. This process acknowledges nothing more.
     Replaced(PrimaryRecord),
 }
 
@@ -96,11 +96,11 @@ pub struct Primary {
     rng: Rng,
     last: Lsn,
     mirror: Option<Mirror>,
-    /// What the last call has found, unless it failed.
+    /// The result of the last catalog call, or `None` if the call failed.
     found: Option<Found>,
-    /// Whether the catalog has had its record.
+    /// Whether the catalog has ever named this process as the primary.
     is_recorded: bool,
-    /// The version that the last swap with a mirror expected, as long as the record may name one.
+    /// The version that the last swap naming a mirror expected. Set while the catalog may name one.
     named_at: Option<u64>,
     next_call: NextCall,
     hand_over_until: Option<Time>,
@@ -172,8 +172,8 @@ impl Primary {
         })
     }
 
-    /// A standby that takes over on request closes its link, and must find the record unchanged.
-    /// So must one whose primary closes the link, because it shuts down.
+    /// Whether the mirror may stay in the record. It stays despite a closed link during a hand-over
+    /// or a shutdown, because the standby must then find the record unchanged to take over.
     fn is_healthy(&self, mirror: &Mirror) -> bool {
         self.now < mirror.fails_at()
             || self.hand_over_until.is_some()
@@ -382,9 +382,9 @@ impl Machine for Primary {
     }
 }
 
-/// The interval at which a primary looks for a successor.
+/// The interval at which a primary reads the catalog to check whether it was replaced.
 const READ_INTERVAL: Span = Span::secs(2);
-/// The same while acknowledgements or a hand-over may wait for the answer.
+/// The interval between catalog calls while acknowledgements or a hand-over may depend on them.
 const RETRY_INTERVAL: Span = Span::millis(200);
-/// The time that a standby has to take over on request.
+/// How long a primary waits for its standby to take over on request.
 const HAND_OVER_TIMEOUT: Span = Span::secs(8);

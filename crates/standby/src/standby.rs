@@ -1,6 +1,6 @@
 //! The state machine of a process that waits to become the primary.
 //!
-//! It is a standby, or a restarted primary whose standby may have taken over.
+//! The process is a standby, or a restarted primary whose standby may have taken over.
 
 use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::{Deadline, Machine};
@@ -12,11 +12,11 @@ use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, Recorded};
 /// The copy of a master's state on this process's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalCopy {
-    /// Its directory.
+    /// Identifies the copy's directory.
     pub id: CopyId,
-    /// The last epoch in its journal.
+    /// The last epoch in the copy's journal.
     pub epoch: Epoch,
-    /// The mirror that it is, if a primary has sent it.
+    /// The id of the mirror, if the copy was received from a primary.
     pub mirror: Option<MirrorId>,
 }
 
@@ -31,7 +31,7 @@ pub enum StandbyInput {
     Heard,
     /// This process was suspended for so long that its connections have ended.
     WokeUp,
-    /// The primary asks it to take over.
+    /// The primary asks this standby to take over.
     AskedToTakeOver,
     /// A snapshot has replaced the copy.
     Installed(LocalCopy),
@@ -52,9 +52,9 @@ pub struct Standby {
     project: String,
     process: u64,
     copy: Option<LocalCopy>,
-    /// The time from which it tries to take over, unless the primary is heard.
+    /// When the standby starts trying to take over, unless it hears from the primary first.
     silent_at: Time,
-    /// The time until which it tries that on request.
+    /// When the primary's request to take over expires.
     asked_until: Time,
     next_call: NextCall,
 }
@@ -124,7 +124,7 @@ impl Machine for Standby {
                 self.next_call.hurry(now);
             }
             StandbyInput::Installed(copy) => {
-                // The silence before belongs to another mirror.
+                // Restart the timeout, because any earlier silence concerned a different mirror.
                 (self.copy, self.silent_at) = (Some(copy), now + PRIMARY_TIMEOUT);
             }
         }
@@ -152,9 +152,9 @@ impl Machine for Standby {
 
 /// The interval at which a standby reads the record while it hears the primary.
 const READ_INTERVAL: Span = Span::secs(2);
-/// The same while it tries to take over.
+/// The interval between catalog calls while a standby tries to take over.
 const RETRY_INTERVAL: Span = Span::millis(500);
-/// The time for which a request to take over holds. The primary waits longer.
+/// How long a request to take over stays valid. The primary waits longer than this.
 const ASKED_TIMEOUT: Span = Span::secs(3);
-/// The time that a standby has after its own sleep to find the primary again.
+/// How long a standby has to reconnect to the primary after its own process was suspended.
 const RECONNECT_TIMEOUT: Span = Span::secs(15);

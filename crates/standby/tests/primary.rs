@@ -10,7 +10,7 @@ use muster_standby::{
 };
 
 #[test]
-fn a_start_replaces_an_earlier_record_and_one_with_a_standby_only_as_a_take_over() {
+fn only_a_take_over_replaces_a_record_with_a_standby() {
     let found = |epoch, copy, standby: Option<u64>| PrimaryRecord {
         epoch: Epoch(epoch),
         copy: CopyId(copy),
@@ -144,7 +144,8 @@ struct Script {
 }
 
 impl Script {
-    /// Returns a primary with ten records, whose swap of version 1 that names a mirror is under way.
+    /// Returns a primary with ten records, and a pending swap that expects version 1 and names a
+    /// mirror.
     fn naming_a_standby() -> (Script, MirrorId) {
         let primary = Primary::new(
             Time(0),
