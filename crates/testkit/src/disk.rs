@@ -14,10 +14,10 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts a file system of `mebibytes`.
+    /// Mounts a file system of `mebibytes`, or records a skip and returns `None` if it cannot.
     ///
     /// # Panics
-    /// If `at` cannot be created.
+    /// Panics if `at` cannot be created.
     pub fn mount_or_skip(at: PathBuf, mebibytes: u32) -> Option<SmallDisk> {
         if !require_root("mounting a disk") {
             return None;
@@ -38,7 +38,7 @@ impl SmallDisk {
     /// Fills the file system.
     ///
     /// # Panics
-    /// If no file can be created.
+    /// Panics if the filler file cannot be created.
     pub fn fill(&self) {
         let mut file = File::create(self.at.join("filler")).expect("a file");
         let piece = vec![1; 64 << 10];
@@ -49,7 +49,7 @@ impl SmallDisk {
     /// Frees what [`fill`](Self::fill) has taken.
     ///
     /// # Panics
-    /// If it was not filled.
+    /// Panics if the disk was not filled.
     pub fn free(&self) {
         fs::remove_file(self.at.join("filler")).expect("it was filled");
     }
@@ -57,7 +57,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Processes with open files keep them until they end.
+        // Unmount lazily, so that processes can keep their open files until they exit.
         let _unmounted = Command::new("umount").arg("-l").arg(&self.at).status();
     }
 }

@@ -12,7 +12,7 @@ use muster_proto::machine::{InvalidRecord, Record};
 /// Compares a text with a golden file. `advice` says what to do if they differ.
 ///
 /// # Panics
-/// They differ, or the file is missing.
+/// Panics if the text differs from the file, or the file is missing.
 pub fn assert_golden(path: &Path, found: &str, advice: &str) {
     let may_write = std::env::var("MUSTER_GOLDEN").is_ok_and(|value| value == "write");
     if may_write && !path.exists() {
@@ -27,7 +27,7 @@ pub fn assert_golden(path: &Path, found: &str, advice: &str) {
 /// Compares bytes with a golden file of hexadecimal digits below `directory`, the root of a crate.
 ///
 /// # Panics
-/// They differ, or the file is missing.
+/// Panics if the bytes differ from the file, or the file is missing.
 pub fn assert_golden_bytes(directory: &str, name: &str, bytes: &[u8]) {
     let digits: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let path = Path::new(directory).join(format!("tests/golden/{name}.hex"));
@@ -39,7 +39,7 @@ pub fn assert_golden_bytes(directory: &str, name: &str, bytes: &[u8]) {
 /// Returns the bytes of a golden file with one line of hexadecimal digits.
 ///
 /// # Panics
-/// The file is missing or has something else.
+/// Panics if the file is missing or contains anything but hexadecimal digits.
 pub fn read_hex(path: &Path) -> Vec<u8> {
     let text = fs::read_to_string(path).expect("a golden file");
     let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal digits");
@@ -53,12 +53,14 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
     bytes
 }
 
-/// Checks that records have their golden bytes and are read as they were written, and that truncated, extended and newer ones are
-/// refused. `newest` is the newest schema of their journal. A record whose name ends in an earlier
-/// schema than it is written in must also be read from that file.
+/// Checks that records match their golden bytes and round-trip, and that truncated, extended and
+/// newer records are rejected. `newest` is the newest schema of their journal.
+///
+/// If a record's name ends in an older schema than the current encoding uses, the older golden file
+/// must also decode to that record.
 ///
 /// # Panics
-/// One of the records fails.
+/// Panics if any record fails a check.
 pub fn assert_records<R>(directory: &str, records: Vec<(&str, R)>, newest: u8)
 where
     R: Record + Debug + PartialEq,

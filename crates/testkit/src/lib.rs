@@ -1,8 +1,8 @@
 //! Helpers for tests: skips, golden files, sample values, small disks, reserved ports, and a
 //! directory tree that must not change.
 //!
-//! The tree is outside of all directories that a test uses. It has secrets, programs, links, pipes,
-//! files with several names, and directories with names that Muster removes elsewhere.
+//! The tree is outside all directories that a test uses. It has secrets, programs, symbolic links,
+//! pipes, hard links, and directories with names that Muster removes elsewhere.
 //! `crates/testkit/hostile-cases.md` lists the cases, and [`assert_listed`] compares the tables of
 //! the tests with that page.
 
@@ -35,7 +35,7 @@ pub struct ProtectedTree {
 /// The state of one file or directory.
 #[derive(Debug, PartialEq, Eq)]
 struct Leaf {
-    /// Kind and permissions.
+    /// The file type and the permission bits.
     mode: u32,
     owner: (u32, u32),
     inode: u64,
@@ -43,20 +43,20 @@ struct Leaf {
     bytes: u64,
     mtime: (i64, i64),
     device: u64,
-    /// The contents of a file, or the target of a link.
+    /// The contents of a file, or the target of a symbolic link.
     contents: Vec<u8>,
     /// One extended attribute, where the file system has them.
     attribute: Option<Vec<u8>>,
 }
 
-/// The contents of `precious`.
+/// The contents of the file `precious` in the protected tree.
 pub const PRECIOUS: &str = "not for tasks\n";
 
 impl ProtectedTree {
     /// Creates the tree at `root`, which must not exist.
     ///
     /// # Panics
-    /// If the disk fails.
+    /// Panics if any part of the tree cannot be created.
     pub fn create(root: &Path) -> Self {
         let dir = |name: &str, mode| {
             let mut builder = DirBuilder::new();
@@ -105,7 +105,7 @@ impl ProtectedTree {
         symlink("nowhere", root.join("store-gone")).expect("a link");
         let pipe = root.join("pipe");
         rustix::fs::mkfifoat(CWD, pipe, Mode::RUSR | Mode::WUSR).expect("a pipe");
-        // Some file systems have no attributes.
+        // Some file systems do not support extended attributes.
         let _ = rustix::fs::setxattr(
             root.join("precious"),
             ATTRIBUTE,
@@ -129,7 +129,7 @@ impl ProtectedTree {
     /// Checks that the tree is unchanged.
     ///
     /// # Panics
-    /// If it is not, with the change and the `case`.
+    /// Panics if the tree has changed. The message names the change and the `case`.
     pub fn assert_untouched(&self, case: &str) {
         let now = self.look();
         for (path, leaf) in &self.before {
@@ -147,7 +147,7 @@ impl ProtectedTree {
         assert!(new.is_empty(), "{case}: the protected tree has {new:?}");
     }
 
-    /// Sets old times: clean-ups by age would remove these files, and each write is visible.
+    /// Backdates all files, so that an age-based clean-up would remove them and any write shows.
     fn age(&self) {
         let old = Timespec {
             tv_sec: 1_000_000_000,
@@ -209,16 +209,16 @@ fn leaf(path: &Path) -> Leaf {
     }
 }
 
-/// The attribute that `precious` has.
+/// The extended attribute that is set on the file `precious`.
 const ATTRIBUTE: &str = "user.muster.test";
 
 /// The page that lists every case.
 const PAGE: &str = include_str!("../hostile-cases.md");
 
-/// Holds a table of cases to the page: the cases of `area` there, in order, are `names`.
+/// Checks that `hostile-cases.md` lists exactly the cases `names` for `area`, in the same order.
 ///
 /// # Panics
-/// If one of them has a case that the other lacks.
+/// Panics if the two lists differ.
 pub fn assert_listed<'a>(area: &str, names: impl IntoIterator<Item = &'a str>) {
     let names: Vec<&str> = names.into_iter().collect();
     let prefix = format!("{area}/");
@@ -233,7 +233,7 @@ pub fn assert_listed<'a>(area: &str, names: impl IntoIterator<Item = &'a str>) {
     println!("{} cases of {area}", names.len());
 }
 
-/// The rows of the page: number and name.
+/// Returns the number and the name of each case in `hostile-cases.md`.
 fn rows() -> impl Iterator<Item = (usize, &'static str)> {
     PAGE.lines().filter_map(|line| {
         let (number, rest) = line.strip_prefix("| ")?.split_once(" | `")?;
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_numbers_its_cases_and_has_more_than_enough() {
+    fn listed_cases_are_numbered_unique_and_at_least_75() {
         let numbers: Vec<usize> = rows().map(|(number, _)| number).collect();
         assert_eq!(numbers, (1..=numbers.len()).collect::<Vec<_>>());
         assert!(numbers.len() >= 75, "{} cases", numbers.len());

@@ -8,12 +8,12 @@ use tempfile::TempDir;
 /// Returns the `muster` executable named by `MUSTER_BIN`, or else the executable built by cargo.
 ///
 /// # Panics
-/// It has not been built.
+/// Panics if the executable has not been built.
 pub fn built_program() -> PathBuf {
     if let Some(named) = env::var_os("MUSTER_BIN") {
         return named.into();
     }
-    // Cargo puts its output directories there for all tests, doc tests included.
+    // Cargo adds its output directories to this variable for all tests, including doc tests.
     let outputs = env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
     let mut programs =
         env::split_paths(&outputs).flat_map(|dir| [dir.join("muster"), dir.join("../muster")]);
@@ -21,14 +21,14 @@ pub fn built_program() -> PathBuf {
     found.expect("the program is built: run cargo build first")
 }
 
-/// Makes a temporary directory the current directory and the home of this process, and sets
-/// `MUSTER_BIN`. It is for doc tests, each of which is a process.
+/// Makes a temporary directory the current directory and the Muster home of this process, and sets
+/// `MUSTER_BIN`. Meant for doc tests, each of which runs in its own process.
 ///
 /// # Safety
-/// The process has no other thread.
+/// The process must have no other threads.
 ///
 /// # Panics
-/// The directory cannot be used, or the program has not been built.
+/// Panics if the directory cannot be used, or the executable has not been built.
 pub unsafe fn enter_test_home() -> TempDir {
     let home = TempDir::new().expect("a temporary directory");
     let program = built_program();

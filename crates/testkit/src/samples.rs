@@ -54,7 +54,7 @@ pub fn attempt((task, attempt_no): TaskAttempt) -> AttemptId {
     }
 }
 
-/// Returns a digest of this byte only.
+/// Returns a digest whose bytes all equal `n`.
 pub fn digest(n: u8) -> Digest {
     Digest([n; 32])
 }
@@ -68,7 +68,7 @@ pub fn file(n: u8) -> FileRef {
 /// Returns a template of one core without files.
 ///
 /// # Panics
-/// Never: its command is valid.
+/// Does not panic in practice, because the sample command is valid.
 pub fn template() -> Template {
     Template {
         command: Command::Exec(Argv::new(&["./fold"]).expect("good words")),

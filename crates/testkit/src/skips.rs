@@ -9,8 +9,8 @@
 //! }
 //! ```
 //!
-//! They append to the file that `MUSTER_SKIP_LOG` names. `cargo xtask test` reads it, lists the
-//! skipped cases, and decides whether they are failures. See `tests/README.md`.
+//! The functions append to the file that `MUSTER_SKIP_LOG` names. `cargo xtask test` reads it,
+//! lists the skipped cases, and decides whether they are failures. See `tests/README.md`.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -54,7 +54,7 @@ pub fn require_program(case: &str, program: &str) -> bool {
     is_installed
 }
 
-/// Records that a case is skipped because this host lacks something else.
+/// Records that a case is skipped because this host lacks a prerequisite.
 pub fn skip(case: &str, reason: &str) {
     record("skipped", case, reason);
 }
