@@ -15,13 +15,14 @@ use muster_proto::{LinkId, MasterId, Peer, Resources, Role, Span, Time};
 
 use crate::{ChildId, ChildRegistry, KnownWorkers, Scheduler};
 
-/// The size from which the status names the copies of slots.
+/// The minimum total size at which the status mentions the slots' copies of inputs.
 const COPIES_NOTED_BYTES_MIN: u64 = 32 << 20;
 
 /// The last report of each connected child.
 #[derive(Debug, Default)]
 pub struct ActivityTable {
-    /// The foreman that has the table. Its workers count for its site.
+    /// The foreman that owns the table, or `None` at a master. A foreman's workers are counted
+    /// under its site.
     foreman: Option<Peer>,
     children: BTreeMap<LinkId, ChildActivity>,
     /// The paused pools of each process that starts jobs, with their site.
@@ -37,12 +38,12 @@ struct ChildActivity {
     is_draining: bool,
     wire_version: u16,
     ends: Option<Time>,
-    /// Its last report, and the time at which that came.
+    /// The child's last report and its arrival time.
     report: Option<(Activity, Time)>,
 }
 
 impl ActivityTable {
-    /// Returns the table of a foreman. The default is that of a master.
+    /// Creates the table of a foreman. A master uses the default table.
     pub fn of_foreman(foreman: Peer) -> ActivityTable {
         ActivityTable {
             foreman: Some(foreman),
@@ -84,7 +85,7 @@ impl ActivityTable {
         }
     }
 
-    /// Notes the time at which a worker ends by itself.
+    /// Records the time at which a worker will exit.
     pub fn set_end(&mut self, link: LinkId, ends: Time) {
         if let Some(child) = self.children.get_mut(&link) {
             child.ends = Some(ends);
@@ -111,12 +112,18 @@ impl ActivityTable {
 
     /// Returns a note about the disk space that workers use for copies of inputs, if it is large.
     pub fn copies_note(&self) -> Option<NoteKind> {
-        let kept = self.children.values().filter_map(|it| match &it.report {
-            Some((Activity::Worker(worker), _)) => Some(worker.copies_bytes).filter(|it| *it > 0),
-            Some((Activity::Sites(_), _)) | None => None,
+        let kept = self
+            .children
+            .values()
+            .filter_map(|child| match &child.report {
+                Some((Activity::Worker(worker), _)) => {
+                    Some(worker.copies_bytes).filter(|bytes| *bytes > 0)
+                }
+                Some((Activity::Sites(_), _)) | None => None,
+            });
+        let (workers, bytes) = kept.fold((0, 0_u64), |sum, bytes| {
+            (sum.0 + 1, sum.1.saturating_add(bytes))
         });
-        let (workers, bytes) =
-            kept.fold((0, 0_u64), |sum, it| (sum.0 + 1, sum.1.saturating_add(it)));
         (bytes >= COPIES_NOTED_BYTES_MIN).then_some(NoteKind::SlotCopies { workers, bytes })
     }
 
@@ -199,7 +206,8 @@ impl ActivityTable {
         sites.into_values().take(SITES_LISTED_MAX).collect()
     }
 
-    /// Returns the first of this process's own workers that follow `after`, with the tasks of `master`.
+    /// Returns a page of this process's own workers, starting after the key `after`, with the tasks
+    /// of `master`.
     pub fn workers(
         &self,
         now: Time,
@@ -260,7 +268,8 @@ impl ActivityTable {
         }
     }
 
-    /// Returns the summary of a site. A new one is linked through this process.
+    /// Returns the summary of a site. A missing summary is created with this process's site as its
+    /// parent.
     fn entry<'a, 'b>(
         &self,
         sites: &'b mut BTreeMap<&'a str, SiteActivity>,
@@ -312,7 +321,7 @@ impl ChildActivity {
         }
     }
 
-    /// Returns the leases that fit the slots of a child as its running tasks.
+    /// Estimates a child's activity by assuming that the leases that fit its slots are running.
     fn estimate(&self, sched: &Scheduler) -> WorkerActivity {
         let running = sched.running_at(self.child).into_iter();
         let tasks = running.map(|key| ActiveTask {

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 /// The parked tasks, and how much space is known to exist. `K` is a task with its position in the order.
 #[derive(Debug)]
 pub struct Admission<K> {
-    /// Bytes of needed files beyond which a task is admitted only if no file is needed.
+    /// The limit on the total size of needed files. A task may exceed the limit only if no other
+    /// file is needed.
     bytes_max: u64,
     parked: BTreeSet<K>,
 }
@@ -67,9 +68,10 @@ impl<K: Copy + Ord> Admission<K> {
         self.parked.contains(&task)
     }
 
-    /// Whether `missing` bytes are known to fit beside the `needed` ones.
+    /// Whether `missing` more bytes are known to fit in addition to `needed` bytes.
     pub fn has_space(&self, needed: u64, missing: u64) -> bool {
-        // If no file is needed, waiting frees nothing. The task tries, and shows whether it fits.
+        // If no file is needed, waiting would free no space, so admit the task to find out whether
+        // it fits.
         needed == 0 || needed.saturating_add(missing) <= self.bytes_max
     }
 }

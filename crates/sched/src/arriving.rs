@@ -16,34 +16,36 @@ use muster_proto::{Digest, LinkId};
 
 use crate::ChildId;
 
-/// Attempts to fetch a file of a result before the result is given up.
+/// The maximum number of attempts to fetch a result's file before the result is abandoned.
 const FETCH_ATTEMPTS_MAX: u8 = 3;
 
-/// Attempts on a full disk after which a fetch is stuck. A driver makes one a second.
+/// A fetch counts as stuck after it has found the disk full this many times. The driver retries
+/// once per second.
 const FULL_DISKS_MAX: u8 = 2;
 
-/// A result of which some files are still at the child.
+/// A result whose files have not all been fetched from the child.
 #[derive(Debug)]
 pub struct ArrivingResult {
-    /// The child that holds it.
+    /// The child that holds the result.
     pub child: ChildId,
-    /// The link that its files come over.
+    /// The link over which the files are fetched.
     pub link: LinkId,
-    /// The result.
+    /// The result as the child reported it.
     pub ran: Arc<RunResult>,
     /// Files that have not arrived.
     pub missing: BTreeSet<Digest>,
 }
 
-/// The fetches of files of results. `K` identifies a result.
+/// The downloads of result files that are in progress. `K` identifies a result.
 #[derive(Debug)]
 pub struct ResultFetches<K> {
     fetches: BTreeMap<(LinkId, Digest), ResultFetch<K>>,
     /// Results that are not fetched for lack of space, in the order in which they are resumed.
     deferred: VecDeque<K>,
-    /// The results for which the deferred ones wait.
+    /// The results whose fetches must finish before more deferred results are resumed.
     admitted: BTreeSet<K>,
-    /// The fetches for which the disk had no space at the last attempt. Each turn asks for them.
+    /// The fetches that found the disk full on their last attempt. This is a separate set because
+    /// every turn queries it.
     out_of_space: BTreeSet<(LinkId, Digest)>,
 }
 
@@ -61,14 +63,14 @@ struct ResultFetch<K> {
     waiting: BTreeSet<K>,
 }
 
-/// The consequence of the end of a fetch.
+/// What happens after the fetch of a result's file has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ResultFetchEnd<K> {
     /// The file is stored. These results waited for it.
     Stored(FileRef, BTreeSet<K>),
     /// The file is fetched again: the result is safe at the child until then.
     Retried,
-    /// The file cannot be had. These results waited for it.
+    /// The file cannot be fetched. These results waited for it.
     Failed(BTreeSet<K>),
     /// No such fetch was under way, or the disk is full and nothing waits for the file.
     Ignored,
@@ -86,7 +88,8 @@ impl<K> Default for ResultFetches<K> {
 }
 
 impl<K: Ord + Copy> ResultFetches<K> {
-    /// Fetches a file over `link`, unless that is under way; `result` waits for it, if one is given.
+    /// Starts to fetch a file over `link`, unless the fetch is already in progress. If `result` is
+    /// given, it waits for the file.
     pub fn start<E, C>(
         &mut self,
         link: LinkId,
@@ -116,8 +119,8 @@ impl<K: Ord + Copy> ResultFetches<K> {
         fetch.waiting.extend(result);
     }
 
-    /// Notes the end of a fetch. Fetches the file again if that is worth it: a few times after a failure, without limit
-    /// while the disk is full.
+    /// Handles the end of a fetch. A failed fetch is retried a few times, and a fetch that found
+    /// the disk full is retried without limit.
     pub fn finish<E, C>(
         &mut self,
         link: LinkId,
@@ -206,13 +209,14 @@ impl<K: Ord + Copy> ResultFetches<K> {
         others
     }
 
-    /// Takes the deferred results whose turn it is. The caller fetches their files.
+    /// Removes and returns the deferred results that may now resume. The caller fetches their
+    /// files.
     pub fn take_resumed(&mut self) -> Vec<K> {
         if self.deferred.is_empty()
             || self
                 .fetches
                 .values()
-                .any(|it| !it.waiting.is_disjoint(&self.admitted))
+                .any(|fetch| !fetch.waiting.is_disjoint(&self.admitted))
         {
             return Vec::new();
         }

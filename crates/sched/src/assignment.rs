@@ -19,24 +19,26 @@ pub struct Assignment {
     pub master: MasterId,
     /// The master's epoch.
     pub epoch: Epoch,
-    /// The tasks.
+    /// The attempts to send, in order.
     pub tasks: Vec<Assigned>,
-    /// The tasks among them that need scarce workers, if the child is a foreman.
+    /// The subset of `tasks` that needs scarce workers, if the child is a foreman.
     pub scarce: BTreeSet<TaskId>,
-    /// What people use at other sites, if the child is a foreman.
+    /// The resources that each person uses at other sites, if the child is a foreman.
     pub usage_elsewhere: Vec<(String, Resources)>,
 }
 
 impl ChildRegistry {
     /// Returns the identity of `child` if it is about to hold its first task on this link and is not recorded as a lessee.
     ///
-    /// The caller records it before the task leaves: after a restart it waits for the inventories of all lessees.
+    /// The caller records the lessee before sending the task, because a restarted parent waits for
+    /// the inventories of all lessees.
     pub fn unrecorded_lessee(
         &self,
         child: ChildId,
         is_recorded: impl Fn(&Peer) -> bool,
     ) -> Option<Peer> {
-        // A child that knows templates was recorded with the first of them.
+        // A child that has received templates was already recorded when the first template was
+        // sent.
         if self.has_templates(child) {
             return None;
         }
@@ -95,5 +97,5 @@ impl ChildRegistry {
     }
 }
 
-/// The most bytes that an assigned task takes beside its body.
+/// The maximum encoded size of an assigned task, excluding its body.
 const ASSIGNED_BYTES: usize = 50;

@@ -20,7 +20,7 @@ impl AttemptCounts {
         self.leased += 1;
     }
 
-    /// Takes back the count of an attempt that its child has returned before it began.
+    /// Stops counting an attempt that its child returned before starting it.
     pub fn undo_lease(&mut self) {
         self.leased = self.leased.saturating_sub(1);
     }
@@ -40,7 +40,7 @@ impl AttemptCounts {
         *self.others.entry(MOVED).or_default() += 1;
     }
 
-    /// Counts an attempt that was counted as `loss` under the reason of its batch system.
+    /// Reclassifies one attempt from `loss` to the `cause` that its batch system reported.
     pub fn explain_loss(&mut self, loss: Loss, cause: JobEndCause) {
         if let Some(count @ 1..) = self.losses.get_mut(&loss) {
             *count -= 1;

@@ -30,7 +30,7 @@ use muster_proto::{Digest, Peer};
 #[derive(Debug, Default)]
 pub struct BroadcastTrees {
     trees: BTreeMap<(Digest, String), Tree>,
-    /// Counts the requests; orders trees by their last one.
+    /// A logical clock that counts requests, used to find the least recently used tree.
     clock: u64,
 }
 
@@ -42,8 +42,9 @@ struct Tree {
 }
 
 impl BroadcastTrees {
-    /// Adds `worker`, which wants a file and will serve it at `address` unless the port is 0. Returns the workers that may
-    /// have the file for it, at most `SITE_PEERS_MAX`, the best first; none means that it takes the file from the source.
+    /// Adds `worker` to the tree of a file. The worker will serve the file at `address`, unless the
+    /// port is 0. Returns up to `SITE_PEERS_MAX` workers to download from, best first. If the list
+    /// is empty, the worker downloads from the source.
     ///
     /// Costs O(log n), and more for each worker for which `is_connected` is false.
     pub fn join(
@@ -57,7 +58,8 @@ impl BroadcastTrees {
         let tree = self.trees.entry((digest, worker.site.clone())).or_default();
         tree.last_used = self.clock;
         if tree.workers.len() >= CHILDREN_MAX {
-            // Most have left by now. A new tree costs the source a few copies.
+            // Most of these workers have left by now. A new tree only costs the source a few extra
+            // copies.
             (tree.workers, tree.numbers) = Default::default();
         }
         let number = tree.add(&worker.name, address, &is_connected);
@@ -65,7 +67,7 @@ impl BroadcastTrees {
         let ancestors = ancestors.map(|number| &tree.workers[number]);
         let may_serve = |other: &&SitePeer| {
             let is_open = other.address.port() != 0;
-            // A loopback address means another host to each host.
+            // A loopback address is not reachable from other hosts.
             let is_reachable = other.address.ip().is_loopback() == address.ip().is_loopback();
             is_open && is_reachable && is_connected(other)
         };
@@ -86,7 +88,7 @@ impl BroadcastTrees {
 }
 
 impl Tree {
-    /// Gives a worker a number, or updates the address of one that has a number.
+    /// Assigns a number to a new worker, or updates the address of a known worker.
     fn add(
         &mut self,
         name: &str,
@@ -115,16 +117,17 @@ impl Tree {
     }
 }
 
-/// The worker that serves another, by their numbers; none if the source does.
+/// Returns the number of the worker that serves worker `number`, or `None` if the source serves it.
 fn parent_of(number: usize) -> Option<usize> {
     Some(number.checked_sub(ROOTS)? / BRANCHES)
 }
 
-/// Workers that take a file from the source: one more than necessary, so that one slow worker does not slow down all.
+/// The number of workers that download from the source. One would suffice, but then one slow worker
+/// could delay all others.
 const ROOTS: usize = 2;
-/// Workers that each worker serves.
+/// The maximum number of workers that each worker serves.
 const BRANCHES: usize = 2;
-/// Trees that are kept.
+/// The maximum number of trees in memory.
 const TREES_MAX: usize = 256;
 
 #[cfg(test)]
@@ -175,12 +178,12 @@ mod tests {
     }
 
     #[test]
-    fn workers_that_come_and_go_do_not_all_end_at_the_source() {
+    fn worker_churn_does_not_overload_the_source() {
         const HERE: usize = 100;
         let mut trees = BroadcastTrees::default();
         let mut from_source = 0;
         for number in 0..5_000 {
-            // The last hundred are connected.
+            // Only the last hundred workers are connected.
             let is_connected = |other: &SitePeer| {
                 let other: usize = other.name[1..].parse().expect("a number");
                 other + HERE > number
@@ -188,7 +191,7 @@ mod tests {
             let found = trees.join(CONTENTS, &worker(number), address(number), is_connected);
             from_source += usize::from(found.is_empty());
         }
-        // Two for each time that all have changed.
+        // Allow two copies for each complete turnover of the workers.
         assert!(from_source <= 2 * 5_000 / HERE, "{from_source} copies");
     }
 

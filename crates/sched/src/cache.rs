@@ -20,7 +20,8 @@ use muster_proto::wire::{CacheStatus, FileStatistics};
 use muster_proto::{Digest, LinkId, TaskKey};
 use muster_proto::{Time, space::DiskSpace};
 
-/// The input files of a task, each once, under the name that comes first.
+/// Returns the distinct input files of a task. A file with several names is listed under its first
+/// name.
 pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest, &'a InputFile> {
     let mut files = BTreeMap::new();
     for input in template.files().chain(body.files()) {
@@ -33,13 +34,13 @@ pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest
 pub fn input_bytes(template: &Template, body: &TaskBody) -> u64 {
     inputs(template, body)
         .values()
-        .fold(0, |sum, it| sum.saturating_add(it.file.bytes))
+        .fold(0, |sum, input| sum.saturating_add(input.file.bytes))
 }
 
-/// Attempts to fetch a file before its tasks are told that it cannot be had.
+/// The maximum number of attempts to fetch a file before its tasks are told that it is unavailable.
 const FETCH_ATTEMPTS_MAX: u8 = 3;
 
-/// The time of use that puts a file before all others, and has it evicted at once.
+/// The `last_used` value of an obsolete file, which sorts first and is evicted immediately.
 const OBSOLETE: u64 = 0;
 
 /// The index of one content store.
@@ -48,8 +49,8 @@ pub struct Cache {
     files: BTreeMap<Digest, CachedFile>,
     /// Stored files that are neither pinned nor retained, least recently used first.
     idle: BTreeSet<(u64, Digest)>,
-    /// The number of masters that retain each file, and its size. That holds also while the file is
-    /// missing.
+    /// The number of masters that retain each file, and the file's size. An entry is kept even
+    /// while the file is missing.
     retentions: BTreeMap<Digest, (u32, u64)>,
     retained_bytes: u64,
     /// Files that tasks have requested, and that have not arrived.
@@ -59,7 +60,7 @@ pub struct Cache {
     bytes_needed: u64,
     limit: limit::CacheLimit,
     clock: u64,
-    /// Counters of past events; what is stored is counted on request.
+    /// Event counters. The statistics of stored files are computed on request.
     counts: CacheStatus,
 }
 
@@ -67,7 +68,8 @@ pub struct Cache {
 #[derive(Debug, Default)]
 struct StoredSize {
     bytes: u64,
-    /// Their bytes in whole disk blocks, to which the limit applies.
+    /// The size with each file rounded up to whole disk blocks. The cache limit applies to this
+    /// size.
     disk_bytes: u64,
     /// The number of files that are too large for a segment.
     large_files: usize,
@@ -93,15 +95,16 @@ struct CachedFile {
     pins: u32,
     last_used: u64,
     state: FileState,
-    /// The number of times that a task needed it since it came into the index.
+    /// How often tasks have requested the file since it entered the index.
     wanted: u32,
-    /// The number of times that it was fetched since then.
+    /// How often the file was fetched since it entered the index.
     fetches: u32,
-    /// The greatest urgency of the tasks that need it; none if no task has stated any.
+    /// The highest urgency among the tasks that need the file, or `None` if no task has set one.
     urgency: Option<Urgency>,
-    /// Whether it came into the store in another way while it was to be fetched.
+    /// Whether the file entered the store in another way, for example as an output, while a fetch
+    /// was pending.
     has_arrived: bool,
-    /// Whether it is evicted as soon as it is idle, because no later task reads it.
+    /// Whether to evict the file as soon as it is idle, because no later task reads it.
     is_obsolete: bool,
 }
 
@@ -131,19 +134,19 @@ enum FileState {
 /// A file that is being fetched, or waits for a link to fetch it from.
 #[derive(Debug, Default)]
 struct PendingFetch {
-    /// The link it comes over; none while there is no link to its source.
+    /// The link over which the file is fetched, or `None` while there is no link to its source.
     link: Option<LinkId>,
     failures: u8,
     /// Tasks that wait until the file is stored or streams.
     waiting: BTreeSet<TaskKey>,
     /// Whether the file is served to children while it arrives.
     is_streaming: bool,
-    /// Tasks that went on because the file streams.
+    /// Tasks that stopped waiting because the file is streaming.
     streamed_to: BTreeSet<TaskKey>,
 }
 
 impl PendingFetch {
-    /// Stops streaming. The tasks that went on wait again; returns them.
+    /// Stops streaming. Returns the tasks that must now wait for the file again.
     fn stop_streaming(&mut self) -> Vec<TaskKey> {
         self.is_streaming = false;
         let tasks = std::mem::take(&mut self.streamed_to);
@@ -155,22 +158,23 @@ impl PendingFetch {
 /// The state of an input that a task has requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InputState {
-    /// It is stored, or streams. The task need not wait.
+    /// The file is stored or streaming. The task need not wait.
     Available,
-    /// It is being fetched. The task waits.
+    /// The file is being fetched. The task waits.
     Fetching,
-    /// The caller has to fetch it now. The task waits.
+    /// The caller must start fetching the file. The task waits.
     ToFetch,
 }
 
-/// The consequence of the end of a fetch.
+/// What happens after the fetch of an input has ended.
 #[derive(Debug, PartialEq, Eq)]
 pub enum FetchCompletion {
     /// The file is stored. These tasks waited for it.
     Stored(Vec<TaskKey>),
-    /// The caller fetches it again. These tasks went on while it streamed, and wait again.
+    /// The caller must fetch the file again. These tasks stopped waiting while it was streaming,
+    /// and must wait again.
     Retry(Vec<TaskKey>),
-    /// The file cannot be had. These tasks needed it, and release it.
+    /// The file cannot be fetched. These tasks needed it, and must release it.
     Failed(Vec<TaskKey>),
     /// No such fetch was under way.
     Ignored,
@@ -271,7 +275,7 @@ impl Cache {
 
     /// Whether a file is on its way from a parent.
     pub fn is_being_fetched(&self, digest: Digest) -> bool {
-        let state = self.files.get(&digest).map(|it| &it.state);
+        let state = self.files.get(&digest).map(|entry| &entry.state);
         matches!(state, Some(FileState::Fetching(fetch)) if fetch.link.is_some())
     }
 
@@ -371,8 +375,8 @@ impl Cache {
         }
     }
 
-    /// Stops the fetches from a lost link; the files wait for [`Cache::reconnect`]. Returns the tasks that went on while
-    /// a file streamed, once for each file; they wait again.
+    /// Stops the fetches from a lost link. The files wait for [`Cache::reconnect`]. Returns the
+    /// tasks that must wait again because a file has stopped streaming, once for each file.
     pub fn disconnect(&mut self, link: LinkId) -> Vec<TaskKey> {
         let (mut waiting_again, mut unneeded) = (Vec::new(), Vec::new());
         for (digest, entry) in &mut self.files {
@@ -390,7 +394,8 @@ impl Cache {
         waiting_again
     }
 
-    /// Ends the wait for a file that nothing needs. If it is in the store, it is evicted in time.
+    /// Stops waiting for a file that nothing needs. If the file is in the store anyway, it becomes
+    /// idle and is eventually evicted.
     fn abandon_fetch(&mut self, digest: Digest) {
         match self.files.get_mut(&digest) {
             Some(entry) if entry.has_arrived => {
@@ -402,7 +407,8 @@ impl Cache {
         }
     }
 
-    /// Assigns to `link` the files without a source for which one of its tasks waits; returns them, to be fetched.
+    /// Makes `link` the source of each file that has no source and is awaited by a task for which
+    /// `is_own` is true. Returns the files that the caller must fetch.
     pub fn reconnect(&mut self, link: LinkId, is_own: impl Fn(TaskKey) -> bool) -> Vec<FileRef> {
         let mut to_fetch = Vec::new();
         for (digest, entry) in &mut self.files {
@@ -464,7 +470,7 @@ impl Cache {
         }
     }
 
-    /// The entry of a file, made as stored if there is none.
+    /// Returns the entry of a file, adding the file as stored if it is unknown.
     fn entry(&mut self, file: FileRef) -> &mut CachedFile {
         self.files.entry(file.digest).or_insert_with(|| {
             self.stored.add(file.bytes);
@@ -514,12 +520,13 @@ impl Cache {
         match &entry.state {
             FileState::Stored => self.mark_idle(digest),
             FileState::Fetching(PendingFetch { link: None, .. }) => self.abandon_fetch(digest),
-            // It arrives all the same, and is idle then.
+            // The fetch continues, and the file becomes idle when it arrives.
             FileState::Fetching(PendingFetch { link: Some(_), .. }) => {}
         }
     }
 
-    /// Evicts idle files until the limits on bytes and files are kept, as far as pins allow; returns them, for the store to delete.
+    /// Evicts idle files until the cache is within its byte and file limits, or no idle file is
+    /// left. Returns the files that the store must delete.
     pub fn evict(&mut self) -> Vec<Digest> {
         self.evict_beyond(self.limit.bytes_max())
     }
@@ -550,7 +557,8 @@ impl Cache {
         self.evict_beyond(0)
     }
 
-    /// Has a file evicted as soon as nothing needs it, unless a task requests it before.
+    /// Marks a file for eviction as soon as nothing needs it. A new request from a task clears the
+    /// mark.
     pub fn mark_obsolete(&mut self, digest: Digest) {
         if let Some(entry) = self.files.get_mut(&digest) {
             entry.is_obsolete = true;
@@ -560,7 +568,7 @@ impl Cache {
         }
     }
 
-    /// Sizes the cache by a measurement of its disk.
+    /// Updates the cache's limit from a measurement of its disk.
     pub fn set_space(&mut self, now: Time, space: DiskSpace) {
         self.limit.set_space(now, space, self.stored.disk_bytes);
     }
@@ -633,7 +641,7 @@ impl Cache {
         }
     }
 
-    /// The files of which tasks needed most bytes, first the greatest.
+    /// Returns the files with the most bytes requested by tasks, in descending order.
     fn busiest(&self) -> Vec<FileStatistics> {
         let mut busiest = BTreeMap::new();
         for (digest, entry) in self.files.iter().filter(|(_, entry)| entry.wanted > 0) {
@@ -675,7 +683,7 @@ impl Cache {
     /// Checks the invariants.
     ///
     /// # Panics
-    /// If one is broken.
+    /// Panics if an invariant is violated.
     pub fn check(&self) {
         let stored = self
             .files

@@ -10,9 +10,10 @@
 //!    └──────────────────── disconnected <─────────────────────────────┘
 //! ```
 //!
-//! The leases of a disconnected child stay for a grace period. When it is back it sends an
-//! inventory, and leases that the inventory does not list are lost. Until then nothing is placed on
-//! it. The [`Scheduler`] knows the leases, this registry the links.
+//! A disconnected child keeps its leases for a grace period. When the child reconnects, it sends an
+//! inventory, and any lease that the inventory does not list is lost. No task is placed on the
+//! child until the inventory arrives. The [`Scheduler`] tracks the leases, and this registry tracks
+//! the links.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use muster_proto::{Capabilities, LinkId, MasterId, Peer, Role, Span, TaskKey, Te
 
 use crate::{ChildId, ChildKind, Scheduler, SeqMap, SiteGrace};
 
-/// The children.
+/// The children that are connected or in their grace period, indexed by id, peer and link.
 #[derive(Debug, Default)]
 pub struct ChildRegistry {
     children: SeqMap<ChildId, KnownChild>,
@@ -34,7 +35,7 @@ pub struct ChildRegistry {
     by_link: SeqMap<LinkId, ChildId>,
     /// The inventories of connected children, until they are complete.
     inventories: BTreeMap<ChildId, InventoryProgress>,
-    /// Disconnected children, by the end of their grace.
+    /// Disconnected children, ordered by the end of their grace period.
     disconnected: BTreeSet<(Time, ChildId)>,
     site_grace: SiteGrace,
     last_id: u32,
@@ -43,34 +44,36 @@ pub struct ChildRegistry {
 #[derive(Debug)]
 struct KnownChild {
     peer: Peer,
-    /// The name of its site, which all its outcomes share.
+    /// The name of the child's site. All outcomes from this child share the allocation.
     site: Arc<str>,
     link: LinkState,
     /// The child's highest CPU level, or 0 if unknown.
     processor_level: u8,
-    /// Its workers that have features.
+    /// The child's workers that have features.
     featured: Vec<FeaturedWorker>,
-    /// The sites below it.
+    /// The sites below the child.
     sites: Vec<String>,
     protection: ProtectionCounts,
     is_stalled: bool,
-    /// Tasks that it holds without a slot: leases ahead, and results that are not stored yet.
+    /// Tasks that the child holds without a slot: leases ahead, and results that are not stored
+    /// yet.
     without_slot: BTreeSet<TaskKey>,
 }
 
 #[derive(Debug)]
 enum LinkState {
     Disconnected {
-        /// The next end of a grace.
+        /// When the next grace period ends.
         until: Time,
-        /// Leases with a longer grace than the others, and its end.
+        /// The leases with an extended grace period, and when each period ends.
         long: BTreeMap<TaskKey, Time>,
     },
     Connected {
         link: LinkId,
-        /// The templates that this link has carried.
+        /// The templates that were sent over this link.
         templates: BTreeSet<(MasterId, TemplateId)>,
-        /// The template that was last looked up; the next look-up is mostly for the same.
+        /// The template that was looked up last, cached because the next lookup is usually the
+        /// same.
         latest: Option<(MasterId, TemplateId)>,
     },
 }
@@ -87,18 +90,19 @@ struct InventoryProgress {
 /// A child whose grace period is over, for some of its tasks or for all.
 #[derive(Debug)]
 pub struct ExpiredChild {
-    /// Its id, which is not used again.
+    /// The child's id, which is never reused.
     pub child: ChildId,
-    /// Its identity.
+    /// The child's role, site and name.
     pub peer: Peer,
     /// The tasks that are given up: leases, leases ahead and arriving results.
     pub held: Vec<TaskKey>,
-    /// Whether it has no task left, and is forgotten.
+    /// Whether the child has no task left, and was removed from the registry.
     pub is_removed: bool,
 }
 
 impl ChildRegistry {
-    /// Adds a child's link, and the child if it is not known. Nothing is placed on it before its inventory.
+    /// Adds a child's link, and registers the child if it is new. No task is placed on the child
+    /// until its inventory arrives.
     pub fn connect(&mut self, link: LinkId, peer: Peer, sched: &mut Scheduler) -> ChildId {
         let child = match self.by_peer.get(&peer) {
             Some(child) => *child,
@@ -138,7 +142,8 @@ impl ChildRegistry {
                 sites: Vec::new(),
                 protection: Vec::new(),
                 is_stalled: false,
-                // These tasks outlast the link, like leases. The inventory decides about them.
+                // Like leases, these tasks outlast the link. The inventory shows whether the child
+                // still holds them.
                 without_slot: known.map(|known| known.without_slot).unwrap_or_default(),
             },
         );
@@ -156,8 +161,8 @@ impl ChildRegistry {
         self.site_grace.of(site, Span::ZERO)
     }
 
-    /// Removes a lost link. If it was a child's, begins the grace of that child and returns it.
-    /// `at_stake` returns the run time that a running task would lose.
+    /// Removes a lost link. If the link led to a child, starts the child's grace period and returns
+    /// the child. `at_stake` returns the run time that a running task would lose.
     pub fn disconnect(
         &mut self,
         now: Time,
@@ -181,7 +186,8 @@ impl ChildRegistry {
                     .filter(|(_, end)| *end > until),
             );
         }
-        // The grace only protects tasks. A child without any is forgotten at the next tick.
+        // The grace period only protects tasks, so a child without tasks is removed at the next
+        // tick.
         if sched.lease_count(child) == 0 && known.without_slot.is_empty() {
             until = now;
         }
@@ -235,7 +241,7 @@ impl ChildRegistry {
     /// Returns the workers with features that the children have offered last.
     pub fn featured_workers(&self) -> impl Iterator<Item = (ChildId, &FeaturedWorker)> {
         let children = self.children.iter();
-        children.flat_map(|(id, child)| child.featured.iter().map(move |it| (id, it)))
+        children.flat_map(|(id, child)| child.featured.iter().map(move |worker| (id, worker)))
     }
 
     /// Returns how the workers of connected children protect keys.
@@ -286,15 +292,17 @@ impl ChildRegistry {
         }
     }
 
-    /// Notes that `child` holds a task: its inventory lists it, it reported it, or it was given it.
+    /// Records that `child` holds a task, because the child listed the task in its inventory,
+    /// reported it, or was assigned it.
     pub fn mark_held(&mut self, child: ChildId, key: TaskKey) {
         if let Some(inventory) = self.inventories.get_mut(&child) {
             inventory.listed.insert(key);
         }
     }
 
-    /// Notes that a child's inventory has come: it may be given work. If the inventory is `settled`, which means that the
-    /// child will find no more, returns the tasks that it was assumed to hold and does not list.
+    /// Records that a child's inventory has arrived, so the child may be given work. If the
+    /// inventory is `settled`, which means that the child will find no more attempts, returns the
+    /// tasks that the child was assumed to hold but did not list.
     pub fn finish_inventory(
         &mut self,
         child: ChildId,
@@ -337,7 +345,7 @@ impl ChildRegistry {
         }
     }
 
-    /// Takes back [`ChildRegistry::hold_without_slot`].
+    /// Undoes [`ChildRegistry::hold_without_slot`].
     pub fn release_without_slot(&mut self, child: ChildId, key: TaskKey) {
         if let Some(known) = self.children.get_mut(&child) {
             known.without_slot.remove(&key);
@@ -373,8 +381,8 @@ impl ChildRegistry {
         expired
     }
 
-    /// Gives up the tasks of a child whose grace is over, if others have more time. The caller
-    /// ends their leases.
+    /// Expires only the tasks whose grace period has ended. Returns `None` if no task of the child
+    /// has time left. The caller ends the expired leases.
     fn expire_short(
         &mut self,
         now: Time,
@@ -386,7 +394,7 @@ impl ChildRegistry {
             return None;
         };
         long.retain(|key, end| *end > now && sched.child_of(*key) == Some(child));
-        // A site with thousands of tasks is looked at once a second at most.
+        // Check at most once per second, because a site may have thousands of tasks.
         *until = (*long.values().min()?).max(now + Span::secs(1));
         self.disconnected.insert((*until, child));
         let mut held: Vec<TaskKey> = sched
@@ -415,7 +423,7 @@ impl ChildRegistry {
         }
     }
 
-    /// Returns the time at which the first grace ends.
+    /// Returns the time at which the first grace period ends.
     pub fn deadline(&self) -> Option<Deadline> {
         self.disconnected.first().map(|(at, _)| Deadline {
             at: *at,
@@ -459,8 +467,8 @@ impl ChildRegistry {
             .map_or_else(Arc::default, |known| Arc::clone(&known.site))
     }
 
-    /// Notes that a task with this template goes to `child`. Returns whether its present link has not carried the template,
-    /// so that the caller sends it first.
+    /// Records that a task with this template is assigned to `child`. Returns `true` if the
+    /// template has not been sent over the current link, so the caller must send it first.
     pub fn add_template(&mut self, child: ChildId, master: MasterId, template: TemplateId) -> bool {
         let template = (master, template);
         match self.children.get_mut(&child).map(|known| &mut known.link) {
@@ -471,7 +479,7 @@ impl ChildRegistry {
         }
     }
 
-    /// Whether `child` knows a template of a task that it was given on its present link.
+    /// Whether `child` holds any template that was sent over its current link.
     pub fn has_templates(&self, child: ChildId) -> bool {
         match self.children.get(&child).map(|known| &known.link) {
             Some(LinkState::Connected { templates, .. }) => !templates.is_empty(),
@@ -509,7 +517,7 @@ impl ChildRegistry {
             })
     }
 
-    /// The disconnected children, each with the end of its grace, in that order.
+    /// Returns each disconnected child with the end of its grace period, earliest first.
     pub fn disconnected(&self) -> impl Iterator<Item = (ChildId, Time)> {
         self.disconnected
             .iter()

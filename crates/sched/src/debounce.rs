@@ -17,7 +17,7 @@ impl Debounce {
         self.due.get_or_insert(now + ACTIVITY_DELAY);
     }
 
-    /// Returns whether the report is due, and stops the timer then.
+    /// Returns whether the report is due, and stops the timer if so.
     pub fn take_due(&mut self, now: Time) -> bool {
         self.due.take_if(|due| *due <= now).is_some()
     }

@@ -11,8 +11,9 @@ use muster_proto::{LinkId, Time};
 #[derive(Debug)]
 pub(crate) struct FanOut<T> {
     open: Vec<OpenRequest<T>>,
-    /// The numbers of the requests that each child has not answered, oldest first: replies carry no number, but links keep
-    /// the order. A reply that comes after its request was closed is counted off here and ignored.
+    /// The numbers of the requests that each child has not answered, oldest first. Replies carry no
+    /// number, so they are matched by order. A reply to a closed request consumes its entry and is
+    /// ignored.
     unanswered: BTreeMap<LinkId, VecDeque<u64>>,
     last_number: u64,
 }
@@ -48,8 +49,9 @@ impl<T> Default for FanOut<T> {
 }
 
 impl<T> FanOut<T> {
-    /// Opens a request; `rows` are known already. The caller sends it to the returned links, which are all `children`
-    /// unless too many requests are open. The timeout runs from `from` on.
+    /// Opens a request whose answer starts with `rows`. The caller sends the request to the
+    /// returned links, which are all `children` unless too many requests are open. The timeout
+    /// starts at `from`.
     pub fn open(
         &mut self,
         from: Time,

@@ -15,7 +15,7 @@ pub(crate) struct Requester {
 /// The forwarded requests without a reply.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardedRequests {
-    /// By the numbers that they have on the child's link.
+    /// The open requests, keyed by their number on the child's link.
     open: BTreeMap<u64, ForwardedRequest>,
     /// Requesters whose reply will not come.
     failed: Vec<Requester>,

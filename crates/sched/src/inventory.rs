@@ -104,7 +104,7 @@ impl AwaitedInventories {
         self.peers.contains(peer)
     }
 
-    /// Returns whose inventories are missing, and for how long they are awaited.
+    /// Describes which inventories are missing, and how much longer the parent waits for them.
     pub fn to_restart(&self, now: Time) -> Restart {
         Restart {
             first: self.peers.first().cloned(),
@@ -129,7 +129,8 @@ impl AwaitedInventories {
         Deadline { at, why }
     }
 
-    /// The children that have not connected since the restart. Others may still hold tasks, and only were slow to say so.
+    /// Returns the awaited children that have not connected since the restart. A child that has
+    /// connected may still hold tasks, even if its inventory is late.
     pub fn absent(&self, children: &ChildRegistry) -> Vec<Peer> {
         let absent = self.peers.iter().filter(|peer| !children.contains(peer));
         absent.cloned().collect()

@@ -19,7 +19,7 @@ use crate::{ChildId, ChildRegistry, Scheduler};
 pub struct JobEnds {
     /// The connected workers, with the time of their first offer and their memory.
     present: BTreeMap<ChildId, (Time, u64)>,
-    /// The workers of pools whose reasons are not known yet, oldest first.
+    /// Pool workers that have left for a reason that is not known yet, oldest first.
     unexplained: VecDeque<LeftWorker>,
     growable: Vec<GrowablePool>,
     explained: Vec<JobEnded>,
@@ -28,9 +28,9 @@ pub struct JobEnds {
 /// The way in which a worker leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
-    /// It has withdrawn its offer.
+    /// The worker withdrew its offer.
     Announced,
-    /// Its link is lost.
+    /// The link to the worker was lost.
     LinkLost,
 }
 
@@ -52,8 +52,8 @@ impl JobEnds {
         else {
             return;
         };
-        // A worker that is back has only lost its link.
-        let back = self.unexplained.iter().position(|it| it.name == name);
+        // If a departed worker reconnects, it had only lost its link.
+        let back = self.unexplained.iter().position(|left| left.name == name);
         let since = back.and_then(|at| self.unexplained.remove(at));
         let since = since.map_or(now, |left| left.since);
         self.present
@@ -61,8 +61,8 @@ impl JobEnds {
             .or_insert((since, shape.memory_bytes));
     }
 
-    /// Notes that the child at `link` leaves, before its leases end. `describe` returns the attempt
-    /// at a task that runs there.
+    /// Records that the child at `link` is leaving. Call this before its leases end. `describe`
+    /// returns the attempt of a task that runs on the child.
     pub fn note_departure(
         &mut self,
         now: Time,
@@ -83,9 +83,9 @@ impl JobEnds {
             return;
         }
         let running = sched.running_at(child).into_iter();
-        let attempts = Vec::from_iter(running.filter_map(|it| Some((it.master, describe(it)?))));
+        let attempts = Vec::from_iter(running.filter_map(|key| Some((key.master, describe(key)?))));
         // After a restart of this process, an adopted attempt is older than its worker's link.
-        let Some(longest) = attempts.iter().map(|(_, it)| it.run_time).max() else {
+        let Some(longest) = attempts.iter().map(|(_, attempt)| attempt.run_time).max() else {
             return;
         };
         let left = LeftWorker {
@@ -105,13 +105,14 @@ impl JobEnds {
         self.unexplained.push_back(left);
     }
 
-    /// Takes the reasons that the process which starts the jobs of pools has learned.
+    /// Applies the causes of job ends that a pool has learned from its batch system.
     pub fn accept(&mut self, frame: &Pools) {
         self.growable.clone_from(&frame.growable);
         if frame.ended.is_empty() {
             return;
         }
-        let causes = BTreeMap::from_iter(frame.ended.iter().map(|it| (&*it.job, it.cause)));
+        let causes =
+            BTreeMap::from_iter(frame.ended.iter().map(|ended| (&*ended.job, ended.cause)));
         for left in std::mem::take(&mut self.unexplained) {
             match causes.get(job_of_worker(&left.name)) {
                 Some(cause) => self.explain(&left, Some(*cause)),
@@ -120,7 +121,7 @@ impl JobEnds {
         }
     }
 
-    /// Takes the ends whose reasons are known.
+    /// Removes and returns the job ends whose causes are known.
     pub fn take_explained(&mut self) -> Vec<JobEnded> {
         std::mem::take(&mut self.explained)
     }
@@ -129,7 +130,10 @@ impl JobEnds {
     fn explain(&mut self, left: &LeftWorker, reported: Option<JobEndCause>) {
         let cause = reported.unwrap_or(JobEndCause::TimeLimit);
         let pool = pool_of_worker(&left.name);
-        let pool = self.growable.iter().find(|it| Some(&*it.name) == pool);
+        let pool = self
+            .growable
+            .iter()
+            .find(|growable| Some(&*growable.name) == pool);
         let may_grow = pool.is_some_and(|pool| match cause {
             JobEndCause::TimeLimit => pool.time,
             JobEndCause::Memory => pool.memory,
@@ -145,7 +149,7 @@ impl JobEnds {
                     master,
                     end: JobEnd {
                         cause,
-                        // People read it, so it has whole seconds.
+                        // Round up to whole seconds, because users see this value.
                         time: Span::secs(left.time.0.div_ceil(1_000_000)),
                         memory_bytes: left.memory_bytes,
                     },
@@ -165,7 +169,8 @@ fn worker_at(link: LinkId, children: &ChildRegistry) -> Option<(ChildId, &str)> 
     (peer.role == Role::Worker).then_some((child, &*peer.name))
 }
 
-/// The time before its announced end from which a worker leaves because of that. Clocks drift.
+/// A worker that leaves this close to its announced end is assumed to have reached its time limit.
+/// The slack allows for clock drift.
 const END_SLACK: Span = Span::secs(2);
 /// Maximum number of departed workers whose reason is still awaited. Enough for all workers of a
 /// large job.

@@ -12,7 +12,7 @@ pub struct JournalPosition {
 }
 
 impl JournalPosition {
-    /// Creates the position behind the records that were replayed. These are durable.
+    /// Creates the position after the replayed records, which are already durable.
     pub fn new(last: Lsn) -> JournalPosition {
         JournalPosition {
             last,
@@ -25,7 +25,7 @@ impl JournalPosition {
         self.last
     }
 
-    /// Returns the record that must be durable before an assignment leaves.
+    /// Returns the record that must be durable before an assignment is sent.
     pub fn assign_after(&self) -> Lsn {
         self.assign_after
     }

@@ -11,12 +11,12 @@
 //! | choose a child for each ready task | `scheduler` | [`Scheduler`] |
 //! | know the children and their links | `child_registry` | [`ChildRegistry`] |
 //! | give tasks to a child | `assignment` | [`Assignment`] |
-//! | ask for tasks that were not begun | `recall_timer` | [`RecallTimer`] |
+//! | recall tasks that have not started | `recall_timer` | [`RecallTimer`] |
 //! | list and reconcile what is held | `inventory` | [`AwaitedInventories`] |
 //! | collect the files of results | `arriving` | [`ArrivingResult`], [`ResultFetches`] |
 //! | send few, full frames | `outbox`, `linger` | [`Outbox`], [`Linger`] |
 //! | hold a site's or host's files | `cache`, `staging` | [`Cache`] |
-//! | go on with a full disk | `admission` | [`Admission`] |
+//! | keep working on a full disk | `admission` | [`Admission`] |
 //! | spread a large file among workers | `broadcast_tree` | [`BroadcastTrees`] |
 //! | answer users' questions about the sites below | `user_queries`, `status` | [`UserQueries`] |
 //! | know which pools can start workers | `pool_rooms` | [`PoolRooms`] |

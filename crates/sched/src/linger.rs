@@ -39,7 +39,7 @@ impl Linger {
         self.delay = None;
     }
 
-    /// Returns the time at which [`Linger::is_over`] is to be asked again.
+    /// Returns when to call [`Linger::is_over`] again.
     pub fn deadline(&self) -> Option<Deadline> {
         self.delay.map(|delay| Deadline {
             at: delay.until,
@@ -48,7 +48,7 @@ impl Linger {
     }
 }
 
-/// The reason of a deadline at which a batch leaves.
+/// The `why` text of the deadline at which a batch is sent.
 pub const LINGER_DEADLINE: &str = "a batch of messages is due";
 
 #[cfg(test)]
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_messages_leave_soon_and_many_gather_for_longer() {
+    fn large_batches_linger_longer_than_small_batches() {
         let begun = Time(1_000);
         let mut few = Linger::default();
         assert!(!few.is_over(begun, 1));

@@ -47,7 +47,7 @@ pub struct Outbox {
     retentions: BTreeMap<(LinkId, MasterId), Vec<(Digest, Retention)>>,
 }
 
-/// The journal records that have to be durable before messages leave.
+/// The journal records that must be durable before messages are sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Gates {
     /// For reports and acknowledgements: nothing is acknowledged before it is durable.
@@ -73,7 +73,7 @@ impl Outbox {
         self.reports.entry((link, master)).or_default().push(report);
     }
 
-    /// Acknowledges a report: its result is recorded, or does not count.
+    /// Acknowledges a report whose result was recorded or discarded.
     pub fn acknowledge(&mut self, link: LinkId, attempt: AttemptId) {
         self.acks
             .entry((link, attempt.key.master))
@@ -186,7 +186,7 @@ impl Outbox {
         }
     }
 
-    /// Sends the acknowledgements, which leave when the record `recorded` is durable.
+    /// Sends the acknowledgements once the record `recorded` is durable.
     pub fn flush_acknowledgements<E, C>(&mut self, recorded: Lsn, out: &mut Vec<Output<E, C>>) {
         for ((link, master), attempts) in std::mem::take(&mut self.acks) {
             for attempts in cut(attempts, |_| 0) {

@@ -19,7 +19,7 @@ impl PoolRooms {
         self.rooms.insert(link, workers);
     }
 
-    /// Returns whether the pools at a link have reported their room.
+    /// Returns whether the pools at a link have reported their spare capacity.
     pub fn contains(&self, link: LinkId) -> bool {
         self.rooms.contains_key(&link)
     }
@@ -66,13 +66,13 @@ impl PoolRooms {
         self.rooms.remove(&link).is_some()
     }
 
-    /// Returns the number of workers that all can still start.
+    /// Returns the total number of workers that all pools can still start.
     pub fn total(&self) -> u32 {
         let sum: u64 = self.rooms.values().map(|room| u64::from(*room)).sum();
         u32::try_from(sum).unwrap_or(u32::MAX)
     }
 
-    /// Returns the rooms of the links whose pools have not refused these tasks.
+    /// Returns the spare capacity of each link whose pools have not refused these tasks.
     fn rooms_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = (LinkId, u32)> {
         self.rooms
             .iter()

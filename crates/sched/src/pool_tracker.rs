@@ -14,7 +14,7 @@ use crate::{ChildRegistry, PoolRooms, PoolTable, Scheduler};
 /// The workers that pools can still start, and the jobs and workers that they have.
 #[derive(Debug, Default)]
 pub struct PoolTracker {
-    /// The foremen that were last told that no task waits. Their pools ask seldom.
+    /// The foremen that were last told that no task is waiting. Their pools rarely poll for demand.
     idle: std::collections::BTreeSet<LinkId>,
     rooms: PoolRooms,
     samples: WorkerSamples,
@@ -22,12 +22,12 @@ pub struct PoolTracker {
     limits: BTreeMap<LinkId, Vec<PoolLimit>>,
     /// The links whose peers may retire workers.
     operators: BTreeSet<LinkId>,
-    /// The notes of the pools, as far as they hold for all links.
+    /// The pools' notes, except for notes about tasks that another pool could run.
     notes: Vec<PoolNote>,
     /// The pending jobs of this process's own pools.
     pending: BTreeMap<LinkId, Vec<PendingJobs>>,
     has_changed: bool,
-    /// `None` where it is not read, as in simulations.
+    /// The counts by pool, or `None` if nothing reads them, as in simulations.
     table: Option<Box<PoolTable>>,
 }
 
@@ -79,7 +79,9 @@ impl PoolTracker {
         if !is_own && waiting.is_empty() {
             self.idle.insert(link);
         }
-        let site = children.child_at(link).and_then(|it| children.peer_of(it));
+        let site = children
+            .child_at(link)
+            .and_then(|child| children.peer_of(child));
         let is_wanted = |tasks: &&WaitingTasks| {
             tasks.count > 0
                 && self.rooms.has_room(link)
@@ -91,8 +93,9 @@ impl PoolTracker {
         }
         let mut drained = sched.drained_names();
         // No job should start on a host that all waiting tasks exclude.
-        let excluded = tasks.first().into_iter().flat_map(|it| &it.excluded);
-        let useless = excluded.filter(|name| tasks.iter().all(|it| it.excluded.contains(name)));
+        let excluded = tasks.first().into_iter().flat_map(|first| &first.excluded);
+        let useless =
+            excluded.filter(|name| tasks.iter().all(|entry| entry.excluded.contains(name)));
         let room = DRAINS_MAX.saturating_sub(drained.len());
         drained.extend(useless.take(room).cloned());
         Demand {
@@ -124,8 +127,8 @@ impl PoolTracker {
         }
     }
 
-    /// Notes a new link of a user's command. The pools of this process connect in that way: with the
-    /// owner's keys, or with the keys of a host of `site`. Only they may retire workers.
+    /// Registers a user link. The pools of this process also connect as users, with the owner's
+    /// keys or the keys of a host of `site`. Only peers with those keys may retire workers.
     pub fn connect_user(&mut self, link: LinkId, peer: &Peer, site: Option<&str>) {
         if peer.role == Role::User || Some(peer.site.as_str()) == site {
             self.add_operator(link);

@@ -18,10 +18,10 @@ pub struct RecallTimer {
     next_search: Time,
     /// The time of the next search, if tasks may wait at children.
     due: Option<Time>,
-    /// The time at which the same tasks are asked for again, and the wait before it.
+    /// When to recall the same tasks again. `wait` is the current back-off interval.
     next_repeat: Time,
     wait: Span,
-    /// The tasks that were asked for last and have not been returned.
+    /// The tasks of the last recall that have not been returned.
     asked: BTreeSet<Placement>,
     /// The tasks of the previous request, whose replies may still be in flight.
     asked_before: BTreeSet<Placement>,
@@ -31,7 +31,7 @@ pub struct RecallTimer {
 }
 
 impl RecallTimer {
-    /// When children are asked again.
+    /// Returns the time of the next search for tasks to recall.
     pub fn deadline(&self) -> Option<Deadline> {
         self.due.map(|at| Deadline {
             at,
@@ -39,7 +39,7 @@ impl RecallTimer {
         })
     }
 
-    /// Returns the tasks to ask for now, each with the child that holds it. Called in each turn.
+    /// Returns the tasks to recall now, each with the child that holds it. Called in each turn.
     pub fn take_due(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
         let mut held = sched.held_at_reserved();
         held.extend(sched.take_overdue(RECALLED_MAX));
@@ -55,10 +55,10 @@ impl RecallTimer {
         held
     }
 
-    /// Notes tasks that the caller asks for.
+    /// Records tasks that the caller recalls.
     pub fn note_wanted(&mut self, held: &[Placement]) {
         if self.wanted.len() > 16 * RECALLED_MAX {
-            // Most of them have run.
+            // Most entries are stale, because their tasks ran instead of being returned.
             self.wanted.clear();
         }
         self.wanted.extend(held);
@@ -68,7 +68,7 @@ impl RecallTimer {
         let pause = Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT));
         self.next_search = now + pause;
         let held = sched.held_beside_free_slots(RECALLED_MAX);
-        let is_known = held.iter().all(|it| self.asked.contains(it));
+        let is_known = held.iter().all(|placement| self.asked.contains(placement));
         if is_known && now < self.next_repeat {
             self.due = Some(self.next_repeat.max(self.next_search));
             return Vec::new();
@@ -82,7 +82,7 @@ impl RecallTimer {
         held
     }
 
-    /// Whether a child has returned a task because it was asked to, before it has begun.
+    /// Whether a child has returned an unstarted task in response to a recall.
     pub fn is_returned(
         &mut self,
         child: ChildId,
@@ -90,7 +90,8 @@ impl RecallTimer {
         loss: Loss,
         sched: &Scheduler,
     ) -> bool {
-        // A child that leaves returns what it has begun, too. It has offered nothing before.
+        // A departing child also returns started tasks. It withdraws its offer first, so the
+        // `is_open` check below detects that case.
         let returned = Placement { key, child };
         let is_asked = [&mut self.asked, &mut self.asked_before, &mut self.wanted]
             .map(|asked| asked.remove(&returned))
@@ -103,9 +104,10 @@ impl RecallTimer {
     }
 }
 
-/// The first wait: long enough for a child to begin what it can.
+/// The initial interval between recalls, which is long enough for a child to start the tasks that
+/// it can.
 const WAIT_MIN: Span = Span::millis(250);
-/// Children for which the first wait is longer by as much again.
+/// The initial interval grows by `WAIT_MIN` for each multiple of this number of children.
 const CHILDREN_PER_WAIT: u64 = 200;
-/// The longest wait.
+/// The maximum back-off between recalls of the same tasks.
 const WAIT_MAX: Span = Span::secs(8);

@@ -131,10 +131,10 @@ pub struct Scheduler {
     result_search: SearchTimer,
     recalled: BTreeMap<TaskKey, Recalled>,
     drains: Drains,
-    /// The classes with names of `--exclude`.
+    /// The classes that have an `--exclude` list.
     excluding: BTreeSet<u32>,
     host_faults: HostFaults,
-    /// The tasks that avoid a site, by the end of that.
+    /// The tasks that temporarily avoid a child, ordered by the time at which the avoidance ends.
     avoiding: VecDeque<(Time, TaskKey)>,
     counts: Counts,
     /// The unfinished tasks that were aborted as stragglers.
@@ -150,15 +150,15 @@ pub struct Scheduler {
     watched_classes: BTreeSet<u32>,
     /// The time of the last turn.
     now: Time,
-    /// Children in quarantine, by its end.
+    /// Quarantined children, ordered by the end of their quarantine.
     quarantined: BTreeSet<(Time, u32)>,
     /// The sum of all shapes.
     total: ResourceSum,
-    /// Leases that wait at their child for others to end.
+    /// The number of leases that wait for a slot at their child.
     prefetched: u64,
     /// The foremen that report waiting tasks, or have not reported.
     backlogged: BTreeSet<ChildId>,
-    /// Children that are foremen.
+    /// The number of children that are foremen.
     foremen: u32,
     rng: Rng,
     own_policy: Option<std::sync::Arc<dyn PlacementPolicy>>,
@@ -166,7 +166,7 @@ pub struct Scheduler {
     candidates: Vec<ChildRef>,
 }
 
-/// The number of tasks.
+/// The numbers of ready and leased tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Tasks that wait in a queue.
@@ -218,9 +218,11 @@ impl Scheduler {
         }
     }
 
-    /// Returns the class of `spec`, made if there is none. Each call counts a user, until [`Scheduler::release_class`].
+    /// Returns the class for `spec`, creating it if necessary. Each call adds a reference, which
+    /// [`Scheduler::release_class`] removes.
     ///
-    /// A class exists while it has a user or a task. Its run times outlive it, under the name of its category.
+    /// A class exists while it has a reference or a task. Its run times are stored by category, and
+    /// outlive the class.
     pub fn acquire_class(&mut self, spec: ClassSpec) -> ClassId {
         let needs = spec.needs;
         let number = self.classes.acquire(&spec).unwrap_or_else(|| {
@@ -236,21 +238,21 @@ impl Scheduler {
         ClassId(number)
     }
 
-    /// Undoes one call of [`Scheduler::acquire_class`]. After the last, and when its last task is
-    /// gone, the number may be given to another class.
+    /// Undoes one call of [`Scheduler::acquire_class`]. Once a class has no references and no
+    /// tasks, its number may be reused.
     pub fn release_class(&mut self, class: ClassId) {
         self.classes.release(class.0);
         self.remove_unused_class(class.0);
     }
 
-    /// Puts a task into the queue of its class, at the place that its number gives it.
+    /// Adds a task to the queue of its class, in task number order.
     ///
-    /// It goes to `avoid` only if no other child could ever run it, or once
-    /// that one has offered nothing and then something again; to a foreman also after a while. A task
-    /// that is known stays as it is.
+    /// The task is placed on `avoid` only if no other child could ever run it, or after that child
+    /// has withdrawn and renewed its offer. A foreman is avoided only for a limited time. Does
+    /// nothing if the task is already known.
     ///
     /// # Panics
-    /// If `class` has no user.
+    /// Panics if `class` has been released.
     pub fn enqueue(&mut self, key: TaskKey, class: ClassId, avoid: Option<ChildId>) {
         if self.tasks.find(key).is_some() {
             return;
@@ -306,17 +308,17 @@ impl Scheduler {
         }
     }
 
-    /// Returns the template that has the class of a task to itself, if one has.
+    /// Returns the template of a task's class, if the class is dedicated to one template.
     pub fn template_of(&self, key: TaskKey) -> Option<TemplateId> {
         let task = self.tasks.find(key)?;
         self.classes.get(self.tasks.get(task).class).spec.template
     }
 
-    /// Leases a task to the child whose inventory lists it, beyond its slots if need be, whether the task was ready,
-    /// leased elsewhere or not known.
+    /// Leases a task to the child whose inventory lists it, even if that exceeds the child's slots.
+    /// The task may have been ready, leased elsewhere or unknown.
     ///
     /// # Panics
-    /// If the child is not known, or `class` has no user.
+    /// Panics if the child is unknown or `class` has been released.
     pub fn adopt(&mut self, key: TaskKey, class: ClassId, child: ChildId) {
         let number = self
             .children
@@ -437,7 +439,7 @@ impl Scheduler {
     /// Returns the numbers of waiting and of leased tasks.
     pub fn counts(&self) -> Counts {
         Counts {
-            // A speculative run has a lease of its own, but is no further task.
+            // A speculative run has its own lease, but is not an additional task.
             leased: self.counts.leased - self.run_twice.len() as u64,
             ..self.counts
         }
@@ -518,7 +520,7 @@ impl Scheduler {
         let number = self.tasks.get(task).class;
         self.estimates.abandon_fetch(self.now, task);
         self.touch_work(number, child).leased -= 1;
-        // Its master may answer the result with a new task; see `replying_master`.
+        // The task's master may respond to the result with a new task; see `replying_master`.
         self.classes
             .change_shares(number, |share, _| share.ended = self.now);
         self.classes.get_mut(number).leased -= 1;
@@ -535,7 +537,7 @@ impl Scheduler {
         if let Some(site) = &mut holder.report {
             site.end_lease(number, &request);
         }
-        // The freed slot may let a prefetched lease run, so the child's are counted anew.
+        // The freed slot may let a prefetched lease run, so recount the child's prefetched leases.
         self.prefetched -= holder.prefetched_leases();
         holder.remove_lease(number, &request, &mut self.classes);
         self.prefetched += holder.prefetched_leases();
@@ -580,7 +582,8 @@ impl Scheduler {
         self.update_rank(class, old);
     }
 
-    /// Takes a ready task out of its queue. The rank of its class may be another afterwards.
+    /// Takes a ready task out of its queue. This may change the rank of its class, which the caller
+    /// must update.
     fn leave_queue(&mut self, task: u32) {
         let class = self.tasks.get(task).class;
         self.classes
@@ -606,7 +609,7 @@ impl Scheduler {
         self.remove_unused_class(class);
     }
 
-    /// Removes a class without users and tasks.
+    /// Removes a class if it has no references and no tasks.
     fn remove_unused_class(&mut self, number: u32) {
         let Some(Class { category, spec, .. }) = self.classes.remove_unused(number) else {
             return;
@@ -621,7 +624,7 @@ impl Scheduler {
         self.children.forget_class(number, forgotten);
     }
 
-    /// A class's position in the order of service; none if nothing of it is ready.
+    /// Returns a class's position in the order of service, or `None` if it has no ready task.
     fn rank(&self, number: u32) -> Option<Rank> {
         let class = self.classes.get(number);
         let first = class.queue.first;

@@ -1,9 +1,9 @@
-//! An ordered map for keys that are numbers given out in order: tasks of a master, children, links.
+//! An ordered map for sequentially assigned keys, such as task, child and link ids.
 //!
-//! Such keys are close together while they live. The map is a vector of pages with 64 slots each,
-//! so a look-up takes two steps where a tree of a million keys needs five. An empty page is freed:
-//! after ten million tasks the map takes the memory of the tasks that are left, and eight bytes for
-//! each page between the first and the last.
+//! The live keys are close together. The map is a vector of pages with 64 slots each, so a lookup
+//! takes two steps where a tree of a million keys needs five. Empty pages are freed: after ten
+//! million tasks, the map only takes the memory of the remaining tasks, plus eight bytes for each
+//! page between the first and the last.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -15,9 +15,9 @@ use muster_proto::{LinkId, TaskId};
 
 use crate::ChildId;
 
-/// A key that is a number given out in order.
+/// A key that is a sequentially assigned number.
 pub trait Numbered: Copy {
-    /// Its number.
+    /// Converts the key to its sequence number.
     fn number(self) -> u64;
     /// The key with this number; the inverse of [`Numbered::number`].
     fn of(number: u64) -> Self;
@@ -26,7 +26,7 @@ pub trait Numbered: Copy {
 /// An ordered map. Look-ups, insertions and removals cost O(1) where keys are dense; an insertion far from all other keys
 /// costs O(distance / 64).
 pub struct SeqMap<K, V> {
-    /// The pages from that of the least key to that of the greatest; these two are never `None`.
+    /// The pages from the smallest key to the largest. The first and last pages are never `None`.
     pages: VecDeque<Option<Box<Page<V>>>>,
     /// The number of the first page.
     base: u64,
@@ -78,7 +78,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
         self.pages.get(page)?.as_ref()?.slots[slot].as_ref()
     }
 
-    /// The value of a key, to be changed.
+    /// Returns a mutable reference to the value of a key.
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         let (page, slot) = self.locate(*key)?;
         self.pages.get_mut(page)?.as_mut()?.slots[slot].as_mut()
@@ -140,7 +140,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// Every value, in the order of the keys, to be changed.
+    /// Iterates mutably over the values, in key order.
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
         let pages = self.pages.iter_mut().flatten();
         pages.flat_map(|page| page.slots.iter_mut().flatten())
@@ -153,7 +153,8 @@ impl<K: Numbered, V> SeqMap<K, V> {
             .filter(move |(key, _)| numbers.contains(&key.number()))
     }
 
-    /// Returns the number of keys in `range`. Costs O(width / 64): a page that lies in it as a whole is not read.
+    /// Returns the number of keys in `range`. Costs O(width / 64), because pages that lie entirely
+    /// in the range are not scanned.
     pub fn count(&self, range: impl RangeBounds<K>) -> usize {
         let numbers = numbers(range);
         let count = |at: usize| {
@@ -202,7 +203,7 @@ impl<K: Numbered, V> SeqMap<K, V> {
         Some((usize::try_from(page).ok()?, slot_of(key)))
     }
 
-    /// The page of a key, made if there is none.
+    /// Returns the page of a key, creating it if necessary.
     fn page(&mut self, key: K) -> &mut Page<V> {
         let number = key.number() / PAGE_SLOTS;
         if self.pages.is_empty() {
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_a_map_in_order() {
+    fn behaves_like_a_btree_map() {
         let mut rng = Rng::new(3);
         let (mut map, mut model) = (SeqMap::new(), BTreeMap::new());
         for step in 0..20_000_u64 {

@@ -1,4 +1,5 @@
-//! A sorted map for few keys, mostly one: the first entry is stored inline, without an allocation.
+//! A sorted map for a few keys, usually one. The first entry is stored inline, without an
+//! allocation.
 //!
 //! Each child of a foreman has several such maps, and so has each worker and host of a simulated
 //! world. With a million of them, every separate allocation is another cache miss for each event.
@@ -39,7 +40,7 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
         self.find(key).ok().map(|at| &self.entries[at].1)
     }
 
-    /// The value of a key, to be changed.
+    /// Returns a mutable reference to the value of a key.
     pub fn get_mut(&mut self, key: K) -> Option<&mut V> {
         let at = self.find(key).ok()?;
         Some(&mut self.entries[at].1)
@@ -61,7 +62,7 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
         }
     }
 
-    /// The value of a key, made by `make` if there is none.
+    /// Returns the value of a key, inserting the result of `make` if the key is missing.
     pub fn or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
         let at = self.find(key).unwrap_or_else(|at| {
             self.entries.insert(at, (key, make()));
@@ -86,7 +87,7 @@ impl<K: Ord + Copy, V> SmallMap<K, V> {
         self.entries.iter().map(|(key, value)| (*key, value))
     }
 
-    /// Every key and its value, in order, to be changed.
+    /// Iterates over the keys and mutable values, in key order.
     pub fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = (K, &mut V)> {
         self.entries.iter_mut().map(|(key, value)| (*key, value))
     }
@@ -121,7 +122,7 @@ mod tests {
     use muster_proto::rng::Rng;
 
     #[test]
-    fn it_is_a_map_in_order() {
+    fn behaves_like_a_btree_map() {
         let mut rng = Rng::new(9);
         let (mut map, mut model) = (SmallMap::new(), BTreeMap::new());
         for step in 0..5_000_u64 {

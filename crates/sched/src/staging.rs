@@ -92,7 +92,8 @@ impl Cache {
         })
     }
 
-    /// Fetches from `link` the files without a source for which one of its tasks waits.
+    /// Fetches from `link` each file that has no source and is awaited by a task for which `is_own`
+    /// is true.
     pub fn resume_fetches<E, C>(
         &mut self,
         link: LinkId,

@@ -59,17 +59,22 @@ impl ChildRegistry {
     }
 }
 
-/// Names the hosts and sites that fail tasks of the masters which the reader may know of.
+/// Returns notes about the hosts and sites on which tasks fail, for the masters that the reader may
+/// see.
 pub fn host_notes(
     now: Time,
     sched: &Scheduler,
     is_visible: impl Fn(MasterId) -> bool,
 ) -> Vec<NoteKind> {
     let mut failures: Vec<&HostFailure> = Vec::new();
-    for (_, failure) in sched.failing_hosts(now).filter(|(it, _)| is_visible(*it)) {
+    for (_, failure) in sched
+        .failing_hosts(now)
+        .filter(|(master, _)| is_visible(*master))
+    {
         // The workers of one host share a note.
-        let is_known = failures.iter().any(|it| {
-            (&it.site, &it.host, &it.program) == (&failure.site, &failure.host, &failure.program)
+        let is_known = failures.iter().any(|known| {
+            (&known.site, &known.host, &known.program)
+                == (&failure.site, &failure.host, &failure.program)
         });
         failures.extend((!is_known).then_some(failure));
     }
@@ -77,7 +82,7 @@ pub fn host_notes(
     named.map(NoteKind::HostFails).collect()
 }
 
-/// Children that notes name; the others are only counted.
+/// The maximum number of children that notes list by name. Further children are only counted.
 const NAMED_MAX: usize = NOTES_PER_SITE_MAX / 2 - 1;
 
 /// Describes the link to a parent.

@@ -21,23 +21,24 @@ use crate::fan_out::{FanOut, Replies};
 use crate::forwarded_requests::{ForwardedRequests, Requester};
 use crate::outbox::send_now;
 
-/// Foremen without a reply that a note names; the others are only counted.
+/// The maximum number of unresponsive foremen that notes list by name. Further foremen are only
+/// counted.
 const NAMED_MAX: usize = 4;
 
-/// The open questions.
+/// The user queries that are waiting for replies from children.
 #[derive(Debug, Default)]
 pub struct UserQueries {
     status: FanOut<StatusRow>,
     files: FanOut<Sentence<Explanation>>,
-    /// The first row has the number of the question.
+    /// Queries about workers. The first row of each query holds the user's request number.
     workers: FanOut<(u64, KnownWorkers)>,
     output_reads: ForwardedRequests,
 }
 
-/// What a process knows of workers without asking.
+/// The information about workers that a process has without asking its child foremen.
 #[derive(Debug)]
 pub struct KnownWorkers {
-    /// Its own workers.
+    /// The workers that are connected directly to this process.
     pub page: WorkerPage,
     /// The foremen to ask, each with the tasks that are unreachable if it does not reply.
     pub foremen: BTreeMap<LinkId, Vec<TaskId>>,
@@ -51,14 +52,14 @@ enum StatusRow {
     CertificatesLeft(Span),
 }
 
-/// The status of the sites below, as far as foremen have replied.
+/// The status of the sites below, from the foremen that have replied.
 #[derive(Debug, Default)]
 pub struct SiteReplies {
-    /// Each site.
+    /// The status of each site that has replied.
     pub sites: Vec<SiteStatus>,
-    /// The foremen's notes, and who has not replied.
+    /// The foremen's notes, and notes about the foremen that have not replied.
     pub notes: Vec<Sentence<Note>>,
-    /// The time until their first certificate expires.
+    /// The time until the earliest certificate expiry at these sites.
     pub certificates_left: Option<Span>,
 }
 
@@ -83,7 +84,7 @@ impl UserQueries {
         let foremen = children.foreman_links();
         let asked = self
             .status
-            .open(after_nested(now, children), link, Vec::new(), foremen);
+            .open(timeout_start(now, children), link, Vec::new(), foremen);
         out.extend(asked.into_iter().map(|link| send_now(link, Status {})));
     }
 
@@ -98,9 +99,12 @@ impl UserQueries {
         out: &mut Vec<Output<E, C>>,
     ) {
         let foremen = children.foreman_links();
-        let asked = self
-            .files
-            .open(after_nested(now, children), link, vec![own.into()], foremen);
+        let asked = self.files.open(
+            timeout_start(now, children),
+            link,
+            vec![own.into()],
+            foremen,
+        );
         let subject = ExplainSubject::File(digest);
         out.extend(
             asked
@@ -123,7 +127,7 @@ impl UserQueries {
         let rows = vec![(inspect.ask, known)];
         let asked = self
             .workers
-            .open(after_nested(now, children), link, rows, foremen);
+            .open(timeout_start(now, children), link, rows, foremen);
         out.extend(
             asked
                 .into_iter()
@@ -276,9 +280,9 @@ impl UserQueries {
     }
 }
 
-/// Returns the time from which the timeout of a question runs. A foreman with sites below it gets
-/// longer than it waits for these, so that it can say which of them is silent.
-fn after_nested(now: Time, children: &ChildRegistry) -> Time {
+/// Returns the start time of a query's timeout. A foreman with nested sites gets more time than it
+/// gives those sites, so that it can report which site is unresponsive.
+fn timeout_start(now: Time, children: &ChildRegistry) -> Time {
     let mut sites: BTreeMap<LinkId, u64> = BTreeMap::new();
     for (_, link) in children.sites() {
         *sites.entry(link).or_default() += 1;
@@ -287,7 +291,7 @@ fn after_nested(now: Time, children: &ChildRegistry) -> Time {
     now + Span(NESTED_SITE_WAIT.0 * nested.min(NESTED_SITES_MAX))
 }
 
-/// The further wait for each site below a foreman, and the most sites that count for it.
+/// The extra wait for each site below a foreman, for up to `NESTED_SITES_MAX` sites.
 const NESTED_SITE_WAIT: Span = Span(250_000);
 const NESTED_SITES_MAX: u64 = 4;
 

@@ -10,7 +10,7 @@ use muster_proto::{LinkId, Role};
 
 use crate::{ChildId, ChildRegistry, Scheduler};
 
-/// One worker of each job, oldest first. They stay when their workers have left.
+/// One sample for each batch job, oldest first. A sample is kept after its worker has left.
 #[derive(Debug, Default)]
 pub(crate) struct WorkerSamples(VecDeque<Sample>);
 
@@ -22,7 +22,7 @@ struct Sample {
 }
 
 impl WorkerSamples {
-    /// Keeps the offer of the child at `link`, if that is the first worker of a pool's job.
+    /// Records the offer of the child at `link`, if the child is the first worker of a pool's job.
     pub fn add(
         &mut self,
         link: LinkId,
@@ -43,13 +43,16 @@ impl WorkerSamples {
         {
             return;
         }
-        let features = offer.featured.iter().flat_map(|it| &it.features);
+        let features = offer
+            .featured
+            .iter()
+            .flat_map(|featured| &featured.features);
         let mut limits = WorkerLimits {
             shape: *shape,
             counted: offer
                 .counted
                 .first()
-                .map(|(it, _)| it.counted.clone())
+                .map(|(counted_worker, _)| counted_worker.counted.clone())
                 .unwrap_or_default(),
             features: features.cloned().collect(),
             ..WorkerLimits::default()
@@ -84,5 +87,6 @@ impl WorkerSamples {
     }
 }
 
-/// Bytes of the features of one worker, so that all samples fit into a frame beside the tasks.
+/// The maximum size of one worker's features, so that all samples fit into one frame together with
+/// the tasks.
 const FEATURES_BYTES_MAX: usize = 4 << 10;

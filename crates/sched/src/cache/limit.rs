@@ -1,4 +1,5 @@
-//! The size limit of a cache: the least of what its user, its disk and its quota allow (X11).
+//! The size limit of a cache: the minimum of the configured limit, the disk's limit and the quota
+//! (X11).
 
 use muster_proto::space::DiskSpace;
 use muster_proto::{Span, Time};
@@ -7,14 +8,14 @@ use muster_proto::{Span, Time};
 #[derive(Debug)]
 pub(super) struct CacheLimit {
     pub configured: u64,
-    /// The part of that which files outside the store take.
+    /// The part of `configured` that files outside the store use.
     pub others: u64,
     /// The last measurement of the disk.
     pub space: DiskSpace,
     of_disk: u64,
-    /// The limit that an exceeded quota has shown, and the time until which it holds.
+    /// The limit inferred from an exceeded quota, and its expiry time.
     of_quota: Option<(u64, Time)>,
-    /// The most that was stored since the last measurement.
+    /// The peak size of the cache since the last measurement.
     peak: u64,
 }
 
@@ -35,7 +36,7 @@ impl CacheLimit {
         self.peak = self.peak.max(stored);
     }
 
-    /// Takes a measurement that was made while the cache held `stored` bytes.
+    /// Applies a measurement that was made while the cache held `stored` bytes.
     pub fn set_space(&mut self, now: Time, space: DiskSpace, stored: u64) {
         let peak = std::mem::replace(&mut self.peak, stored).max(stored);
         (self.space, self.of_disk) = (space, space.cache_limit(stored));
@@ -56,13 +57,14 @@ impl CacheLimit {
             .map_or(self.of_disk, |(bytes, _)| bytes.min(self.of_disk))
     }
 
-    /// Returns the least of all limits.
+    /// Returns the smallest of all limits.
     pub fn bytes_max(&self) -> u64 {
         self.room().min(self.configured.saturating_sub(self.others))
     }
 }
 
-/// The time after which a quota is learned anew. Its user may have deleted files.
+/// How long an inferred quota limit applies. The limit expires because the user may have deleted
+/// files.
 const QUOTA_REMEMBERED: Span = Span::secs(24 * 3_600);
 
 #[cfg(test)]

@@ -119,7 +119,7 @@ fn a_damaged_file_is_fetched_again_only_while_it_is_needed() {
 }
 
 #[test]
-fn a_lost_link_leaves_files_to_the_next_one() {
+fn fetches_resume_on_the_next_link() {
     let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, []);
     cache.request(task(1), file(1), Some(LINK));
     cache.request(task(2), file(2), Some(LINK));
@@ -149,7 +149,7 @@ fn a_lost_link_leaves_files_to_the_next_one() {
 }
 
 #[test]
-fn tasks_that_went_on_wait_again_when_a_file_stops_streaming() {
+fn tasks_wait_again_when_a_file_stops_streaming() {
     let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, []);
     cache.request(task(1), file(1), Some(LINK));
     assert_eq!(cache.start_streaming(file(1).digest), [task(1)]);
@@ -193,7 +193,7 @@ fn each_small_file_counts_as_a_block_of_the_disk() {
 }
 
 #[test]
-fn a_retained_file_that_was_lost_stays_when_it_is_back() {
+fn retention_survives_the_loss_of_a_file() {
     let mut cache = Cache::new(0, []);
     cache.begin_retention(file(1));
     cache.mark_missing(file(1).digest, None);

@@ -18,14 +18,15 @@ impl Scheduler {
         }
     }
 
-    /// Limits it at a worker too, if the loss is the worker's. Its quarantine then keeps all tasks away.
+    /// Limits the time for which a task avoids a worker that caused its loss. The worker's
+    /// quarantine keeps all tasks away anyway.
     pub(super) fn limit_avoidance_after(&mut self, key: TaskKey, loss: Loss) {
         if matches!(loss, Loss::HostFault | Loss::DiskFull) && self.children.placeable() > 1 {
             self.avoiding.push_back((self.now + AVOIDED_MAX, key));
         }
     }
 
-    /// Lets the tasks whose time is over go to any child.
+    /// Clears the avoidances that have expired, so that those tasks may go to any child.
     pub(super) fn end_avoidance(&mut self) {
         while let Some(&(until, key)) = self.avoiding.front()
             && until <= self.now
@@ -49,5 +50,6 @@ impl Scheduler {
     }
 }
 
-/// Long enough for a free slot elsewhere to take the task, across a slow link too.
+/// How long a task avoids a child. This is long enough for a free slot elsewhere to take the task,
+/// even across a slow link.
 const AVOIDED_MAX: Span = Span::secs(10);

@@ -24,7 +24,8 @@ impl Scheduler {
         })
     }
 
-    /// Excludes a child from the classes whose needs it lacks. O(1) for a child of this release.
+    /// Excludes a child from the classes that need a capability it lacks. O(1) for a child of this
+    /// release.
     pub(super) fn exclude_unsupported(&mut self, child: u32) {
         let child = self.children.get_mut(child);
         if !child.capabilities.contains(Capabilities::ALL) {
@@ -62,7 +63,7 @@ impl Scheduler {
         }
     }
 
-    /// Adds to the needs of a class. O(children) if they are new.
+    /// Adds required capabilities to a class. O(children) if any capability is new.
     pub(super) fn add_needs(&mut self, class: u32, needs: Capabilities) {
         let known = &mut self.classes.get_mut(class).needs;
         if known.contains(needs) {

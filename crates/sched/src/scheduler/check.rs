@@ -9,7 +9,7 @@ impl Scheduler {
     /// Checks the invariants. Costs O(everything).
     ///
     /// # Panics
-    /// If one is broken, with what should have been true.
+    /// Panics if an invariant is violated. The message states the invariant.
     pub fn check(&self) {
         self.tasks.check();
         self.children.check();

@@ -31,12 +31,12 @@ use crate::small_map::SmallMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChildId(pub u32);
 
-/// An action of a child on a task.
+/// Whether a child runs its tasks or delegates them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ChildKind {
-    /// Runs it.
+    /// Runs tasks on its own host.
     Worker,
-    /// Schedules it among children of its own.
+    /// Schedules tasks on its own children.
     Foreman,
 }
 
@@ -67,46 +67,51 @@ pub(super) struct ClassLeases {
     pub slots: u32,
     running: u32,
     pub prefetched: u32,
-    /// Whether tasks are being prefetched: from when half of them are used up until the limit is reached.
+    /// Whether a refill is in progress. A refill starts when the prefetched tasks run low, and ends
+    /// when the limit is reached.
     is_prefetching: bool,
     /// The time that the prefetched leases keep the child busy, as estimated when each was added.
     prefetched_ns: u64,
-    /// The time that a task takes at a foreman beside its run: round trip, staging and storing.
+    /// The time that a task spends at a foreman in addition to its run time: round trip, staging
+    /// and storing.
     overhead: Span,
-    /// The lease by which that is being measured, and when it got its free slot.
+    /// The lease that is being used to measure `overhead`, and when it got its free slot.
     probe: Option<(u32, Time)>,
 }
 
 impl ClassLeases {
-    /// Measures the overhead by a lease that can start at once, unless another one does.
+    /// Starts measuring the overhead with a lease that can start immediately, unless a measurement
+    /// is already in progress.
     pub fn begin_probe(&mut self, task: u32, now: Time) {
         self.probe.get_or_insert((task, now));
     }
 
-    /// Ends a lease. If it has run for `wall` and is the probe, the overhead follows what it took.
+    /// Updates the overhead when a lease ends. If the lease is the probe and ran for `wall`, the
+    /// rest of its elapsed time is a new sample.
     ///
-    /// There are no probes while prefetching keeps all slots busy. Long tasks are prefetched for the overhead alone, so
-    /// it shrinks with each of them until a slot is idle.
+    /// There are no probes while prefetching keeps all slots busy. Long tasks are prefetched only
+    /// to hide the overhead, so the estimate shrinks with each long task until a slot becomes idle.
     pub fn end_probe(&mut self, task: u32, now: Time, wall: Option<Span>) {
         if let Some((_, since)) = self.probe.take_if(|(probe, _)| *probe == task)
             && let Some(wall) = wall
         {
             let sample = now.since(since).0.saturating_sub(wall.0);
-            let before = Some(self.overhead.0).filter(|it| *it > 0);
+            let before = Some(self.overhead.0).filter(|overhead| *overhead > 0);
             self.overhead = Span(sample.midpoint(before.unwrap_or(sample)));
         } else if wall >= Some(PREFETCH_MAX) {
             self.overhead.0 -= self.overhead.0 / (SHRINK_ONE_IN * u64::from(self.slots.max(1)));
         }
     }
 
-    /// Returns the prefetched tasks of run time `mean` that keep the slots busy during the overhead.
+    /// Returns how many tasks with run time `mean` must be prefetched to keep the slots busy during
+    /// the overhead.
     ///
-    /// A full link makes the overhead grow with them, so they are no more than one for each slot, or
-    /// than the usual limit.
+    /// On a saturated link, more prefetching increases the overhead. The result is therefore capped
+    /// at one task per slot or the usual prefetch limit, whichever is greater.
     fn tasks_in_overhead(&self, mean: Span) -> u64 {
         let overhead = self.overhead.min(mean.max(PREFETCH_MAX)).0;
         let work = u64::from(self.slots).saturating_mul(overhead);
-        let mean = mean.max(LEAST_RUN).0;
+        let mean = mean.max(RUN_TIME_MIN).0;
         if overhead < mean / NOTABLE_OVERHEAD_ONE_IN {
             work / mean
         } else {
@@ -120,7 +125,7 @@ impl ClassLeases {
     }
 }
 
-/// A child.
+/// The scheduler's state for one worker or foreman.
 #[derive(Debug)]
 pub(super) struct Child {
     pub id: ChildId,
@@ -129,25 +134,26 @@ pub(super) struct Child {
     /// The number of the site in `estimates`.
     pub site_number: u32,
     pub host: String,
-    /// Equal for the workers that have the same programs, because they share a host.
+    /// Identifies the host. Workers with the same id have the same programs.
     pub host_id: u64,
-    /// What the runs of each class have shown there.
+    /// The evidence about whether each class works on this child.
     pub host_records: SmallMap<u32, HostRecord>,
     /// What a foreman has reported on its present link.
     pub report: Option<Box<SiteReport>>,
-    /// The name of its process.
+    /// The name of the child's process.
     pub name: String,
     /// The sites below a foreman.
     pub sites_below: Vec<String>,
-    /// Its position in the order of joining; never given to another child.
+    /// The child's position in join order. Positions are never reused.
     pub joined: NonZeroU32,
-    /// The same for the time since it last offered something after it had offered nothing. Tasks avoid a child until then.
+    /// Like `joined`, but renewed whenever the child's offer changes from empty to non-empty. A
+    /// task avoids the child only until this value changes.
     pub offering_since: NonZeroU32,
-    /// Its index in the table of children; reused after it has left.
+    /// The index in the child table, which is reused after the child leaves.
     pub number: u32,
-    /// Whether no work may be given to it at present.
+    /// Whether placement on this child is suspended.
     pub is_paused: bool,
-    /// Whether its pool waits for it to become idle, in order to cancel its job.
+    /// Whether the worker's pool will cancel its batch job once the worker is idle.
     pub is_retiring: bool,
     pub shapes: Vec<(Resources, u32)>,
     /// The number of one-core tasks that fit the shapes.
@@ -158,27 +164,30 @@ pub(super) struct Child {
     used: Occupancy,
     /// The workers among `shapes` that have counted resources.
     pub counted_workers: Vec<(CountedWorker, u32)>,
-    /// The sum of their counted resources.
+    /// The total counted resources of `counted_workers`.
     counted_total: Counted,
     by_class: SmallMap<u32, ClassLeases>,
     prefetched: u32,
     prefetched_ns: u64,
-    /// The classes of the prefetched leases, in the order in which the child starts them. Some may have left.
+    /// The classes of the prefetched leases, in the order in which the child starts them. Entries
+    /// may be stale.
     next_classes: VecDeque<u32>,
     pub leases: TaskList,
-    /// The number of its last change in the log of changes.
+    /// The number of the child's last entry in the change log.
     pub changed: u64,
     /// Run times at this child, by category.
     pub run_times: SmallMap<u32, RunTimes>,
     pub files: AssumedFiles,
-    /// The largest inputs of tasks that have ended here and were not replaced yet, if it is a foreman.
+    /// For a foreman, the largest input of each task that has ended there and has not been replaced
+    /// yet.
     pub files_of_ended: VecDeque<u64>,
-    /// Classes whose tasks it cannot run, whatever its shapes: it has refused them, they name it, or they fail there.
+    /// Classes that the child cannot run regardless of its shapes, because it has refused them,
+    /// they exclude it by name, or they fail there.
     pub excluded: BTreeSet<u32>,
-    /// What its release can do with tasks.
+    /// The task features that the child's release supports.
     pub capabilities: Capabilities,
     pub health: Health,
-    /// The time at which it ends by itself, and how long that was away when it said so.
+    /// When the child will exit, and how much time it had left when it announced that.
     pub ends: Option<(Time, Span)>,
 }
 
@@ -223,7 +232,7 @@ impl Child {
         }
     }
 
-    /// Whether work may be given to it.
+    /// Whether the child may be given work.
     pub fn is_placeable(&self) -> bool {
         !self.is_paused && !self.health.is_quarantined() && !self.shapes.is_empty()
     }
@@ -232,7 +241,7 @@ impl Child {
     pub fn identify_host(&mut self, search_paths: u64) {
         if self.kind == ChildKind::Worker {
             let host = (&self.site, &self.host, search_paths);
-            // No number of a child has this bit.
+            // The top bit avoids collisions with child ids, which are the default host ids.
             self.host_id = FxBuildHasher.hash_one(host) | 1 << 63;
         }
     }
@@ -257,7 +266,7 @@ impl Child {
         cached.map_or_else(|| self.slots(request), |leases| leases.slots)
     }
 
-    /// Returns the number of its leases of a class that are assumed to run.
+    /// Returns the number of leases of a class that are assumed to be running.
     pub fn running_count(&self, class: u32) -> u32 {
         self.by_class.get(class).map_or(0, |leases| leases.running)
     }
@@ -314,9 +323,9 @@ impl Child {
     /// A worker with several masters prefetches little, because prefetched tasks would delay the
     /// tasks of a master that is below its fair share.
     ///
-    /// Work that lasts less than a few round trips is not shared out: that would cost more than it
-    /// gains. A large prefetch is refilled when half of it is used up, not one task at a time, so
-    /// that short tasks are sent in batches.
+    /// Work that lasts less than a few round trips is not divided among children, because that
+    /// would cost more than it gains. A large prefetch is refilled when half of it is used up, not
+    /// one task at a time, so that short tasks are sent in batches.
     pub fn may_prefetch(
         &mut self,
         class: u32,
@@ -336,7 +345,7 @@ impl Child {
         let hiding = leases.tasks_in_overhead(mean);
         // Later tasks may take longer than the measured tasks, which may have done nothing. Half of
         // the prefetched tasks are used before a refill.
-        let unshared = tasks_in(UNSHARED_SPAN, mean.max(LEAST_RUN)) + 2 * hiding;
+        let unshared = tasks_in(UNSHARED_SPAN, mean.max(RUN_TIME_MIN)) + 2 * hiding;
         let most = if has_several_masters && self.kind == ChildKind::Worker {
             SHARED_PREFETCH_MAX
         } else {
@@ -358,9 +367,10 @@ impl Child {
         leases.is_prefetching && self.leases.length < LEASES_PER_CHILD_MAX
     }
 
-    /// Adds a lease of `class`, as running if a slot is free and as prefetched otherwise, within the limits or not.
+    /// Adds a lease of `class`, as running if a slot is free and as prefetched otherwise. Prefetch
+    /// limits are not checked.
     ///
-    /// Returns whether it counts as running.
+    /// Returns whether the lease counts as running.
     pub fn add_lease(&mut self, class: u32, request: &Request, mean: Option<Span>) -> bool {
         let fits = self.has_room_for(request);
         let leases = self.class_leases(class, request);
@@ -369,7 +379,7 @@ impl Child {
             self.used.add(request);
             return true;
         }
-        // A task of unknown run time may take all the time there is.
+        // A task with an unknown run time is assumed to fill the whole prefetch window.
         let busy_ns = match mean {
             Some(mean) => mean.0.saturating_mul(1_000) / u64::from(leases.slots.max(1)),
             None => PREFETCH_MAX.0 * 1_000,
@@ -380,7 +390,7 @@ impl Child {
         self.prefetched += 1;
         self.prefetched_ns += busy_ns;
         if self.next_classes.len() > 2 * self.prefetched as usize + NEXT_CLASSES_MIN {
-            // Only leases that were taken back leave more than there are.
+            // Stale entries accumulate only when leases are recalled.
             self.next_classes.clear();
         }
         self.next_classes.push_back(class);
@@ -395,14 +405,15 @@ impl Child {
             classes.change_waiting(class, 0, 1);
             return;
         }
-        // If it was one that waited, another takes its place, and the counts are right again.
+        // Assume that the lease was running. If it was prefetched, `start_prefetched` refills the
+        // slot, which corrects the counts.
         leases.running -= 1;
         self.used.subtract(request);
         classes.change_running(class, 0, 1);
         self.start_prefetched(classes);
     }
 
-    /// Replaces its shapes and assigns its leases to slots anew.
+    /// Replaces the child's shapes, and reassigns its leases to slots.
     pub fn set_offer(&mut self, shapes: &[(Resources, u32)], classes: &mut ClassTable) {
         self.shapes = shapes
             .iter()
@@ -444,7 +455,7 @@ impl Child {
         self.host_records.remove(class);
     }
 
-    /// The numbers of leases of each class that wait there for others to end.
+    /// Returns the number of prefetched leases of each class.
     pub fn prefetched_by_class(&self) -> impl Iterator<Item = (u32, u32)> {
         let counts = self.by_class.iter();
         counts
@@ -452,17 +463,18 @@ impl Child {
             .filter(|(_, count)| *count > 0)
     }
 
-    /// The number of its leases that wait there for others to end.
+    /// Returns the number of leases that wait for a slot at the child.
     pub fn prefetched_leases(&self) -> u64 {
         u64::from(self.prefetched)
     }
 
-    /// The sum of its shapes.
+    /// Returns the sum of the child's shapes.
     pub fn total(&self) -> &ResourceSum {
         &self.total
     }
 
-    /// Returns the position of its host or site in a list of preferred ones; the greatest number if it is not there.
+    /// Returns the position of the child's host or site in `preferred`, or `usize::MAX` if neither
+    /// is listed.
     pub fn preference(&self, preferred: &[String]) -> usize {
         let is_here = |name: &String| {
             *name == self.host || *name == self.site || self.sites_below.contains(name)
@@ -508,7 +520,7 @@ impl Child {
         leased.map(|(class, leases)| (class, leases.running))
     }
 
-    /// Returns what its running leases occupy.
+    /// Returns the resources that the running leases occupy.
     pub fn used(&self) -> &Occupancy {
         &self.used
     }
@@ -545,7 +557,7 @@ impl Child {
         true
     }
 
-    /// Counts prefetched leases as running while any fits, in the order in which they came.
+    /// Promotes prefetched leases to running in arrival order, until no more fit.
     fn start_prefetched(&mut self, classes: &mut ClassTable) {
         while self.prefetched > 0
             && let Some(class) = self.next_classes.pop_front()
@@ -569,7 +581,7 @@ impl Child {
             .filter(|(_, leases)| leases.prefetched > 0)
             .map(|(class, _)| class)
             .collect();
-        // Others may fit where the next does not.
+        // Later leases may fit even if the next lease does not.
         for class in with_prefetched {
             while self.start_one(class, classes) {}
         }
@@ -580,7 +592,7 @@ impl Child {
             let busy_ns = leases.prefetched_ns / u64::from(leases.prefetched);
             leases.prefetched -= 1;
             leases.prefetched_ns -= busy_ns;
-            // The remainder of the divisions goes with the last one.
+            // The last lease also removes the rounding remainder.
             let rest = if leases.prefetched == 0 {
                 std::mem::take(&mut leases.prefetched_ns)
             } else {
@@ -660,10 +672,10 @@ fn slots(shapes: &[(Resources, u32)], counted: &[(CountedWorker, u32)], request:
     by_shapes.min(each.fold(0, u32::saturating_add))
 }
 
-/// The files that a child probably has, because tasks that need them were placed there; the latest of them.
+/// The most recent files that a child probably has, because tasks that need them were placed there.
 #[derive(Debug, Default)]
 pub(super) struct AssumedFiles {
-    /// The first bytes of their digests.
+    /// The digest prefix of each file.
     prefixes: FxHashSet<u64>,
     by_age: VecDeque<u64>,
 }
@@ -690,7 +702,7 @@ impl AssumedFiles {
         }
     }
 
-    /// The latest files, each by the first bytes of its digest.
+    /// Returns the digest prefixes of up to `most` files, newest first.
     pub fn latest(&self, most: usize) -> impl Iterator<Item = u64> {
         self.by_age.iter().rev().take(most).copied()
     }
@@ -704,31 +716,37 @@ impl AssumedFiles {
     }
 }
 
-/// The first eight bytes of a file's digest: enough to prefer a child by.
+/// Returns the first eight bytes of a file's digest, which are enough for a placement hint.
 pub(super) fn file_prefix(file: FileRef) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = file.digest.0;
     u64::from_le_bytes([a, b, c, d, e, f, g, h])
 }
 
-/// Files of ended tasks that are remembered: of as many workers as may end within a round trip.
+/// The maximum length of `files_of_ended`, which covers the tasks that may end within one round
+/// trip.
 const ENDED_FILES_MAX: usize = 1_024;
-/// Prefetched work that is not shared with other children, however short the queue: a few round trips at a site.
+/// The amount of work that a child may prefetch regardless of its share of the queue: a few round
+/// trips within a site.
 const UNSHARED_SPAN: Span = Span::millis(10);
-/// The most work that a worker prefetches which several masters share: some round trips at a site.
+/// The maximum work that a worker with several masters prefetches: several round trips within a
+/// site.
 const SHARED_PREFETCH_MAX: Span = Span::millis(250);
-/// An overhead of this part of the run time is worth a prefetched task even at a site of one slot.
+/// An overhead of at least 1/N of the run time justifies a prefetched task, even at a site with one
+/// slot.
 const NOTABLE_OVERHEAD_ONE_IN: u64 = 10;
-/// The part by which the overhead shrinks while each slot runs one task.
+/// The overhead estimate shrinks by 1/N while each slot runs one task.
 const SHRINK_ONE_IN: u64 = 8;
-/// The time that a program takes at least.
-const LEAST_RUN: Span = Span(200);
-/// Entries of classes that may have left which are kept however few leases wait.
+/// The assumed minimum run time of a program.
+const RUN_TIME_MIN: Span = Span(200);
+/// The number of stale entries that `next_classes` may always keep.
 const NEXT_CLASSES_MIN: usize = 64;
-/// The prefetch limit, in tasks, from which on tasks are prefetched in batches.
+/// The prefetch limit, in tasks, at or above which tasks are prefetched in batches.
 const BATCHED_FROM: u64 = 64;
-/// Classes without leases whose slots a child remembers: they are cheap to count again.
+/// The maximum number of classes without leases whose slot counts a child caches. The counts are
+/// cheap to recompute.
 const CLASSES_CACHED_MAX: usize = 1_024;
-/// The most that one prefetched lease counts for, so that the sum over millions fits: 18 minutes, far beyond any prefetch.
+/// The cap on the estimated time of one prefetched lease, so that a sum over millions cannot
+/// overflow. The value is 18 minutes, far above any prefetch limit.
 const PREFETCHED_NS_MAX: u64 = 1 << 40;
 const _: () = assert!(
     PREFETCHED_NS_MAX > 100 * PREFETCH_MAX.0 * 1_000,

@@ -6,15 +6,14 @@ use std::num::NonZeroU32;
 use super::child::{Child, ChildId, ChildKind};
 use crate::seq_map::SeqMap;
 
-/// A reference to a child in a set, which is recognised as stale when the child has left and another has its number.
-/// Ordered by joining.
+/// A generational reference to a child, which becomes stale when the child leaves, even if its
+/// number is reused. References sort in join order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ChildRef {
     pub joined: NonZeroU32,
     pub number: u32,
 }
 
-/// Every child.
 #[derive(Debug, Default)]
 pub(super) struct ChildTable {
     children: Vec<Option<Child>>,
@@ -31,7 +30,7 @@ pub(super) struct ChildTable {
     last_change: u64,
     /// The last change that any class has read; a child that changed later need not be logged again.
     last_read: u64,
-    /// The children that may run other classes than before.
+    /// The children whose eligibility for classes may have changed.
     reshaped: BTreeSet<u32>,
 }
 
@@ -126,7 +125,8 @@ impl ChildTable {
     /// Reads the log: the children that changed after the change numbered `seen`.
     pub fn changed_since(&mut self, seen: u64) -> impl Iterator<Item = ChildRef> {
         self.last_read = self.last_change;
-        // From the end, where the new ones are: a binary search would touch memory that is not needed.
+        // Scan from the end, where the new changes are, because a binary search would touch memory
+        // unnecessarily.
         let latest = self.changes.iter().rev();
         let new = latest.take_while(|(change, _)| *change > seen).count();
         let changes = self.changes.range(self.changes.len() - new..).copied();
@@ -142,14 +142,12 @@ impl ChildTable {
         self.placeable
     }
 
-    /// The child with this number.
     pub fn get(&self, number: u32) -> &Child {
         self.children[number as usize]
             .as_ref()
             .expect("a child is used only while it is known")
     }
 
-    /// The child with this number, to be changed.
     pub fn get_mut(&mut self, number: u32) -> &mut Child {
         self.children[number as usize]
             .as_mut()
@@ -191,7 +189,7 @@ impl ChildTable {
         }
     }
 
-    /// Checks the invariants that need nothing else.
+    /// Checks the table's internal invariants.
     pub fn check(&self) {
         let placeable = self.iter().filter(|child| child.is_placeable()).count();
         assert_eq!(
@@ -218,5 +216,5 @@ fn is_latest(children: &[Option<Child>], change: u64, number: u32) -> bool {
     child.is_some_and(|child| child.changed == change)
 }
 
-/// Changes that are kept however few children there are.
+/// The number of superseded changes that the log may always keep.
 const CHANGES_MIN: usize = 64;

@@ -25,44 +25,46 @@ use super::task_queue::TaskQueue;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClassId(pub u32);
 
-/// The common part of the tasks of a queue.
+/// The requirements that all tasks of a class share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClassSpec {
-    /// The master whose tasks they are, which may keep them away from hosts.
+    /// The master that owns the tasks, and whose drains apply to them.
     pub owner: MasterId,
-    /// What each task occupies at its worker.
+    /// The resources that each task occupies on its worker.
     pub request: Request,
-    /// What each task occupies of the counted resources of its project.
+    /// The project-wide counted resources that each task occupies.
     pub of_project: Counted,
-    /// Who submitted them, if that was a person who was invited.
+    /// The invited person who submitted the tasks. Empty for the owner.
     pub submitter: String,
-    /// Their scheduling policy.
+    /// The scheduling options, such as priority and time limit.
     pub policy: Policy,
-    /// The category whose run times they share.
+    /// The category under which run times are recorded.
     pub category: String,
-    /// The user's directory in which they run, which not every child sees: its marker. Empty for sandboxes.
+    /// The marker of the user's directory in which the tasks run, which not every child can see.
+    /// Empty for tasks that run in sandboxes.
     pub place: String,
-    /// The features that a worker must have to run them, as they are written.
+    /// The features that a worker must have, separated by spaces.
     pub features: String,
-    /// A hash of the server that they call, which not every worker can run. 0 for programs.
+    /// A hash of the server that the tasks call, which not every worker can run. 0 for programs.
     pub server: u64,
-    /// Whether a slow one is run a second time at another child, instead of being aborted.
+    /// Whether a straggler gets a speculative run on another child, instead of being aborted.
     pub has_speculation: bool,
     /// Whether a speculative run needs the permit of the master, which counts the runs.
     pub needs_permits: bool,
-    /// The greatest number of runs that its group may have at once.
+    /// The maximum number of concurrent runs in `group`.
     pub leased_max: Option<u32>,
-    /// The least time between two starts in its group.
+    /// The minimum time between two starts in `group`.
     pub start_interval: Option<Span>,
-    /// The tasks that share these two limits. Without a group they do not apply.
+    /// The tasks that share `leased_max` and `start_interval`. Without a group, neither limit
+    /// applies.
     pub group: Option<LimitGroup>,
-    /// The template that has the class to itself, if one has.
+    /// The template to which this class is dedicated, if any.
     pub template: Option<TemplateId>,
     /// What a child's release must be able to do.
     pub needs: Capabilities,
-    /// The hosts, workers and sites at which they do not run.
+    /// The hosts, workers and sites on which the tasks must not run.
     pub excluded: Vec<String>,
-    /// The time that a worker must have left, beside their time limit.
+    /// The time that a worker must have left, independently of the tasks' time limit.
     pub time_need: Option<TimeNeed>,
 }
 
@@ -83,7 +85,8 @@ impl ClassSpec {
         }
     }
 
-    /// The class of the tasks that a master has of a template, without the limits of their submit.
+    /// Returns the class of a master's tasks with this template, without the limits of their
+    /// submit.
     pub fn of(owner: MasterId, template: &Template) -> Self {
         Self {
             owner,
@@ -129,34 +132,37 @@ pub(super) struct WatchedAttempt {
 #[derive(Debug)]
 pub(super) struct Class {
     pub spec: Arc<ClassSpec>,
-    /// What a child's release must be able to do for any of its tasks.
+    /// The capabilities that a child's release needs to run the tasks.
     pub needs: Capabilities,
     pub category: u32,
-    /// The number of its step in the ladder of sizes.
+    /// The class's step in the ladder of sizes (see `ladder`).
     pub step: u32,
-    /// The numbers of the shares of its project and of its submitter.
+    /// The index of the project's share. `person` is the index of the submitter's share.
     pub master: u32,
     pub person: u32,
     pub supply: Supply,
-    /// The number of times that it was acquired and not released.
+    /// The reference count.
     users: u64,
     pub queue: TaskQueue,
     pub leased: u32,
-    /// Whether its tasks were asked back from children and none has ended since: they take longer than was known.
+    /// Whether tasks were recalled and none has completed since, which means that they take longer
+    /// than estimated.
     pub was_recalled: bool,
-    /// A child that could run its tasks when it was last looked at.
+    /// A child that could run this class at the last check.
     pub fitting_child: Option<ChildRef>,
-    /// The time until which no host is sought for its failed tasks, because all hosts fail them.
+    /// Until this time, failed tasks are not moved to other hosts, because the class fails on all
+    /// hosts.
     pub fails_everywhere_until: Time,
-    /// The time until which its tasks that cannot start wait for the workers of another site's pool.
+    /// Until this time, tasks whose program cannot start wait for the workers of another site's
+    /// pool.
     pub awaits_site_until: Option<Time>,
-    /// The number of times that a child got another task than its first, which suited it better.
+    /// How often the first task was skipped because a later task suited the child better.
     pub passed_over: u32,
-    /// Children that may have a free slot for it; verified before use.
+    /// Children that may have a free slot for this class; verified before use.
     pub free_slots: BTreeSet<ChildRef>,
-    /// Children without a free slot that may prefetch one of its tasks; verified before use.
+    /// Children without a free slot that may prefetch a task of this class; verified before use.
     pub prefetching: PrefetchCandidates,
-    /// The last change of a child that the two sets reflect.
+    /// The last entry of the children's change log that `free_slots` and `prefetching` reflect.
     pub seen: u64,
     /// Running attempts that may become stragglers, by how often their limit was doubled.
     pub watched: BTreeMap<u32, BTreeSet<WatchedAttempt>>,
@@ -172,8 +178,8 @@ impl Class {
     }
 }
 
-/// A set of children that is sorted only when it is read: one is added with each placement, and the set is read only when
-/// no free slot is left.
+/// A lazily sorted set of children. Each placement adds a child, but the set is read only when no
+/// free slot is left.
 #[derive(Debug, Default)]
 pub(super) struct PrefetchCandidates {
     sorted: BTreeSet<ChildRef>,
@@ -181,7 +187,7 @@ pub(super) struct PrefetchCandidates {
 }
 
 impl PrefetchCandidates {
-    /// Adds a child, which may be present.
+    /// Adds a child. Duplicates are allowed.
     pub fn push(&mut self, child: ChildRef) {
         self.added.push(child);
         if self.added.len() > self.sorted.len() + UNSORTED_MAX {
@@ -189,7 +195,6 @@ impl PrefetchCandidates {
         }
     }
 
-    /// Whether the set is empty.
     pub fn is_empty(&self) -> bool {
         self.sorted.is_empty() && self.added.is_empty()
     }
@@ -202,7 +207,8 @@ impl PrefetchCandidates {
     }
 }
 
-/// Unsorted children beyond as many as are sorted: one may be added again and again.
+/// How far the unsorted list may outgrow the sorted set. The bound is needed because a child can be
+/// added repeatedly.
 const UNSORTED_MAX: usize = 64;
 
 /// Every class, by number and by specification.
@@ -218,14 +224,15 @@ pub(super) struct ClassTable {
 }
 
 impl ClassTable {
-    /// Returns the class with this specification, which gets one more user; none if there is no such class.
+    /// Adds a reference to the class with this specification and returns its number, if the class
+    /// exists.
     pub fn acquire(&mut self, spec: &ClassSpec) -> Option<u32> {
         let number = *self.by_spec.get(spec)?;
         self.add_user(number);
         Some(number)
     }
 
-    /// Adds a class that does not exist, with one user.
+    /// Adds a new class with one reference.
     pub fn insert(&mut self, spec: ClassSpec, category: u32, supply: Supply) -> u32 {
         let master = self.projects.acquire(spec.owner, 0);
         let person = self
@@ -278,13 +285,13 @@ impl ClassTable {
         });
     }
 
-    /// Takes one user away.
+    /// Removes one reference to a class.
     pub fn release(&mut self, number: u32) {
         let class = self.get_mut(number);
         class.users = class.users.saturating_sub(1);
     }
 
-    /// Removes a class if it has neither users nor tasks.
+    /// Removes a class if it has no references and no tasks.
     pub fn remove_unused(&mut self, number: u32) -> Option<Class> {
         let class = self.get(number);
         if class.users > 0 || class.leased > 0 || class.queue.length > 0 {
@@ -307,7 +314,7 @@ impl ClassTable {
         });
     }
 
-    /// Notes that tasks of a class wait at a child for others to end, or do not any more.
+    /// Adjusts the shares for a change in the number of a class's prefetched tasks.
     pub fn change_waiting(&mut self, number: u32, more: u32, fewer: u32) {
         self.change_shares(number, |share, request| {
             change_sum(&mut share.waiting, request, more, fewer)
@@ -322,14 +329,12 @@ impl ClassTable {
         }
     }
 
-    /// The class with this number.
     pub fn get(&self, number: u32) -> &Class {
         self.classes[number as usize]
             .as_ref()
             .expect("a class is used only while it is held")
     }
 
-    /// The class with this number, to be changed.
     pub fn get_mut(&mut self, number: u32) -> &mut Class {
         self.classes[number as usize]
             .as_mut()

@@ -211,7 +211,7 @@ impl Scheduler {
         else {
             return;
         };
-        // The first time counts: a worker that connects again has less.
+        // Keep the first reported lifetime, because a worker that reconnects has less time left.
         limits.time = limits.time.or(child.ends.map(|(_, whole)| whole));
         for &number in &child.excluded {
             let class = self.classes.get(number);
@@ -290,9 +290,9 @@ impl Scheduler {
     }
 }
 
-/// The directories that are remembered of one worker.
+/// The maximum number of missing directories that are remembered per worker.
 const UNSEEN_PLACES_MAX: usize = 64;
-/// The entries of the demand for one step, besides its smallest classes.
+/// The maximum number of demand entries for one step, in addition to its smallest classes.
 const PARTS_PER_STEP_MAX: usize = 8;
-/// The classes of a step that are counted. Pools ask again while they grow.
+/// The maximum number of classes that are counted per step. Pools ask again as they grow.
 const CLASSES_PER_STEP_MAX: usize = 1_024;

@@ -15,7 +15,7 @@ use muster_proto::{MasterId, Span, Time, WallStart};
 use super::child::Child;
 use super::{ChildId, Scheduler};
 
-/// A time in which no task starts at the children of a name.
+/// A period during which no task starts on the children that match `name`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Drain {
     name: String,
@@ -102,7 +102,7 @@ impl Scheduler {
         self.children.mark_all_changed();
     }
 
-    /// Returns the names that masters keep their tasks away from now, as many as may be told.
+    /// Returns the names that are currently drained, up to `DRAINS_MAX`.
     pub fn drained_names(&self) -> Vec<String> {
         let drains = self.drains.windows.values().flatten();
         let present = drains.filter(|drain| drain.begins <= self.now && self.now < drain.ends);
@@ -110,7 +110,8 @@ impl Scheduler {
         names.into_iter().take(DRAINS_MAX).cloned().collect()
     }
 
-    /// Sets the time by which drains and exclusions are judged. Returns whether one has begun or ended.
+    /// Advances the scheduler's clock. Returns whether a drain has begun or ended, or a host
+    /// exclusion has ended.
     pub fn advance_drains(&mut self, now: Time) -> bool {
         let edge = self.drains.next_edge(self.now);
         self.now = now;

@@ -17,7 +17,7 @@ use super::child::Child;
 pub(super) enum Ineligible {
     /// No worker of the child has the resources that the task requests.
     TooSmall,
-    /// The child has lately failed whatever it was given.
+    /// Every recent task on the child has failed.
     Quarantined,
     /// The child has refused the class, is excluded by name, fails the class, or is too old for it.
     Refused,
@@ -61,7 +61,7 @@ impl Scheduler {
                 Ineligible::Paused
             } else if task.is_some_and(|task| self.is_too_large(task, child.number)) {
                 Ineligible::DiskTooSmall
-            } else if task.is_some_and(|task| self.shuns(task, child.number)) {
+            } else if task.is_some_and(|task| self.prefers_other_host(task, child.number)) {
                 Ineligible::BetterHostExists
             } else {
                 return Ok(());
@@ -95,10 +95,10 @@ impl Scheduler {
             .any(|child| self.could_run(class, child))
     }
 
-    /// Whether a child holds a task, or one could run it. Costs O(children) if none can.
+    /// Whether a task is leased, or any child could run it. Costs O(children) if no child can.
     pub fn can_run(&self, key: TaskKey) -> bool {
         let task = self.tasks.find(key).map(|task| self.tasks.get(task));
-        task.is_none_or(|it| it.state.child().is_some() || self.has_child_for(it.class))
+        task.is_none_or(|task| task.state.child().is_some() || self.has_child_for(task.class))
     }
 
     fn is_drained(&self, class: u32, child: &Child) -> bool {

@@ -38,7 +38,8 @@ pub(super) struct Estimates {
     pub fetches: BTreeMap<u32, Fetch>,
     /// The large results that are being uploaded.
     pub uploads: BTreeMap<TaskKey, Upload>,
-    /// The category that has last delivered a result. It stands in for a category without results.
+    /// The typical task of the category that last delivered a result. This is the fallback for
+    /// categories without results.
     latest: TypicalTask,
 }
 
@@ -71,7 +72,7 @@ pub(super) struct Upload {
     pub site: u32,
     pub since: Time,
     pub bytes: u64,
-    /// The upload counts as a user of this class.
+    /// The task's class, to which the upload holds a reference.
     pub class: u32,
     /// Whether the task may still get a speculative copy.
     pub may_copy: bool,
@@ -100,7 +101,7 @@ pub(super) struct SiteWork {
     compared_runs: u8,
 }
 
-/// A task on the fastest CPUs.
+/// The typical task of a category, normalized to the fastest CPUs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TypicalTask {
     samples: u64,
@@ -187,7 +188,7 @@ impl Estimates {
         }
     }
 
-    /// Measures a site's link anew after it was down.
+    /// Resets the measurements of a site's link after an outage.
     pub fn restart_link(&mut self, now: Time, site: u32) {
         let site = &mut self.sites[site as usize];
         site.download.restart(now);
@@ -204,7 +205,7 @@ impl Estimates {
         self.sites[site as usize].files.remove(file);
     }
 
-    /// Follows a new lease, if its site lacks a large input.
+    /// Starts tracking the downloads of a new lease, if its site lacks a large input.
     pub fn begin_fetch(&mut self, now: Time, task: u32, child: &Child, inputs: &[FileRef]) {
         let site = &mut self.sites[child.site_number as usize];
         let mut awaited = Vec::from_iter(site.missing(inputs));
@@ -247,7 +248,7 @@ impl Estimates {
         }
     }
 
-    /// Stops following a lease whose inputs may not have arrived.
+    /// Stops tracking a lease whose inputs may not have arrived.
     pub fn abandon_fetch(&mut self, now: Time, task: u32) {
         self.stop_measuring(now, task);
         self.fetches.remove(&task);
@@ -434,7 +435,7 @@ impl Scheduler {
         work
     }
 
-    /// Whether transfers are followed. They are not if all children are workers of one site.
+    /// Whether transfers are tracked, which is unnecessary if all children are workers of one site.
     pub(super) fn has_distant_children(&self) -> bool {
         self.foremen > 0 || self.estimates.site_count > 1
     }
@@ -535,12 +536,12 @@ fn moving_mean(mean: u64, sample: u64, samples: u64) -> u64 {
 const LARGE_BYTES: u64 = 64 << 10;
 /// The run time from which the speed of a site matters more than the cost of comparing sites.
 pub(super) const COMPARED_RUN_MIN: Span = Span::secs(1);
-/// The most sites that are compared for one task.
+/// The maximum number of sites that are compared for one task.
 pub(super) const SITES_COMPARED_MAX: usize = 8;
 /// The runs that a site needs before other sites are compared with it.
 const SAMPLES_MIN: i64 = 3;
-/// The runs that the typical run time covers. The last results of a batch are its longest tasks, and
-/// must not dominate.
+/// The number of runs that the typical run time averages over. The last results of a batch are its
+/// longest tasks, and must not dominate.
 const SAMPLES_MAX: u64 = 256;
-/// The files that are remembered for each site.
+/// The maximum number of files that are remembered for each site.
 const FILES_MAX: usize = 65_536;

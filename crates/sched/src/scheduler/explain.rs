@@ -17,54 +17,54 @@ use super::task_table::SchedulingState;
 pub enum WaitReason {
     /// No child can be given work.
     NoChild,
-    /// No shape of any child holds its request.
+    /// The task's request fits no shape of any child.
     NothingFits {
-        /// The shape that lacks the fewest kinds of resource; of equals the largest.
+        /// The shape that lacks the fewest kinds of resource. Ties go to the largest shape.
         nearest: Option<Resources>,
     },
-    /// No child that is large enough has its counted resources.
+    /// No child that is large enough has the counted resources that the task needs.
     NoCountedResources,
-    /// The project has less of a counted resource than it needs.
+    /// The project has less of a counted resource than the task needs.
     ProjectHasTooFew,
     /// Other tasks occupy the counted resources of the project, or get them first.
     ProjectResourcesInUse,
-    /// Children that it fits are of an earlier release, and no other one can run it.
+    /// The task fits children of an earlier release that cannot run it, and no other child can.
     EarlierRelease {
-        /// What that release lacks.
+        /// The capabilities that the earlier release lacks.
         missing: Capabilities,
     },
-    /// It names the children that it fits with `--exclude`.
+    /// `--exclude` rules out the children that the task fits.
     Excluded,
-    /// Tasks of its class fail at once at the children that it fits.
+    /// Tasks of this class fail immediately on the children that they fit.
     HostsFail {
-        /// The time at which the first of them is tried again.
+        /// When the first excluded child is tried again.
         until: Time,
     },
-    /// No child that it fits sees the directory in which it runs.
+    /// No child that the task fits can see the task's directory.
     NoDirectory,
-    /// No child that it fits has the features that it needs.
+    /// No child that the task fits has the required features.
     NoFeatures,
-    /// No child that it fits serves the person who submitted it.
+    /// No child that the task fits serves the task's submitter.
     NotServed,
-    /// Every child that it fits has failed whatever it was given.
+    /// Every child that the task fits is in quarantine.
     Quarantined {
-        /// The time at which the first of them is tried again.
+        /// When the first quarantine ends.
         until: Time,
     },
-    /// Users keep it away from every child that it fits.
+    /// Every child that the task fits is drained.
     Drained,
-    /// Every child that it fits ends before it would.
+    /// Every child that the task fits will exit before the task would finish.
     NoTime,
-    /// As many tasks like it are leased as may run at once.
+    /// The task's group has reached its limit of concurrent runs.
     AtLimit {
-        /// Their number.
+        /// The maximum number of concurrent runs.
         most: u32,
     },
-    /// Tasks like it start at intervals.
+    /// The task waits for its group's start interval to pass.
     Paced,
-    /// Others are served before it.
+    /// Other tasks are ahead in the order of service.
     Behind(TasksAhead),
-    /// It is next, and every child that could run it is busy.
+    /// The task is next, but every child that could run it is busy.
     NoRoom,
     /// Only a slow site has a free slot, and the other sites are expected to finish sooner.
     FasterSite,
@@ -89,11 +89,11 @@ impl WaitReason {
 /// The tasks of one class that wait for a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueuedTasks {
-    /// Their number.
+    /// The length of the queue.
     pub count: u32,
-    /// The first of them.
+    /// The task at the front of the queue.
     pub first: TaskKey,
-    /// The last of them.
+    /// The task at the back of the queue.
     pub last: TaskKey,
 }
 
@@ -170,7 +170,8 @@ impl Scheduler {
         people
     }
 
-    /// Returns the reason why a task waits; none if it does not. Costs O(tasks before it + children).
+    /// Returns why a task is waiting, or `None` if it is not queued. Costs O(tasks before it +
+    /// children).
     pub fn explain_wait(&self, key: TaskKey) -> Option<WaitReason> {
         let task = self.tasks.find(key)?;
         let SchedulingState::Ready { .. } = self.tasks.get(task).state else {
@@ -203,7 +204,7 @@ impl Scheduler {
         })
     }
 
-    /// Returns why no child may run a class, by the child that passes the most rules.
+    /// Returns why no child may run a class, based on the child that passes the most rules.
     fn explain_ineligibility(&self, class: u32) -> Option<WaitReason> {
         let request = &self.classes.get(class).spec.request;
         let placeable = || self.children.iter().filter(|child| child.is_placeable());
@@ -258,23 +259,23 @@ impl Scheduler {
         ahead
     }
 
-    /// Returns why none of the children that a class fits takes it.
+    /// Returns why all the `fitting` children refuse a class.
     fn explain_refusal(&self, number: u32, fitting: &[&Child]) -> WaitReason {
         let class = self.classes.get(number);
         let missing = fitting
             .iter()
-            .map(|it| class.needs.without(it.capabilities));
+            .map(|child| class.needs.without(child.capabilities));
         let missing: Capabilities = missing.collect();
         let failing = fitting
             .iter()
-            .filter_map(|it| Self::failing_until(number, it));
+            .filter_map(|child| Self::failing_until(number, child));
         if let Some(until) = failing.min() {
             WaitReason::HostsFail { until }
         } else if missing != Capabilities::NONE {
             WaitReason::EarlierRelease { missing }
         } else if fitting
             .iter()
-            .all(|it| it.has_name_among(&class.spec.excluded))
+            .all(|child| child.has_name_among(&class.spec.excluded))
         {
             WaitReason::Excluded
         } else if !class.spec.place.is_empty() {
@@ -296,7 +297,7 @@ impl Scheduler {
         let others = self
             .children
             .iter()
-            .filter(|it| !it.has_name_among(excluded));
+            .filter(|child| !child.has_name_among(excluded));
         others.flat_map(|child| {
             child
                 .shapes
@@ -308,7 +309,7 @@ impl Scheduler {
     /// Whether a name from `--exclude` matches a child.
     pub fn is_excluded(&self, child: super::ChildId, excluded: &[String]) -> bool {
         let number = self.children.find(child);
-        number.is_some_and(|it| self.children.get(it).has_name_among(excluded))
+        number.is_some_and(|number| self.children.get(number).has_name_among(excluded))
     }
 
     /// Returns the workers of all children that have counted resources.
@@ -318,7 +319,7 @@ impl Scheduler {
             .flat_map(|child| child.counted_workers.iter().map(|(worker, _)| worker))
     }
 
-    /// Returns the time at which the first child in quarantine that holds `request` is tried again.
+    /// Returns the earliest end of a quarantine among the children that `request` fits.
     fn first_quarantine_end(&self, request: &Request) -> Option<Time> {
         let fits = |number: &u32| self.children.get(*number).slots(request) > 0;
         let mut quarantined = self.quarantined.iter();
@@ -336,7 +337,8 @@ fn explain_misfit<'a>(request: &Request, children: impl Iterator<Item = &'a Chil
     }
 }
 
-/// The shape that lacks the fewest kinds of resource for `request`; of equals the largest.
+/// Returns the shape that lacks the fewest kinds of resource for `request`. Ties go to the largest
+/// shape.
 fn nearest_shape<'a>(
     request: &Resources,
     children: impl Iterator<Item = &'a Child>,

@@ -9,7 +9,7 @@ use rustc_hash::FxHashMap;
 
 use super::child::file_prefix;
 
-/// A group: tasks of one person with one priority, and the first bytes of their file's digest.
+/// Identifies a group by person, priority, and the digest prefix of the shared file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct GroupKey {
     pub person: u32,
@@ -21,11 +21,11 @@ pub(super) struct GroupKey {
 pub(super) struct Group {
     /// The size of the file.
     pub bytes: u64,
-    /// The number of its tasks.
+    /// The number of tasks in the group.
     tasks: u32,
-    /// Its tasks that wait, by position.
+    /// The waiting tasks, ordered by queue position.
     waiting: BTreeSet<(u64, u32)>,
-    /// Its tasks that a child holds.
+    /// The number of leased tasks.
     pub leased: u32,
 }
 
@@ -54,17 +54,18 @@ pub(super) struct FileGroups {
     /// The group and the position of each task that is in one.
     of_task: FxHashMap<u32, (GroupKey, u64)>,
     order: BTreeSet<Position>,
-    /// Tasks that wait since the last call of [`FileGroups::take_new`].
+    /// Tasks that were queued since the last call of [`FileGroups::take_new`].
     new: Vec<u32>,
 }
 
 impl FileGroups {
-    /// Notes a waiting task whose inputs are to be looked at.
+    /// Records a waiting task whose inputs have yet to be inspected.
     pub fn note_new(&mut self, task: u32) {
         self.new.push(task);
     }
 
-    /// Returns the tasks whose inputs are to be looked at; some may have left or been replaced.
+    /// Returns the tasks whose inputs have yet to be inspected. Some may have been removed or
+    /// replaced.
     pub fn take_new(&mut self) -> Vec<u32> {
         std::mem::take(&mut self.new)
     }
@@ -113,12 +114,12 @@ impl FileGroups {
             .is_some_and(|group| group.tasks > 1)
     }
 
-    /// The group with this key.
     pub fn get(&self, key: &GroupKey) -> Option<&Group> {
         self.groups.get(key)
     }
 
-    /// The group with the most waiting tasks for each leased one, beside another with this key.
+    /// Returns the group with the highest ratio of waiting to leased tasks, among the groups with
+    /// the same person and priority as `beside`.
     pub fn least_served(&self, beside: GroupKey) -> Option<&Group> {
         let GroupKey {
             person, priority, ..
@@ -156,7 +157,7 @@ impl FileGroups {
         }
     }
 
-    /// Notes that no child has a task any more. Returns its group, if it is in one.
+    /// Records the end of a task's lease. Returns the task's group, if it has one.
     pub fn end_lease(&mut self, task: u32) -> Option<GroupKey> {
         let key = self.key_of(task)?;
         self.change(key, |group| group.leased -= 1);
@@ -186,10 +187,10 @@ impl FileGroups {
     }
 }
 
-/// Returns the position of a group; none if no task of it waits.
+/// Returns the position of a group, or `None` if it has no waiting task.
 fn position(key: GroupKey, group: &Group) -> Option<Position> {
     let (first_position, _) = *group.waiting.first()?;
-    let waiting = group.waiting.len() as u64 * WAITING_PARTS;
+    let waiting = group.waiting.len() as u64 * RATIO_SCALE;
     Some(Position {
         person: key.person,
         priority: key.priority,
@@ -199,7 +200,7 @@ fn position(key: GroupKey, group: &Group) -> Option<Position> {
     })
 }
 
-/// The size from which on a file is worth passing other tasks over.
+/// The minimum file size that justifies running tasks out of order.
 const LARGE_BYTES_MIN: u64 = 1 << 20;
-/// The unit in which waiting tasks are divided by leased ones.
-const WAITING_PARTS: u64 = 1 << 10;
+/// The fixed-point scale of the ratio of waiting to leased tasks.
+const RATIO_SCALE: u64 = 1 << 10;

@@ -1,4 +1,4 @@
-//! Knows where a task would start at once.
+//! Tracks where a task could start immediately.
 //!
 //! A parent counts the free resources of a worker itself. It cannot do that for a site: the site
 //! also serves other masters, and 40 GB that are free on ten workers do not fit a task of 8 GB. So a
@@ -95,7 +95,7 @@ impl FreeShapes {
 pub(super) struct SiteReport {
     /// The tasks that wait for a slot there.
     pub waiting: BTreeMap<MasterId, Vec<TaskKey>>,
-    /// The project and the sum of these tasks, for each person.
+    /// For each person, the project and the total resources of their tasks in `waiting`.
     pub waiting_by_person: BTreeMap<u32, (MasterId, ResourceSum)>,
     /// False for an earlier release, whose free cores stand for one shape with unlimited memory.
     pub has_shapes: bool,
@@ -294,7 +294,7 @@ impl Scheduler {
         }
     }
 
-    /// Whether a child is a site at which a task of the class would wait, by its own report.
+    /// Whether a child is a site that reports no free slot for the class.
     pub(super) fn is_full_site(&self, class: u32, child: u32) -> bool {
         self.reported_slots(class, child) == Some(0)
     }

@@ -3,7 +3,7 @@
 //! The evidence is kept for each child and class. To a master, a whole site is one host.
 //!
 //! ```text
-//!            a row of failures, and another host may do better          back-off over
+//!             a failure streak, and another host may do better          back-off over
 //! open ──────────────────────────────────────────────────────> excluded ─────────────> open
 //!   ^                                                             │
 //!   └─────────────────────────────────────────────────────────────┘
@@ -32,11 +32,11 @@ use super::{ChildId, ChildKind, Scheduler};
 /// An attempt ("run") that has finished on the child that holds its task.
 #[derive(Clone, Copy, Debug)]
 pub struct HostRun<'a> {
-    /// The result.
+    /// The result that the child reported.
     pub ran: &'a RunResult,
-    /// The template of its task.
+    /// The settings that the task shares with other tasks.
     pub template: &'a Template,
-    /// The task's own part.
+    /// The task's own arguments and inputs.
     pub body: &'a TaskBody,
     /// The moves that the caller may make.
     pub scope: MoveScope,
@@ -45,7 +45,7 @@ pub struct HostRun<'a> {
 /// The moves that a parent may make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MoveScope {
-    /// None: the task may not start again by this parent's decision.
+    /// This parent may not start the task again.
     None,
     /// A foreman's moves. The foreman leaves the last move to the master, unless it has a good
     /// host.
@@ -57,41 +57,42 @@ pub enum MoveScope {
 /// What an attempt says about its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostVerdict {
-    /// The host runs such tasks, and the result counts.
+    /// The host can run tasks of this class, and the result is accepted.
     Works,
-    /// The result counts here. A parent may know a better host.
+    /// The result is accepted here, but a parent may know a better host.
     Undecided,
     /// The result is dropped, and the caller queues the task again.
     Move,
 }
 
-/// What the runs of one class have shown at one child.
+/// The evidence about whether one class works on one child.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct HostRecord {
     /// The submit of the last task that has worked there. Submits of one program share a class.
     works_for: Option<Option<SubmitKey>>,
-    /// The failures since then that the host may have caused.
+    /// The number of failures that the host may have caused since a task last worked.
     failures: u32,
-    /// Whether they are too many for an accident.
+    /// Whether there are too many failures to be a coincidence.
     is_failing: bool,
-    /// Whether it is a worker, or a site that has not tried a second host for a task.
+    /// Whether the child is a worker, or a site that has not tried a second host for a task.
     has_no_good_host: bool,
     /// Whether a task that has failed there has succeeded elsewhere since.
     is_proven: bool,
     exclusions: u32,
     excluded_until: Option<Time>,
-    /// The offers after which it has refused the class, since the class last ran there.
+    /// How many times the child has refused the class since the class last ran there, counted once
+    /// per offer.
     refusals: u8,
 }
 
 impl HostRecord {
-    /// Notes that the child gets tasks of the class again. Its next failure excludes it anew.
+    /// Records that the child gets tasks of the class again. Another failure excludes it again.
     pub(super) fn end_exclusion(&mut self) {
         self.excluded_until = None;
     }
 }
 
-/// The moved tasks, the excluded hosts, and what users are told of these.
+/// The moved tasks, the excluded hosts, and the failure reports for users.
 #[derive(Debug, Default)]
 pub(super) struct HostFaults {
     moved: BTreeMap<TaskKey, MovedTask>,
@@ -99,9 +100,10 @@ pub(super) struct HostFaults {
     exclusions: BTreeSet<(Time, ChildId, u32)>,
     /// The sites whose pools have spare capacity and report no obstacle. Some sites may have left.
     pool_sites: BTreeSet<ChildId>,
-    /// The end of each wait for such a site, with its class. The class may be gone.
+    /// The end of each wait for a site in `pool_sites`, with the waiting class. The class may no
+    /// longer exist.
     site_waits: BTreeSet<(Time, u32)>,
-    /// Whether an exclusion has ended since the last look.
+    /// Whether an exclusion has ended since the last call of `end_host_exclusions`.
     has_lifted: bool,
     /// The latest failures, oldest first. They outlive their classes, for `muster status`.
     reports: VecDeque<FailureReport>,
@@ -110,7 +112,7 @@ pub(super) struct HostFaults {
 #[derive(Debug, Default)]
 struct MovedTask {
     moves: u8,
-    /// The children at which it has failed, with their hosts.
+    /// The children on which the task has failed, with their host ids.
     left: Vec<(ChildId, u64)>,
 }
 
@@ -128,15 +130,15 @@ struct FailureReport {
 /// How a run has ended, as far as it concerns its host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Symptom {
-    /// It has succeeded, or run for long.
+    /// The task succeeded, or ran for a long time.
     Works,
     /// The program, or a program, module or library that it needs, is missing or cannot be executed.
     CannotStart,
-    /// The same, after the task has run for long.
+    /// Like `CannotStart`, but after the task had run for a long time.
     LacksProgramLate,
-    /// It has failed at once in another way.
+    /// The task failed immediately for another reason.
     AtOnce,
-    /// It has exceeded a limit, lacked an input or was stopped.
+    /// The task exceeded a limit, lacked an input or was stopped.
     Unrelated,
 }
 
@@ -146,7 +148,7 @@ enum Prospect {
     Good,
     Untested,
     Doubtful,
-    /// The task has failed on its host, or the child keeps refusing its class.
+    /// The task has failed on the child's host, or the child keeps refusing the task's class.
     Tried,
 }
 
@@ -162,7 +164,8 @@ impl Scheduler {
     /// stays.
     pub fn judge_host(&mut self, now: Time, key: TaskKey, run: HostRun<'_>) -> HostVerdict {
         let task = self.tasks.find(key).map(|task| self.tasks.get(task));
-        let Some((class, child)) = task.and_then(|it| Some((it.class, it.state.child()?))) else {
+        let Some((class, child)) = task.and_then(|task| Some((task.class, task.state.child()?)))
+        else {
             return HostVerdict::Undecided;
         };
         let (place, submit) = (Place { class, child }, run.template.submit);
@@ -183,7 +186,7 @@ impl Scheduler {
             Symptom::Unrelated => return HostVerdict::Undecided,
             Symptom::Works => return HostVerdict::Works,
             Symptom::AtOnce if works => {
-                self.acquit_hosts(key, class);
+                self.clear_unproven_faults(key, class);
                 return HostVerdict::Works;
             }
             Symptom::AtOnce | Symptom::CannotStart | Symptom::LacksProgramLate => {}
@@ -196,7 +199,7 @@ impl Scheduler {
             return HostVerdict::Move;
         }
         if works {
-            self.acquit_hosts(key, class);
+            self.clear_unproven_faults(key, class);
         } else if self.give_last_move_to_site(key, place, symptom, run) {
             return HostVerdict::Move;
         } else if run.scope == MoveScope::Project {
@@ -207,7 +210,10 @@ impl Scheduler {
 
     /// Returns the number of times that a task was moved.
     pub fn moves_of(&self, key: TaskKey) -> u8 {
-        self.host_faults.moved.get(&key).map_or(0, |it| it.moves)
+        self.host_faults
+            .moved
+            .get(&key)
+            .map_or(0, |moved| moved.moves)
     }
 
     /// Records how many times other parents have moved a task.
@@ -226,8 +232,8 @@ impl Scheduler {
     /// Returns the hosts that have lately failed tasks which work elsewhere, with the tasks' masters.
     pub fn failing_hosts(&self, now: Time) -> impl Iterator<Item = (MasterId, &HostFailure)> {
         let reports = self.host_faults.reports.iter().rev();
-        let shown = reports.filter(move |it| it.is_shown && now < it.at + SHOWN_MAX);
-        shown.map(|it| (it.owner, &it.failure))
+        let shown = reports.filter(move |report| report.is_shown && now < report.at + SHOWN_MAX);
+        shown.map(|report| (report.owner, &report.failure))
     }
 
     /// Returns the end of a child's exclusion, if a class fails there.
@@ -250,30 +256,32 @@ impl Scheduler {
         }
     }
 
-    /// Whether a site without workers, at which a class has not failed, can start some for it.
+    /// Whether a site that has no workers, and where the class has not failed, can start workers
+    /// for the class.
     fn awaits_site(&self, class: u32) -> bool {
         let until = self.classes.get(class).awaits_site_until;
         if until.is_some_and(|until| until <= self.now) {
             return false;
         }
         let numbers = (self.host_faults.pool_sites.iter()).filter_map(|id| self.children.find(*id));
-        numbers.map(|it| self.children.get(it)).any(|site| {
+        numbers.map(|number| self.children.get(number)).any(|site| {
             site.shapes.is_empty()
                 && !site.is_paused
                 && site
                     .host_records
                     .get(class)
-                    .is_none_or(|it| it.failures == 0)
+                    .is_none_or(|record| record.failures == 0)
                 && !site.has_name_among(&self.classes.get(class).spec.excluded)
         })
     }
 
     /// Returns the children at which no worker should start for a class, because it fails there.
     pub(super) fn failing_children(&self, class: u32) -> impl Iterator<Item = &Child> {
-        // Also after few failures, or else no pool might hear of the tasks that avoid them.
+        // Include children with only a few failures. Otherwise, no pool might learn about the tasks
+        // that avoid those children.
         let has_failed = move |child: &&Child| {
             let record = child.host_records.get(class);
-            record.is_some_and(|it| it.failures > 0 && it.works_for.is_none())
+            record.is_some_and(|record| record.failures > 0 && record.works_for.is_none())
         };
         let is_awaited = self.has_moved_tasks() && self.awaits_site(class);
         let avoided = is_awaited.then(|| self.children.iter().filter(has_failed));
@@ -286,8 +294,8 @@ impl Scheduler {
         excluded.chain(avoided.into_iter().flatten())
     }
 
-    /// Whether a task keeps away from a child, because it was moved and there is a better one.
-    pub(super) fn shuns(&self, task: u32, child: u32) -> bool {
+    /// Whether a task avoids a child, because the task was moved and a better child exists.
+    pub(super) fn prefers_other_host(&self, task: u32, child: u32) -> bool {
         let known = self.tasks.get(task);
         let Some(moved) = self.host_faults.moved.get(&known.key) else {
             return false;
@@ -331,7 +339,7 @@ impl Scheduler {
             self.host_faults.has_lifted = true;
             for child in self.children.numbers() {
                 let record = self.children.get(child).host_records.get(class);
-                if record.is_some_and(|it| !it.is_proven) {
+                if record.is_some_and(|record| !record.is_proven) {
                     self.lift_exclusion(Place { class, child });
                 }
             }
@@ -356,7 +364,7 @@ impl Scheduler {
         let wall = run.ran.measured.wall;
         let category = self.categories.get(self.classes.get(class).category);
         let is_early = (category.run_times.recent()).is_none_or(|usual| wall + wall < usual);
-        let is_at_once = wall < SURELY_AT_ONCE || wall < AT_ONCE_MAX && is_early;
+        let is_at_once = wall < ALWAYS_IMMEDIATE_BELOW || wall < AT_ONCE_MAX && is_early;
         let mut symptom = symptom_of_failure(failure);
         if symptom == Symptom::AtOnce && MissingPart::is_software(&run.ran.stderr.tail) {
             symptom = Symptom::CannotStart;
@@ -375,7 +383,8 @@ impl Scheduler {
         let record = self.record(place);
         record.failures += 1;
         record.refusals = 0;
-        // Failures come before the first success. On a good host, the other tasks still run.
+        // Immediate failures arrive before the first success. On a good host, the other tasks are
+        // still running.
         record.is_failing |= if symptom == Symptom::CannotStart && !works {
             record.failures >= FAILED_STARTS_MIN
         } else {
@@ -429,7 +438,8 @@ impl Scheduler {
         true
     }
 
-    /// Lets a site try a third host, if it has left the last move to a master that has no other.
+    /// Lets a site try a third host, if the site left the last move to the master and the master
+    /// has no other host.
     fn give_last_move_to_site(
         &mut self,
         key: TaskKey,
@@ -457,8 +467,8 @@ impl Scheduler {
         }
     }
 
-    /// Whether another host may run what has failed in this way. If all hosts fail, none stays
-    /// excluded without proof.
+    /// Whether another host may be able to run a class that failed with `symptom`. If all hosts
+    /// fail, the unproven exclusions are lifted.
     fn has_better_host(&mut self, now: Time, place: Place, symptom: Symptom) -> bool {
         let class = place.class;
         if now < self.classes.get(class).fails_everywhere_until {
@@ -470,8 +480,10 @@ impl Scheduler {
         let own = self.children.get(place.child).host_id;
         let record_of = |child: &Child| child.host_records.get(class).copied().unwrap_or_default();
         let mut others = (self.children.iter())
-            .filter(|it| it.host_id != own && !record_of(it).is_failing)
-            .filter(|it| self.could_run(class, it) && record_of(it).refusals < REFUSALS_MAX)
+            .filter(|other| other.host_id != own && !record_of(other).is_failing)
+            .filter(|other| {
+                self.could_run(class, other) && record_of(other).refusals < REFUSALS_MAX
+            })
             .peekable();
         if others.peek().is_some() {
             return others.any(|other| {
@@ -497,7 +509,7 @@ impl Scheduler {
             self.classes.get_mut(class).fails_everywhere_until = now + SEARCH_INTERVAL;
             for child in self.children.numbers() {
                 let record = self.children.get(child).host_records.get(class);
-                if record.is_some_and(|it| !it.is_proven) {
+                if record.is_some_and(|record| !record.is_proven) {
                     self.clear_suspicion(Place { class, child });
                 }
             }
@@ -508,20 +520,23 @@ impl Scheduler {
     /// Returns the other sites that fail a class, but still try further hosts.
     fn undecided_sites(&self, own: Place) -> Vec<u32> {
         let class = own.class;
-        let is_undecided = |it: &HostRecord| it.is_failing && !it.has_no_good_host;
-        let others = self.children.iter().filter(|it| it.number != own.child);
-        let sites = others.filter(|it| it.host_records.get(class).is_some_and(is_undecided));
+        let is_undecided = |record: &HostRecord| record.is_failing && !record.has_no_good_host;
+        let others = self
+            .children
+            .iter()
+            .filter(|other| other.number != own.child);
+        let sites = others.filter(|other| other.host_records.get(class).is_some_and(is_undecided));
         sites.map(|site| site.number).collect()
     }
 
-    /// Whether a host could run a task that has not failed it.
+    /// Whether a host on which the task has not failed could run it.
     fn has_untried_host(&self, key: TaskKey, place: Place) -> bool {
         let own = self.children.get(place.child).host_id;
         let left = self
             .host_faults
             .moved
             .get(&key)
-            .map_or(&[][..], |it| &it.left);
+            .map_or(&[][..], |moved| &moved.left);
         let task = self.tasks.find(key);
         self.children.iter().any(|other| {
             other.host_id != own
@@ -531,13 +546,13 @@ impl Scheduler {
         })
     }
 
-    /// Keeps a class from a child, and from the other workers of its host.
+    /// Excludes a child, and the other workers on its host, from a class.
     fn exclude_host(&mut self, now: Time, place: Place) {
         let record = self.record(place);
         let pause = if record.is_proven {
             EXCLUSION_MAX
         } else if record.excluded_until.is_some() {
-            // It was leased before the exclusion began.
+            // The failed task was leased before the exclusion began.
             return;
         } else {
             Span(EXCLUSION_MIN.0 << (2 * record.exclusions.min(8))).min(EXCLUSION_MAX)
@@ -582,13 +597,13 @@ impl Scheduler {
         (class.fails_everywhere_until, class.awaits_site_until) = (Time(0), None);
     }
 
-    /// Notes that a moved task has succeeded, so that the hosts which it has left were at fault.
+    /// Records that a moved task has succeeded, which proves that its earlier hosts were at fault.
     fn prove_faults(&mut self, now: Time, key: TaskKey, class: u32) {
-        for place in self.places_left(key, class) {
+        for place in self.earlier_places(key, class) {
             let record = self.record(place);
             let is_new = record.is_failing && record.has_no_good_host && !record.is_proven;
             record.is_proven |= is_new;
-            // One failure of a host that has run others since may be the task's own accident.
+            // If the host has run other tasks since, the failure may have been the task's own.
             if record.failures > 0 {
                 self.show_report(place);
             }
@@ -598,9 +613,10 @@ impl Scheduler {
         }
     }
 
-    /// Notes that a moved task fails at a good host too, so that it proves nothing about the others.
-    fn acquit_hosts(&mut self, key: TaskKey, class: u32) {
-        for place in self.places_left(key, class) {
+    /// Clears the suspicion on a moved task's earlier hosts, because the task also fails on a good
+    /// host.
+    fn clear_unproven_faults(&mut self, key: TaskKey, class: u32) {
+        for place in self.earlier_places(key, class) {
             let record = self.record(place);
             if !record.is_proven {
                 (record.failures, record.is_failing) = (0, false);
@@ -609,9 +625,10 @@ impl Scheduler {
         }
     }
 
-    /// Stops naming the hosts that a task has left without proof, because it has failed after all.
+    /// Hides the unproven reports about a task's earlier hosts, because the task failed despite
+    /// being moved.
     fn withdraw_reports(&mut self, key: TaskKey, class: u32) {
-        for place in self.places_left(key, class) {
+        for place in self.earlier_places(key, class) {
             if !self.record(place).is_proven
                 && let Some(at) = self.find_report(place)
             {
@@ -620,7 +637,7 @@ impl Scheduler {
         }
     }
 
-    /// Ends the exclusion of a child, and withdraws what users are told of it.
+    /// Ends the exclusion of a child, and removes its failure report.
     fn clear_suspicion(&mut self, place: Place) {
         self.lift_exclusion(place);
         if let Some(at) = self.find_report(place) {
@@ -628,9 +645,9 @@ impl Scheduler {
         }
     }
 
-    fn places_left(&self, key: TaskKey, class: u32) -> Vec<Place> {
+    fn earlier_places(&self, key: TaskKey, class: u32) -> Vec<Place> {
         let left = self.host_faults.moved.get(&key).into_iter();
-        let children = left.flat_map(|it| &it.left);
+        let children = left.flat_map(|moved| &moved.left);
         let known = children.filter_map(|(child, _)| self.children.find(*child));
         known.map(|child| Place { class, child }).collect()
     }
@@ -655,7 +672,7 @@ impl Scheduler {
             owner: class.spec.owner,
             category: class.category,
             at: now,
-            is_shown: earlier.is_some_and(|it| it.is_shown),
+            is_shown: earlier.is_some_and(|report| report.is_shown),
             failure: HostFailure {
                 site: child.site.clone(),
                 host: (child.kind == ChildKind::Worker).then(|| child.host.clone()),
@@ -680,8 +697,9 @@ impl Scheduler {
             self.classes.get(place.class),
             self.children.get(place.child),
         );
-        self.host_faults.reports.iter().position(|it| {
-            (it.child, it.owner, it.category) == (child.id, class.spec.owner, class.category)
+        self.host_faults.reports.iter().position(|report| {
+            (report.child, report.owner, report.category)
+                == (child.id, class.spec.owner, class.category)
         })
     }
 
@@ -739,24 +757,29 @@ fn prospect_of(class: u32, child: &Child, moved: &MovedTask) -> Prospect {
 }
 
 /// The run time below which a failure counts as immediate, however short the class's tasks are.
-const SURELY_AT_ONCE: Span = Span::secs(2);
-/// Tasks in a row that cannot start before their host is excluded. One may have a misspelt program.
+const ALWAYS_IMMEDIATE_BELOW: Span = Span::secs(2);
+/// The number of consecutive failures to start before a host is excluded. A single failure may be a
+/// misspelt program name.
 const FAILED_STARTS_MIN: u32 = 3;
-/// The same for other failures, which are more often the tasks' own.
+/// The number of other consecutive failures before a host is excluded. This is higher because the
+/// task is more often at fault.
 const FAILURES_MIN: u32 = 5;
-/// Refusals after which no moved task waits for a child, although each new offer gets a try.
+/// The number of refusals after which moved tasks stop waiting for a child, although the child is
+/// still tried after each new offer.
 const REFUSALS_MAX: u8 = 3;
-/// The first exclusion without proof. Each further one is four times as long.
+/// The duration of the first exclusion for an unproven fault. Each further exclusion is four times
+/// as long.
 const EXCLUSION_MIN: Span = Span::secs(2);
-/// The exclusion after a proof. A host that was repaired is used again within this time.
+/// The duration of an exclusion for a proven fault. A repaired host is used again within this time.
 const EXCLUSION_MAX: Span = Span::secs(600);
-/// The longest wait for the first worker of another site. A misspelt program fails after it.
+/// The maximum wait for the first worker of another site. A task with a misspelt program fails
+/// after this time.
 const SITE_WAIT_MAX: Span = Span::secs(60);
-/// The time for which a class that fails everywhere is not looked into again.
+/// The interval between searches for a better host for a class that fails everywhere.
 const SEARCH_INTERVAL: Span = Span::secs(1);
 /// The time for which the status names a failing host.
 const SHOWN_MAX: Span = Span::secs(3_600);
-/// Failing hosts that are remembered for the status.
+/// The maximum number of failure reports that are kept for the status.
 const REPORTS_MAX: usize = 64;
-/// Characters of a program's name, and of its message.
+/// The maximum length of the program name and of the message in a report.
 const TEXT_CHARS_MAX: usize = 120;

@@ -11,7 +11,8 @@ use super::placement::SlotKind;
 use super::task_table::SchedulingState;
 use super::{ChildId, Scheduler};
 
-/// The child at which a task was interrupted last, or which has its inputs, until the task is leased again.
+/// A placement hint that lasts until the task's next lease. It names the child on which the task
+/// was last interrupted, or the child that has its inputs.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Affinity {
     Prefers(ChildId),
@@ -29,7 +30,7 @@ impl Scheduler {
         }
     }
 
-    /// Removes a leased task that was interrupted after `wall`, and that may come again.
+    /// Removes a leased task that was interrupted after `wall`, and that may be queued again.
     pub fn interrupt(&mut self, key: TaskKey, wall: Span) {
         let Some(child) = self.child_of(key) else {
             return;
@@ -44,7 +45,7 @@ impl Scheduler {
         self.set_affinity(key, affinity);
     }
 
-    /// Makes the next lease of a task go to `child`, if that has a free slot then.
+    /// Makes the next lease of a task go to `child`, if the child has a free slot at that time.
     pub fn prefer(&mut self, key: TaskKey, child: ChildId) {
         self.set_affinity(key, Affinity::Prefers(child));
     }
@@ -62,7 +63,8 @@ impl Scheduler {
         matches!(state, Some(SchedulingState::Straggling { .. }))
     }
 
-    /// Returns the leases that a child is assumed to run: of each class the earliest.
+    /// Returns the leases that a child is assumed to be running, which are the earliest leases of
+    /// each class.
     pub fn running_at(&self, child: ChildId) -> Vec<TaskKey> {
         let child = self
             .children
@@ -97,7 +99,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the child that a waiting task prefers, if that has a free slot.
+    /// Returns the child that a waiting task prefers, if the child has a free slot.
     pub(super) fn preferred_child(&mut self, class: u32, task: u32) -> Option<u32> {
         let Affinity::Prefers(child) = self.affinities.get(&self.tasks.get(task).key)? else {
             return None;
@@ -110,5 +112,6 @@ impl Scheduler {
     }
 }
 
-/// Tasks with an affinity. A foreman is not told when such a task goes on at another site.
+/// The maximum number of affinities. The bound is needed because a foreman is not told when a task
+/// continues at another site.
 const AFFINITIES_MAX: usize = 65_536;

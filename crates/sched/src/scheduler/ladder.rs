@@ -61,7 +61,8 @@ pub(super) struct Step(BTreeMap<u64, Block>);
 #[derive(Debug, Default)]
 struct Block {
     sizes: BTreeMap<Rank, Size>,
-    /// If this size fits nowhere, a search skips the block.
+    /// The minimum of each dimension over the block. If this size fits nowhere, a search skips the
+    /// block.
     least: Size,
 }
 
@@ -100,8 +101,8 @@ impl Ladder {
 }
 
 impl Step {
-    /// Returns the classes from a rank on whose sizes satisfy `fits`, in the order of service. If
-    /// `fits` accepts a size, it must accept all smaller sizes.
+    /// Returns the classes whose sizes satisfy `fits`, in the order of service and starting at
+    /// `from`. If `fits` accepts a size, it must accept all smaller sizes.
     pub fn fitting(
         &self,
         from: Bound<Rank>,
@@ -121,7 +122,7 @@ impl Step {
             .map(|(rank, _)| *rank)
     }
 
-    /// Returns the class for which `measure`, which is one dimension of its size, is least.
+    /// Returns the class that is smallest in the dimension that `measure` selects.
     pub fn smallest_by(&self, measure: fn(&Size) -> u64) -> Option<Rank> {
         let block = self.0.values().min_by_key(|block| measure(&block.least))?;
         let (rank, _) = block.sizes.iter().min_by_key(|(_, size)| measure(size))?;
@@ -129,7 +130,8 @@ impl Step {
     }
 }
 
-/// A search among 100 000 classes compares at most 400 blocks, and 256 classes in a block.
+/// Returns the block of a rank. A search among 100 000 classes compares at most 400 blocks, and 256
+/// classes in a block.
 fn block_of(rank: &Rank) -> u64 {
     rank.position / 256
 }

@@ -17,8 +17,9 @@ impl Scheduler {
         })
     }
 
-    /// Whether a child may start a task of the class without asking: it could run the task, the task
-    /// prefers no other, its CPUs are not slow, and no limit applies that only the master can count.
+    /// Whether a child may start a task of the class without asking the master. This requires that
+    /// the child can run the task and does not have slow CPUs, that the task prefers no other
+    /// child, and that no limit applies that only the master can enforce.
     pub fn may_start_alone(&self, class: ClassId, child: ChildId) -> bool {
         let spec = &self.classes.get(class.0).spec;
         self.children.find(child).is_some_and(|number| {
@@ -63,7 +64,8 @@ impl Scheduler {
         number.is_some_and(|number| self.children.get(number).prefetched_leases() > 0)
     }
 
-    /// Whether any child could start a task like this leased one at once. Costs O(children).
+    /// Whether any child could immediately start a task of the same class as `key`. Costs
+    /// O(children).
     pub fn has_free_slot_for(&mut self, key: TaskKey) -> bool {
         let class = self.tasks.find(key).map(|task| self.tasks.get(task).class);
         class.is_some_and(|class| {
@@ -74,5 +76,5 @@ impl Scheduler {
     }
 }
 
-/// Classes with waiting tasks that are looked at.
+/// The maximum number of waiting classes that `waiting_priority` inspects.
 const CLASSES_MAX: usize = 64;

@@ -1,8 +1,8 @@
 //! Limits that the classes of a submit share: the number of concurrent attempts, and the interval
 //! between starts.
 //!
-//! Second tries and speculative copies count like any other attempt. The interval begins when a
-//! child reports the start, because a leased task may wait for its files or for a slot.
+//! Retries and speculative copies count like any other attempt. The interval begins when a child
+//! reports the start, because a leased task may wait for its files or for a slot.
 //!
 //! A class with limits belongs to a [`LimitGroup`]. Placement asks `limit_of` before each task. The
 //! scheduler calls `count_run` when a lease begins, `count_start` when the child reports the start,
@@ -31,7 +31,8 @@ pub(super) struct Limits {
 struct GroupState {
     classes: BTreeSet<u32>,
     runs: u32,
-    /// The leases whose starts are awaited, with their children. Adoption may add to the first.
+    /// The leases whose start reports are awaited, with their children. There is usually at most
+    /// one, but adoption may add more.
     starting: BTreeMap<u32, u32>,
     interval: Span,
     next_start: Time,
@@ -138,7 +139,7 @@ impl Scheduler {
             .or_else(|| self.project.limit_of(&spec.of_project))
     }
 
-    /// Returns the same, as far as the limits of its submit say.
+    /// Like `limit_of`, but checks only the limits of the class's group.
     pub(super) fn limit_of_group(&self, spec: &ClassSpec) -> Option<WaitReason> {
         let state = &self.limits.groups[&spec.group?];
         if let Some(most) = spec.leased_max.filter(|most| state.runs >= *most) {
@@ -178,7 +179,7 @@ impl Scheduler {
         }
     }
 
-    /// Counts the end of a lease. The report of a short run may overtake that of its start.
+    /// Counts the end of a lease. The result of a short run may arrive before its start report.
     pub(super) fn count_end(&mut self, task: u32) {
         let known = self.tasks.get(task);
         let (key, spec) = (known.key, &self.classes.get(known.class).spec);

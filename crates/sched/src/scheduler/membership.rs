@@ -73,8 +73,8 @@ impl Scheduler {
                 self.children.get_mut(number).offering_since = since;
             }
             let classes = &mut self.classes;
-            // Other shapes change which leases can run and which wait, so the child leaves the
-            // sums and enters them again.
+            // New shapes change which leases run and which wait, so subtract the child from the
+            // totals and add it back afterwards.
             self.total.subtract_sum(self.children.get(number).total());
             self.census.subtract(&self.children.get(number).shapes);
             self.prefetched -= self.children.get(number).prefetched_leases();

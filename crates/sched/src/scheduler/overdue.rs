@@ -16,7 +16,7 @@ use super::estimates::{Fetch, Site, scale, sum_bytes};
 use super::free_shapes::FreeShapes;
 use super::{ChildId, Placement, Scheduler};
 
-/// Spaces the searches for overdue leases, each of which looks at all children.
+/// Rate-limits the searches for overdue leases, because each search visits all children.
 #[derive(Debug, Default)]
 pub(super) struct SearchTimer {
     earliest: Time,
@@ -303,7 +303,8 @@ impl Scheduler {
         (here + rest_here) - (there + there + rest_there)
     }
 
-    /// A link of unknown speed gets one task as a probe, and only a task that has not moved before.
+    /// Whether a task may move to `site`, given what is known about the site's link. A link of
+    /// unknown speed gets one task as a probe, and only a task that has not moved before.
     fn may_try_link(&self, task: u32, site: u32, moved: &MovedDownloads) -> bool {
         let (target, fetch) = (self.estimates.site(site), &self.estimates.fetches[&task]);
         let bytes = sum_bytes(target.missing(&fetch.inputs));
@@ -333,11 +334,11 @@ impl Scheduler {
     }
 }
 
-/// The time that every transfer gets, and the least gain for which a task moves.
+/// The minimum time that every transfer is given, and the minimum gain for which a task moves.
 const MOVE_THRESHOLD: Span = Span::secs(5);
-/// The least gain for which a pool starts a worker.
+/// The minimum gain for which a pool starts a worker.
 const WORKER_START: Span = Span::secs(20);
-/// The least time between two searches. Recalled tasks take the free slots meanwhile.
+/// The minimum time between two searches. Recalled tasks take the free slots in the meantime.
 const SEARCH_INTERVAL: Span = Span::secs(2);
-/// The leases that one search considers.
+/// The maximum number of leases that one search considers.
 const FETCHES_SEARCHED_MAX: usize = 4_096;

@@ -11,7 +11,8 @@ use super::{ChildKind, Scheduler};
 /// Chooses among the children that have capacity for a task, overriding the task's placement
 /// algorithm.
 pub trait PlacementPolicy: Debug + Send + Sync {
-    /// Returns the cost of a placement. The least wins; of equals, the child that joined first.
+    /// Returns the cost of a placement. The lowest cost wins, and ties go to the child that joined
+    /// first.
     fn cost(&self, candidate: &Candidate<'_>) -> f64;
 }
 
@@ -53,10 +54,10 @@ impl Scheduler {
         let class = self.classes.get(class);
         let bytes = inputs
             .iter()
-            .map(|it| it.bytes)
+            .map(|file| file.bytes)
             .fold(0, u64::saturating_add);
-        let costs = self.candidates.iter().map(|it| {
-            let child = self.children.get(it.number);
+        let costs = self.candidates.iter().map(|child_ref| {
+            let child = self.children.get(child_ref.number);
             let candidate = Candidate {
                 category: &class.spec.category,
                 resources: class.spec.request.resources,
@@ -68,9 +69,9 @@ impl Scheduler {
                 run_time: child
                     .run_times
                     .get(class.category)
-                    .and_then(|it| it.recent()),
+                    .and_then(|run_times| run_times.recent()),
             };
-            (policy.cost(&candidate), it.number)
+            (policy.cost(&candidate), child_ref.number)
         });
         costs
             .min_by(|a, b| a.0.total_cmp(&b.0))

@@ -31,7 +31,7 @@ impl Scheduler {
         }
     }
 
-    /// Serves the parked classes again that one of the `changed` children could run.
+    /// Unparks the classes that one of the `changed` children could run.
     pub(super) fn unpark_fitting(&mut self, changed: &BTreeSet<u32>) {
         if changed.is_empty() {
             return;

@@ -22,7 +22,8 @@ use super::{Placement, PlacementProgress, Scheduler, TaskInputs};
 pub(super) struct Pass {
     /// The classes that have found no slot, in the order of service.
     pub blocked: Vec<u32>,
-    /// Since when, and until when, slots are kept for a master that has received less than others.
+    /// The start of the period in which free slots are held for a master that is below its fair
+    /// share. `held_until` is the end.
     held_from: Option<Time>,
     pub held_until: Option<Time>,
 }
@@ -135,7 +136,7 @@ impl Scheduler {
                 return PlacementProgress::BudgetSpent;
             }
             let class = heads[index].class;
-            // Among rivals, each placement may change whose turn it is.
+            // When several classes compete, each placement may change which class is next.
             let is_alone = heads.len() == 1 && replying.is_none();
             let most = if is_alone { full } else { out.len() + 1 };
             let placed_before = out.len();
@@ -214,7 +215,8 @@ impl Scheduler {
             .find(|rank| !self.pass.blocked.contains(&rank.class))
     }
 
-    /// A class that fits no free shape is still visited while it can become blocked.
+    /// Whether to visit a class of this size. A class that fits no free shape is still visited as
+    /// long as it can become blocked.
     fn may_fit(&self, size: &Size, free: &[Size]) -> bool {
         self.pass.blocked.len() < BLOCKED_MAX || free.iter().any(|free| size.fits(free))
     }
@@ -250,7 +252,8 @@ impl Scheduler {
         has_reopened
     }
 
-    /// Decides again which classes need scarce workers, if workers or such classes have come or gone.
+    /// Recomputes which classes need scarce workers, if the workers or the waiting scarce classes
+    /// have changed.
     fn update_supplies(&mut self) {
         self.apply_census();
         let scarce = self
@@ -310,9 +313,11 @@ impl Scheduler {
 /// below its fair share.
 const LONG_RUN: Span = Span::secs(60);
 
-/// The passes of one call. Each further pass fills the workers that the previous pass has released.
+/// The maximum number of passes in one call. Each further pass fills the workers that the previous
+/// pass has released.
 const PASSES_MAX: usize = 4;
-/// Blocked classes that keep others from prefetching; more than that wait longer instead.
+/// The maximum number of blocked classes that keep later classes from prefetching. Further classes
+/// wait longer instead.
 const BLOCKED_MAX: usize = 64;
 /// The misses after which a pass gives up on a step. Its classes have the same limits, features and
 /// exclusions, so whatever stops one of them usually stops all.

@@ -29,9 +29,9 @@ use super::{ChildId, ChildKind, Scheduler, WaitReason};
 /// A task that goes to a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Placement {
-    /// The task.
+    /// Identifies the task and its master.
     pub key: TaskKey,
-    /// The child.
+    /// The child that gets or holds the task.
     pub child: ChildId,
 }
 
@@ -84,7 +84,7 @@ impl Scheduler {
                     self.project
                         .keep_for(&self.classes.get(class).spec.of_project);
                 }
-                // It waits for its own tasks, not for a slot.
+                // The class waits for a limit, not for a slot, so it is not blocked.
                 is_limited = true;
                 break;
             }
@@ -110,7 +110,7 @@ impl Scheduler {
                 }
             };
             if self.tasks.get(task).class == class {
-                // Its rank is updated when others are due.
+                // The rank of this class is updated once, after the loop.
                 self.leave_queue(task)
             } else {
                 self.dequeue(task)
@@ -137,7 +137,7 @@ impl Scheduler {
         let class = self.tasks.get(task).class;
         let holder = self.children.get_mut(child);
         let spec = &self.classes.get(class).spec;
-        // A task that follows files is chosen when a slot is free, by what that worker has.
+        // A `CachedFiles` task is chosen only when a slot is free, based on that worker's files.
         let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
         if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
             holder
@@ -162,7 +162,7 @@ impl Scheduler {
         placement
     }
 
-    /// Adds the children that changed since the class's last look to its candidates.
+    /// Adds the children that have changed since the class's last search to its candidates.
     pub(super) fn update_candidates(&mut self, class: u32) {
         let class = self.classes.get_mut(class);
         let last_change = self.children.last_change();
@@ -225,10 +225,12 @@ impl Scheduler {
         {
             return Some((child, SlotKind::Running));
         }
-        let is_choosy = self.too_small.contains_key(&key)
+        let must_filter_candidates = self.too_small.contains_key(&key)
             || self.has_moved_tasks() && self.moves_of(key) > 0
             || avoid.is_some() && self.foremen > 1;
-        let wanted = if algorithm != Algorithm::FirstCome || is_choosy || self.own_policy.is_some()
+        let wanted = if algorithm != Algorithm::FirstCome
+            || must_filter_candidates
+            || self.own_policy.is_some()
         {
             usize::MAX
         } else if self.compares_sites(class, inputs) {
@@ -238,13 +240,13 @@ impl Scheduler {
         };
         let mut kind = SlotKind::Running;
         self.collect_candidates(class, kind, avoid, wanted);
-        if is_choosy {
+        if must_filter_candidates {
             self.drop_unsuitable_candidates(task);
         }
         if self.candidates.is_empty() {
             kind = SlotKind::Prefetched;
             self.collect_candidates(class, kind, avoid, wanted);
-            if is_choosy {
+            if must_filter_candidates {
                 self.drop_unsuitable_candidates(task);
             }
         }
@@ -295,7 +297,7 @@ impl Scheduler {
                 inputs,
                 self.usual_run_time(class).unwrap_or_default(),
             ),
-            Algorithm::FirstCome => self.candidates.first().map(|it| it.number),
+            Algorithm::FirstCome => self.candidates.first().map(|child| child.number),
             Algorithm::Random => {
                 let drawn = self.rng.below(self.candidates.len() as u64) as usize;
                 Some(self.candidates[drawn].number)
@@ -303,7 +305,7 @@ impl Scheduler {
             Algorithm::CachedFiles => self.candidate_with_least(|sched, child| {
                 Reverse(sched.children.get(child).files.bytes_of(inputs))
             }),
-            // It tries each child once.
+            // Assuming a run time of zero for unmeasured children tries each child once.
             Algorithm::FastestTime => self.fastest_candidate(class, inputs, Span::ZERO),
             Algorithm::PreferredHosts => {
                 let preferred = &self.classes.get(class).spec.policy.preferred;
@@ -317,7 +319,7 @@ impl Scheduler {
         }
     }
 
-    /// Returns the child that a queued task avoids, by the time since which that offers something.
+    /// Returns the `offering_since` value of the child that a queued task avoids.
     fn child_to_avoid(&self, class: u32, task: u32) -> Option<NonZeroU32> {
         let task = self.tasks.get(task);
         let SchedulingState::Ready { avoid, .. } = task.state else {
@@ -331,7 +333,8 @@ impl Scheduler {
         })
     }
 
-    /// Removes the candidates that a task refuses, and busy sites if there are others.
+    /// Removes the candidates that cannot run a task. Also removes full sites, unless no other
+    /// candidate is left.
     fn drop_unsuitable_candidates(&mut self, task: u32) {
         let class = self.tasks.get(task).class;
         let mut candidates = std::mem::take(&mut self.candidates);
@@ -343,7 +346,7 @@ impl Scheduler {
         self.candidates = candidates;
     }
 
-    /// The candidate with the least `measure`; of equals the one that joined first.
+    /// Returns the candidate with the smallest `measure`. Ties go to the child that joined first.
     fn candidate_with_least<M: Ord>(&self, measure: impl Fn(&Self, u32) -> M) -> Option<u32> {
         let numbers = self.candidates.iter().map(|child| child.number);
         numbers.min_by_key(|number| measure(self, *number))
@@ -428,5 +431,6 @@ impl Scheduler {
     }
 }
 
-/// Tasks at the head of a queue that may avoid the child with a slot before the class counts as blocked.
+/// How many tasks at the head of a queue may be skipped, because they avoid the children with free
+/// slots, before the class counts as blocked.
 const AVOIDING_SKIPPED_MAX: usize = 64;

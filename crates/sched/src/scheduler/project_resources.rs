@@ -5,7 +5,7 @@ use muster_proto::counted::Counted;
 
 use super::{Scheduler, WaitReason};
 
-/// Waiting classes that are checked for a note.
+/// The maximum number of waiting classes that `excessive_request` checks.
 const CLASSES_CHECKED_MAX: usize = 1_024;
 
 /// What a project has, and what its leases occupy.
@@ -15,8 +15,8 @@ pub(super) struct ProjectResources {
     used: Counted,
     /// Whether children may hold leases that are not known yet.
     is_uncertain: bool,
-    /// What the classes need that the current placement has found waiting. Later classes leave it to
-    /// them, so small requests do not starve large ones.
+    /// The resources that classes earlier in the current pass are waiting for. Later classes may
+    /// not take these resources, so that small requests do not starve large ones.
     awaited: Counted,
 }
 
@@ -53,7 +53,7 @@ impl ProjectResources {
         }
     }
 
-    /// Keeps the resources that a waiting task lacks from the classes behind it.
+    /// Withholds the resources that a waiting task lacks from the later classes of this pass.
     pub fn keep_for(&mut self, request: &Counted) {
         if request.times_in(&self.total) > 0 {
             let is_lacking = |(name, amount): &(&str, u32)| {
@@ -64,7 +64,7 @@ impl ProjectResources {
         }
     }
 
-    /// Begins a placement.
+    /// Clears the withheld resources at the start of a pass.
     pub fn clear_awaited(&mut self) {
         self.awaited = Counted::NONE;
     }
@@ -90,11 +90,12 @@ impl Scheduler {
     pub fn excessive_request(&self) -> Option<&Counted> {
         let ranks = self.order.all().iter().take(CLASSES_CHECKED_MAX);
         let mut requests = ranks.map(|rank| &self.classes.get(rank.class).spec.of_project);
-        requests.find(|it| self.project.limit_of(it) == Some(WaitReason::ProjectHasTooFew))
+        requests
+            .find(|request| self.project.limit_of(request) == Some(WaitReason::ProjectHasTooFew))
     }
 
-    /// Sets whether children may hold leases that are not known yet. No task gets resources of the
-    /// project then.
+    /// Sets whether children may hold leases that are not known yet. While that is true, no task
+    /// gets counted resources of the project.
     pub fn set_has_unknown_leases(&mut self, has_unknown: bool) {
         self.project.is_uncertain = has_unknown;
     }

@@ -1,7 +1,7 @@
 //! Quarantine: a child on which every task fails gets work at growing intervals.
 //!
 //! ```text
-//!          host fault, or a row of failures          interval over             success
+//!          host fault, or a failure streak           interval over             success
 //! healthy ───────────────────────────────> quarantined ───────────> on trial ───────────> healthy
 //!                                               ^                      │ fault or failure: twice the interval
 //!                                               └──────────────────────┘
@@ -25,7 +25,7 @@ pub(super) enum AttemptQuality {
     Succeeded,
     /// The task ran and failed, or did not get what it needs.
     Failed,
-    /// The host could not run it, for this reason.
+    /// The host could not run the task, for this reason.
     HostFault(Loss),
 }
 
@@ -59,30 +59,30 @@ impl AttemptQuality {
 /// A child in quarantine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quarantine {
-    /// The child.
+    /// The child that gets no tasks for now.
     pub child: ChildId,
-    /// The time at which it gets the next task.
+    /// When the quarantine ends, and the child may get a trial task.
     pub until: Time,
-    /// The reason.
+    /// The loss or failure streak that led to the quarantine.
     pub cause: QuarantineCause,
 }
 
 /// The attempts of a child since its last success.
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    /// Its quarantine, while it is in one.
+    /// The end and the cause of the current quarantine.
     quarantine: Option<(Time, QuarantineCause)>,
-    /// The number of its quarantines since its last success.
+    /// The number of quarantines since the last success.
     quarantines: u32,
-    row: FailureRow,
+    streak: FailureStreak,
 }
 
 /// Failures of one category without a success in between.
 #[derive(Clone, Copy, Debug, Default)]
-struct FailureRow {
+struct FailureStreak {
     category: u32,
     length: u64,
-    /// The category's counts when the row began.
+    /// The category's counts when the streak began.
     before: EndCounts,
 }
 
@@ -94,40 +94,41 @@ pub(super) struct EndCounts {
 }
 
 impl Health {
-    /// Whether the child is in quarantine.
     pub fn is_quarantined(&self) -> bool {
         self.quarantine.is_some()
     }
 
-    /// Whether a child with so many leases may get another one: on trial it has one at a time.
+    /// Whether a child that holds `leases` leases may get another. A child on trial gets one lease
+    /// at a time.
     pub fn allows_lease(&self, leases: u32) -> bool {
         self.quarantines == 0 || leases == 0
     }
 
-    /// Adds a failure. Returns the length of the row if it is too long to be the tasks' fault.
+    /// Adds a failure. Returns the length of the streak if it is too long to be the tasks' fault.
     fn add_failure(&mut self, category: u32, counts: EndCounts) -> Option<u64> {
-        if self.row.length == 0 || self.row.category != category {
-            self.row = FailureRow {
+        if self.streak.length == 0 || self.streak.category != category {
+            self.streak = FailureStreak {
                 category,
                 length: 0,
                 before: counts,
             };
         }
-        self.row.length += 1;
+        self.streak.length += 1;
         // Subtract the streak itself from the failures since it began.
-        let failed = counts.failed - self.row.before.failed - (self.row.length - 1);
-        let succeeded = counts.succeeded - self.row.before.succeeded;
-        let length = self.row.length;
+        let failed = counts.failed - self.streak.before.failed - (self.streak.length - 1);
+        let succeeded = counts.succeeded - self.streak.before.succeeded;
+        let length = self.streak.length;
         (succeeded > 0 && is_unlikely(length, failed, succeeded)).then_some(length)
     }
 }
 
-/// Whether a row of so many failures is unlikely where, of other attempts, so many failed and succeeded.
+/// Whether a streak of `length` failures is unlikely, given how many other attempts `failed` and
+/// `succeeded`.
 fn is_unlikely(length: u64, failed: u64, succeeded: u64) -> bool {
     let (failed, succeeded) = (failed.min(COUNTED_MAX), succeeded.min(COUNTED_MAX));
     let mut chance = 1 << CHANCE_BITS;
     for _ in 0..length.min(COUNTED_MAX) {
-        // One more of each, because a rate of 0 or 1 is never certain.
+        // Add one to each count (Laplace smoothing), because a rate of 0 or 1 is never certain.
         chance = chance * (failed + 1) / (failed + succeeded + 2);
         if chance < 1 << (CHANCE_BITS - UNLIKELY_BITS) {
             return true;
@@ -284,7 +285,7 @@ impl Scheduler {
     /// Notes a success: the child is healthy.
     fn end_trial(&mut self, number: u32) -> bool {
         let health = &mut self.children.get_mut(number).health;
-        health.row.length = 0;
+        health.streak.length = 0;
         if health.quarantines == 0 {
             return false;
         }
@@ -302,17 +303,19 @@ impl Scheduler {
     }
 }
 
-/// The first quarantine: long enough for other children to take what is waiting.
+/// The duration of the first quarantine, which is long enough for other children to take the
+/// waiting tasks.
 const QUARANTINE_MIN: Span = Span::secs(1);
 /// The longest quarantine: a host that is repaired is used again within minutes.
 const QUARANTINE_MAX: Span = Span::secs(300);
-/// Doublings that exceed [`QUARANTINE_MAX`] in any case.
+/// The cap on doublings of the quarantine, which is enough to exceed [`QUARANTINE_MAX`].
 const DOUBLINGS_MAX: u32 = 16;
 /// Bits of a fixed-point probability.
 const CHANCE_BITS: u32 = 40;
-/// A row whose probability is below two to the power of minus this is no accident: one in a million.
+/// A streak with a probability below 2^-N is not considered a coincidence. The value 20 means about
+/// one in a million.
 const UNLIKELY_BITS: u32 = 20;
-/// Attempts beyond which a rate is not computed more exactly, so that products fit.
+/// The cap on attempt counts in the probability calculation, so that products cannot overflow.
 const COUNTED_MAX: u64 = 1 << 16;
 
 #[cfg(test)]
@@ -320,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_of_failures_is_judged_by_how_others_fail() {
+    fn failure_streak_is_compared_with_the_failure_rate_elsewhere() {
         assert!(is_unlikely(5, 0, 40), "others never fail");
         assert!(!is_unlikely(4, 0, 20), "four may be an accident");
         assert!(!is_unlikely(15, 100, 100), "every other one fails");

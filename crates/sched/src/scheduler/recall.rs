@@ -14,7 +14,8 @@ use super::free_shapes::FreeShapes;
 use super::placement::SlotKind;
 use super::{ChildId, ChildKind, Placement, Scheduler};
 
-/// For each class, the number of its tasks that wait at a site, and the position of the last.
+/// For each class, the number of its tasks that wait at a site, and the queue position of the last
+/// of those tasks.
 pub(super) type WaitingByClass = BTreeMap<u32, (u32, u64)>;
 
 /// The last recall of an unfinished task from a site.
@@ -35,8 +36,8 @@ impl Scheduler {
     /// Returns up to `most` leased tasks that may not have started, and for which other children
     /// have free slots.
     ///
-    /// From a foreman, it takes as many tasks as there are free slots. From a worker it takes all
-    /// of them for redistribution, because the run time estimate was wrong.
+    /// A foreman is asked for as many tasks as there are free slots. A worker is asked for all its
+    /// waiting tasks, so that they can be redistributed, because the run time estimate was wrong.
     ///
     /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
     pub fn held_beside_free_slots(&mut self, most: usize) -> Vec<Placement> {
@@ -49,7 +50,8 @@ impl Scheduler {
             }
             let child = self.children.get(holder);
             let (id, is_worker) = (child.id, child.kind == ChildKind::Worker);
-            // Without a report, most tasks that are asked for are running, and will take no slot.
+            // If a foreman sends no report, most recalled tasks are already running and will not
+            // take a slot, so the targets are restored afterwards.
             let untouched = (!is_worker && child.report.is_none()).then(|| targets.clone());
             for task in self.candidates_for_recall(holder) {
                 let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
@@ -179,13 +181,17 @@ impl Scheduler {
     /// Only the worker knows which tasks have not started.
     pub fn unstarted_like(&mut self, key: TaskKey) -> Vec<Placement> {
         let task = self.tasks.find(key).map(|task| self.tasks.get(task));
-        let Some((class, holder)) = task.and_then(|it| Some((it.class, it.state.child()?))) else {
+        let Some((class, holder)) = task.and_then(|task| Some((task.class, task.state.child()?)))
+        else {
             return Vec::new();
         };
         let child = self.children.get(holder).id;
         let tasks = self.candidates_for_recall(holder).into_iter();
-        let alike = (tasks.map(|task| self.tasks.get(task))).filter(|it| it.class == class);
-        let held = Vec::from_iter(alike.map(|it| Placement { key: it.key, child }));
+        let alike = (tasks.map(|task| self.tasks.get(task))).filter(|task| task.class == class);
+        let held = Vec::from_iter(alike.map(|task| Placement {
+            key: task.key,
+            child,
+        }));
         if !held.is_empty() {
             self.stop_prefetching(class);
         }
@@ -200,7 +206,7 @@ impl Scheduler {
             let keys = backlog.entry(key.master).or_default();
             keys.extend((keys.len() < most).then_some(key));
         };
-        // Each class gets a part, because free slots elsewhere may fit only one.
+        // Include tasks of each class, because the free slots elsewhere may fit only one class.
         let each = (most / self.order.all().len().max(1)).max(1);
         for rank in self.order.all() {
             let queue = &self.classes.get(rank.class).queue;
@@ -304,7 +310,7 @@ impl Scheduler {
         (self.tasks.get(task).state.child() == Some(child)).then_some(task)
     }
 
-    /// Notes that the tasks of a class take longer than was known.
+    /// Stops prefetching a class, because its tasks take longer than estimated.
     fn stop_prefetching(&mut self, class: u32) {
         let class = self.classes.get_mut(class);
         class.was_recalled = true;
@@ -312,7 +318,9 @@ impl Scheduler {
     }
 }
 
-/// The least time between two moves of a task, in which the reports catch up with the first move.
+/// The minimum time between two moves of a task, which lets the reports catch up with the first
+/// move.
 const STAY_MIN: Span = Span::secs(5);
-/// The most tasks whose recalls are remembered. A foreman is not told when a task ends elsewhere.
+/// The maximum number of remembered recalls. The bound is needed because a foreman is not told when
+/// a task ends elsewhere.
 const RECALLED_TASKS_MAX: usize = 65_536;

@@ -46,8 +46,8 @@ struct Opening {
 }
 
 impl Reservations {
-    /// Notes that a task of `class` is leased to `child`, which ends one reservation of the class
-    /// and outdates any forecast for the child.
+    /// Records that a task of `class` is leased to `child`. This ends one reservation of the class,
+    /// and invalidates any forecast for the child.
     pub fn note_lease(&mut self, class: u32, child: u32) {
         if self.by_worker.is_empty() {
             return;
@@ -375,7 +375,7 @@ impl Scheduler {
     }
 
     /// Counts the ready tasks of `class` that are served before the task of class `rival` at
-    /// `position`. It stops when they justify one more reservation.
+    /// `position`. Counting stops once there are enough tasks to justify one more reservation.
     fn count_due(&self, class: u32, rival: u32, position: u64) -> u32 {
         let most = self.reservations.count(class) + 1;
         let (own, rival) = (self.classes.get(class), self.classes.get(rival));
@@ -468,11 +468,11 @@ impl Scheduler {
     }
 }
 
-/// The most children that are searched for prefetched tasks.
+/// The maximum number of children that are searched for prefetched tasks.
 const CHILDREN_SEARCHED_MAX: usize = 1_024;
-/// The classes with which a blocked class is compared.
+/// The maximum number of classes with which a blocked class is compared.
 const CLASSES_COMPARED_MAX: usize = 64;
-/// The least remaining time that is assumed for a task whose category has no measured run.
+/// The minimum remaining time that is assumed for a task whose category has no measured run.
 const UNMEASURED_LEFT_MIN: Span = Span::secs(60);
 /// The shortest gap in which a task of unknown run time is tried.
 const PROBED_GAP_MIN: Span = Span::secs(30 * 60);

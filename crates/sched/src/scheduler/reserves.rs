@@ -349,7 +349,8 @@ impl Iterator for QueueWalk<'_> {
     }
 }
 
-/// The number of runs from which a site's own speed counts.
+/// The number of runs after which a site's own measured speed is used.
 const SPEED_SAMPLES_MIN: u64 = 8;
-/// The run time by which an unmeasured task counts towards its person's part of the reserves.
+/// The run time that is assumed for an unmeasured task when the reserves are divided between
+/// people.
 const UNKNOWN_RUN_TIME: Span = Span::secs(20 * 60);

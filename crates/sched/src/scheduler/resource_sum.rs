@@ -55,7 +55,7 @@ impl ResourceSum {
         }
     }
 
-    /// Rounds a part of a GPU up.
+    /// Converts the sum to `Resources`, rounding a fractional GPU up.
     pub fn to_resources(self) -> Resources {
         let narrow = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
         Resources {
@@ -94,7 +94,8 @@ impl ResourceSum {
         }
     }
 
-    /// Drops memory and disk space if the tasks in `used` fill less of them than of the cores.
+    /// Zeroes memory and disk space if `used` takes a smaller fraction of their `total` than of the
+    /// cores.
     pub fn without_ample(self, used: &ResourceSum, total: &ResourceSum) -> ResourceSum {
         let keep = |amount_of: fn(&ResourceSum) -> u64| {
             let filled = u128::from(amount_of(used)) * u128::from(total.cores_milli);
@@ -130,7 +131,6 @@ impl ResourceSum {
         self.disk_bytes -= amount.disk_bytes;
     }
 
-    /// Adds another sum.
     pub fn add_sum(&mut self, other: &ResourceSum) {
         let more = |sum: &mut u64, other: u64| *sum = sum.saturating_add(other);
         more(&mut self.cores_milli, other.cores_milli);
@@ -139,7 +139,6 @@ impl ResourceSum {
         more(&mut self.disk_bytes, other.disk_bytes);
     }
 
-    /// Subtracts another sum.
     pub fn subtract_sum(&mut self, other: &ResourceSum) {
         let less = |sum: &mut u64, other: u64| *sum = sum.saturating_sub(other);
         less(&mut self.cores_milli, other.cores_milli);
@@ -148,7 +147,8 @@ impl ResourceSum {
         less(&mut self.disk_bytes, other.disk_bytes);
     }
 
-    /// The part of `total` that it is, in 2^-20, of the resource of which it is the greatest.
+    /// Returns the dominant share: the largest fraction of `total` over all resources, in units of
+    /// 2^-20.
     pub fn greatest_part(&self, total: &ResourceSum) -> u64 {
         let part = |used: u64, total: u64| match total {
             0 => 0,

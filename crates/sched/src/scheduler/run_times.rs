@@ -13,7 +13,8 @@ use super::quarantine::EndCounts;
 pub(super) struct RunTimes {
     samples: u64,
     total_us: u64,
-    /// The weighted mean in 1/256 us, so that shifts keep short runs apart.
+    /// The weighted mean in units of 1/256 us, so that bit shifts do not lose the precision of
+    /// short runs.
     recent: u64,
     is_outdated: bool,
 }
@@ -59,32 +60,33 @@ impl RunTimes {
 #[derive(Debug)]
 pub(super) struct Category {
     name: Arc<str>,
-    /// The number of its classes.
+    /// The number of classes in this category.
     classes: u32,
-    /// The time at which it lost its last class, as a number that grows.
+    /// The logical time at which the category lost its last class.
     idle_since: u64,
     pub run_times: RunTimes,
     pub estimate: CategoryEstimate,
-    /// The numbers of its attempts that have ended.
+    /// How many attempts have succeeded and failed.
     pub ends: EndCounts,
 }
 
 /// Every category, by number and by name.
 ///
-/// Run times outlive the classes, so that the next ensemble of the category profits from them. They are kept for
-/// [`CATEGORIES_KEPT_MAX`] categories without a class.
+/// Run times outlive the classes, so that the next submit of the same category can use them. They
+/// are kept for up to [`CATEGORIES_KEPT_MAX`] categories without a class.
 #[derive(Debug, Default)]
 pub(super) struct Categories {
     categories: Vec<Option<Category>>,
     free: Vec<u32>,
     by_name: BTreeMap<Arc<str>, u32>,
-    /// Categories without a class, by the time at which they lost the last.
+    /// Categories without a class, keyed by `idle_since`.
     idle: BTreeMap<u64, u32>,
     clock: u64,
 }
 
 impl Categories {
-    /// Returns the number of a category, which gets one more class.
+    /// Adds a class to a category, creating the category if necessary. Returns the category's
+    /// number.
     pub fn acquire(&mut self, name: &str) -> u32 {
         if let Some(number) = self.by_name.get(name).copied() {
             let idle_since = self.get(number).idle_since;
@@ -110,7 +112,8 @@ impl Categories {
         number
     }
 
-    /// Takes a class away from a category. Returns the category that was forgotten to keep the limit, if any.
+    /// Removes a class from a category. Returns the idle category that was evicted to stay within
+    /// the limit, if any.
     pub fn release(&mut self, number: u32) -> Option<u32> {
         self.clock += 1;
         let now = self.clock;
@@ -132,14 +135,12 @@ impl Categories {
         Some(oldest)
     }
 
-    /// The category with this number.
     pub fn get(&self, number: u32) -> &Category {
         self.categories[number as usize]
             .as_ref()
             .expect("a class's category is known")
     }
 
-    /// The category with this number, to be changed.
     pub fn get_mut(&mut self, number: u32) -> &mut Category {
         self.categories[number as usize]
             .as_mut()
@@ -150,8 +151,9 @@ impl Categories {
 /// Each new run has a weight of 1/8: the mean follows a change within some twenty runs.
 const WEIGHT_BITS: u32 = 3;
 const SCALE_BITS: u32 = 8;
-/// The most that one run counts for: a hundred years, and the scaled value still fits.
+/// The cap on one run time: a hundred years, which still fits after scaling.
 const WALL_US_MAX: u64 = 100 * 366 * 86_400 * 1_000_000;
 const _: () = assert!(WALL_US_MAX < u64::MAX >> SCALE_BITS, "scaled run times fit");
-/// Categories without a class whose run times are kept: some 100 bytes each.
+/// The maximum number of categories without a class whose run times are kept. Each takes about 100
+/// bytes.
 const CATEGORIES_KEPT_MAX: usize = 4_096;

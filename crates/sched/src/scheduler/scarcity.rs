@@ -1,4 +1,5 @@
-//! Finds the tasks that need scarce workers: workers with GPUs, or with unusually much memory.
+//! Finds the tasks that need scarce workers: workers with GPUs, or with an unusually large amount
+//! of memory.
 //!
 //! Such tasks are served before all others. They can only use a part of the workers, and ordinary
 //! tasks would otherwise take the cores of exactly that part while its GPUs or memory stay idle.
@@ -116,5 +117,5 @@ impl Scheduler {
     }
 }
 
-/// The waiting classes by which workers count as wanted.
+/// The maximum number of waiting classes that are used to decide which workers are wanted.
 const WANTED_MAX: usize = 64;

@@ -88,7 +88,7 @@ pub(super) struct ServiceOrder {
     open: BTreeSet<Rank>,
     /// The classes that no child could run. A pass does not look at them.
     parked: BTreeSet<u32>,
-    /// The same classes by step, while there are many.
+    /// An index of the open and parked classes by step, kept only while there are many classes.
     ladders: Option<Ladders>,
 }
 
@@ -250,5 +250,5 @@ impl Contenders<'_> {
     }
 }
 
-/// The number of classes with ready tasks from which they are indexed by steps.
+/// The number of classes with ready tasks at which the index by step is built.
 const INDEXED_CLASSES_MIN: usize = 64;

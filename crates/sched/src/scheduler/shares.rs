@@ -34,7 +34,7 @@ pub(super) struct Shares<K> {
     groups: BTreeMap<u32, Vec<u32>>,
     /// The time up to which `received` is counted.
     counted: Time,
-    /// The longest usual run time of any holder's tasks at that time.
+    /// The longest usual run time of any holder's tasks, as of `counted`.
     longest: Span,
 }
 
@@ -43,32 +43,33 @@ pub(super) struct Shares<K> {
 pub(super) struct Share {
     group: u32,
     weight: u32,
-    /// The number of its classes, and of its classes with ready tasks.
+    /// The number of the holder's classes. `queues` counts only the classes with ready tasks.
     classes: u32,
     pub queues: u32,
-    /// What its running tasks occupy.
+    /// The resources that the holder's running tasks occupy.
     pub used: ResourceSum,
-    /// What its tasks ask for that wait at children for others to end.
+    /// The resources that the holder's prefetched tasks request.
     pub waiting: ResourceSum,
-    /// The sum of one request from each of its queues.
+    /// The sum of one request from each of the holder's queues.
     pub queued: ResourceSum,
-    /// What the waiting tasks of the other holders of its group request.
+    /// The resources that the waiting tasks of the other holders in the group request.
     contested: ResourceSum,
-    /// What its tasks occupy at other sites.
+    /// The resources that the holder's tasks occupy at other sites.
     elsewhere: ResourceSum,
-    /// Its dominant part of everything since the last pass, in units of 1 / [`WHOLE`].
+    /// The holder's dominant share since the last pass, in units of 1 / [`WHOLE`].
     part: u64,
-    /// Such parts times microseconds, divided by its weight.
+    /// The accumulated usage: `part` times microseconds, divided by the weight.
     received: u128,
-    /// Whether it had tasks when shares were last compared, or not long before.
+    /// Whether the holder had tasks at the last comparison of shares, or shortly before.
     is_present: bool,
-    /// When its last task ended.
+    /// When the holder's last task ended.
     pub ended: Time,
     pub run_times: RunTimes,
 }
 
 impl Share {
-    /// Returns the dominant part of `total` that the contested resources among `sum` are.
+    /// Returns the dominant share of `total` that `sum` takes, counting only cores and contested
+    /// resources.
     fn part_of(&self, sum: ResourceSum, total: &ResourceSum) -> u64 {
         sum.restricted_to(&self.contested).greatest_part(total)
     }
@@ -81,12 +82,12 @@ impl Share {
 
     /// Returns what the use of `part` for `span` adds to the account.
     fn charge(&self, part: u64, span: Span) -> u128 {
-        u128::from(part) * u128::from(span.0) * u128::from(USUAL_WEIGHT) / u128::from(self.weight)
+        u128::from(part) * u128::from(span.0) * u128::from(DEFAULT_WEIGHT) / u128::from(self.weight)
     }
 }
 
 impl<K: Ord + Clone> Shares<K> {
-    /// Returns the number of a holder, which gets one more class.
+    /// Adds a class to a holder, creating the holder if necessary. Returns the holder's number.
     pub fn acquire(&mut self, key: K, group: u32) -> u32 {
         if let Some(number) = self.by_key.get(&key).copied() {
             self.get_mut(number).classes += 1;
@@ -146,7 +147,7 @@ impl<K: Ord + Clone> Shares<K> {
             self.get_mut(*number).weight = weight;
         }
         match weight {
-            USUAL_WEIGHT => self.weights.remove(&key),
+            DEFAULT_WEIGHT => self.weights.remove(&key),
             other => self.weights.insert(key, other),
         };
     }
@@ -160,7 +161,7 @@ impl<K: Ord + Clone> Shares<K> {
         });
         let scaled = used
             .saturating_add(added_milli)
-            .saturating_mul(USUAL_WEIGHT.into());
+            .saturating_mul(DEFAULT_WEIGHT.into());
         (scaled / u64::from(self.weight(key)), ended)
     }
 
@@ -262,7 +263,7 @@ impl<K: Ord + Clone> Shares<K> {
         }
     }
 
-    /// What a holder has received and will still receive for the tasks that children hold, by weight.
+    /// Returns a holder's weighted usage, including the advance charge for its leased tasks.
     pub fn expected(&self, number: u32, total: &ResourceSum) -> u128 {
         if !self.is_contended() {
             return 0;
@@ -290,8 +291,8 @@ impl<K: Ord + Clone> Shares<K> {
         u32::try_from(lead.div_ceil(each.max(1))).unwrap_or(u32::MAX)
     }
 
-    /// Returns, for each holder that has tasks beside others, its percentage of what all use and the
-    /// percentage that it is due.
+    /// Returns each active holder's actual and fair share in percent, if there are several active
+    /// holders.
     pub fn parts(&self, total: &ResourceSum) -> Vec<(K, u64, u64)> {
         let holders = self
             .by_key
@@ -317,7 +318,6 @@ impl<K: Ord + Clone> Shares<K> {
         present.into_iter().map(percentages).collect()
     }
 
-    /// Returns the account with this number, to be changed.
     pub fn get_mut(&mut self, number: u32) -> &mut Share {
         self.holders[number as usize]
             .as_mut()
@@ -331,7 +331,7 @@ impl<K: Ord + Clone> Shares<K> {
     }
 
     fn weight(&self, key: &K) -> u32 {
-        self.weights.get(key).copied().unwrap_or(USUAL_WEIGHT)
+        self.weights.get(key).copied().unwrap_or(DEFAULT_WEIGHT)
     }
 }
 
@@ -409,8 +409,8 @@ impl Scheduler {
     }
 }
 
-/// The weight of a holder that has no weight of its own.
-const USUAL_WEIGHT: u32 = 1_000;
+/// The default weight of a holder.
+const DEFAULT_WEIGHT: u32 = 1_000;
 /// All workers, in the unit of [`ResourceSum::greatest_part`].
 const WHOLE: u64 = 1 << 20;
 /// A holder with ready tasks can be owed all workers for this many of the longest runs. Q1 measures
@@ -418,7 +418,7 @@ const WHOLE: u64 = 1 << 20;
 const CREDIT_RUNS_MAX: u128 = 10;
 /// The time that a master needs to reply to a result with another task.
 pub(super) const REPLY: Span = Span::secs(1);
-/// The time without tasks after which a holder loses what it was due.
+/// The time without tasks after which a holder loses its accumulated credit.
 const ABSENCE: Span = Span::secs(60);
-/// The least time that a running task is assumed to take.
+/// The minimum time that a running task is assumed to take.
 const RUN_MIN: Span = Span::secs(1);

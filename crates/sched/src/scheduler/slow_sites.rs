@@ -16,7 +16,8 @@ use super::{ChildId, Scheduler};
 /// The children whose free slots are left unused.
 #[derive(Debug, Default)]
 pub(super) struct SlowSites {
-    /// Each child that was passed over since the last review, and since when it is being passed over.
+    /// The children that were skipped since the last review, each with the time at which skipping
+    /// began.
     held: BTreeMap<ChildId, Time>,
     /// The value of `held` before the last review.
     held_before: BTreeMap<ChildId, Time>,
@@ -30,11 +31,11 @@ pub(super) struct SlowSites {
 /// What the other sites can do for a class.
 #[derive(Clone, Copy, Debug)]
 struct OtherSites {
-    /// The least usual turnaround.
+    /// The shortest usual turnaround among the other sites.
     fastest: Span,
-    /// The time until they have delivered the last queued task.
+    /// The time until the other sites have delivered the last queued task.
     finish_in: Span,
-    /// When a lease of the category has last begun or ended there.
+    /// When a lease of the category last began or ended at another site.
     active_at: Time,
 }
 
@@ -160,7 +161,8 @@ impl Scheduler {
             || first.is_some_and(|key| self.moves_of(key) > 0 || self.too_small.contains_key(&key))
     }
 
-    /// Returns `None` if no other site runs the class's category or has a slot for it.
+    /// Estimates how soon the other sites could finish a class. Returns `None` if no other site
+    /// runs the class's category or has a slot for it.
     fn other_sites(&mut self, class: u32, own_site: u32) -> Option<OtherSites> {
         if let Some((key, others)) = self.slow_sites.cached
             && key == (class, own_site)
@@ -226,6 +228,6 @@ impl Scheduler {
 /// Differences below this time are within the noise of round trips and process starts.
 const MARGIN: Span = Span::secs(1);
 const REVIEW_INTERVAL_MAX: Span = Span::secs(30);
-/// The size of results from which a site waits for its first upload.
+/// The result size at or above which a site must finish its first upload before it gets more tasks.
 const PROVEN_BYTES_MIN: u64 = 1 << 20;
 const YEAR: Span = Span::secs(365 * 86_400);

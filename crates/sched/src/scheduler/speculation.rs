@@ -15,10 +15,11 @@ impl Scheduler {
         if self.limit_of(self.tasks.get(task).class).is_some() {
             return None;
         }
-        self.count_free_beside(task, CHILDREN_LOOKED_AT);
+        self.count_other_free_children(task, CHILDREN_SEARCHED_MAX);
         let free = self.candidates.iter().map(|child| child.number);
-        // A worker starts it for certain. A foreman's report may be outdated.
-        let number = free.min_by_key(|it| self.children.get(*it).kind != ChildKind::Worker)?;
+        // Prefer a worker, which is certain to start the copy. A foreman's report may be outdated.
+        let number =
+            free.min_by_key(|child| self.children.get(*child).kind != ChildKind::Worker)?;
         let (key, class) = (self.tasks.get(task).key, self.tasks.get(task).class);
         Some(self.lease_copy(key, class, number))
     }
@@ -61,7 +62,7 @@ impl Scheduler {
 
     /// The child with the speculative copy of a task.
     pub fn second_child_of(&self, key: TaskKey) -> Option<ChildId> {
-        // Mostly there is none at all.
+        // Fast path: usually no task has a speculative copy.
         let runs_twice = !self.run_twice.is_empty() && self.run_twice.contains(&key);
         runs_twice.then(|| self.child_of(second_key(key))).flatten()
     }
@@ -107,7 +108,8 @@ fn second_key(key: TaskKey) -> TaskKey {
     TaskKey { task, ..key }
 }
 
-/// Children with a free slot among which a worker is sought.
-const CHILDREN_LOOKED_AT: usize = 16;
-/// Tasks are counted from one, and none gets so far.
+/// The maximum number of children with a free slot that are searched for a worker.
+const CHILDREN_SEARCHED_MAX: usize = 16;
+/// The bit that marks the key of a speculative copy. Task ids count up from one and never reach
+/// this value.
 const SECOND: u64 = 1 << 63;

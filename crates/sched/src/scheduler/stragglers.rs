@@ -27,11 +27,11 @@ pub struct Stragglers {
 impl Scheduler {
     /// Returns the attempts that have run longer than fast abort allows, each once.
     ///
-    /// The limit is the mean run time of the category, times the policy's percentage. It doubles
-    /// with each abort of the task, and when no other child has a free slot for it. A task that was
-    /// aborted at two children is a long one: it is left alone. The limit applies from the tenth
-    /// attempt of the category on. At a foreman it is longer, because the site acts first if it has
-    /// a free slot.
+    /// The limit is the mean run time of the category, times the policy's percentage. The limit
+    /// doubles each time the task is aborted, and whenever no other child has a free slot for the
+    /// task. A task that was aborted on two children is considered long, and is not aborted again.
+    /// The limit applies once the category has ten finished runs. An attempt that a foreman holds
+    /// has a longer limit, because the site acts first if it has a free slot.
     pub fn take_stragglers(&mut self, now: Time) -> Stragglers {
         let mut stragglers = Stragglers::default();
         for class in self.watched_classes.clone() {
@@ -45,12 +45,13 @@ impl Scheduler {
                 && straggler.due <= now
             {
                 let aborted = out.len() - before;
-                if self.count_free_beside(straggler.task, aborted + 1) > aborted {
+                if self.count_other_free_children(straggler.task, aborted + 1) > aborted {
                     out.extend(self.abort(now, straggler.task));
                 } else if aborted == 0 {
                     self.extend_limit(class, &straggler);
                 } else {
-                    // Where it may go is known when the others are placed.
+                    // Wait until the aborted tasks are placed, which shows whether a slot is left
+                    // for this task.
                     break;
                 }
             }
@@ -64,7 +65,7 @@ impl Scheduler {
             && straggler.due <= now
         {
             if self.classes.get(class).spec.needs_permits {
-                if self.count_free_beside(straggler.task, 1) > 0 {
+                if self.count_other_free_children(straggler.task, 1) > 0 {
                     stragglers.requests.push(self.tasks.get(straggler.task).key);
                 }
                 self.extend_limit(class, &straggler);
@@ -77,8 +78,8 @@ impl Scheduler {
         }
     }
 
-    /// Returns the number of children with a free slot for a task, up to `most`, beside the one that runs it.
-    pub(super) fn count_free_beside(&mut self, task: u32, most: usize) -> usize {
+    /// Returns the number of other children with a free slot for a running task, up to `most`.
+    pub(super) fn count_other_free_children(&mut self, task: u32, most: usize) -> usize {
         let known = self.tasks.get(task);
         let class = known.class;
         let holder = known.state.child();
@@ -103,7 +104,7 @@ impl Scheduler {
         longer.extend(attempt);
     }
 
-    /// Ends the attempt at a task that runs.
+    /// Marks a running attempt as a straggler that the caller must abort.
     fn abort(&mut self, now: Time, task: u32) -> Option<Placement> {
         let SchedulingState::Running { child, since } = self.tasks.get(task).state else {
             return None;
@@ -120,8 +121,8 @@ impl Scheduler {
         Some(Placement { key, child })
     }
 
-    /// Returns the time at which the first running attempt may be a straggler, a quarantine ends, a drain begins or ends, or
-    /// slots are kept no longer.
+    /// Returns the scheduler's earliest deadline, for example when an attempt may become a
+    /// straggler, a quarantine ends, a drain begins or ends, or held slots are released.
     pub fn deadline(&self) -> Option<Deadline> {
         let quarantine = self.quarantined.first().map(|(until, _)| Deadline {
             at: *until,
@@ -229,18 +230,18 @@ impl Scheduler {
 struct Straggler {
     due: Time,
     task: u32,
-    /// How often its limit was doubled.
+    /// How many times the attempt's limit was doubled.
     doublings: u32,
 }
 
-/// Returns the time that an attempt may run whose limit was doubled so many times.
+/// Returns how long an attempt may run after its limit was doubled `doublings` times.
 fn allowed_run_time(class: &Class, mean: Span, doublings: u32) -> Span {
     let percent = class.spec.policy.fast_abort_percent.unwrap_or(u32::MAX);
     let usual = u128::from(mean.0) * u128::from(percent) / 100;
     Span(u64::try_from(usual << doublings.min(DOUBLINGS_MAX)).unwrap_or(u64::MAX))
 }
 
-/// The aborts of a task as a straggler.
+/// The history of a task's fast aborts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Aborts {
     count: u32,
@@ -250,12 +251,12 @@ pub(super) struct Aborts {
     is_long: bool,
 }
 
-/// The time by which a parent may learn late that a task has ended at a site.
+/// The allowance for the delay before a parent learns that a task has ended at a site.
 const SITE_MARGIN: Span = Span::secs(5);
 /// Doublings after which the limit is longer than any task.
 const DOUBLINGS_MAX: u32 = 40;
 
-/// Runs of a category before its mean is used.
+/// The number of runs that a category needs before its mean is used.
 const SAMPLES_MIN: u64 = 10;
 /// Maximum number of tasks whose aborts are counted. Beyond it, the tasks with the lowest keys are
 /// forgotten and lose their extra time.

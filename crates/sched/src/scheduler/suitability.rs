@@ -13,7 +13,7 @@ use super::task_table::SchedulingState;
 use super::{ChildKind, Scheduler, TaskInputs};
 
 impl Scheduler {
-    /// Looks at the inputs of tasks that wait since the last turn, if they are placed by files.
+    /// Adds the `CachedFiles` tasks that were queued since the last turn to their file groups.
     pub(super) fn group_new_tasks(&mut self, task_inputs: &dyn TaskInputs) {
         let mut inputs = Vec::new();
         for task in self.file_groups.take_new() {
@@ -64,7 +64,8 @@ impl Scheduler {
         Some(better)
     }
 
-    /// Returns a task whose largest input the child has, or else of the group with the most waiting tasks for each leased one.
+    /// Returns a task whose largest input the child has. Falls back to a task from the group with
+    /// the highest ratio of waiting to leased tasks.
     fn task_with_files(&mut self, first: u32, child: u32) -> Option<u32> {
         let own = self.file_groups.key_of(first)?;
         let groups = &self.file_groups;
@@ -73,15 +74,15 @@ impl Scheduler {
         let child = self.children.get_mut(child);
         let file = match child.kind {
             ChildKind::Worker => {
-                let mut here = child.files.latest(FILES_LOOKED_AT);
+                let mut here = child.files.latest(FILES_COMPARED_MAX);
                 if here.any(|file| file == own.file) {
                     return None;
                 }
-                let here = child.files.latest(FILES_LOOKED_AT);
+                let here = child.files.latest(FILES_COMPARED_MAX);
                 let here = here.filter(|file| waits(*file));
                 here.max_by_key(|file| group(*file).map(|group| group.bytes))
             }
-            // The worker below it that is free now has the file of the task that has ended.
+            // The foreman's newly free worker has the file of the task that just ended.
             ChildKind::Foreman => {
                 let mut ended = std::iter::from_fn(|| child.files_of_ended.pop_front());
                 ended.find(|file| waits(*file))
@@ -91,8 +92,8 @@ impl Scheduler {
         found.or_else(|| groups.least_served(own))?.first()
     }
 
-    /// Returns the first task of the class with the least `measure`, if that is less than that of class `number`: among the
-    /// next classes of the same person, priority and algorithm.
+    /// Returns the first task of the class with the smallest `measure`, if that class beats class
+    /// `number`. Only the next classes with the same person, priority and algorithm are compared.
     fn first_of_better_class(
         &self,
         number: u32,
@@ -100,7 +101,7 @@ impl Scheduler {
     ) -> Option<u32> {
         let rank = self.rank(number)?;
         let algorithm = self.classes.get(number).spec.policy.algorithm;
-        let beside = self.order.followers(rank).take(CLASSES_LOOKED_AT);
+        let beside = self.order.followers(rank).take(CLASSES_COMPARED_MAX);
         let beside = beside.map(|rank| rank.class);
         let beside =
             beside.filter(|class| self.classes.get(*class).spec.policy.algorithm == algorithm);
@@ -109,7 +110,8 @@ impl Scheduler {
         (least < measure(self, number)).then(|| self.classes.get(class).queue.first)
     }
 
-    /// Returns the run time of a class at a child in thousandths of that everywhere; 1000 if it is not known.
+    /// Returns the run time of a class on a child relative to its overall run time, in thousandths.
+    /// Returns 1000 if either is unknown.
     fn relative_run_time(&self, class: u32, child: u32) -> u64 {
         match self
             .run_time_at(class, child)
@@ -120,7 +122,7 @@ impl Scheduler {
         }
     }
 
-    /// Whether a child has a slot for a waiting task that is not the next.
+    /// Whether a child may take a waiting task out of order.
     pub(super) fn may_get(&mut self, task: u32, child: u32, kind: SlotKind) -> bool {
         let class = self.tasks.get(task).class;
         let SchedulingState::Ready { avoid, .. } = self.tasks.get(task).state else {
@@ -138,9 +140,10 @@ impl Scheduler {
     }
 }
 
-/// Times that the first task of a class is passed over, unless there are more children: each may have files of others.
+/// How many times the first task of a class may be skipped. The limit is higher with many children,
+/// because each child may have the files of other tasks.
 const PASSED_OVER_MAX: u64 = 64;
 /// How many of a child's most recent files are compared with the inputs of waiting tasks.
-const FILES_LOOKED_AT: usize = 64;
-/// Classes whose first task is compared with the next task.
-const CLASSES_LOOKED_AT: usize = 64;
+const FILES_COMPARED_MAX: usize = 64;
+/// The maximum number of classes whose first task is compared with the next task.
+const CLASSES_COMPARED_MAX: usize = 64;

@@ -11,7 +11,7 @@ use std::num::NonZeroU32;
 use muster_proto::{TaskKey, Time};
 use rustc_hash::FxHasher;
 
-/// Marks the end of a list and a free place in the table.
+/// Marks the end of a list, or an empty slot in the hash table.
 pub(super) const NO_TASK: u32 = u32::MAX;
 
 /// A task that waits or is leased.
@@ -19,7 +19,7 @@ pub(super) const NO_TASK: u32 = u32::MAX;
 pub(super) struct Task {
     pub key: TaskKey,
     pub state: SchedulingState,
-    /// The number of its class.
+    /// The index in the class table.
     pub class: u32,
     previous: u32,
     next: u32,
@@ -28,7 +28,7 @@ pub(super) struct Task {
 /// The state of a task. `child` is a number in [`ChildTable`](super::child_table::ChildTable).
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SchedulingState {
-    /// Nowhere: its place in the vector is free.
+    /// The entry holds no task, and is on the free list.
     Free,
     /// In the queue of its class, which is sorted by `position`. `avoid` is a child's place in the
     /// order of joining.
@@ -87,7 +87,7 @@ impl TaskList {
 #[derive(Debug)]
 pub(super) struct TaskTable {
     tasks: Vec<Task>,
-    /// The first free place; the others follow through `next`.
+    /// The head of the free list, which is linked through `next`.
     free: u32,
     len: usize,
     /// An open-addressing hash table of task numbers; its length is a power of two.
@@ -104,12 +104,10 @@ impl TaskTable {
         }
     }
 
-    /// The task of this number.
     pub fn get(&self, task: u32) -> &Task {
         &self.tasks[task as usize]
     }
 
-    /// The task of this number, to be changed.
     pub fn get_mut(&mut self, task: u32) -> &mut Task {
         &mut self.tasks[task as usize]
     }
@@ -152,7 +150,7 @@ impl TaskTable {
         number
     }
 
-    /// Gives a task another key, which is not known.
+    /// Changes the key of a task. The new key must not be in the table.
     pub fn rename(&mut self, task: u32, key: TaskKey) {
         self.remove_from_table(task);
         self.get_mut(task).key = key;
@@ -233,7 +231,6 @@ impl TaskTable {
         std::iter::successors(some(list.first), move |task| some(self.get(*task).next))
     }
 
-    /// Returns the number of tasks.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -300,5 +297,5 @@ impl TaskTable {
     }
 }
 
-/// The least length of the hash table; a larger one is freed when the last task is gone.
+/// The minimum length of the hash table. A larger table is freed when the last task is removed.
 const TABLE_MIN: usize = 1 << 10;

@@ -38,11 +38,12 @@ impl Scheduler {
         })
     }
 
-    /// Whether a child gets a task no more: it has had it, or enough others have.
+    /// Whether a task is considered too large for a child, because it did not fit that child's disk
+    /// or has already tried `DISKS_TRIED_MAX` disks.
     pub(super) fn is_too_large(&self, task: u32, child: u32) -> bool {
         let tried = self.too_small.get(&self.tasks.get(task).key);
-        tried.is_some_and(|it| {
-            it.len() >= DISKS_TRIED_MAX || it.contains(&self.children.get(child).id)
+        tried.is_some_and(|children| {
+            children.len() >= DISKS_TRIED_MAX || children.contains(&self.children.get(child).id)
         })
     }
 }

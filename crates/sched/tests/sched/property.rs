@@ -21,7 +21,7 @@ fn random_operations_keep_the_invariants() {
     }
 }
 
-/// Without run times there is no prefetching, so that every lease is one that runs, and they must fit.
+/// Without run times there is no prefetching, so all leases are running and must fit their worker.
 #[test]
 fn without_run_times_nothing_is_prefetched() {
     for seed in 100..160 {
@@ -49,7 +49,8 @@ fn equal_seeds_give_equal_placements() {
 #[derive(PartialEq)]
 enum Learning {
     Yes,
-    /// No lease ends in a run; nothing is adopted and no shape shrinks, so that there is no excuse for extras.
+    /// No task completes, nothing is adopted and no shape shrinks, so a worker has no reason to
+    /// hold more leases than it can run.
     No,
 }
 
@@ -134,7 +135,8 @@ impl World {
         world
     }
 
-    /// Another generator than the scheduler's, so that they cannot fall into step.
+    /// Returns a random number below `n`. The generator differs from the scheduler's, so that the
+    /// two cannot correlate.
     fn below(&mut self, n: u64) -> u64 {
         self.random = self
             .random
@@ -234,7 +236,7 @@ impl World {
         }
     }
 
-    /// A leased task that the scheduler has forgotten waits again.
+    /// Requeues a leased task that the scheduler has removed.
     fn again(&mut self, key: TaskKey, avoid: Option<ChildId>) {
         let (class, _) = self.leased.remove(&key).unwrap();
         self.sched.enqueue(key, self.classes[class].0, avoid);
@@ -387,7 +389,7 @@ impl World {
         }
     }
 
-    /// One great worker comes and everything ends: each task in one run.
+    /// Adds one large worker and completes all remaining tasks, each exactly once.
     fn finish(mut self) {
         let child = ChildId(99);
         self.sched

@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// Does what a line says and returns what it shows.
+    /// Runs one command, and returns its output lines.
     fn command(&mut self, line: &str) -> Vec<String> {
         let mut words = line.split_whitespace();
         let (verb, words) = (words.next().unwrap(), words.collect::<Vec<_>>());
@@ -148,7 +148,7 @@ impl World {
         Vec::new()
     }
 
-    /// The commands that show something.
+    /// Runs a command that may produce output.
     fn question(&mut self, verb: &str, words: &[&str]) -> Vec<String> {
         let mut out = Vec::new();
         match verb {

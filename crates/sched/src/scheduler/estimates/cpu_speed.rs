@@ -24,7 +24,7 @@ pub(in crate::scheduler) struct CpuSpeed {
 }
 
 impl CpuSpeed {
-    /// Returns the slowdown for a category of which this many runs were compared here.
+    /// Returns the slowdown for a category that has had `compared_runs` runs compared at this site.
     pub(super) fn slowdown(&self, compared_runs: u8) -> i64 {
         if compared_runs > 1 || self.relative.count >= GENERAL_SAMPLES_MIN {
             self.slowdown
@@ -46,9 +46,10 @@ impl CpuSpeed {
         self.held.0 = Span::ZERO;
     }
 
-    /// Notes that the site is passed over until `until`, for a task that would take `turnaround`.
-    /// After one to four such times, depending on the number of samples, the site is measured again.
-    /// That waits for the next batch, because a slow task costs most at the end of a batch.
+    /// Records that the site is skipped until `until`, for a task that would take `turnaround`.
+    /// After one to four turnarounds, depending on the number of samples, the site is measured
+    /// again. The measurement waits for the next batch, because a slow task costs most at the end
+    /// of a batch.
     pub fn hold(&mut self, now: Time, until: Time, turnaround: Span, queued: u64) {
         let (total, counted_until) = self.held;
         self.held = (
@@ -77,7 +78,7 @@ impl CpuSpeed {
     }
 }
 
-/// The runs from which a slowdown also applies to categories that the site has not run.
+/// The number of runs after which a slowdown also applies to categories that the site has not run.
 const GENERAL_SAMPLES_MIN: i64 = 4;
 /// Measuring a site again may cost one turnaround, so this limits that cost to a quarter of the time.
 const HELD_TURNAROUNDS_MAX: u64 = 4;
