@@ -9,7 +9,8 @@ use crate::attempts::releases::return_unstarted;
 use crate::links::projects::charged_project;
 use crate::{Foreman, SiteRules};
 
-/// When the budgets are checked. A check visits every running attempt, so not every turn has one.
+/// Schedules the budget checks. A check visits every running attempt, so it does not run in every
+/// turn.
 #[derive(Debug, Default)]
 pub(crate) struct BudgetTimer {
     earliest: Time,
@@ -118,7 +119,8 @@ impl Foreman {
         })
     }
 
-    /// Returns the time of ended and running attempts, or `None` before the budget's date.
+    /// Returns the core time of finished and running attempts, or `None` before the budget's start
+    /// date.
     fn spending(&self, now: Time, budget: &Budget) -> Option<Spending> {
         let ledger = self.ledger.as_ref()?;
         if self.config.wall.ms_at(now) < budget.since_ms {

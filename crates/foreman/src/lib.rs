@@ -87,7 +87,7 @@ pub type Effect = Output<SpoolEvent, LocalRequest>;
 /// The settings of a foreman.
 #[derive(Clone, Debug)]
 pub struct ForemanConfig {
-    /// Its own name, for results that it makes itself.
+    /// The foreman's name, used in the results that it creates itself.
     pub name: String,
     /// Seed of the scheduler's random choices.
     pub seed: u64,
@@ -95,9 +95,9 @@ pub struct ForemanConfig {
     pub cache_bytes_max: u64,
     /// The last record that a compaction replaced. Replay starts after it.
     pub compacted: Lsn,
-    /// The wall time at its start.
+    /// The wall-clock time at which the foreman started.
     pub wall: WallStart,
-    /// Whether it says who ran what, for the site's log.
+    /// Whether to write the site's task log, which records who ran each task.
     pub has_task_log: bool,
 }
 
@@ -227,12 +227,12 @@ impl Foreman {
         self
     }
 
-    /// The fold of the journal.
+    /// Returns the durable state that the journal's events have built.
     pub fn spool(&self) -> &Spool {
         self.journal.spool()
     }
 
-    /// Whether there is no lease, no result, and no needed file; retained files may be there.
+    /// Whether the foreman holds no lease, result or needed file. Retained files are ignored.
     pub fn is_idle(&self) -> bool {
         self.leases.by_task.is_empty()
             && self.leases.arrivals.is_empty()
@@ -298,7 +298,9 @@ impl Machine for Foreman {
             self.queries.deadline(),
             self.ledger.as_ref().and_then(|ledger| ledger.deadline()),
             self.budget_timer.deadline(),
-            self.activity.as_ref().and_then(|it| it.deadline()),
+            self.activity
+                .as_ref()
+                .and_then(|activity| activity.deadline()),
             self.links.children.deadline(),
         ]
         .into_iter()

@@ -51,12 +51,12 @@ struct LiveReserve {
     was_connected: bool,
     /// Whether the entries have been, or are being, turned into leases.
     is_active: bool,
-    /// The entries that still have to become leases. The last goes first.
+    /// The entries that still have to become leases, in reverse order.
     pending: Vec<TaskId>,
 }
 
 impl SiteReserves {
-    /// Continues the recorded reserves after a start, and pins the files that they need.
+    /// Restores the recorded reserves at startup, and pins the files that they need.
     pub fn of(stored: &StoredReserves, cache: &mut Cache) -> SiteReserves {
         stored
             .saved_files()
@@ -255,7 +255,7 @@ impl Foreman {
         self.record_reserve(master, ReserveEvent::Added(batch), out);
     }
 
-    /// Removes the entries of these tasks, as far as they have entries.
+    /// Removes the entries of these tasks. Tasks without an entry are ignored.
     fn remove_entries(&mut self, master: MasterId, tasks: Vec<TaskId>, out: &mut Vec<Effect>) {
         let Some(reserve) = self.reserves.by_master.get_mut(&master) else {
             return;

@@ -55,7 +55,7 @@ impl Foreman {
             ),
             Input::Store(StoreEvent::Measured(space)) => {
                 self.cache.set_space(now, space);
-                // The write may have been that of a task on the same disk.
+                // The failed write may have come from a task that uses the same disk.
                 self.disk.is_clean_requested |= space.was_full;
             }
             Input::Store(StoreEvent::Stalls(stalls)) => self.offers.set_stalled(stalls.holds_work),
@@ -152,7 +152,9 @@ impl Foreman {
                 masters::retire_templates(leases, links, link, &retire)
             }
             Frame::Offer(offer) => self.accept_offer(now, link, offer),
-            Frame::Activity(report) => self.note_activity(|it| it.set_report(now, link, report)),
+            Frame::Activity(report) => {
+                self.note_activity(|table| table.set_report(now, link, report))
+            }
             Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
             Frame::InspectReply(reply) => self.queries.add_workers(link, reply),
             Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
@@ -184,7 +186,7 @@ impl Foreman {
                 .find_data(links, journal, policy, link, find, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => {
-                // A foreman of an earlier release answers a write like this.
+                // A foreman of an earlier release answers a write request with this frame.
                 let (ask, result) = (reply.ask, Err(WriteFailure::NotWritable));
                 self.writes
                     .answer(cache, Some(link), DataWritten { ask, result }, out);
@@ -291,7 +293,7 @@ impl Foreman {
         }
     }
 
-    /// Returns the demand for a pool, or a foreman below, that can still start so many workers.
+    /// Returns the demand for a pool or child foreman that can start up to `workers` more workers.
     fn demand_for(&mut self, link: LinkId, workers: u32, out: &mut Vec<Effect>) -> Demand {
         let Self { links, policy, .. } = self;
         demand::set_room(&mut self.pools, &links.parents, policy, link, workers, out);
@@ -346,7 +348,7 @@ impl Foreman {
         }
     }
 
-    /// Changes the table of what children do, if there is one.
+    /// Updates the activity table, if activity reports are enabled.
     pub(crate) fn note_activity(&mut self, change: impl FnOnce(&mut ActivityTable)) {
         if let Some(activity) = &mut self.activity {
             change(&mut activity.table);

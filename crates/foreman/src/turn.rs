@@ -20,7 +20,8 @@ impl Foreman {
         let is_for_backlog =
             !self.needs_tick && self.backlog.deadline().is_some_and(|due| due.at <= now);
 
-        // 1. Timers change which children can run what. Leases that none can run go back.
+        // 1. Timers change which children can run which tasks. Leases that no child can run are
+        //    returned.
         self.expire_children(now, out);
         self.update_children(now);
         self.record_own_usage(now, out);
@@ -37,10 +38,10 @@ impl Foreman {
             self.fill_slots(now, out);
         }
 
-        // 4. Leases end. A parent's recall takes only what has got no slot above.
+        // 4. Leases end. A parent's recall takes only the tasks that got no slot in step 3.
         self.end_leases(now, out);
 
-        // 5. Frames leave, behind the records above.
+        // 5. Frames are sent once the records of the earlier steps are durable.
         self.send_frames(out);
 
         // 6. Files are deleted when no step can pin one any more. The offer says whether the disk
@@ -57,7 +58,7 @@ impl Foreman {
         }
         self.backlog
             .report_if_due(now, &mut self.leases, &self.links.parents, out);
-        // After the reports, so that an inventory that follows them need not list their attempts.
+        // This runs after the reports, so that the inventory need not list the reported attempts.
         self.finish_restart(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.links.children) {
             out.push(send_now(link, self.complete_answer(now, link, answer)));
@@ -113,7 +114,7 @@ impl Foreman {
         }
         projects::yield_replaced(now, leases, cache, links, journal, awaited, out);
         placement::place_tasks(now, leases, links, journal, out);
-        // Slots that are free now are free for long runs, too.
+        // Slots that are still free can be used for speculative runs.
         stragglers::handle_stragglers(now, leases, cache, links, journal, &self.policy, out);
         self.recalls
             .recall_tasks(now, leases, &links.children, journal, out);
@@ -131,7 +132,7 @@ impl Foreman {
         self.restart_lost(out);
         let abandoned = self.abandoned_checkpoints();
         self.record_results(abandoned, out);
-        // Each end may orphan leases ahead, which must not be passed on to a foreman below.
+        // Ending a lease may orphan leases ahead, which must not be forwarded to a child foreman.
         leases_ahead::return_orphaned(&mut self.leases, &mut self.cache, &mut self.links);
         if self.policy.is_open() {
             leases_ahead::forward_waiting(
@@ -152,7 +153,8 @@ impl Foreman {
             &self.config.name,
             out,
         );
-        // Before the losses, so that a master knows their reason when it queues the tasks again.
+        // Send job ends before the losses, so that a master knows the cause when it requeues the
+        // tasks.
         for ended in self.job_ends.take_explained() {
             job_ends::send_job_end(links, ended, out);
         }

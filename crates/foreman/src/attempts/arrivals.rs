@@ -13,15 +13,16 @@ use muster_sched::{
 use crate::Effect;
 use crate::links::site_links::SiteLinks;
 
-/// Results that are spooled without waiting for more: in a batch of so many, each costs little more
-/// than its bytes.
+/// The number of results that are spooled without waiting for more. In a batch of this size, the
+/// fixed cost per result is negligible.
 pub(crate) const SPOOL_BATCH: usize = 256;
 
 /// Results whose files are being fetched from children, and complete ones that are not spooled.
 #[derive(Debug, Default)]
 pub(crate) struct SiteArrivals {
     results: BTreeMap<AttemptId, ArrivingResult>,
-    /// Results whose files were all here at some time, in that order.
+    /// The attempts whose result files have all arrived, in order of completion. Entries may be
+    /// stale.
     complete: Vec<AttemptId>,
     /// Delays complete results while there is other work, so that they are spooled together.
     linger: Linger,
@@ -67,7 +68,8 @@ impl SiteArrivals {
         self.fetches.finish(link, digest, result, out)
     }
 
-    /// Notes that a file has come over `link`. Returns whether the result of `attempt` lacked it.
+    /// Records that a file has arrived over `link`. Returns whether the result of `attempt` was
+    /// missing that file.
     pub fn add_file(&mut self, link: LinkId, attempt: AttemptId, digest: Digest) -> bool {
         let result = self.results.get_mut(&attempt);
         let Some(result) = result.filter(|result| result.link == link) else {
@@ -95,8 +97,11 @@ impl SiteArrivals {
     /// While leases wait for slots, a delay leaves no slot idle. A result then waits for an eighth of
     /// its run time, if another is expected meanwhile.
     pub fn is_batch_due(&mut self, now: Time, counts: Counts) -> bool {
-        let first = self.complete.first().and_then(|it| self.results.get(it));
-        let wall = first.map_or(0, |it| it.ran.measured.wall.0);
+        let first = self
+            .complete
+            .first()
+            .and_then(|attempt| self.results.get(attempt));
+        let wall = first.map_or(0, |result| result.ran.measured.wall.0);
         let delay = (wall / 8).min(SITE_LINGER_MAX.0);
         let gains = counts.ready > 0 && counts.leased.saturating_mul(delay) > wall;
         let least = Span(if gains { delay } else { 0 });
@@ -122,14 +127,14 @@ impl SiteArrivals {
         self.remove(attempt)
     }
 
-    /// Removes a result.
     pub fn remove(&mut self, attempt: AttemptId) -> Option<ArrivingResult> {
         self.results
             .remove(&attempt)
             .inspect(|result| self.fetches.cancel(attempt, result))
     }
 
-    /// Defers all results but one, and returns each file that these have given up, once per result.
+    /// Defers all results but one. Returns the files that the deferred results release, once per
+    /// result.
     pub fn defer(&mut self) -> Vec<Digest> {
         let mut dropped = Vec::new();
         for attempt in self.fetches.defer() {
@@ -141,11 +146,16 @@ impl SiteArrivals {
         dropped
     }
 
-    /// Fetches the deferred results whose turn it is. A child that has lost its link reports them again.
+    /// Fetches the deferred results that may now resume. A child that has lost its link reports its
+    /// results again after it reconnects.
     pub fn resume(&mut self, is_linked: impl Fn(LinkId) -> bool, out: &mut Vec<Effect>) {
         while let resumed @ [_, ..] = &self.fetches.take_resumed()[..] {
             for attempt in resumed {
-                if let Some(result) = self.results.get(attempt).filter(|it| is_linked(it.link)) {
+                if let Some(result) = self
+                    .results
+                    .get(attempt)
+                    .filter(|result| is_linked(result.link))
+                {
                     for file in result.ran.files() {
                         self.fetches.start(
                             result.link,
@@ -202,7 +212,8 @@ impl SiteArrivals {
         self.linger.deadline()
     }
 
-    /// Notes that no result of a task arrives from a child any more, unless one of another attempt does.
+    /// Records that `child` no longer holds the task, unless the result of another attempt at the
+    /// task is still arriving from that child.
     pub fn end_arrival(&self, children: &mut ChildRegistry, child: ChildId, key: TaskKey) {
         if !self.has_task_from(key, child) {
             children.release_without_slot(child, key);

@@ -13,7 +13,7 @@ use crate::Effect;
 use crate::attempts::leases::{LeaseStage, SiteLeases};
 use crate::links::parent_links::ParentLinks;
 
-/// What the parents have been told, and when they are told again.
+/// The last backlog report sent to each parent, and the time of the next report.
 #[derive(Debug, Default)]
 pub(crate) struct BacklogReports {
     sent: BTreeMap<(MasterId, LinkId), Backlog>,
@@ -44,8 +44,8 @@ impl BacklogReports {
         }
     }
 
-    /// Makes sure that a parent gets another report. It has subtracted its new leases from the
-    /// reported shapes, so it needs them again even if they are the same.
+    /// Forces another report to a parent. The parent has subtracted its new leases from the
+    /// reported shapes, so it needs the shapes again even if they have not changed.
     pub fn note_assignment(&mut self, master: MasterId, link: LinkId) {
         if self
             .sent
@@ -144,5 +144,6 @@ fn subtract_staging(leases: &SiteLeases, free: &mut FreeShapes) {
     }
 }
 
-/// The time from a change to its report. Most tasks that wait for less are only prefetched.
+/// The delay between a change and its report. Most tasks that wait for a shorter time are only
+/// prefetched.
 const DELAY: Span = Span::millis(500);

@@ -16,9 +16,9 @@ pub(crate) struct LeasedRun<'a> {
     pub ran: &'a mut Arc<RunResult>,
 }
 
-/// Drops a result and queues its lease again, if its host may be at fault. Returns whether it has;
-/// the caller then cancels the attempt at the child. Otherwise notes in a failure what the parent
-/// needs to decide the same about this site.
+/// Drops a result and requeues its lease if the host may be at fault. Returns `true` in that case,
+/// and the caller then cancels the attempt at the child. Otherwise, a failed result is annotated so
+/// that the parent can decide whether this site is at fault.
 pub(crate) fn move_if_host_fails(
     now: Time,
     leases: &mut SiteLeases,

@@ -9,7 +9,7 @@ use crate::Effect;
 use crate::attempts::leases::SiteLeases;
 use crate::links::site_links::SiteLinks;
 
-/// Notes what runs at the child at `link`, which leaves.
+/// Records the attempts that are running on the departing child at `link`.
 pub(crate) fn note_departure(
     now: Time,
     job_ends: &mut JobEnds,
@@ -37,7 +37,8 @@ pub(crate) fn note_departure(
     );
 }
 
-/// Sends an end to its master, if that is connected. A later end of the same kind has the same effect.
+/// Reports the end of a batch job to the master, if the master is connected. A dropped report is
+/// harmless, because a later job end of the same kind has the same effect.
 pub(crate) fn send_job_end(links: &SiteLinks, frame: JobEnded, out: &mut Vec<Effect>) {
     if let Some(link) = links.parents.link_to(frame.master) {
         out.push(send_now(link, frame));

@@ -37,15 +37,17 @@ pub(crate) struct SiteLeases {
     pub arrivals: SiteArrivals,
     /// The scheduler's class of each template that a lease has used.
     pub(super) classes: BTreeMap<(MasterId, TemplateId), ClassId>,
-    /// Leases that were too large for a child, with the bytes that they need at least.
+    /// Leases that were too large for a child's disk, with a lower bound of the bytes that they
+    /// need.
     pub too_large: BTreeMap<TaskKey, u64>,
     pub counts: AttemptCounts,
     /// Runs that have ended early, and whose master may not know that. A link can be dead for
     /// several seconds before the foreman notices.
     pub unconfirmed: Vec<(TaskKey, Lease, EarlyEnd)>,
-    /// Whether a lease may have lost its last child that could run it, or has become ready.
+    /// Whether to check for stranded leases, because a lease has become ready or may have lost the
+    /// last child that could run it.
     pub may_have_stranded: bool,
-    /// Whether a lease may be of a project that was replaced.
+    /// Whether a lease may belong to a project that was replaced.
     pub may_have_replaced: bool,
     /// Whether this turn has left work for the next one.
     pub needs_turn: bool,
@@ -69,20 +71,22 @@ pub(crate) struct Lease {
     pub attempt_no: AttemptNo,
     pub task: LeasedTask,
     pub stage: LeaseStage,
-    /// Its run time, while a child has it.
+    /// Measures the run time while a child holds the lease.
     pub clock: RunClock,
-    /// Whether its child was told to give it back. No other child gets it then.
+    /// Whether the child was asked to return the lease. A revoked lease is not assigned to another
+    /// child.
     pub is_revoked: bool,
-    /// Whether it has requested its inputs, which pins them.
+    /// Whether the task's inputs have been requested, which pins them in the cache.
     pub pins_inputs: bool,
 }
 
 /// What is known of a leased task.
 #[derive(Debug)]
 pub(crate) enum LeasedTask {
-    /// Everything: a parent assigned it.
+    /// A parent assigned the task, so its full definition is known.
     Assigned(AssignedTask),
-    /// Only what it occupies and has followed: a child's inventory listed it after a restart.
+    /// A child's inventory listed the task after a restart. Only its resources and the predecessor
+    /// results that it is based on are known.
     Adopted(Resources, Basis),
 }
 
@@ -93,7 +97,7 @@ pub(crate) struct AssignedTask {
     pub template_id: TemplateId,
     pub template: Arc<Template>,
     pub body: TaskBody,
-    /// Whether the parent has served it early, because few workers can run it.
+    /// Whether the parent scheduled the task early because few workers can run it.
     pub is_scarce: bool,
 }
 
@@ -135,12 +139,12 @@ impl Lease {
         }
     }
 
-    /// Returns what it still waits for.
+    /// Returns the dependencies that the task still waits for.
     pub fn dependencies(&self) -> &[Dependency] {
         self.assigned().map_or(&[], |task| &task.body.dependencies)
     }
 
-    /// Returns the child that holds it.
+    /// Returns the child that holds the lease.
     pub fn holder(&self) -> Option<ChildId> {
         match self.stage {
             LeaseStage::Leased { child } => Some(child),
@@ -152,13 +156,14 @@ impl Lease {
         }
     }
 
-    /// Whether it was given before its predecessors had their outcomes.
+    /// Whether the lease was granted before the task's predecessors had outcomes.
     pub fn is_ahead(&self) -> bool {
         let lease = self.assigned().and_then(|task| task.body.lease_ahead());
-        lease.is_some_and(|it| it.attempt_no == self.attempt_no)
+        lease.is_some_and(|ahead| ahead.attempt_no == self.attempt_no)
     }
 
-    /// Returns the run time with that of its checkpoint; zero unless a child has it.
+    /// Returns the run time, including the time saved in the checkpoint. Returns zero unless the
+    /// stage is `Leased`.
     pub fn run_time(&self, now: Time) -> Span {
         if matches!(self.stage, LeaseStage::Leased { .. }) {
             self.clock.read(now)
@@ -167,7 +172,7 @@ impl Lease {
         }
     }
 
-    /// Returns its entry in an inventory.
+    /// Returns the inventory entry for this lease.
     pub fn to_held(&self, now: Time, key: TaskKey) -> HeldAttempt {
         HeldAttempt {
             attempt: AttemptId {
@@ -183,19 +188,19 @@ impl Lease {
         }
     }
 
-    /// Returns the run time that no checkpoint holds.
+    /// Returns the run time that is not saved in a checkpoint.
     pub fn unsaved_time(&self, now: Time) -> Span {
         let saved = self.assigned().map_or(0, |task| task.body.saved_time().0);
         Span(self.run_time(now).0.saturating_sub(saved))
     }
 
-    /// Whether its master may wait for its start, to space the starts of its submit.
+    /// Whether the master may be waiting for this attempt to start, because the submit has a start
+    /// interval.
     pub fn is_paced(&self) -> bool {
         self.assigned()
             .is_none_or(|task| task.template.start_interval.is_some())
     }
 
-    /// The resources of the task.
     pub fn resources(&self) -> Resources {
         match &self.task {
             LeasedTask::Assigned(task) => task.template.resources,
@@ -217,7 +222,7 @@ impl AssignedTask {
         digests.any(|digest| cache.is_being_fetched(digest))
     }
 
-    /// Returns the scheduler's class of its template, which is acquired on first use.
+    /// Returns the scheduler's class for the task's template, acquiring it on first use.
     fn class(
         &self,
         master: MasterId,
@@ -256,7 +261,8 @@ impl SiteLeases {
         };
         let Some(task) = lease.assigned() else { return };
         if !lease.pins_inputs {
-            // A full disk has taken its inputs, so it has to be admitted again.
+            // The inputs were unpinned because the disk was full, so the lease must be admitted
+            // again.
             self.needs_turn = true;
             return self.park(cache, key);
         }
@@ -298,7 +304,9 @@ impl SiteLeases {
 
     /// Ends a lease as evicted, and cancels the attempt at the child that runs it.
     pub fn evict(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey) {
-        if let Some(&LeaseStage::Leased { child }) = self.by_task.get(&key).map(|it| &it.stage) {
+        if let Some(&LeaseStage::Leased { child }) =
+            self.by_task.get(&key).map(|lease| &lease.stage)
+        {
             self.cancel_at(links, child, key);
         }
         self.lose(cache, links, key, Loss::Evicted);
@@ -400,7 +408,7 @@ impl SiteLeases {
     pub fn end(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey) -> Option<Lease> {
         self.sched.remove(key);
         self.sched.forget_moves(key);
-        // These two read the lease, so it is removed after them.
+        // The next two calls read the lease, so it is removed after them.
         self.end_speculative_run(links, key);
         self.unpin_inputs(cache, key);
         if self.too_large.remove(&key).is_some() {
@@ -415,11 +423,11 @@ impl SiteLeases {
         Some(lease)
     }
 
-    /// Ends a lease whose attempt was lost, and reports that to the parent. A lease ahead that has
-    /// not begun is no loss.
+    /// Ends a lease whose attempt was lost, and reports the loss to the parent. A lease ahead that
+    /// has not started is reported as returned instead.
     pub fn lose(&mut self, cache: &mut Cache, links: &mut SiteLinks, key: TaskKey, mut loss: Loss) {
         if let Some(&LeaseStage::Waiting { child: Some(child) }) =
-            self.by_task.get(&key).map(|it| &it.stage)
+            self.by_task.get(&key).map(|lease| &lease.stage)
         {
             self.cancel_at(links, child, key);
         }
@@ -442,14 +450,14 @@ impl SiteLeases {
         }
     }
 
-    /// Whether a lease that one child has given back may go to another. One that was adopted after a
-    /// restart cannot.
+    /// Whether a lease that a child has returned may be assigned to another child. A lease that was
+    /// adopted after a restart cannot be reassigned.
     pub fn may_place_again(&self, policy: &SitePolicy, key: TaskKey) -> bool {
         policy.is_open()
             && self
                 .by_task
                 .get(&key)
-                .is_some_and(|it| it.assigned().is_some() && !it.is_revoked)
+                .is_some_and(|lease| lease.assigned().is_some() && !lease.is_revoked)
     }
 
     /// Whether `child` holds the lease of this attempt.
@@ -460,13 +468,13 @@ impl SiteLeases {
         })
     }
 
-    /// Whether there is a lease of this attempt, and not of another one at the task.
+    /// Whether the task's current lease is for this attempt.
     pub fn has_lease(&self, attempt: AttemptId) -> bool {
         let lease = self.by_task.get(&attempt.key);
         lease.is_some_and(|lease| lease.attempt_no == attempt.attempt_no)
     }
 
-    /// Cancels the leased attempt at a child, if that is connected. The lease stays.
+    /// Cancels the leased attempt at `child`, if the child is connected. The lease is kept.
     pub fn cancel_at(&self, links: &mut SiteLinks, child: ChildId, key: TaskKey) {
         if let (Some(link), Some(lease)) = (links.children.link_of(child), self.by_task.get(&key)) {
             let attempt_no = lease.attempt_no;
@@ -500,7 +508,7 @@ impl SiteLeases {
         }
     }
 
-    /// Makes a lease that no child holds wait for space, without its inputs.
+    /// Parks an unassigned lease until there is free disk space, and unpins its inputs.
     pub fn park(&mut self, cache: &mut Cache, key: TaskKey) {
         self.unpin_inputs(cache, key);
         self.sched.remove(key);
@@ -510,13 +518,14 @@ impl SiteLeases {
         }
     }
 
-    /// Whether a foreman below holds this attempt ahead.
+    /// Whether this attempt was forwarded to the foreman `child` as a lease ahead.
     pub fn is_forwarded(&self, attempt: AttemptId, child: ChildId) -> bool {
         let stage = LeaseStage::Waiting { child: Some(child) };
         self.has_lease(attempt) && self.by_task[&attempt.key].stage == stage
     }
 
-    /// Asserts that each lease is in the queue of its stage, and has the route of its master.
+    /// Asserts that each lease is in the queue for its stage, and that each master is routed over
+    /// its parent's link.
     pub fn check(&self, parents: &ParentLinks, spool: &Spool) {
         self.by_task
             .iter()

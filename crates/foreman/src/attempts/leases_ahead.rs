@@ -20,18 +20,19 @@ use crate::files::staging;
 use crate::links::site_links::SiteLinks;
 use crate::{Effect, Spool};
 
-/// The leases that wait for others.
+/// The leases that wait for the results of other leases.
 #[derive(Debug, Default)]
 pub(crate) struct Successors {
-    /// Each predecessor with a task of the same master that waits for it.
+    /// Pairs of a predecessor and a task of the same master that waits for it.
     waiting: BTreeSet<(TaskKey, TaskId)>,
-    /// The attempts that have followed each spooled result, for recalls that come too late for it.
+    /// The successors that have used each spooled result. A recall that arrives too late for the
+    /// predecessor applies to these successors.
     followed: BTreeMap<TaskKey, Vec<AttemptId>>,
-    /// Attempts whose predecessor has gone.
+    /// Attempts that still wait for a predecessor whose lease has ended.
     orphaned: Vec<AttemptId>,
-    /// Leases that a foreman below may take ahead.
+    /// Waiting leases that may be forwarded to a child foreman.
     forwardable: Vec<TaskKey>,
-    /// Whether a result was followed that is not recorded yet.
+    /// Whether a successor has used a result that is not in the journal yet.
     has_followed: bool,
 }
 
@@ -48,22 +49,22 @@ impl Successors {
         !self.waiting.is_empty() && self.of(key).next().is_some()
     }
 
-    /// Returns whether a result was followed since the last call.
+    /// Returns whether a successor has used a result since the last call.
     pub fn take_has_followed(&mut self) -> bool {
         std::mem::take(&mut self.has_followed)
     }
 
-    /// Takes the attempts that have followed the result of a task.
+    /// Removes and returns the successors that have used the result of a task.
     pub fn take_followers(&mut self, key: TaskKey) -> Vec<AttemptId> {
         self.followed.remove(&key).unwrap_or_default()
     }
 
-    /// Notes that a lease waits, and has its own inputs.
+    /// Records that a lease has its own inputs and waits only for its predecessors.
     pub fn note_staged(&mut self, key: TaskKey) {
         self.forwardable.push(key);
     }
 
-    /// Notes that a child has got a lease.
+    /// Records that a lease was assigned to a child, so that its successors may be forwarded.
     pub fn note_placed(&mut self, key: TaskKey) {
         if !self.waiting.is_empty() {
             let successors: Vec<TaskKey> = self.of(key).collect();
@@ -101,7 +102,7 @@ impl Successors {
                 predecessors(by_task, key).contains(&predecessor),
                 "{key} has a lease that waits for {predecessor}"
             );
-            let is_orphaned = self.orphaned.iter().any(|it| it.key == key);
+            let is_orphaned = self.orphaned.iter().any(|attempt| attempt.key == key);
             assert!(
                 is_orphaned || by_task.contains_key(&predecessor),
                 "{key} waits only for leases"
@@ -115,7 +116,7 @@ impl Successors {
 pub(crate) struct PredecessorResult<'a> {
     pub attempt: AttemptId,
     pub ran: &'a RunResult,
-    /// The child that has reported it; none if it comes from the spool.
+    /// The child that reported the result, or `None` if the result comes from the spool.
     pub source: Option<ChildId>,
 }
 
@@ -130,15 +131,16 @@ pub(crate) fn await_predecessors(
     out: &mut Vec<Effect>,
 ) {
     let awaited = predecessors(&leases.by_task, key);
-    let is_known = |it: &TaskKey| {
-        it.task < key.task
-            && (leases.by_task.contains_key(it) || spooled(journal.spool(), *it).is_some())
+    let is_known = |predecessor: &TaskKey| {
+        predecessor.task < key.task
+            && (leases.by_task.contains_key(predecessor)
+                || spooled(journal.spool(), *predecessor).is_some())
     };
-    // Its inputs must not take the space that a predecessor needs (X7).
+    // The inputs of this lease must not take disk space that a predecessor needs (X7).
     if leases.admission.is_limited() || !awaited.iter().all(is_known) {
         return leases.lose(cache, links, key, Loss::Returned);
     }
-    let pairs = awaited.iter().map(|it| (*it, key.task));
+    let pairs = awaited.iter().map(|predecessor| (*predecessor, key.task));
     leases.successors.waiting.extend(pairs);
     staging::stage(leases, cache, &links.parents, key, out);
     for predecessor in awaited {
@@ -197,7 +199,7 @@ fn follow(
     let LeasedTask::Assigned(task) = &mut lease.task else {
         return;
     };
-    // A foreman below follows the results of its own site.
+    // A child foreman can only use results that were produced at its own site.
     let made = made_inputs(task, predecessor.key.task, ran);
     let Some(made) = made.filter(|_| holder.is_none() || holder == source) else {
         return leases.lose(cache, links, key, Loss::Returned);
@@ -205,7 +207,9 @@ fn follow(
     let reader = source.filter(|_| !made.is_empty());
     cache.release_inputs(key, &task.template, &task.body);
     let producer = predecessor.key.task;
-    task.body.dependencies.retain(|it| it.last != producer);
+    task.body
+        .dependencies
+        .retain(|dependency| dependency.last != producer);
     let progress = task.body.progress.get_or_insert_default();
     progress.made_inputs.extend(made);
     if let Some(lease) = &mut progress.lease_ahead {
@@ -301,7 +305,7 @@ fn holder_of(leases: &SiteLeases, key: TaskKey) -> Option<ChildId> {
     lease.holder().or(arriving.map(|result| result.child))
 }
 
-/// Gives a slot to a lease that a foreman below has taken ahead, and may start now.
+/// Accounts for the slot of a forwarded lease ahead, which the child foreman may now start.
 fn start_forwarded(
     now: Time,
     leases: &mut SiteLeases,
@@ -324,7 +328,9 @@ fn start_forwarded(
 /// Returns the tasks for which a lease waits, each once.
 fn predecessors(by_task: &LeaseMap, key: TaskKey) -> BTreeSet<TaskKey> {
     let lease = by_task.get(&key).into_iter();
-    let tasks = lease.flat_map(Lease::dependencies).map(|it| it.last);
+    let tasks = lease
+        .flat_map(Lease::dependencies)
+        .map(|dependency| dependency.last);
     tasks.map(|task| TaskKey { task, ..key }).collect()
 }
 
@@ -340,9 +346,10 @@ fn spooled(spool: &Spool, key: TaskKey) -> Option<AttemptId> {
     Some(*attempt)
 }
 
-/// Returns the inputs that a task gets of a result; none if one is missing, or they are too many.
+/// Returns the inputs that a task takes from a predecessor's result. Returns `None` if an output is
+/// missing or the inputs would make the task too large.
 fn made_inputs(task: &AssignedTask, producer: TaskId, ran: &RunResult) -> Option<Vec<MadeInput>> {
-    let is_met = |it: &&Dependency| it.last == producer;
+    let is_met = |dependency: &&Dependency| dependency.last == producer;
     let met = task.body.dependencies.iter().filter(is_met);
     let mut made = Vec::new();
     for dependency in met {

@@ -14,17 +14,18 @@ use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 use crate::{Effect, SiteState, Spool};
 
-/// Which attempt at a task goes on when a parent assigns one.
+/// Which attempt continues when a parent assigns a task that may already be leased.
 pub(crate) enum Precedence {
-    /// The new one. The lease of an earlier one has ended.
+    /// The new attempt continues. Any lease of an earlier attempt has ended.
     New,
-    /// The leased one, because the new one is not later.
+    /// The leased attempt continues, because the assigned attempt is not newer.
     Stale,
-    /// The leased one, because it has come much further. Its parent has to adopt or cancel it.
+    /// The leased attempt continues, because it has made much more progress. The parent must adopt
+    /// or cancel it.
     Earlier(HeldAttempt),
 }
 
-/// Returns the attempts that a parent wants to run elsewhere.
+/// Vacates the attempts that a parent wants to run elsewhere.
 pub(crate) fn vacate_attempts(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -40,7 +41,8 @@ pub(crate) fn vacate_attempts(
     }
 }
 
-/// Returns a lease to its parent. One that may have checkpoints ends with its child's report.
+/// Returns a lease to its parent. If the task can save a checkpoint, the lease ends only when the
+/// child reports the attempt.
 pub(crate) fn vacate(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -51,7 +53,7 @@ pub(crate) fn vacate(
     let Some(lease) = leases
         .by_task
         .get_mut(&key)
-        .filter(|it| it.stage != LeaseStage::Arriving)
+        .filter(|lease| lease.stage != LeaseStage::Arriving)
     else {
         return;
     };
@@ -74,8 +76,8 @@ pub(crate) fn vacate(
     leases.lose(cache, links, key, loss);
 }
 
-/// Whether an attempt without a lease is worth keeping: it has run for long, and is ahead of
-/// the attempt that has the lease here.
+/// Whether an attempt without a lease is worth keeping: it has run for a long time, and for longer
+/// than the attempt that has the lease here.
 pub(crate) fn has_come_further(
     now: Time,
     leases: &SiteLeases,
@@ -100,9 +102,9 @@ pub(crate) fn has_come_further(
         && !spool.results.contains_key(&attempt)
 }
 
-/// Ends the lease of an earlier attempt for a new one whose checkpoint holds `saved`, or
-/// refuses the new one. The parent learns the end of either: it may be adopting the earlier one
-/// at this moment.
+/// Either ends the lease of an earlier attempt in favor of `new`, or rejects `new`. `saved` is the
+/// run time in the new attempt's checkpoint. The losing attempt is always reported, because the
+/// parent may be adopting the earlier attempt at this moment.
 pub(crate) fn make_way(
     now: Time,
     leases: &mut SiteLeases,
@@ -131,7 +133,8 @@ pub(crate) fn make_way(
     }
 }
 
-/// A lease that was adopted from a child has no template. Its master then applies the same rule.
+/// Whether the lease's template allows an earlier attempt to replace a later one. An adopted lease
+/// has no template, so its master applies the rule instead.
 fn may_prefer_earlier(lease: &Lease) -> bool {
     lease
         .assigned()
@@ -161,6 +164,6 @@ pub(crate) fn list_for_parent(
     }
 }
 
-/// The run time from which an attempt that was given up is taken back. A shorter one costs little,
-/// and may have been cancelled for a reason.
+/// The minimum run time at which an abandoned attempt is adopted again. A shorter attempt is cheap
+/// to repeat, and may have been cancelled deliberately.
 const KEPT_RUN_TIME_MIN: Span = Span::secs(10);

@@ -1,4 +1,5 @@
-//! Attempts that end without a result: whether the site tries them again, or their parent decides.
+//! Handles attempts that end without a result: the site either retries them or returns them to the
+//! parent.
 
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::{AttemptId, LinkId, TaskKey};
@@ -18,7 +19,7 @@ pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Lo
     let has_dropped_inputs = leases
         .by_task
         .get(&key)
-        .is_some_and(|it| !it.pins_inputs && it.assigned().is_some());
+        .is_some_and(|lease| !lease.pins_inputs && lease.assigned().is_some());
     let loss = if loss == Loss::NotStaged && has_dropped_inputs {
         Loss::Evicted
     } else {
@@ -28,8 +29,8 @@ pub(crate) fn cause_of_loss(leases: &SiteLeases, key: TaskKey, loss: Loss) -> Lo
     if is_aborted { Loss::FastAbort } else { loss }
 }
 
-/// Handles the loss of a leased attempt. Another child of the site tries it if that is the host's fault and not the task's;
-/// otherwise the parent decides.
+/// Handles the loss of a leased attempt. If the host is at fault rather than the task, another
+/// child of the site retries the attempt. Otherwise the parent decides.
 pub(crate) fn retry_or_return(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -46,7 +47,7 @@ pub(crate) fn retry_or_return(
     // With `--delay`, only the master can permit another start after one that was reported.
     let is_paced = leases.by_task.get(&key).is_some_and(Lease::is_paced);
     let is_tried_here = match loss {
-        // It is stranded if no other child takes it.
+        // The lease is stranded if no other child accepts it.
         Loss::NotServed => {
             leases.sched.exclude(child, key);
             leases.may_have_stranded = true;
@@ -67,14 +68,14 @@ pub(crate) fn retry_or_return(
         leases.sched.remove(key);
         leases.enqueue(cache, key, Some(child));
     } else if loss == Loss::NotServed {
-        // The parent must not conclude that the whole site refuses it.
+        // The parent must not conclude that the whole site refuses the task.
         leases.lose(cache, links, key, Loss::Evicted);
     } else {
         leases.lose(cache, links, key, loss);
     }
 }
 
-/// Gives up what a child was assumed to hold of a task and does not: a lease, or an arriving result.
+/// Abandons the lease or arriving result of a task that `child` turns out not to hold.
 pub(crate) fn give_up_held(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -116,7 +117,8 @@ pub(crate) fn give_up_held(
     }
 }
 
-/// Gives up a result because one of its files cannot be had: the child may drop it, and its master tries again.
+/// Abandons a result because one of its files cannot be fetched. The child may drop the result, and
+/// the master retries the task.
 pub(crate) fn give_up_result(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -137,7 +139,8 @@ pub(crate) fn give_up_result(
     }
 }
 
-/// Returns leases that no child could run to their parents: other sites may.
+/// Returns the leases that no child can run to their parents, because another site may be able to
+/// run them.
 pub(crate) fn return_stranded(
     leases: &mut SiteLeases,
     cache: &mut Cache,

@@ -39,7 +39,7 @@ pub(crate) fn place_tasks(
                 .assigned()
                 .map_or(Span::ZERO, |task| task.body.saved_time());
             lease.clock = RunClock::start(now, saved);
-            // A master that spaces starts would wait in vain for the report of such a child.
+            // This child does not report starts, so a master that paces starts would wait in vain.
             if lease.is_paced() && !leases.sched.is_capable(child, Capabilities::START_REPORTS) {
                 let attempt_no = lease.attempt_no;
                 links.report_started(AttemptId { key, attempt_no });
@@ -114,7 +114,7 @@ pub(crate) fn assign(
         .assign(child, assignment, template_of, after, out);
 }
 
-/// Records that a child may hold leases, before its first task leaves.
+/// Records that a child may hold leases, before its first task is sent.
 fn record_lessee(
     children: &ChildRegistry,
     journal: &mut SpoolJournal,
@@ -139,7 +139,7 @@ pub(crate) fn adopt_run(
     held: &HeldAttempt,
     out: &mut Vec<Effect>,
 ) {
-    // The child may have been away for so long that it is no recorded lessee any more.
+    // After a long disconnection, the child may no longer be recorded as a lessee.
     record_lessee(&links.children, journal, child, out);
     links.children.mark_held(child, held.attempt.key);
     leases.adopt(child, held, RunClock::start(now, held.run_time));
@@ -166,7 +166,7 @@ pub(crate) fn mark_started(
     }
 }
 
-/// Notes that a leased attempt runs, and tells a parent that waits for that.
+/// Records that a leased attempt has started, and reports the start if the parent needs it.
 pub(crate) fn note_start(
     now: Time,
     leases: &mut SiteLeases,
@@ -186,9 +186,10 @@ pub(crate) fn note_start(
     }
 }
 
-/// Tells a master that spaces the starts of a task's submit that it need not wait any longer.
+/// Reports the start of a task whose submit has a start interval, so that the master can start the
+/// next task.
 pub(crate) fn report_paced_start(by_task: &LeaseMap, links: &mut SiteLinks, key: TaskKey) {
-    if let Some(&Lease { attempt_no, .. }) = by_task.get(&key).filter(|it| it.is_paced()) {
+    if let Some(&Lease { attempt_no, .. }) = by_task.get(&key).filter(|lease| lease.is_paced()) {
         links.report_started(AttemptId { key, attempt_no });
     }
 }

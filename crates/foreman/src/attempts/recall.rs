@@ -17,7 +17,7 @@ use crate::links::parent_links::ParentLinks;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
-/// The attempts to ask for, by child and master.
+/// The attempts to recall, by child and master.
 type Recalls = BTreeMap<(ChildId, MasterId), Vec<(TaskId, AttemptNo)>>;
 
 /// The recalls that are under way, from parents and to children.
@@ -55,13 +55,15 @@ impl PendingRecalls {
         }
     }
 
-    /// Returns the recalled attempts that still wait. Tasks are placed first: a recall may come with
-    /// its assignment, and two idle sites would otherwise return a task in turns for ever.
+    /// Gives the recalled attempts that have not started back to their parents. This runs after
+    /// placement, because a recall may arrive together with its assignment, and two idle sites
+    /// would otherwise pass a task back and forth forever.
     ///
-    /// A recall goes on to the child that holds its attempt. What a worker returns waits here, until
-    /// the parent asks again.
+    /// A recall is forwarded to the child that holds the attempt. A task that a worker returns
+    /// waits here until the parent recalls it again.
     ///
-    /// If an attempt has ended meanwhile, the recall applies to the successors that have followed it.
+    /// If an attempt has already ended, the recall applies to the successors that have used its
+    /// result.
     pub fn return_recalled(
         &mut self,
         leases: &mut SiteLeases,
@@ -115,7 +117,8 @@ impl PendingRecalls {
         send_recalls(&links.children, journal, passed_on, out);
     }
 
-    /// Puts a task back into the queue if a child has returned it because it was asked to. Returns whether it has.
+    /// Requeues a task if a child returned it in response to a recall. Returns whether the task was
+    /// requeued.
     pub fn take_back(
         &mut self,
         leases: &mut SiteLeases,

@@ -173,7 +173,8 @@ fn return_unless_started(
     }
 }
 
-/// Drops results from the spool. A frame may name one twice; its files are unpinned once.
+/// Drops results from the spool. Files are unpinned only once, even if a frame names a result
+/// twice.
 fn release_results(
     leases: &mut SiteLeases,
     cache: &mut Cache,

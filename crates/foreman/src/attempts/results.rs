@@ -61,7 +61,8 @@ impl Foreman {
             if let AttemptEnd::Ran(ran) = &mut report.end
                 && self.is_moved(now, child, LeasedRun { attempt, ran })
             {
-                // The attempt may go to this child, or to that of its other run, in the same turn.
+                // Cancel immediately, because this turn may assign the attempt again to this child
+                // or to the child that had its other run.
                 self.links.outbox.cancel(link, attempt);
                 self.links.outbox.flush_cancels(self.journal.gates(), out);
                 continue;
@@ -235,7 +236,7 @@ impl Foreman {
         }
         let arriving = leases.arrivals.get(attempt);
         if arriving.is_some_and(|result| result.child != child) {
-            // Of two runs of an attempt the first result counts.
+            // When an attempt runs twice, only the first result is accepted.
             return links.outbox.cancel(link, attempt);
         }
         // The report of another attempt says nothing about the one that is leased.
@@ -289,7 +290,7 @@ impl Foreman {
         let counts = leases.sched.counts();
         let is_busy = counts.leased + counts.ready > 0 && !self.policy.is_draining;
         let is_awaited =
-            { leases.arrivals.complete() }.any(|it| leases.successors.is_awaited(it.key));
+            { leases.arrivals.complete() }.any(|attempt| leases.successors.is_awaited(attempt.key));
         if !leases.arrivals.is_batch_due(now, counts) && is_busy && !is_awaited {
             return;
         }
@@ -304,7 +305,7 @@ impl Foreman {
             leases
                 .arrivals
                 .end_arrival(&mut links.children, result.child, attempt.key);
-            // A worker that was away may bring what runs elsewhere, too.
+            // A reconnected worker may report an attempt that is also running on another child.
             let lease = leases.by_task.get(&attempt.key);
             if let Some(LeaseStage::Leased { child }) = lease.map(|lease| &lease.stage)
                 && leases.has_lease(attempt)
@@ -336,7 +337,7 @@ impl Foreman {
         self.remove_finished_entries(&results, out);
         self.record_results(results, out);
         if self.leases.successors.take_has_followed() {
-            // A successor starts only when the results that it has followed are durable.
+            // A successor starts only when the results of its predecessors are durable.
             self.journal.hold_assignments();
             self.leases.needs_turn = true;
         }
@@ -422,8 +423,9 @@ fn free_slot(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey, ran: &Run
     }
 }
 
-/// Refuses the results of a master that no parent has brought: this foreman has lost its spool, and cannot pass them on.
-/// The child may drop them; their master finds the leases gone and tries again.
+/// Rejects the results of an unknown master. This foreman has lost its spool, so it does not know
+/// which parent to forward them to. The child may drop the results; the master finds that the
+/// leases are gone and retries the tasks.
 fn refuse_reports(outbox: &mut Outbox, link: LinkId, frame: &Reports) {
     for AttemptReport {
         task,

@@ -13,7 +13,7 @@ use crate::durable::journal::SpoolJournal;
 use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 
-/// Aborts slow attempts, or starts them at another child, too.
+/// Aborts slow attempts, or starts speculative runs of them on other children.
 pub(crate) fn handle_stragglers(
     now: Time,
     leases: &mut SiteLeases,
@@ -52,8 +52,8 @@ pub(crate) fn handle_stragglers(
     }
 }
 
-/// Passes a request for speculative runs up to the master, or its permit down to the foreman
-/// that has the workers. That one starts the runs.
+/// Forwards a request for speculative runs up to the master, or the master's permit down to the
+/// foreman that has the workers and starts the runs.
 pub(crate) fn pass_speculation(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,
@@ -89,7 +89,7 @@ fn use_permit(
     below: Option<LinkId>,
     out: &mut Vec<Effect>,
 ) {
-    if let Some(below) = below.filter(|it| links.children.foreman_links().contains(it)) {
+    if let Some(below) = below.filter(|link| links.children.foreman_links().contains(link)) {
         links.outbox.speculate(below, attempt);
     } else if leases.may_place_again(policy, attempt.key)
         && let Some(second) = leases.sched.speculate(attempt.key)
@@ -119,7 +119,8 @@ fn assign_speculative_run(
     );
 }
 
-/// Ends the other run of an attempt whose result `child` has. The lease is that of `child` afterwards.
+/// Ends the other run of an attempt for which `child` has reported a result. Afterwards, `child`
+/// holds the lease.
 pub(crate) fn end_other_run(
     leases: &mut SiteLeases,
     links: &mut SiteLinks,

@@ -17,7 +17,7 @@ use super::reserves::ReserveEvent;
 /// A fact that a restarted foreman could not learn again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SpoolEvent {
-    /// This parent brings the tasks of this master.
+    /// The tasks of this master arrive through this parent.
     Met(MasterId, Peer),
     /// Results that are acknowledged to children once this is durable.
     Spooled(Vec<SpooledResult>),
@@ -31,7 +31,7 @@ pub enum SpoolEvent {
     Kept(MasterId, Vec<FileRef>),
     /// Files are not retained for this master any more.
     Freed(MasterId, Vec<Digest>),
-    /// This process of a master has been linked, in this epoch.
+    /// A process of this master has connected, with its epoch and process number.
     Process(MasterId, Epoch, u64),
     /// The project of a master.
     Project(ProjectInfo),
@@ -44,14 +44,14 @@ pub enum SpoolEvent {
 /// A result in the spool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpooledResult {
-    /// The attempt.
+    /// The attempt that produced the result.
     pub attempt: AttemptId,
     /// The result; its files are in the store.
     pub ran: Arc<RunResult>,
 }
 
 impl SpooledResult {
-    /// An upper bound of its bytes in a record.
+    /// Returns an upper bound of the encoded size in bytes.
     pub(crate) fn weight(&self) -> usize {
         self.ran.weight() + 40
     }
@@ -80,7 +80,7 @@ impl Record for SpoolEvent {
         if let SpoolEvent::Spooled(results) = self {
             results
                 .iter()
-                .flat_map(|it| it.ran.files())
+                .flat_map(|result| result.ran.files())
                 .map(|file| file.digest)
                 .collect()
         } else if let SpoolEvent::Kept(_, files) = self {

@@ -6,7 +6,7 @@ use muster_sched::{Gates, JournalPosition};
 
 use crate::{Effect, Spool, SpoolEvent};
 
-/// The spool, and how far its records have got.
+/// The spool and its position in the journal.
 #[derive(Debug)]
 pub(crate) struct SpoolJournal {
     spool: Spool,
@@ -16,7 +16,7 @@ pub(crate) struct SpoolJournal {
 }
 
 impl SpoolJournal {
-    /// Continues a journal whose records up to `last` have made `spool`.
+    /// Continues a journal. `spool` is the result of replaying the records up to `last`.
     pub fn new(spool: Spool, last: Lsn) -> Self {
         let position = JournalPosition::new(last);
         Self { spool, position }
@@ -39,12 +39,12 @@ impl SpoolJournal {
         self.position.hold_assignments();
     }
 
-    /// Returns the last record.
+    /// Returns the sequence number of the last record.
     pub fn last(&self) -> Lsn {
         self.position.last()
     }
 
-    /// Returns the record that must be durable before an assignment leaves.
+    /// Returns the record that must be durable before an assignment is sent.
     pub fn assign_after(&self) -> Lsn {
         self.position.assign_after()
     }

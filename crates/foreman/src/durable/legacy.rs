@@ -7,7 +7,8 @@ use muster_proto::tagged::take;
 
 use crate::durable::event::{SpoolEvent, SpooledResult};
 
-/// Decodes such a record. All others are of a later release.
+/// Decodes a record of an earlier release. An unknown kind or schema is reported as coming from a
+/// later release.
 pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<SpoolEvent, InvalidRecord> {
     let (2, 1..=RESULT_SCHEMA) = (kind, schema) else {
         return Err(InvalidRecord::Newer { kind, schema });

@@ -1,5 +1,5 @@
-//! The durable part of the reserves: their tasks, and what became of the runs that were lost or
-//! interrupted while the master was away.
+//! The durable part of the reserves: their tasks, and the runs that were lost or interrupted while
+//! the master was disconnected.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ pub enum ReserveEvent {
 pub struct SavedRun {
     /// The interrupted run. The site has the only copy of its files.
     pub ran: Arc<RunResult>,
-    /// The run time that the master does not know of, because it is in no checkpoint of the master.
+    /// The run time that the master does not know about, because none of the master's checkpoints
+    /// includes it.
     pub unreported_time: Span,
 }
 
@@ -63,7 +64,8 @@ pub(crate) struct StoredReserve {
     pub entries: BTreeMap<TaskId, ReserveEntry>,
 }
 
-/// A task that the site may start. The entry stays while the task runs, for the case of a restart.
+/// A task that the site may start. The entry is kept while the task runs, in case the foreman
+/// restarts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReserveEntry {
     pub assigned: Assigned,

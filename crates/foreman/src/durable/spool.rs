@@ -14,7 +14,7 @@ use muster_proto::{AttemptId, Digest, Epoch, MasterId, Peer};
 
 use crate::durable::event::{SpoolEvent, SpooledResult};
 
-/// The most bytes that a retained file takes in a record.
+/// The maximum encoded size of a retained file's entry in a record.
 const FILE_REF_BYTES: usize = 48;
 
 /// The durable state of a foreman, built by applying the events of its journal in order.
@@ -22,11 +22,11 @@ const FILE_REF_BYTES: usize = 48;
 pub struct Spool {
     /// Results that no parent has acknowledged.
     pub results: BTreeMap<AttemptId, Arc<RunResult>>,
-    /// The parent that brings each master's tasks.
+    /// The parent through which each master's tasks arrive.
     pub masters: BTreeMap<MasterId, Peer>,
-    /// The last process of each master: its epoch, and the number that it has drawn.
+    /// The epoch and the random process number of each master's latest process.
     pub processes: BTreeMap<MasterId, (Epoch, u64)>,
-    /// The project of each master, if it was told.
+    /// The project of each master, if known.
     pub projects: BTreeMap<MasterId, ProjectInfo>,
     /// Children that may hold leases.
     pub lessees: HashSet<Peer>,
@@ -51,8 +51,8 @@ impl Spool {
             .collect()
     }
 
-    /// Returns the names of the projects that have results or files here, unless their owners have
-    /// created them anew.
+    /// Returns the names of the projects that have results or files here, except for projects that
+    /// their owners have recreated.
     pub fn projects_with_files(&self) -> BTreeSet<&str> {
         let masters = self
             .results

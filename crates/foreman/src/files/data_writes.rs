@@ -19,9 +19,9 @@ use crate::{Effect, LocalRequest, Spool};
 /// Asks the driver to write a file. `sender_has_file` says whether the store has it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteRequest {
-    /// The request, with a number of this foreman.
+    /// The request, renumbered by this foreman.
     pub frame: WriteData,
-    /// The project of its master.
+    /// The project of the requesting master.
     pub project: String,
 }
 
@@ -37,9 +37,9 @@ pub(crate) struct SiteWrites {
 #[derive(Debug)]
 struct OpenWrite {
     parent: LinkId,
-    /// The parent's number of it.
+    /// The request number that the parent chose.
     ask: u64,
-    /// The link to the site below; none if the place is at this site.
+    /// The link to the site below, or `None` if the destination is at this site.
     child: Option<LinkId>,
     request: WriteRequest,
     pinned: Option<Digest>,
@@ -109,19 +109,20 @@ impl SiteWrites {
         None
     }
 
-    /// Fetches the file of a new request if only its parent has it, and otherwise passes it on.
+    /// Fetches the file of a new request if the parent has the file. Otherwise, forwards the
+    /// request.
     pub fn begin(&mut self, cache: &mut Cache, number: u64, out: &mut Vec<Effect>) {
         let Some(open) = self.open.get_mut(&number) else {
             return;
         };
         let write = open.request.frame.write.as_deref();
         let Some(file) = write
-            .filter(|it| it.sender_has_file)
-            .map(|it| it.version.file)
+            .filter(|write| write.sender_has_file)
+            .map(|write| write.version.file)
         else {
             let stored = write
-                .map(|it| it.version.file)
-                .filter(|it| cache.is_stored(it.digest));
+                .map(|write| write.version.file)
+                .filter(|file| cache.is_stored(file.digest));
             return open.pass_on(cache, stored, out);
         };
         open.pinned = Some(file.digest);
@@ -131,7 +132,7 @@ impl SiteWrites {
         self.fetching.insert(number, file);
     }
 
-    /// Goes on with the requests whose fetches have ended.
+    /// Continues the requests whose fetches have ended.
     pub fn follow_fetches(&mut self, cache: &mut Cache, out: &mut Vec<Effect>) {
         for (number, file) in std::mem::take(&mut self.fetching) {
             match self.open.get_mut(&number) {
@@ -151,7 +152,7 @@ impl SiteWrites {
         }
     }
 
-    /// Returns the file that the driver has missed in the store, although the cache lists it.
+    /// Returns the file that the driver did not find in the store, although the cache lists it.
     pub fn missed_file(&self, answer: &DataWritten) -> Option<Digest> {
         let pinned = self.open.get(&answer.ask)?.pinned;
         pinned.filter(|_| answer.result == Err(WriteFailure::NoContents))
@@ -168,7 +169,7 @@ impl SiteWrites {
         if self
             .open
             .get(&answer.ask)
-            .is_some_and(|it| it.child == child)
+            .is_some_and(|open| open.child == child)
             && let Some(open) = self.take(cache, answer.ask)
         {
             out.push(send_now(
@@ -181,12 +182,13 @@ impl SiteWrites {
         }
     }
 
-    /// Ends the requests that came or went by a lost link. Their master may choose another result.
+    /// Ends the requests that were received or forwarded over a lost link. Their master may choose
+    /// another result.
     pub fn disconnect(&mut self, cache: &mut Cache, link: LinkId, out: &mut Vec<Effect>) {
         let links = Vec::from_iter(
             self.open
                 .iter()
-                .map(|(number, it)| (*number, it.parent, it.child)),
+                .map(|(number, open)| (*number, open.parent, open.child)),
         );
         for (number, parent, child) in links {
             if parent == link {
@@ -220,7 +222,8 @@ impl SiteWrites {
 }
 
 impl OpenWrite {
-    /// Hands the request to the driver or to the site below, with its file if that is `stored`.
+    /// Hands the request to the driver or to the site below. `stored` is the request's file, if the
+    /// store has it.
     fn pass_on(&mut self, cache: &mut Cache, stored: Option<FileRef>, out: &mut Vec<Effect>) {
         if let Some(file) = stored
             && self.pinned.replace(file.digest).is_none()

@@ -5,8 +5,8 @@
 //! 1. A fetch finds the disk full. Idle files are evicted, and so are the inputs of tasks that have
 //!    ended. Leases ahead are returned, and new leases are parked. Masters move site outputs to
 //!    their own stores.
-//! 2. Results are stuck, and none is leaving. All leases give up their inputs, which their parents
-//!    still have, and one result is fetched at a time.
+//! 2. Results are stuck, and no parent is fetching any. All leases release their inputs, which
+//!    their parents still have, and one result is fetched at a time.
 //! 3. Nothing was stored for [`STALL_TIME`]. Leases that wait for space go back to their parents,
 //!    as too large if they exceed the whole disk.
 
@@ -26,7 +26,7 @@ use crate::links::site_links::SiteLinks;
 use crate::links::site_rules::SitePolicy;
 use crate::{Effect, Spool};
 
-/// What waits for space on the foreman's disk.
+/// Tracks the files that wait for free space on the foreman's disk.
 #[derive(Debug, Default)]
 pub(crate) struct DiskPressure {
     /// Needed inputs whose last fetch has found the disk full.
@@ -61,8 +61,8 @@ impl DiskPressure {
         self.stalled_since = None;
     }
 
-    /// Notes a refused fetch. Returns whether nothing was stored for [`STALL_TIME`], which then
-    /// begins anew.
+    /// Records a refused fetch. Returns whether nothing was stored for [`STALL_TIME`], and restarts
+    /// that timer if so.
     pub fn take_stall(&mut self, now: Time) -> bool {
         let is_stalled = now.since(*self.stalled_since.get_or_insert(now)) >= STALL_TIME;
         if is_stalled {
@@ -88,12 +88,12 @@ impl DiskPressure {
             if leases
                 .by_task
                 .get(&attempt.key)
-                .is_some_and(|it| it.stage == LeaseStage::Arriving)
+                .is_some_and(|lease| lease.stage == LeaseStage::Arriving)
             {
                 leases.unpin_inputs(cache, attempt.key);
             }
         }
-        if leases.arrivals.fetches.is_stuck() && !has_leaving_files(&links.parents, spool) {
+        if leases.arrivals.fetches.is_stuck() && !is_uploading_results(&links.parents, spool) {
             make_room_for_result(leases, cache, links);
         }
     }
@@ -112,7 +112,7 @@ impl DiskPressure {
                 .resume(|link| children.child_at(link).is_some(), out);
             self.has_refused_results = leases.arrivals.fetches.lacks_space();
             self.refused_inputs
-                .retain(|it| cache.is_pinned(*it) && !cache.is_stored(*it));
+                .retain(|digest| cache.is_pinned(*digest) && !cache.is_stored(*digest));
         }
         if !self.is_full() {
             self.stalled_since = None;
@@ -122,7 +122,7 @@ impl DiskPressure {
         }
     }
 
-    /// Deletes the idle files beyond the cache's limit; all of them while the disk is full.
+    /// Deletes the idle files beyond the cache's limit, or all idle files while the disk is full.
     pub fn evict_files(
         &mut self,
         cache: &mut Cache,
@@ -179,7 +179,7 @@ pub(crate) fn return_too_large(leases: &mut SiteLeases, cache: &mut Cache, links
 }
 
 /// Whether a connected parent is fetching results, which frees their space.
-fn has_leaving_files(parents: &ParentLinks, spool: &Spool) -> bool {
+fn is_uploading_results(parents: &ParentLinks, spool: &Spool) -> bool {
     let mut results = spool.results.iter();
     results.any(|(attempt, ran)| {
         parents.link_to(attempt.key.master).is_some() && ran.files().next().is_some()
@@ -192,11 +192,11 @@ fn make_room_for_result(leases: &mut SiteLeases, cache: &mut Cache, links: &mut 
     let sizes = leases
         .arrivals
         .iter()
-        .filter(|(_, it)| !it.missing.is_empty())
-        .map(|(attempt, it)| {
+        .filter(|(_, result)| !result.missing.is_empty())
+        .map(|(attempt, result)| {
             (
                 *attempt,
-                BTreeSet::from_iter(it.ran.files())
+                BTreeSet::from_iter(result.ran.files())
                     .iter()
                     .fold(0, |sum, file| file.bytes.saturating_add(sum)),
             )
@@ -239,9 +239,10 @@ pub(crate) fn end_stall(
     let bytes_of = |lease: &Lease| {
         lease
             .assigned()
-            .map_or(0, |it| input_bytes(&it.template, &it.body))
+            .map_or(0, |task| input_bytes(&task.template, &task.body))
     };
-    // Workers do not say when they have their inputs. One that still lacks any returns the lease.
+    // Workers do not report when they have their inputs. A worker that still lacks an input returns
+    // the lease.
     let has_staged = |lease: &Lease| {
         lease.unsaved_time(now) > STAGING_TIME + Span::secs(bytes_of(lease) / STAGING_BYTES_PER_S)
     };
@@ -255,7 +256,7 @@ pub(crate) fn end_stall(
         if cache.space().is_too_small_for(bytes) {
             leases.counts.add_loss(Loss::DiskFull);
             give_up_too_large(leases, cache, links, key, bytes);
-        } else if !has_leaving_files(&links.parents, spool) {
+        } else if !is_uploading_results(&links.parents, spool) {
             leases.lose(cache, links, key, Loss::DiskFull);
         }
     }
@@ -291,7 +292,7 @@ fn leases_with_parent(
 /// The time without a stored file after which another site should have the waiting tasks.
 const STALL_TIME: Span = Span::secs(10);
 
-/// The time after which a worker is taken to have the inputs of a lease, and the least speed at
-/// which it fetches large ones.
+/// A worker is assumed to have the inputs of a lease after this time, plus the time to transfer
+/// them at `STAGING_BYTES_PER_S`.
 const STAGING_TIME: Span = Span::secs(60);
 const STAGING_BYTES_PER_S: u64 = 10 << 20;

@@ -12,7 +12,8 @@ use crate::attempts::leases::{Lease, LeaseMap, LeaseStage, SiteLeases};
 use crate::links::parent_links::ParentLinks;
 use crate::links::site_links::SiteLinks;
 
-/// Lets tasks go on that wait for a file, because it has begun to arrive and is served meanwhile.
+/// Unblocks the tasks that wait for a file, because the file has begun to arrive and can be
+/// streamed to children.
 pub(crate) fn start_streaming(leases: &mut SiteLeases, cache: &mut Cache, digest: Digest) {
     if leases.admission.is_limited() {
         // The disk may not have space for the whole file.
@@ -82,8 +83,9 @@ pub(crate) fn add_input(leases: &mut SiteLeases, cache: &mut Cache, key: TaskKey
     }
 }
 
-/// Ends a lease whose input cannot be had: as failed if its master does not have the file, as lost otherwise. An attempt
-/// that was placed while the file streamed fails at its worker.
+/// Ends a lease whose input cannot be fetched. The attempt fails if the master does not have the
+/// file, and is lost otherwise. An attempt that was placed while the file was streaming fails at
+/// its worker.
 pub(crate) fn fail_input(
     leases: &mut SiteLeases,
     cache: &mut Cache,

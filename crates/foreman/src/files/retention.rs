@@ -14,7 +14,7 @@ use crate::links::parent_links::ParentLinks;
 use crate::links::site_links::SiteLinks;
 use crate::{Effect, SpoolEvent};
 
-/// Retains files of results until their master frees them, or ends that.
+/// Retains or frees the files of results, as their master requests.
 pub(crate) fn set_retention(
     cache: &mut Cache,
     parents: &ParentLinks,
@@ -49,8 +49,9 @@ pub(crate) fn set_retention(
     }
 }
 
-/// Lists what is retained for a master, in the first parts of an inventory. A restored master
-/// has forgotten some, and a lost link may have dropped the frame that freed others.
+/// Lists the files that are retained for a master, in the first frames of an inventory. A restored
+/// master may have forgotten some files, and a lost link may have dropped the frame that freed
+/// others.
 pub(crate) fn send_retained(
     parents: &ParentLinks,
     journal: &SpoolJournal,
@@ -76,8 +77,9 @@ pub(crate) fn send_retained(
     }
 }
 
-/// Frees the outputs of masters that have been away for long. One that returns computes them
-/// again. A master that was never linked is away since the foreman has `started`.
+/// Frees the outputs of masters that have been disconnected for a long time. A master that
+/// reconnects recomputes them. A master that has never connected counts as disconnected since
+/// `started`, the foreman's start time.
 pub(crate) fn free_outputs_of_absent(
     now: Time,
     cache: &mut Cache,
@@ -90,7 +92,7 @@ pub(crate) fn free_outputs_of_absent(
         let since = links
             .masters
             .get(&master)
-            .and_then(|it| it.disconnected_at)
+            .and_then(|known| known.disconnected_at)
             .unwrap_or(started);
         if links.parents.link_to(master).is_none() && now.since(since) >= ABSENT_MASTER_GRACE {
             free_outputs_of(cache, journal, master, out);
@@ -98,7 +100,7 @@ pub(crate) fn free_outputs_of_absent(
     }
 }
 
-/// Frees all that is retained for a master.
+/// Frees all files that are retained for a master.
 pub(crate) fn free_outputs_of(
     cache: &mut Cache,
     journal: &mut SpoolJournal,
@@ -129,5 +131,5 @@ fn free_retained(
     journal.record(SpoolEvent::Freed(master, freed), out);
 }
 
-/// The most bytes that a retained file takes in a frame or record.
+/// The maximum encoded size of a retained file's entry in a frame or record.
 const RETAINED_BYTES: usize = 48;

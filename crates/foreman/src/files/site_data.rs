@@ -18,17 +18,18 @@ use crate::{Effect, LocalRequest, SiteRules, SpoolEvent};
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "all are rare")]
 pub enum ForemanInput {
-    /// What the site allows from now on.
+    /// Replaces the site's rules.
     Rules(SiteRules),
     /// The answer to a [`DataRequest`].
     Found(DataRequest, Result<FileRef, DataUnavailable>),
     /// The answer to a [`WriteRequest`](crate::WriteRequest).
     Written(muster_proto::wire::DataWritten),
-    /// The pools in the foreman's process report, and ask for a [`SiteAnswer`](crate::SiteAnswer).
+    /// A report from the pools in the foreman's process, which expect a
+    /// [`SiteAnswer`](crate::SiteAnswer).
     OwnPools {
-        /// Their state.
+        /// The current state of each pool.
         pools: muster_proto::wire::Pools,
-        /// The number of workers that they can still start.
+        /// The number of workers that the pools can still start.
         room: u32,
     },
 }
@@ -36,9 +37,9 @@ pub enum ForemanInput {
 /// Asks the driver to put a file of an offered directory into the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataRequest {
-    /// The parent that has asked.
+    /// The link to the requesting parent.
     link: LinkId,
-    /// The number of its request.
+    /// The request number that the parent chose.
     ask: u64,
     /// The master whose tasks need the file.
     master: MasterId,
@@ -46,8 +47,8 @@ pub struct DataRequest {
     pub path: RelPath,
 }
 
-/// Requests that were passed on to a foreman below. This foreman fetches what that one finds, and then
-/// answers as for a file of its own.
+/// Requests that were forwarded to a child foreman. This foreman fetches the file that the child
+/// finds, and then answers as it would for a local file.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardedData {
     count: u64,
@@ -59,11 +60,11 @@ struct Forwarded {
     request: DataRequest,
     /// The link to the foreman below.
     child: LinkId,
-    /// What it has found.
+    /// The file that the child has found, once it has answered.
     digest: Option<Digest>,
 }
 
-/// Keeps a file that was found until its master needs it no longer.
+/// Answers a request, and retains the file that was found until the master frees it.
 pub(crate) fn answer_data(
     cache: &mut Cache,
     journal: &mut SpoolJournal,
@@ -77,7 +78,7 @@ pub(crate) fn answer_data(
             cache.begin_retention(file);
             journal.record(SpoolEvent::Kept(request.master, vec![file]), out);
         } else if cache.bytes_of(file.digest).is_none() {
-            // The cache has lost it, and has it again.
+            // The cache had lost this retained file, so add it again.
             cache.insert_pinned(file);
             cache.unpin(file.digest);
         }
@@ -85,7 +86,7 @@ pub(crate) fn answer_data(
     send_found(journal, request, found, out);
 }
 
-/// Answers a request, behind the record that retains the file.
+/// Answers a request once the record that retains the file is durable.
 fn send_found(
     journal: &SpoolJournal,
     request: &DataRequest,
@@ -102,9 +103,9 @@ fn send_found(
 
 impl ForwardedData {
     fn take(&mut self, is_taken: impl Fn(&Forwarded) -> bool) -> Vec<DataRequest> {
-        let taken = self.open.values().filter(|it| is_taken(it));
-        let taken = taken.map(|it| it.request.clone()).collect();
-        self.open.retain(|_, it| !is_taken(it));
+        let taken = self.open.values().filter(|forwarded| is_taken(forwarded));
+        let taken = taken.map(|forwarded| forwarded.request.clone()).collect();
+        self.open.retain(|_, forwarded| !is_taken(forwarded));
         taken
     }
 
@@ -165,7 +166,7 @@ impl ForwardedData {
         out: &mut Vec<Effect>,
     ) {
         let open = self.open.get_mut(&reply.ask);
-        let Some(forwarded) = open.filter(|it| it.child == link) else {
+        let Some(forwarded) = open.filter(|forwarded| forwarded.child == link) else {
             return;
         };
         if let Ok(file) = reply.found {
@@ -176,7 +177,8 @@ impl ForwardedData {
         }
     }
 
-    /// Answers the requests that have waited for a file of a foreman below. That one need not keep it any more.
+    /// Answers the requests that waited for a file from a child foreman, and lets the child free
+    /// the file.
     pub fn finish_fetch(
         &mut self,
         cache: &mut Cache,
@@ -186,7 +188,9 @@ impl ForwardedData {
         found: Result<FileRef, DataUnavailable>,
         out: &mut Vec<Effect>,
     ) {
-        for request in self.take(|it| it.child == link && it.digest == Some(digest)) {
+        for request in
+            self.take(|forwarded| forwarded.child == link && forwarded.digest == Some(digest))
+        {
             answer_data(cache, journal, &request, found, out);
             let files = vec![(digest, Retention::Freed)];
             out.push(send_after(
@@ -200,9 +204,9 @@ impl ForwardedData {
         }
     }
 
-    /// Ends the requests that went by a lost link.
+    /// Fails the requests that were forwarded over a lost link.
     pub fn disconnect(&mut self, journal: &SpoolJournal, link: LinkId, out: &mut Vec<Effect>) {
-        for request in self.take(|it| it.child == link) {
+        for request in self.take(|forwarded| forwarded.child == link) {
             send_found(journal, &request, Err(DataUnavailable::NoSite), out);
         }
     }

@@ -58,7 +58,7 @@ pub(crate) fn admit_parked(
     }
 }
 
-/// Requests the inputs of a lease. It is ready if all are here.
+/// Requests the inputs of a lease, and enqueues the lease if no input is missing.
 pub(crate) fn stage(
     leases: &mut SiteLeases,
     cache: &mut Cache,

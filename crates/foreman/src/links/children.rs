@@ -32,7 +32,7 @@ impl Foreman {
         }
     }
 
-    /// Removes a child's link. Its leases stay until its grace is over.
+    /// Removes a child's link. The child keeps its leases until its grace period ends.
     pub(crate) fn disconnect_child(&mut self, now: Time, link: LinkId) {
         self.note_departure(now, link, Departure::LinkLost);
         let at_stake = |key| {
@@ -54,7 +54,7 @@ impl Foreman {
         job_ends::note_departure(now, &mut self.job_ends, leases, links, link, departure);
     }
 
-    /// Notes the time after which a worker ends by itself.
+    /// Records how long a worker will run before it exits.
     pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
         self.links
             .children
@@ -101,7 +101,7 @@ impl Foreman {
             } else if leases.is_forwarded(attempt, child) {
                 links.children.mark_held(child, attempt.key);
             } else if self.awaited.is_some() && is_unknown(leases, journal.spool(), attempt) {
-                // It may have been leased before the restart.
+                // The attempt may have been leased before the restart.
                 placement::adopt_run(now, leases, links, journal, child, held, out);
             } else if long_runs::has_come_further(now, leases, journal.spool(), policy, held) {
                 if leases.by_task.contains_key(&attempt.key) {
@@ -134,7 +134,7 @@ impl Foreman {
         }
     }
 
-    /// Gives up the leases of children whose grace is over.
+    /// Abandons the leases of children whose grace period has ended.
     pub(crate) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
         let Self {
             leases,
@@ -166,7 +166,7 @@ impl Foreman {
             let is_awaited = self
                 .awaited
                 .as_ref()
-                .is_some_and(|it| it.contains(&expired.peer));
+                .is_some_and(|awaited| awaited.contains(&expired.peer));
             if expired.is_removed && !is_awaited && journal.spool().lessees.contains(&expired.peer)
             {
                 journal.record(SpoolEvent::Cleared(expired.peer), out);
@@ -192,7 +192,7 @@ impl Foreman {
         }
     }
 
-    /// Takes over what a child offers, as far as the site allows.
+    /// Applies a child's offer, within the site's core limit.
     pub(crate) fn accept_offer(&mut self, now: Time, link: LinkId, offer: Offer) {
         let Some(child) = self.links.children.child_at(link) else {
             return;

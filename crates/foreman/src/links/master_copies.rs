@@ -1,4 +1,4 @@
-//! Decides which of several masters with copies of one state is served.
+//! Decides which master process to serve when several run from copies of the same state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,14 +10,15 @@ use muster_sched::send_now;
 use crate::durable::journal::SpoolJournal;
 use crate::{Effect, Spool, SpoolEvent};
 
-/// The live state of that decision. The last process of each master is in the spool.
+/// The in-memory state for choosing between copies of a master. The latest process of each master
+/// is in the spool.
 #[derive(Debug)]
 pub(crate) struct MasterCopies {
-    /// The foreman's start.
+    /// The foreman's start time.
     started: Time,
-    /// The time since which the last process of each master is known, unless that is the start.
+    /// When the latest process of each master became known. Without an entry, `started` applies.
     known_since: BTreeMap<MasterId, Time>,
-    /// Links whose master was told to raise its epoch. It closes them when it has.
+    /// Links whose master was told to raise its epoch. The master closes the link after doing so.
     raising: BTreeSet<LinkId>,
 }
 
@@ -36,7 +37,8 @@ impl MasterCopies {
         self.raising.remove(&link);
     }
 
-    /// Tells a master that has taken over which epoch outranks its predecessor, if its own does not.
+    /// Tells a master that has taken over to raise its epoch, unless the epoch already outranks its
+    /// predecessor's.
     pub fn note_copy(
         &mut self,
         now: Time,
@@ -54,7 +56,8 @@ impl MasterCopies {
         }
     }
 
-    /// Notes which process of a master speaks. One that does not outrank the last one is refused.
+    /// Records which process of a master is connected. Rejects a new process unless its epoch is
+    /// higher than that of the previous process.
     pub fn note_process(
         &mut self,
         now: Time,

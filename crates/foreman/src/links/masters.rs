@@ -13,21 +13,21 @@ use crate::attempts::leases::SiteLeases;
 use crate::links::parent_links::ParentLinks;
 use crate::links::site_links::SiteLinks;
 
-/// A master whose tasks are brought here, directly or by a foreman.
+/// A master that sends tasks to this site, directly or through a foreman.
 #[derive(Debug, Default)]
 pub(crate) struct KnownMaster {
-    /// The greatest epoch that was seen; assignments of smaller ones are stale.
+    /// The highest epoch seen. Assignments with a lower epoch are stale.
     pub epoch: Epoch,
-    /// The templates that its tasks refer to.
+    /// The templates that the master's tasks refer to.
     pub templates: BTreeMap<TemplateId, Arc<Template>>,
-    /// Hosts that its tasks are kept away from, as it has told.
+    /// The hosts that the master has drained.
     pub drains: Option<Drains>,
-    /// The time at which the link to it was last lost.
+    /// When the link to the master was last lost.
     pub disconnected_at: Option<Time>,
 }
 
-/// Adds a template. A restarted master of wire version 8 gives old numbers to new variants, so
-/// whatever refers to another template by this number is dropped.
+/// Adds a template. A restarted master of wire version 8 reuses template numbers for new variants,
+/// so all references to a different template with this number are dropped.
 pub(crate) fn add_template(
     now: Time,
     leases: &mut SiteLeases,
@@ -101,7 +101,7 @@ pub(crate) fn note_changed_drains(leases: &mut SiteLeases, parents: &mut ParentL
     parents.withdraw_refusals();
 }
 
-/// Tells a foreman that has connected which hosts masters keep their tasks away from.
+/// Sends the drains of all masters to a child foreman that has just connected.
 pub(crate) fn tell_drains(links: &SiteLinks, link: LinkId, out: &mut Vec<Effect>) {
     let drains = links
         .masters

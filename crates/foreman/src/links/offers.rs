@@ -25,7 +25,7 @@ pub(crate) struct ChildOffers {
     sum: BTreeMap<Resources, u64>,
     /// Whether the sum may have changed since the last offer to parents.
     has_changed: bool,
-    /// Whether that offer has said that the disk is full.
+    /// Whether the last offer to parents reported a full disk.
     is_disk_full: bool,
     reserve: Option<ReserveOffer>,
     /// The connected children whose disks have stalled.
@@ -115,7 +115,7 @@ impl ChildOffers {
         levels.max().unwrap_or(0)
     }
 
-    /// The different workers with features that connected children have.
+    /// Returns the distinct workers with features among the connected children.
     fn featured(&self) -> Vec<FeaturedWorker> {
         let connected = self.children.values().filter(|child| child.is_connected);
         let workers: BTreeSet<&FeaturedWorker> =
@@ -134,7 +134,7 @@ impl ChildOffers {
             let count = sum.entry(worker).or_default();
             *count = count.saturating_add(*more).min(WORKERS_PER_SHAPE_MAX);
         }
-        // The largest are last.
+        // The largest workers sort last.
         sum.into_iter()
             .rev()
             .take(COUNTED_WORKERS_MAX)
@@ -156,7 +156,7 @@ impl ChildOffers {
         each.fold(0, u64::saturating_add)
     }
 
-    /// What this release and at least one connected child can do with tasks.
+    /// Returns the capabilities that both this release and at least one connected child have.
     fn capabilities(&self) -> Capabilities {
         let offering = self
             .children
@@ -164,9 +164,9 @@ impl ChildOffers {
             .filter(|child| child.is_connected && !child.shapes.is_empty());
         let mut of_children = offering.map(|child| child.capabilities);
         let some = Capabilities::ALL.within(of_children.clone().collect());
-        // Any child may get a lease ahead, and one of an earlier release would run it in vain.
+        // Any child may get a lease ahead, and a child of an earlier release would run it in vain.
         let ahead = Capabilities::LEASES_AHEAD;
-        if of_children.all(|it| it.contains(ahead)) {
+        if of_children.all(|capabilities| capabilities.contains(ahead)) {
             some
         } else {
             some.without(ahead)
@@ -183,7 +183,7 @@ impl ChildOffers {
         self.change(child, |offer| offer.is_quarantined = is_quarantined);
     }
 
-    /// Removes a child whose grace is over.
+    /// Removes a child whose grace period has ended.
     pub fn remove(&mut self, child: ChildId) {
         self.set_connected(child, false);
         self.children.remove(&child);
@@ -223,20 +223,21 @@ impl ChildOffers {
             .collect()
     }
 
-    /// Offers what children in quarantine have again when that is over.
+    /// Ends the quarantines that have expired, and offers the resources of those children again.
     pub fn end_quarantines(&mut self, now: Time, sched: &mut Scheduler) {
         for child in sched.end_quarantines(now) {
             self.update_quarantine(sched, child);
         }
     }
 
-    /// Offers what a child has, unless it is in quarantine.
+    /// Includes a child in the sum, or excludes it while it is in quarantine.
     pub fn update_quarantine(&mut self, sched: &Scheduler, child: ChildId) {
         let is_quarantined = sched.is_quarantined(child);
         self.set_quarantined(child, is_quarantined);
     }
 
-    /// Tells parents what the site can run, if they do not know it. A draining foreman offers nothing, nor does a site that is not open.
+    /// Sends the site's offer to the parents that do not have the current offer. The offer is empty
+    /// if the foreman is draining or the site is not open.
     pub fn send(
         &mut self,
         links: &mut SiteLinks,
@@ -246,7 +247,7 @@ impl ChildOffers {
         foreman_name: &str,
         out: &mut Vec<Effect>,
     ) {
-        // Masters then take their site outputs home.
+        // Reporting a full disk makes masters download their site outputs.
         let is_disk_full = disk.is_full()
             || cache.exceeds_room()
             || policy.rules.state == crate::SiteState::Leaving;

@@ -8,23 +8,24 @@ use muster_sched::send_after;
 
 use crate::Effect;
 
-/// The links to parents: masters, or foremen that bring the tasks of masters.
+/// The links to parents. A parent is a master, or a foreman that relays the tasks of masters.
 #[derive(Debug, Default)]
 pub(crate) struct ParentLinks {
     /// The latest link of each connected parent.
     connected: BTreeMap<Peer, Parent>,
     /// All links, including links that a reconnect has replaced and whose loss is not reported yet.
     peer_by_link: BTreeMap<LinkId, Peer>,
-    /// The link to the parent that brings a master's tasks, while it is connected.
+    /// The link through which each master is reached, while its parent is connected.
     link_by_master: BTreeMap<MasterId, LinkId>,
-    /// Whether a parent may lack the site's present offer.
+    /// Whether a parent may not have the site's current offer.
     needs_update: bool,
-    /// Whether a parent may lack the site's present pools.
+    /// Whether a parent may not have the current state of the site's pools.
     needs_pools: bool,
-    /// The record for which the last report of a refused task waits. Offers wait for it too: a
-    /// parent gives the site no such task until the offer after that report.
+    /// The record that the last report of a refused task waits for. Offers wait for this record
+    /// too, because a parent stops sending tasks of the refused kind until it gets an offer after
+    /// the report.
     refusal_gate: Lsn,
-    /// Whether such a report leaves at the end of this turn.
+    /// Whether a refusal is reported at the end of this turn.
     has_refusal: bool,
     /// Whether a task was refused since refusals were last withdrawn.
     has_refused: bool,
@@ -33,14 +34,14 @@ pub(crate) struct ParentLinks {
 #[derive(Debug)]
 struct Parent {
     link: LinkId,
-    /// The offer that it was last sent.
+    /// The last offer that was sent to this parent.
     offered: Option<Offer>,
-    /// Its tasks for which this site may start workers, as it last said.
+    /// The parent's last reported waiting tasks, for which this site may start workers.
     demand: Vec<WaitingTasks>,
 }
 
 impl ParentLinks {
-    /// Adds the link of a parent that brings the tasks of `masters`.
+    /// Adds the link to a parent, and routes `masters` through it.
     pub fn connect(&mut self, link: LinkId, peer: &Peer, masters: impl Iterator<Item = MasterId>) {
         self.peer_by_link.insert(link, peer.clone());
         let parent = Parent {
@@ -54,7 +55,6 @@ impl ParentLinks {
         self.request_update();
     }
 
-    /// Removes a link.
     pub fn disconnect(&mut self, link: LinkId) {
         self.link_by_master.retain(|_, known| *known != link);
         if let Some(peer) = self.peer_by_link.remove(&link)
@@ -64,7 +64,7 @@ impl ParentLinks {
         }
     }
 
-    /// Notes that `peer` brings the tasks of `master` from now on.
+    /// Routes `master` through the parent `peer` from now on.
     pub fn set_route(&mut self, master: MasterId, peer: &Peer) {
         if let Some(link) = self.link_of(peer) {
             self.link_by_master.insert(master, link);
@@ -86,17 +86,17 @@ impl ParentLinks {
         self.connected.get(peer).map(|parent| parent.link)
     }
 
-    /// Returns the link to the parent that brings the tasks of `master`, while it is connected.
+    /// Returns the link through which `master` is reached, if its parent is connected.
     pub fn link_to(&self, master: MasterId) -> Option<LinkId> {
         self.link_by_master.get(&master).copied()
     }
 
-    /// Returns whether the peer of `link` brings the tasks of `master`. No other may change them.
+    /// Returns whether `master` is reached through `link`. No other peer may change that master's
+    /// tasks.
     pub fn brings(&self, link: LinkId, master: MasterId) -> bool {
         self.link_to(master) == Some(link)
     }
 
-    /// Returns all links.
     pub fn links(&self) -> impl Iterator<Item = LinkId> {
         self.peer_by_link.keys().copied()
     }
@@ -128,12 +128,12 @@ impl ParentLinks {
         self.connected.values().flat_map(|parent| &parent.demand)
     }
 
-    /// Returns whether a parent may lack the site's present offer.
+    /// Returns whether a parent may not have the site's current offer.
     pub fn needs_update(&self) -> bool {
         self.needs_update
     }
 
-    /// Returns whether a parent may lack the site's present pools. The caller sends them.
+    /// Returns whether the caller must send the site's pools to the parents, and clears the flag.
     pub fn take_needs_pools(&mut self) -> bool {
         std::mem::take(&mut self.needs_pools)
     }
@@ -143,8 +143,8 @@ impl ParentLinks {
         (self.needs_update, self.needs_pools) = (true, true);
     }
 
-    /// Makes parents try tasks again that this site has refused. They do so after the next offer,
-    /// which is therefore sent even if it is the same as the last.
+    /// Makes parents retry the tasks that this site has refused. Parents retry after the next
+    /// offer, so that offer is sent even if it has not changed.
     pub fn withdraw_refusals(&mut self) {
         if std::mem::take(&mut self.has_refused) {
             for parent in self.connected.values_mut() {

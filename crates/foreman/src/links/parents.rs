@@ -37,7 +37,8 @@ impl Foreman {
         if let Some(activity) = &mut self.activity {
             activity.report(&self.leases, &self.links, out);
         }
-        // The parent needs the offer to choose the second tries of these results.
+        // Send the offer before the results, because the parent needs it to decide how to retry
+        // failed tasks.
         losses::return_stranded(
             &mut self.leases,
             &mut self.cache,
@@ -54,7 +55,8 @@ impl Foreman {
         self.cache.resume_fetches(link, is_own, out);
     }
 
-    /// Removes a parent's link. Tasks wait again for the files that it was sending.
+    /// Removes a parent's link. Tasks whose inputs were streaming from that parent wait for them
+    /// again.
     pub(crate) fn disconnect_parent(&mut self, link: LinkId, out: &mut Vec<Effect>) {
         let streamed_to = self.cache.disconnect(link);
         inputs::stage_again(&mut self.leases, streamed_to);
@@ -66,8 +68,8 @@ impl Foreman {
         }
     }
 
-    /// Sends the inventory: every lease of the masters whose tasks `peer` brings. It follows the results, behind the same
-    /// gate.
+    /// Sends the inventory, which lists every lease of the masters that are reached through `peer`.
+    /// The inventory follows the results, and waits for the same journal record.
     pub(crate) fn send_inventory(
         &self,
         now: Time,
@@ -79,7 +81,7 @@ impl Foreman {
             .leases
             .by_task
             .iter()
-            .filter(|(key, _)| is_brought_by(self.journal.spool(), key.master, peer));
+            .filter(|(key, _)| is_routed_through(self.journal.spool(), key.master, peer));
         let held = own.map(|(key, lease)| lease.to_held(now, *key));
         let mut held: Vec<HeldAttempt> = held.collect();
         held.sort_unstable_by_key(|held| held.attempt);
@@ -138,8 +140,8 @@ impl Foreman {
         }
     }
 
-    /// Notes that the parent at `link` brings the tasks of a master. Returns false if the sender is no
-    /// parent, or if a later process of the master has fenced it.
+    /// Routes a master through the parent at `link`. Returns `false` if the sender is not a parent,
+    /// or if a later epoch of the master has fenced it.
     pub(crate) fn accept_master(
         &mut self,
         link: LinkId,
@@ -147,7 +149,7 @@ impl Foreman {
         epoch: muster_proto::Epoch,
         out: &mut Vec<Effect>,
     ) -> bool {
-        let new_bringer = match self.links.parents.peer_at(link) {
+        let new_parent = match self.links.parents.peer_at(link) {
             _ if self.links.parents.brings(link, master) => None,
             Some(peer) => Some(peer.clone()),
             None => {
@@ -163,8 +165,8 @@ impl Foreman {
             return false;
         }
         known.epoch = epoch;
-        if let Some(peer) = new_bringer {
-            // The new parent has got no inventory of the reserve.
+        if let Some(peer) = new_parent {
+            // The new parent has not received an inventory of the reserve.
             self.drop_reserve(master, out);
             self.links.parents.set_route(master, &peer);
             self.journal
@@ -174,13 +176,15 @@ impl Foreman {
             projects::pass_on_project(&self.links.children, self.journal.spool(), master, out);
             // After a crash the foreman refuses results of a master that its spool does not name.
             self.journal.hold_assignments();
-            // Another parent may have brought attempts at these tasks earlier: their results go to this one now.
+            // Earlier attempts may have arrived through another parent. Their results now go to the
+            // new parent.
             send_results(&self.journal, link, &peer, out);
         }
         true
     }
 
-    /// Takes a lease. It replaces one of an earlier attempt at the same task, unless that is far ahead.
+    /// Accepts a lease. The new lease replaces the lease of an earlier attempt at the same task,
+    /// unless that attempt has made much more progress.
     fn take_lease(
         &mut self,
         now: Time,
@@ -221,7 +225,7 @@ impl Foreman {
         let known = links.masters.get(&master);
         let template = known.and_then(|known| known.templates.get(&template_id).cloned());
         let is_ahead = !body.dependencies.is_empty();
-        // A lease ahead that has not begun is no loss.
+        // A lease ahead that has not started is reported as returned, not as lost.
         let refusal = |loss| AttemptEnd::Lost(if is_ahead { Loss::Returned } else { loss });
         let Some(template) = template else {
             return links.report(key, attempt_no, refusal(Loss::Forgotten));
@@ -232,7 +236,7 @@ impl Foreman {
         if !policy.is_open() {
             return links.report(key, attempt_no, refusal(Loss::Evicted));
         }
-        let moves = body.progress.as_ref().map_or(0, |it| it.moves);
+        let moves = body.progress.as_ref().map_or(0, |progress| progress.moves);
         leases.sched.note_moves(key, moves);
         let task = AssignedTask {
             is_scarce,
@@ -248,7 +252,7 @@ impl Foreman {
         }
     }
 
-    /// Notes what a parent says of a project, and tells the foremen below.
+    /// Records a parent's information about a project, and forwards it to child foremen.
     pub(crate) fn note_project(
         &mut self,
         link: LinkId,
@@ -281,14 +285,14 @@ impl Foreman {
     }
 }
 
-/// Sends every spooled result of the masters whose tasks `peer` brings.
+/// Sends every spooled result of the masters that are reached through `peer`.
 fn send_results(journal: &SpoolJournal, link: LinkId, peer: &Peer, out: &mut Vec<Effect>) {
     let results = journal.spool().results.iter();
     let results =
-        results.filter(|(attempt, _)| is_brought_by(journal.spool(), attempt.key.master, peer));
+        results.filter(|(attempt, _)| is_routed_through(journal.spool(), attempt.key.master, peer));
     muster_sched::send_results(link, results, Gate::Durable(journal.last()), out);
 }
 
-fn is_brought_by(spool: &Spool, master: MasterId, peer: &Peer) -> bool {
+fn is_routed_through(spool: &Spool, master: MasterId, peer: &Peer) -> bool {
     spool.masters.get(&master) == Some(peer)
 }

@@ -32,7 +32,7 @@ pub(crate) fn replaced_projects(
         .collect()
 }
 
-/// Tells the foremen below of a master's project.
+/// Sends a master's project information to the child foremen.
 pub(crate) fn pass_on_project(
     children: &ChildRegistry,
     spool: &Spool,
@@ -45,7 +45,7 @@ pub(crate) fn pass_on_project(
     }
 }
 
-/// Tells a foreman that has connected of all projects.
+/// Sends all known projects to a child foreman that has just connected.
 pub(crate) fn tell_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) {
     out.extend(
         known_projects(spool)
@@ -54,7 +54,8 @@ pub(crate) fn tell_projects(spool: &Spool, link: LinkId, out: &mut Vec<Effect>) 
     );
 }
 
-/// The name of a master's project. It is unknown below a foreman of wire version 8.
+/// Returns the name of a master's project. The name is unknown if the parent is a foreman of wire
+/// version 8.
 pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
     let told = spool.projects.get(&master).map(|project| &project.name);
     let parent = spool
@@ -64,7 +65,8 @@ pub(crate) fn project_of(spool: &Spool, master: MasterId) -> Option<&str> {
     told.or(parent.map(|peer| &peer.name)).map(String::as_str)
 }
 
-/// Returns the project to which a master's attempts are charged, or else the parent that brings them.
+/// Returns the project to which a master's attempts are charged. Falls back to the parent's name if
+/// the project is unknown.
 pub(crate) fn charged_project(spool: &Spool, master: MasterId) -> &str {
     let parent = spool.masters.get(&master).map(|peer| peer.name.as_str());
     project_of(spool, master).or(parent).unwrap_or_default()
@@ -112,7 +114,7 @@ pub(crate) fn yield_replaced(
             .spool()
             .projects
             .get(&master)
-            .is_some_and(|it| it.is_replaced)
+            .is_some_and(|project| project.is_replaced)
     };
     let replaced = leases
         .by_task
@@ -123,7 +125,7 @@ pub(crate) fn yield_replaced(
         .collect();
     // Drop waiting leases first, and then the most recently started.
     replaced.sort_unstable();
-    // An inventory that is still awaited may bring more of them.
+    // An outstanding inventory may list more leases of replaced projects.
     leases.may_have_replaced = !replaced.is_empty() || awaited.is_some();
     for (is_waiting, key) in replaced.into_iter().rev() {
         if !is_waiting {

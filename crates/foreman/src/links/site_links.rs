@@ -21,7 +21,7 @@ pub(crate) struct SiteLinks {
 }
 
 impl SiteLinks {
-    /// The sites below this one, as many as an offer may name.
+    /// Returns the sites below this one, up to the limit for an offer.
     pub fn sites_below(&self) -> Vec<String> {
         let sites = self.children.sites().filter(|_| self.site.is_some());
         let sites: BTreeSet<&String> = sites.map(|(site, _)| site).collect();
@@ -57,7 +57,7 @@ impl SiteLinks {
         }
     }
 
-    /// Notes the time at which the masters behind a link are lost.
+    /// Records the disconnection time of the masters that are reached through `link`.
     pub fn note_absent_masters(&mut self, now: Time, link: LinkId) {
         for (master, _) in self.parents.routes().filter(|(_, route)| *route == link) {
             self.masters.entry(master).or_default().disconnected_at = Some(now);

@@ -26,9 +26,9 @@ use crate::links::site_links::SiteLinks;
 pub struct SiteRules {
     /// Whether tasks may run.
     pub state: SiteState,
-    /// The most cores that tasks may use together, in thousandths.
+    /// The maximum number of cores that all tasks together may use, in thousandths.
     pub cores_milli_max: Option<u64>,
-    /// The most workers and foremen that may be linked.
+    /// The maximum number of connected workers and foremen.
     pub links_max: Option<u32>,
     /// How much work the site holds in reserve for each master; zero for none.
     pub reserve: muster_proto::Span,
@@ -36,17 +36,17 @@ pub struct SiteRules {
     pub people: ServedPeople,
     /// The subset of `people` who may write to the site's storage.
     pub writers: ServedPeople,
-    /// The projects whose tasks may run, if not all may.
+    /// The projects whose tasks may run. `None` allows all projects.
     pub projects: Option<ServedProjects>,
-    /// The weights of projects, by which masters share the site, in thousandths; 1000 for each that is not named.
+    /// The fair-share weight of each project, in thousandths. The default is 1000.
     pub weights: BTreeMap<String, u32>,
-    /// The times in which the tasks of all projects are kept away from hosts.
+    /// The drain windows that apply to all projects.
     pub drains: Vec<DrainWindow>,
     /// What users are told about a site that is not open, and whom to ask.
     pub note: Option<NoteKind>,
     /// The limits on core time.
     pub budgets: Vec<Budget>,
-    /// Whom users ask about a budget.
+    /// The contact for questions about a budget.
     pub contact: Option<String>,
     /// Whether these are the previous rules, because the file has an error.
     pub is_outdated: bool,
@@ -57,7 +57,7 @@ pub struct SiteRules {
 pub struct ServedProjects {
     /// The rule as text. Rules with the same text are the same.
     pub text: String,
-    /// Whether it allows a name.
+    /// Returns whether the rule allows a project name.
     pub allows: Arc<dyn Fn(&str) -> bool + Send + Sync>,
 }
 
@@ -78,7 +78,7 @@ impl fmt::Debug for ServedProjects {
 /// Whether tasks may run at a site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SiteState {
-    /// They may.
+    /// Tasks start and run normally.
     #[default]
     Open,
     /// No new tasks start, but running tasks continue.
@@ -99,7 +99,7 @@ pub(crate) enum Access<'a> {
     ProjectOnly,
 }
 
-/// Decides what the site takes on: by its rules, and nothing once the foreman drains.
+/// Decides which work the site accepts, based on its rules. A draining foreman accepts nothing.
 #[derive(Debug, Default)]
 pub(crate) struct SitePolicy {
     pub rules: SiteRules,
@@ -110,7 +110,7 @@ pub(crate) struct SitePolicy {
 }
 
 impl SitePolicy {
-    /// Says whether the site is stopped or closed, and whether its rules file has an error.
+    /// Returns status notes if the site is stopped or closed, or if its rules file has an error.
     pub fn notes(&self) -> impl Iterator<Item = NoteKind> {
         let error = self.rules.is_outdated.then_some(NoteKind::RulesInvalid);
         self.rules.note.clone().into_iter().chain(error)
@@ -198,7 +198,7 @@ impl SitePolicy {
     }
 }
 
-/// Returns the leases that the rules do not allow any more.
+/// Vacates the leases that the rules no longer allow.
 pub(crate) fn vacate_forbidden(
     leases: &mut SiteLeases,
     cache: &mut Cache,
@@ -229,7 +229,7 @@ pub(crate) fn vacate_forbidden(
     }
 }
 
-/// Says which parts of the site masters have, if there are several.
+/// Returns status notes with each master's share of the site, if there are several masters.
 pub(crate) fn share_notes(sched: &Scheduler, spool: &Spool) -> impl Iterator<Item = NoteKind> {
     let shares = sched.shares().into_iter();
     shares.map(|(master, used_percent, due_percent)| NoteKind::Share {
@@ -239,7 +239,8 @@ pub(crate) fn share_notes(sched: &Scheduler, spool: &Spool) -> impl Iterator<Ite
     })
 }
 
-/// Forgets what a lost child has offered. Others may use the cores that it had.
+/// Removes the offer of a lost child. Other children may then use its part of the site's core
+/// limit.
 pub(crate) fn forget_offer(
     offers: &mut ChildOffers,
     sched: &mut Scheduler,
@@ -287,14 +288,15 @@ pub(crate) fn set_offer(
     link: LinkId,
     offer: &Offer,
 ) {
-    // The child may take now what the site has refused.
+    // The child may now accept tasks that the site has refused.
     links.parents.withdraw_refusals();
     links.children.set_offer(link, offer, sched);
     offers.set_offer(child, offer.clone());
     pools.set_offer(link, offer, &links.children);
 }
 
-/// Cuts the shapes of an offer to the cores that are `left`, and subtracts what remains.
+/// Trims the shapes of an offer to `left` thousandths of a core, and subtracts the trimmed offer
+/// from `left`.
 fn cut(shapes: &[(Resources, u32)], left: &mut u64) -> Vec<(Resources, u32)> {
     let mut within: BTreeMap<Resources, u32> = BTreeMap::new();
     for (shape, workers) in shapes {

@@ -87,7 +87,8 @@ impl Foreman {
         let stored = &self.journal.spool().reserves.by_master[&master];
         let reserve = self.reserves.by_master.entry(master).or_default();
         if !std::mem::replace(&mut reserve.is_active, true) {
-            // Workers ignore assignments of an old epoch, and after a restart only the journal knows it.
+            // Workers ignore assignments of an old epoch, and after a restart only the journal has
+            // the current epoch.
             if let Some((epoch, _)) = self.journal.spool().processes.get(&master) {
                 let known = self.links.masters.entry(master).or_default();
                 known.epoch = known.epoch.max(*epoch);
@@ -97,7 +98,8 @@ impl Foreman {
                 .set_drains(master, &stored.drains, self.config.wall);
             // What people use at other sites is no longer known.
             self.leases.sched.set_usage_elsewhere(master, Vec::new());
-            // Each person's first tasks go first, because the first leases may get slots at once.
+            // Interleave the tasks of different people, because the first leases may get slots
+            // immediately.
             let mut counts = BTreeMap::new();
             let turns = stored.entries.iter().map(|(task, entry)| {
                 let priority = Reverse(entry.template.policy.priority);
@@ -125,7 +127,7 @@ impl Foreman {
         }
     }
 
-    /// Makes a lease of an entry, if the site may start it and has all its inputs.
+    /// Turns an entry into a lease, if the site may start the task and has all its inputs.
     fn lease_entry(&mut self, master: MasterId, task: TaskId, out: &mut Vec<Effect>) {
         let (key, spool) = (TaskKey { master, task }, self.journal.spool());
         let Some(entry) = with_inputs(&self.cache, spool.reserves.entry(key)).next() else {

@@ -1,4 +1,5 @@
-//! Applies the rest of a `--max-fails` limit to the site's own failures while the master is away.
+//! Enforces `--max-fails` while the master is away, by adding the site's own failures to the
+//! master's last count.
 
 use muster_proto::outcome::RunResult;
 use muster_proto::task::{FailureLimit, Template};

@@ -1,4 +1,4 @@
-//! Tells a master that has reconnected what has become of its reserve.
+//! Reports the state of a reserve to its master after a reconnect.
 
 use muster_proto::batch::cut;
 use muster_proto::wire::Inventory;

@@ -19,7 +19,7 @@ use crate::{Effect, Foreman};
 pub(super) struct ReserveInputs {
     /// The number of entries with each template. A template's files count once.
     templates: BTreeMap<TemplateId, u64>,
-    /// Each file with the number of its users.
+    /// Each file with its reference count.
     files: BTreeMap<Digest, (QueuedFile, u64)>,
     missing: BTreeSet<QueuedFile>,
     pinned: BTreeSet<QueuedFile>,
@@ -32,7 +32,7 @@ pub(super) struct ReserveInputs {
     kept_until: Time,
 }
 
-/// A file at its place in the order of downloads.
+/// A file and its position in the download order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct QueuedFile {
     /// Files that could not be downloaded go last, so that they do not hold up the others.

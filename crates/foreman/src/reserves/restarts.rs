@@ -43,8 +43,8 @@ pub(crate) fn is_kept_at_site(
 }
 
 impl Foreman {
-    /// Queues the tasks again whose runs have ended early, if their master has gone away without
-    /// confirming that it knows.
+    /// Requeues the tasks whose runs have ended early, if their master disconnected before
+    /// confirming the report.
     pub(crate) fn restart_lost(&mut self, out: &mut Vec<Effect>) {
         for (key, lease, end) in std::mem::take(&mut self.leases.unconfirmed) {
             let attempt = AttemptId {
@@ -162,7 +162,7 @@ impl Foreman {
             .collect()
     }
 
-    /// Queues an interrupted task again with its new checkpoint. Returns whether it has.
+    /// Requeues an interrupted task with its new checkpoint. Returns whether the task was requeued.
     fn continue_interrupted(
         &mut self,
         result: &SpooledResult,
@@ -223,7 +223,7 @@ impl Foreman {
         true
     }
 
-    /// Makes the last run of an attempt stand for the earlier runs at this site too.
+    /// Merges the earlier runs of an attempt at this site into the result of its last run.
     fn merge_saved(&mut self, result: &mut SpooledResult) {
         let Some(mut saved) = self.stored_reserves().saved.get(&result.attempt).cloned() else {
             return;

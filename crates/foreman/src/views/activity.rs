@@ -1,4 +1,5 @@
-//! Tells parents what the site does: a summary after each change, and the workers on request.
+//! Reports the site's activity to parents: a summary after each change, and the list of workers on
+//! request.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::Effect;
 use crate::attempts::leases::{Lease, LeaseStage, SiteLeases};
 use crate::links::site_links::SiteLinks;
 
-/// What the children do, and what the parents have been told.
+/// The activity of the children, and the last summary sent to each parent.
 #[derive(Debug)]
 pub(crate) struct SiteReports {
     site: String,
@@ -53,7 +54,8 @@ impl SiteReports {
         }
     }
 
-    /// Sends each parent the summary with the loads of its own masters (F6), unless it has that.
+    /// Sends each parent a summary with only the loads of its own masters (F6), if the summary has
+    /// changed.
     pub fn report(&mut self, leases: &SiteLeases, links: &SiteLinks, out: &mut Vec<Effect>) {
         let sites = self.site_activities(leases, links);
         self.sent.retain(|link, _| links.parents.contains(*link));
@@ -96,7 +98,8 @@ impl SiteReports {
         sites
     }
 
-    /// Returns a page of the workers. The first also has the tasks of `master` that no worker reports.
+    /// Returns a page of workers. The first page also lists the tasks of `master` that no worker
+    /// reports.
     pub fn known_workers(
         &self,
         now: Time,
@@ -142,5 +145,5 @@ fn is_staging(lease: &Lease) -> bool {
     )
 }
 
-/// Loads in one frame.
+/// The maximum number of loads in one frame.
 const LOADS_MAX: usize = 2 * BATCH_MAX;

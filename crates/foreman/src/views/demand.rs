@@ -108,7 +108,7 @@ pub(crate) fn send_room(pools: &PoolTracker, parents: &ParentLinks, out: &mut Ve
     out.extend(connected.map(|link| send_now(link, PoolCapacity { workers })));
 }
 
-/// Tells parents the pools of the site, if they do not know them.
+/// Sends the state of the site's pools to the parents, if their copy may be out of date.
 pub(crate) fn send_pools(
     pools: &mut PoolTracker,
     parents: &mut ParentLinks,

@@ -19,7 +19,7 @@ use crate::{Effect, Foreman};
 pub struct SiteCapacity {
     /// Connected children: workers and foremen.
     pub children: u32,
-    /// The number of one-core tasks that they can run at once.
+    /// The number of one-core tasks that the children can run at once.
     pub slots: u32,
     /// Masters whose tasks are or were here.
     pub masters: usize,
@@ -48,7 +48,8 @@ impl Foreman {
                 &self.links.children,
                 TaskKey { master, task },
             ),
-            // Users ask masters only, and a parent may see only the tasks that it has brought.
+            // Users send these requests only to masters, and a parent may see only the tasks that
+            // it has assigned.
             Some(_) | None => Err(OutputUnavailable::Unknown),
         };
         self.queries.read_output(link, read, child, out);
@@ -76,7 +77,7 @@ impl Foreman {
             attempts: self.leases.counts.leased(),
         };
         let losses = self.leases.counts.losses();
-        // A master learns of no program of another (F6).
+        // A master must not learn about the programs of another master (F6).
         let is_visible =
             |master| !self.links.parents.contains(link) || self.links.parents.brings(link, master);
         let parents = self
@@ -84,6 +85,7 @@ impl Foreman {
             .parents
             .connected()
             .map(|(peer, _)| parent_link_status(peer));
+        let activity = self.activity.as_ref();
         let notes = (self.awaited.as_ref())
             .map(|awaited| NoteKind::Restarted(awaited.to_restart(now)))
             .into_iter()
@@ -106,7 +108,7 @@ impl Foreman {
             ))
             .chain(self.links.children.notes(now, &self.leases.sched))
             .chain(host_notes(now, &self.leases.sched, is_visible))
-            .chain(self.activity.as_ref().and_then(|it| it.table.copies_note()))
+            .chain(activity.and_then(|activity| activity.table.copies_note()))
             .map(Sentence::from)
             .chain(below.notes);
         StatusReply {
@@ -128,13 +130,13 @@ impl Foreman {
             protection: self.links.children.protection().into(),
             pools: self.pools.summaries().into(),
             reserves: self.reserve_statuses(is_visible).into(),
-            activity: (self.activity.as_ref()).map(|it| it.summary(&self.leases, &self.links)),
+            activity: activity.map(|activity| activity.summary(&self.leases, &self.links)),
             ..StatusReply::default()
         }
         .cut()
     }
 
-    /// Answers a question about workers. Only masters answer the others.
+    /// Answers a question about workers. Only masters answer other kinds of question.
     pub(crate) fn inspect(
         &mut self,
         now: Time,
@@ -149,7 +151,7 @@ impl Foreman {
             let answer = Answer::Unavailable;
             return out.push(send_now(link, InspectReply { ask, answer }));
         };
-        // A parent may see only the tasks that it has brought.
+        // A parent may see only the tasks that it has assigned.
         let master = master.filter(|master| self.links.parents.brings(link, *master));
         let known = activity.known_workers(now, &self.leases, &self.links, master, after.as_ref());
         let question = Question::Workers { master, after };
@@ -164,7 +166,8 @@ impl Foreman {
     }
 }
 
-/// The link to the child that has a task. A task without a lease has ended or is not here yet: its master knows.
+/// Returns the link to the child that has a task. A task without a lease has either ended or not
+/// arrived yet; only its master can tell which.
 fn link_to_task(
     by_task: &LeaseMap,
     children: &ChildRegistry,

@@ -1,4 +1,4 @@
-//! Tells the site's log who ran what.
+//! Adds finished tasks and their submitters to the site's task log.
 
 use muster_proto::logs::site_task::SiteTask;
 use muster_proto::logs::task_record::TaskRecord;

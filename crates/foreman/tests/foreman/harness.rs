@@ -32,7 +32,7 @@ pub struct Harness {
     pub journal: Vec<SpoolEvent>,
     sent: Vec<(LinkId, Frame, Gate)>,
     pub fetches: Vec<(LinkId, Digest)>,
-    /// The urgency of each file when it was last fetched or hurried.
+    /// The most recently requested urgency of each file.
     pub urgencies: BTreeMap<Digest, Urgency>,
     /// The template of the tasks that are assigned.
     pub template: Template,

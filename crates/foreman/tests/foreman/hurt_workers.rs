@@ -9,7 +9,7 @@ use muster_proto::{Resources, Role, Span};
 
 use crate::harness::{Harness, MASTER, first, peer, summarize};
 
-/// The cores in the last offer of a foreman to `master`, if there was one.
+/// Returns the cores in the last offer among `frames`, if there is an offer.
 fn offered(frames: &[Frame]) -> Option<u32> {
     let cores = |offer: &Offer| {
         let shapes = offer.shapes.iter();
@@ -24,7 +24,7 @@ fn offered(frames: &[Frame]) -> Option<u32> {
 }
 
 #[test]
-fn what_a_hurt_worker_loses_another_of_the_site_runs() {
+fn task_lost_by_a_faulty_worker_runs_on_another_worker() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let hurt = harness.add_worker("w1", 1);

@@ -50,7 +50,12 @@ fn workers_get_a_template_again_whose_number_an_older_master_has_reused() {
             if let Some((_, template)) = assign.templates.last() {
                 known.clone_from(&template.category);
             }
-            runs.extend(assign.tasks.iter().map(|it| format!("{} {known}", it.task)));
+            runs.extend(
+                assign
+                    .tasks
+                    .iter()
+                    .map(|assigned| format!("{} {known}", assigned.task)),
+            );
         }
     }
     assert_eq!(runs, ["t1 first", "t3 second"]);

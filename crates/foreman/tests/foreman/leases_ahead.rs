@@ -82,7 +82,9 @@ fn a_successor_starts_without_the_master_when_the_result_before_it_is_durable() 
         panic!("{tasks:?}")
     };
     assert_eq!(*task, TaskId(2));
-    let inputs = body.files().map(|it| (it.name.as_str(), it.file.digest));
+    let inputs = body
+        .files()
+        .map(|input| (input.name.as_str(), input.file.digest));
     assert_eq!(Vec::from_iter(inputs), [("in", digest(9))]);
     let mut expected = successor(2).body.lease_ahead().cloned().expect("a lease");
     expected.follow(TaskId(1), Some((first(1).1, &ran(Ok(()), &[9]))));
@@ -99,7 +101,7 @@ fn a_successor_goes_to_the_worker_that_has_made_its_input() {
         let held = workers.map(|worker| harness.take_summary(worker).assigned[0]);
         let next = held[maker].0.0 + 1;
         lease_ahead(&mut harness, master, &[next]);
-        for other in (0..3).filter(|it| *it != maker) {
+        for other in (0..3).filter(|index| *index != maker) {
             harness.finish(workers[other], held[other], &[]);
         }
 
@@ -111,7 +113,7 @@ fn a_successor_goes_to_the_worker_that_has_made_its_input() {
 }
 
 #[test]
-fn a_lease_that_comes_after_the_result_before_it_starts_at_once() {
+fn lease_ahead_starts_immediately_if_its_predecessor_is_spooled() {
     let mut harness = Harness::new();
     let master = harness.connect_parent("m1");
     let worker = harness.add_worker("w1", 1);
@@ -197,7 +199,7 @@ fn a_site_with_a_worker_of_an_earlier_release_takes_no_leases_ahead() {
             Frame::Offer(offer) => Some(offer.capabilities),
             _ => None,
         });
-        offered.is_some_and(|it| it.contains(Capabilities::LEASES_AHEAD))
+        offered.is_some_and(|capabilities| capabilities.contains(Capabilities::LEASES_AHEAD))
     };
     harness.add_worker("w1", 1);
     assert!(takes_them(&mut harness));

@@ -1,4 +1,5 @@
-//! A site returns the tasks that it cannot run, so that they wait neither here nor in a loop (M14).
+//! A site returns the tasks that it cannot run, so that they are neither stuck here nor passed back
+//! and forth (M14).
 
 use muster_foreman::SiteState;
 use muster_proto::outcome::Loss;
@@ -79,7 +80,7 @@ fn a_closed_site_returns_a_task_that_was_on_its_way() {
 }
 
 #[test]
-fn a_closed_site_rests_although_a_straggler_is_due() {
+fn closed_site_ignores_straggler_deadlines() {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 11));
@@ -143,7 +144,7 @@ fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
     );
 }
 
-/// Returns a foreman with so many tasks, its master, and its worker of one core.
+/// Returns a foreman with `count` tasks, and the links to its master and its one-core worker.
 fn with_tasks(count: u64) -> (Harness, LinkId, LinkId) {
     let mut harness = Harness::new();
     let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));

@@ -61,7 +61,7 @@ fn inputs_wait_for_an_idle_link_and_a_task_without_its_inputs_does_not_start() {
 }
 
 #[test]
-fn a_full_disk_takes_the_inputs_of_the_reserve() {
+fn full_disk_evicts_reserve_inputs() {
     let (mut harness, master, _) = site();
     reserve(&mut harness, master, &[2], &[2]);
     harness.finish_fetch(master, 2, FetchResult::Stored);

@@ -105,7 +105,7 @@ fn a_file_that_many_tasks_need_crosses_the_link_once() {
 }
 
 #[test]
-fn a_file_is_as_urgent_as_the_first_of_the_tasks_that_need_it() {
+fn file_has_the_urgency_of_its_most_urgent_task() {
     let (mut harness, master, worker) = site(3);
     let assigns = |harness: &mut Harness, (task, priority, file)| {
         harness.template.policy.priority = priority;
@@ -571,7 +571,7 @@ fn a_result_waits_at_its_worker_while_the_disk_is_full() {
     let said = harness.take_frames(master);
     let full = muster_proto::reason::NoteKind::ForemanDiskFull.into();
     let has_note =
-        |frame: &Frame| matches!(frame, Frame::StatusReply(it) if it.notes.contains(&full));
+        |frame: &Frame| matches!(frame, Frame::StatusReply(reply) if reply.notes.contains(&full));
     assert!(said.iter().any(has_note), "{said:?}");
     harness.finish_fetch(worker, 5, FetchResult::Stored);
     assert_eq!(summarize(&harness.take_frames(master)).ran, [first(1)]);
@@ -640,7 +640,7 @@ fn a_retained_output_stays_until_its_master_frees_it() {
 }
 
 #[test]
-fn a_file_that_lies_at_the_site_is_kept_for_the_master_that_asked() {
+fn site_file_is_retained_for_the_requesting_master() {
     let (mut harness, master, worker) = site(1);
     let find = |master| FindData {
         ask: 7,

@@ -168,7 +168,8 @@ fn a_parent_learns_of_the_workers_that_have_connected_before_it() {
     harness.tick();
 
     let frames = harness.take_frames(master);
-    let Some(Frame::Pools(frame)) = frames.iter().find(|it| matches!(it, Frame::Pools(_))) else {
+    let Some(Frame::Pools(frame)) = frames.iter().find(|frame| matches!(frame, Frame::Pools(_)))
+    else {
         panic!("no pools: {frames:?}");
     };
     let workers = frame.pools.iter().map(|pool| pool.size.workers);

@@ -8,7 +8,8 @@ use muster_proto::{LinkId, Span};
 
 use crate::harness::{Harness, MASTER, first, summarize};
 
-/// The master, a worker that takes long for task 11, and another that runs it, too.
+/// Returns a foreman and the links to its master, to a worker on which task 11 is slow, and to a
+/// worker that runs task 11 speculatively.
 fn run_twice() -> (Harness, LinkId, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);
@@ -55,7 +56,7 @@ fn the_first_of_two_results_counts_and_the_other_run_ends() {
 }
 
 #[test]
-fn a_task_is_lost_with_both_runs_only() {
+fn task_is_lost_only_when_both_runs_are_lost() {
     let (mut harness, master, slow, quick) = run_twice();
     harness.disconnect(slow);
     harness.advance(WORKER_GRACE);
