@@ -5,13 +5,14 @@ use std::sync::Arc;
 use muster_sim::run::{Candidate, PlacementPolicy, RunOptions, run};
 use muster_sim::scenario::{InvalidScenario, Scenario};
 
-/// Chooses the child at which a task would end first. A child that has run none is tried.
+/// Chooses the child at which a task would end first. A child without a measured run time counts as
+/// infinitely fast, so that it gets tried.
 #[derive(Debug)]
 struct EarliestEnd;
 
 impl PlacementPolicy for EarliestEnd {
     fn cost(&self, candidate: &Candidate<'_>) -> f64 {
-        let run_s = candidate.run_time.map_or(0.0, |it| it.as_secs_f64());
+        let run_s = candidate.run_time.map_or(0.0, |time| time.as_secs_f64());
         run_s + candidate.missing_bytes as f64 / 100e6
     }
 }

@@ -18,7 +18,7 @@ use crate::world::LinkChannels;
 pub trait RoleStateMachine:
     Machine<Input = Input<LocalInput>, Output = Output<Vec<u8>, LocalEffect>>
 {
-    /// The configuration of a start, besides the journal; constant over restarts.
+    /// The configuration that a process starts with. It stays the same across restarts.
     type Config: std::fmt::Debug;
 
     /// Starts a process from the records of its journal and the contents of its store.
@@ -29,7 +29,7 @@ pub trait RoleStateMachine:
         contents: &BTreeMap<Digest, u64>,
     ) -> Self;
 
-    /// Returns the contents that a record of this role names.
+    /// Returns the digests of the files that a journal record of this role refers to.
     fn files_of(_part: &Self::Config, _record: &[u8]) -> Vec<Digest> {
         Vec::new()
     }
@@ -61,9 +61,9 @@ pub enum LocalEffect {
     ExtendRun(u64, Option<Span>),
     /// Put a file of the site's data directories into the store.
     ReadData(DataRequest),
-    /// Writes a file to the storage of the foreman's site.
+    /// Write a file to the storage of the foreman's site.
     WriteData(Box<muster_foreman::WriteRequest>),
-    /// Take a run back unless it has started.
+    /// Recall a run unless it has started.
     RecallRun(u64),
     /// Kill the processes of a run. It still ends with a [`LocalInput`].
     KillRun(u64),
@@ -104,45 +104,47 @@ pub struct SimulatedRun {
     pub run: u64,
     /// The run that must end first, running or queued; this one takes its slot.
     pub after_run: Option<u64>,
-    /// The attempt that is run.
     pub attempt: AttemptId,
     /// Program and arguments; see `chaos_task` and `task_model`.
     pub argv: Argv,
-    /// The template by which it runs.
     pub template: Arc<Template>,
-    /// The resources that it occupies.
     pub resources: Resources,
-    /// Its GPUs.
+    /// The indices of the assigned GPUs.
     pub gpus: Vec<u32>,
-    /// The inputs that it reads, which must be in the worker's store.
+    /// The input files, which must be in the worker's store.
     pub inputs: Vec<InputFile>,
-    /// The outputs of other tasks that it reads. Their separate files are among `inputs`.
+    /// Inputs that other tasks produced. Those that are separate files are also in `inputs`.
     pub made_inputs: Vec<MadeInput>,
-    /// The software in which it runs.
+    /// The software environment of the run.
     pub software: Option<InputFile>,
-    /// Its declared outputs.
     pub outputs: Vec<OutputFile>,
-    /// The snapshot from which it continues, if its task has checkpoints; empty at first.
+    /// The checkpoint to continue from, if the task uses checkpoints. Empty on the first attempt.
     pub checkpoint: Option<Box<Checkpoint>>,
-    /// The run time after which it is told to exit.
+    /// The run time after which the run is told to exit.
     pub stop_after: Option<Span>,
-    /// The time that it may take to exit.
+    /// How long the run may take to exit once it is told to.
     pub grace: Span,
     /// The CPU level of the host, or 0 if it is unknown.
     pub processor_level: u8,
-    /// Whether its host lacks the program that some tasks need. The world sets it.
+    /// Whether the host lacks the program that some tasks need. Set by the world.
     pub lacks_program: bool,
-    /// The time of its start. The world sets it.
+    /// Set by the world when the run starts.
     pub started: Time,
-    /// The time after which it is killed.
+    /// The run time after which the run is killed.
     pub time_limit: Option<Span>,
 }
 
 impl SimulatedRun {
     /// Returns all files that must be in the worker's store.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
-        let packs = self.made_inputs.iter().filter_map(|it| it.pack.as_ref());
-        let saved = self.checkpoint.iter().flat_map(|it| it.all_files());
+        let packs = self
+            .made_inputs
+            .iter()
+            .filter_map(|input| input.pack.as_ref());
+        let saved = self
+            .checkpoint
+            .iter()
+            .flat_map(|checkpoint| checkpoint.all_files());
         self.inputs
             .iter()
             .chain(&self.software)
@@ -154,24 +156,24 @@ impl SimulatedRun {
     pub fn saved_time(&self) -> Span {
         self.checkpoint
             .as_ref()
-            .map_or(Span::ZERO, |it| it.run_time)
+            .map_or(Span::ZERO, |checkpoint| checkpoint.run_time)
     }
 }
 
 /// An operator's action on a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OperatorAction {
-    /// It gets SIGTERM.
+    /// The process receives SIGTERM.
     Terminate,
     /// A foreman gets these rules.
     SetRules(Box<SiteRules>),
     /// A worker starts again under another name.
     Rename,
-    /// Its journal is compacted.
+    /// The journal of the process is compacted.
     Compact,
     /// The durable state of a master is copied.
     BackUp,
-    /// A master is started on that copy, and takes over.
+    /// A master is started from the last backup and takes over.
     Restore,
     /// A master is started on a copy of its present state.
     Move,
@@ -184,139 +186,98 @@ pub struct ActorId(pub usize);
 /// An event of the simulated world, as observers see it.
 #[derive(Debug)]
 pub enum Observation<'a> {
-    /// A file of a site's storage has got these contents.
+    /// A file was written to a site's storage.
     DataWritten {
-        /// Its place.
         place: &'a muster_proto::task::DataPlace,
-        /// The contents.
         file: FileRef,
-        /// Their task.
+        /// The task that produced the file.
         writer: muster_proto::TaskId,
     },
     /// A process started.
     ProcessStarted {
-        /// The actor.
         actor: ActorId,
-        /// The number of starts of its process.
+        /// How many times the actor's process has started.
         incarnation: u32,
     },
     /// A process was killed.
-    ProcessKilled {
-        /// The actor.
-        actor: ActorId,
-    },
+    ProcessKilled { actor: ActorId },
     /// A process noticed that its disk has stalled.
-    DiskStalled {
-        /// The actor.
-        actor: ActorId,
-    },
+    DiskStalled { actor: ActorId },
     /// A host lost its disk while its process was down.
-    DiskLost {
-        /// The actor.
-        actor: ActorId,
-    },
+    DiskLost { actor: ActorId },
     /// A link is established, as seen from one end.
     LinkUp {
-        /// The end that sees it.
+        /// The end that observes the change.
         actor: ActorId,
         /// The other end.
         peer: ActorId,
     },
     /// A link is lost, as seen from one end.
     LinkDown {
-        /// The end that sees it.
+        /// The end that observes the change.
         actor: ActorId,
         /// The other end.
         peer: ActorId,
     },
     /// A frame left its sender.
     FrameSent {
-        /// The sender.
         from: ActorId,
-        /// The receiver.
         to: ActorId,
-        /// The frame.
         frame: &'a Frame,
-        /// The time at which the state machine sent it; its gate may have delayed it since.
+        /// When the state machine sent the frame. The frame's gate may have delayed it since.
         queued_at: Time,
-        /// Its length on the wire.
+        /// The frame's length on the wire.
         bytes: usize,
     },
     /// A frame reached its receiver.
     FrameReceived {
-        /// The sender.
         from: ActorId,
-        /// The receiver.
         to: ActorId,
-        /// The frame.
         frame: &'a Frame,
-        /// Its length on the wire.
+        /// The frame's length on the wire.
         bytes: usize,
     },
     /// A record became durable.
-    RecordDurable {
-        /// The actor.
-        actor: ActorId,
-        /// The record.
-        record: &'a [u8],
-    },
+    RecordDurable { actor: ActorId, record: &'a [u8] },
     /// A fetch ended, successfully or not.
     FetchEnded {
-        /// The actor.
         actor: ActorId,
-        /// The source.
+        /// The actor that served the fetch.
         peer: ActorId,
-        /// The requested contents.
         digest: Digest,
-        /// Their size.
+        /// The size of the requested contents.
         bytes: u64,
-        /// The result of the fetch.
         result: muster_proto::machine::FetchResult,
     },
     /// Contents were deleted from a store.
-    ContentDeleted {
-        /// The actor.
-        actor: ActorId,
-        /// The deleted contents.
-        digest: Digest,
-    },
+    ContentDeleted { actor: ActorId, digest: Digest },
     /// A run started.
     RunStarted {
-        /// The actor.
         actor: ActorId,
-        /// The run.
         run: &'a SimulatedRun,
     },
     /// A run ended by itself.
     RunEnded {
-        /// The actor.
         actor: ActorId,
-        /// The attempt.
         attempt: AttemptId,
-        /// Its result.
         result: &'a RunResult,
     },
     /// A run was killed: by its worker, or together with it.
     RunKilled {
-        /// The actor.
         actor: ActorId,
-        /// The attempt.
         attempt: AttemptId,
-        /// Why its host could not run it, if it was not killed.
+        /// Set if the run was lost because its host could not run it.
         loss: Option<Loss>,
     },
     /// An operator acts.
     Operated {
-        /// The actor.
         actor: ActorId,
-        /// The action.
         action: &'a OperatorAction,
     },
     /// The simulator itself found a broken invariant.
     InvariantBroken {
         /// The name of the rule.
         checker: &'static str,
-        /// A sentence about it.
         description: String,
     },
 }
@@ -330,20 +291,19 @@ pub trait Observer {
 /// An actor's identity, configuration and links to its parents.
 #[derive(Clone, Debug)]
 pub struct ActorSpec<P> {
-    /// Its identity.
     pub peer: Peer,
-    /// The configuration of its state machine.
     pub config: P,
-    /// The actors that it dials: its parents, or a user's master.
+    /// The actors that this actor dials: its parents, or a user's master.
     pub parents: Vec<ActorId>,
-    /// One-way latency to its parents, in microseconds. For a master: the least to its children.
+    /// One-way latency to the parents, in microseconds. For a master, the minimum latency to its
+    /// children.
     pub latency_us: u64,
     /// Packet loss to its parents in parts per million, in addition to the network's.
     pub loss_ppm: u64,
-    /// The link of each parent, in the same order, which all its children share. Without any, transfers take the time that
-    /// the world's configuration says.
+    /// The network link of each parent, in the order of `parents`, shared by all children of that
+    /// parent. If empty, transfer times come from the world's configuration.
     pub parent_links: Vec<LinkChannels>,
-    /// The link of its own site or campus, which transfers cross too.
+    /// The network link of the actor's own site or campus, which transfers also cross.
     pub own_link: Option<LinkChannels>,
     /// The CPU time that a master or foreman uses per task.
     pub task_cost: Span,

@@ -87,7 +87,7 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
     }
 }
 
-/// Describes the actors and faults of a seed for people.
+/// Returns a human-readable description of the actors and faults that a seed generates.
 pub fn describe_seed(seed: u64, profile: &Profile) -> String {
     if profile.topology == Topology::Catalog {
         return catalog::chaos::describe_seed(seed);
@@ -128,13 +128,13 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
     } else if generated.fault_plan.cache_disk_bytes.is_none() {
         checkers.calm_since = Time(0) + generated.fault_plan.duration + CALMING_TIME;
     }
-    let witness = ChaosObserver {
+    let chaos_observer = ChaosObserver {
         event_hash: EventHash::new(),
         checkers,
         transcript,
     };
     let mut rng = Rng::new(seed).fork(2);
-    let mut world = World::new(rng.next(), generated.config.clone(), witness);
+    let mut world = World::new(rng.next(), generated.config.clone(), chaos_observer);
     for (actor_spec, clock) in generated.actors.iter().zip(&generated.clocks) {
         let delay = Span(rng.below(5_000_000));
         let actor = world.add_actor(actor_spec.clone(), delay);
@@ -235,16 +235,18 @@ fn run_phases(
     if let Some(operator) = &mut operator {
         operator.finish(world);
     }
-    let patience = world.now() + RECOVERY_MAX + generated.total_work;
+    let deadline = world.now() + RECOVERY_MAX + generated.total_work;
     let (mut runs, mut last_run_at) = (0, world.now());
     while !is_finished(world) {
         let started = world.observer.checkers.totals().runs;
         if std::mem::replace(&mut runs, started) < started
-            || world.actors().any(|it| world.running(it).next().is_some())
+            || world
+                .actors()
+                .any(|actor| world.running(actor).next().is_some())
         {
             last_run_at = world.now();
         }
-        if world.now() > patience.min(last_run_at + RECOVERY_MAX) {
+        if world.now() > deadline.min(last_run_at + RECOVERY_MAX) {
             return report_unfinished(world);
         }
         check_reasons(world);
@@ -274,7 +276,8 @@ fn advance(world: &mut ChaosWorld, until: Time) -> bool {
     true
 }
 
-/// Checks that each journal gives the live state, and that caches respect their limits.
+/// Checks that replaying each journal reproduces the live state, and that caches respect their
+/// limits.
 fn check_actors(world: &mut ChaosWorld) {
     check_reasons(world);
     for actor in world.actors() {
@@ -350,7 +353,10 @@ fn report_unfinished(world: &mut ChaosWorld) {
             } else {
                 None
             };
-            awaited.map_or_else(|| name.to_string(), |it| format!("{name} (waits for {it})"))
+            awaited.map_or_else(
+                || name.to_string(),
+                |awaited| format!("{name} (waits for {awaited})"),
+            )
         })
         .collect();
     let (checker, what) = if open.is_empty() {
@@ -379,7 +385,7 @@ fn report_unfinished(world: &mut ChaosWorld) {
     add_violation(world, checker, what, tasks);
 }
 
-/// Returns what the masters say about the first of these tasks.
+/// Returns the masters' explanations of the states of up to 20 of these tasks.
 fn explain(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
     let state = |key: &TaskKey| {
         world.actors().find_map(|actor| {
@@ -444,15 +450,16 @@ fn add_violation(
     });
 }
 
-/// Time to recover after all faults have ended, beyond the work itself. It is also the longest
-/// that no task may run while something is unfinished.
+/// The time allowed for recovery after all faults have ended, in addition to the work itself. It
+/// also limits how long all workers may be idle while something is unfinished.
 pub const RECOVERY_MAX: Span = Span::secs(600);
 
-/// The time after the last fault until graces, quarantines and drain windows are over.
+/// The time after the last fault until grace periods, quarantines and drain windows are over.
 const CALMING_TIME: Span = Span::secs(300);
-/// The time between two looks for the end. Users ask at whole seconds, and must not be in step.
+/// How often to check whether the world has finished. The odd value avoids coinciding with users'
+/// requests, which come at whole seconds.
 const FINISH_POLL_INTERVAL: Span = Span::millis(4_321);
-/// The least time between two replays of all journals, which cost more than all else.
+/// The minimum time between two replays of all journals, which are the most expensive check.
 const CHECK_INTERVAL: Span = Span::secs(30);
 /// Time after recovery until the last records are durable and the last files deleted.
 const SETTLE_TIME: Span = Span(UNNEEDED_GRACE.0 + Span::secs(10).0);

@@ -19,49 +19,47 @@ pub(crate) use runner::run_result;
 /// The behaviour of a task in a chaos test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChaosTask {
-    /// Its number for the checkers, unique in the world. A retry or a recomputation has the same.
+    /// Identifies the task to the checkers. Unique in the world, except that retries and
+    /// recomputations keep the ID.
     pub task_uid: u64,
-    /// Its run time in microseconds. Some runs are stragglers, and take ten times as long.
+    /// The run time in microseconds. Some runs are stragglers and take ten times as long.
     pub run_time_us: u64,
     /// Runs that fail, per thousand.
     pub failure_permille: u64,
-    /// The memory that it takes. A run with a lower limit fails.
+    /// The memory that the task uses. A run with a lower limit fails.
     pub memory_bytes: u64,
-    /// The equal parts of its work. It can save its state after each.
+    /// The number of equally long steps. The task can save its state after each step.
     pub steps: u64,
-    /// The steps after which it saves and exits with 85.
+    /// The number of steps after which a run saves its state and exits with status 85.
     pub steps_per_run: u64,
-    /// Runs that exit with 85 and have saved nothing, per thousand.
+    /// Runs that exit with status 85 without saving anything, per thousand.
     pub stall_permille: u64,
-    /// What it does when it is told to exit.
     pub on_signal: OnSignal,
-    /// What else is special about it.
     pub quirk: Quirk,
-    /// Whether its site outputs and its first output have other bytes in each run.
+    /// Whether the task's site outputs and its first output differ from run to run.
     pub has_other_bytes: bool,
 }
 
 /// The reaction of a program to SIGTERM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnSignal {
-    /// It exits at once.
+    /// The program exits immediately.
     Exits,
-    /// It saves the steps that it has done, and exits.
+    /// The program saves its completed steps and exits.
     Saves,
-    /// It goes on until it ends or gets SIGKILL.
+    /// The program continues until it finishes or receives SIGKILL.
     Ignores,
 }
 
 /// A special property of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quirk {
-    /// It has none.
     None,
-    /// It fails without the input [`CORRECTION`].
+    /// The program fails without the input [`CORRECTION`].
     NeedsCorrection,
     /// The program gets SIGILL on a CPU whose level is below [`LATE_PROCESSOR`].
     NeedsLateProcessor,
-    /// It exits with [`EXIT_NOT_FOUND`] at once on a host that lacks its program.
+    /// The program exits immediately with [`EXIT_NOT_FOUND`] on a host where it is not installed.
     NeedsProgram,
 }
 
@@ -77,12 +75,12 @@ pub const EXIT_NOT_FOUND: i32 = 127;
 pub const LATE_PROCESSOR: u8 = 3;
 
 impl OnSignal {
-    /// Every reaction, in the order of their numbers.
+    /// All variants, in discriminant order.
     pub const ALL: [OnSignal; 3] = [OnSignal::Exits, OnSignal::Saves, OnSignal::Ignores];
 }
 
 impl Quirk {
-    /// Every quirk, in the order of their numbers.
+    /// All variants, in discriminant order.
     pub const ALL: [Quirk; 4] = [
         Quirk::None,
         Quirk::NeedsCorrection,
@@ -137,7 +135,8 @@ impl ChaosTask {
         Argv::new(&words)
     }
 
-    /// Decodes a command line. A foreign one is a task that does nothing.
+    /// Decodes a command line made by `to_argv`. Any other command line gives a task that does
+    /// nothing.
     pub fn from_argv(words: &Argv) -> ChaosTask {
         let mut numbers = words.iter().skip(1).map(|word| word.parse().unwrap_or(0));
         let mut number = || numbers.next().unwrap_or(0);

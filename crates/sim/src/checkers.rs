@@ -71,11 +71,10 @@ use crate::world::HostClock;
 /// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The checker that found it.
+    /// The checker that found the violation.
     pub checker: &'static str,
-    /// The time at which it was found.
+    /// When the violation was found.
     pub at: Time,
-    /// A sentence about it.
     pub description: String,
     /// The tasks concerned.
     pub tasks: Vec<TaskKey>,
@@ -86,7 +85,6 @@ pub struct Violation {
 pub struct ActorsByRole {
     /// The masters with their queues.
     pub masters: Vec<(ActorId, MasterId)>,
-    /// The foremen.
     pub foremen: Vec<ActorId>,
     /// The workers with their shapes.
     pub workers: Vec<(ActorId, muster_proto::Resources)>,
@@ -130,18 +128,18 @@ impl ActorsByRole {
     /// Returns the workers at any depth below an actor.
     pub fn workers_below(&self, parent: ActorId) -> impl Iterator<Item = ActorId> {
         let workers = self.workers.iter().map(|(worker, _)| *worker);
-        workers.filter(move |it| self.path_to(*it, parent).is_some())
+        workers.filter(move |worker| self.path_to(*worker, parent).is_some())
     }
 
     /// Returns the workers that serve a queue.
     fn workers_of(&self, queue: MasterId) -> impl Iterator<Item = ActorId> {
-        let masters = self.masters.iter().filter(move |(_, it)| *it == queue);
+        let masters = self.masters.iter().filter(move |(_, id)| *id == queue);
         masters.flat_map(|(master, _)| self.workers_below(*master))
     }
 
     /// Returns the workers at which a task of a queue may run and finds its program.
     fn able_workers(&self, queue: MasterId, task: &SentTask) -> impl Iterator<Item = ActorId> {
-        let master = self.masters.iter().find(|(_, it)| *it == queue);
+        let master = self.masters.iter().find(|(_, id)| *id == queue);
         let template = &task.template;
         let is_excluded = |actor: &ActorId| {
             let peer = &self.peers[actor.0];
@@ -151,14 +149,14 @@ impl ActorsByRole {
             let path = master.and_then(|(master, _)| self.path_to(*worker, *master));
             path.is_some_and(|path| !path.iter().any(is_excluded))
                 && template.resources.fits(shape)
-                && (template.features.iter()).all(|it| self.features[worker].contains(it))
+                && (template.features.iter()).all(|feature| self.features[worker].contains(feature))
                 && (task.program.quirk != Quirk::NeedsProgram
                     || !self.lacking_program.contains(worker))
         });
         able.map(|(worker, _)| *worker)
     }
 
-    /// Returns the actors from `child` up to, but without, `ancestor`.
+    /// Returns the actors from `child` up to, but excluding, `ancestor`.
     fn path_to(&self, child: ActorId, ancestor: ActorId) -> Option<Vec<ActorId>> {
         if child == ancestor {
             return Some(Vec::new());
@@ -198,7 +196,7 @@ pub struct Checkers {
     book: TaskBook,
     runs: RunLog,
     ledger: OutcomeChecker,
-    /// Needed files are kept, others deleted.
+    /// Checks that needed files are kept and others deleted.
     pub cache: CacheChecker,
     cancel: CancelChecker,
     capacity: CapacityChecker,
@@ -217,15 +215,16 @@ pub struct Checkers {
     rules: RuleChecker,
     reserves: reserves::ReserveChecker,
     features: FeatureTracker,
-    /// The shares of masters that contend for a foreman, in worlds where they do.
+    /// Checks the shares of masters that contend for a foreman. Set only in worlds with such
+    /// contention.
     pub fairness: Option<FairnessChecker>,
-    /// The time from which no fault has an effect any more.
+    /// The time after which faults no longer have any effect.
     pub calm_since: Time,
     /// The violations found, oldest first.
     pub violations: Vec<Violation>,
 }
 
-/// How much has happened in a world.
+/// Task and run counts of a world.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Totals {
     /// Tasks that masters have accepted.
@@ -268,7 +267,7 @@ impl Checkers {
         }
     }
 
-    /// Returns the tasks that have no outcome, or whose user lacks it.
+    /// Returns the tasks that have no outcome, or whose outcome has not reached their user.
     pub fn unfinished(&self) -> Vec<TaskKey> {
         self.actors
             .masters
@@ -277,12 +276,12 @@ impl Checkers {
             .collect()
     }
 
-    /// Returns the files of results that no task may still need. A failed task and the maker of a site
-    /// output keep their inputs, so that they can run again.
+    /// Returns the result files that no task can still need. Failed tasks and producers of site
+    /// outputs keep their inputs, so that they can run again.
     pub fn unneeded_results(&self) -> BTreeSet<muster_proto::Digest> {
         self.ledger
             .result_files()
-            .filter(|it| !self.book.made_inputs.contains(it))
+            .filter(|digest| !self.book.made_inputs.contains(digest))
             .copied()
             .collect()
     }
@@ -296,25 +295,27 @@ impl Checkers {
                 .body
                 .checkpoint()
                 .into_iter()
-                .flat_map(|it| it.all_files());
-            kept.extend(saved.map(|it| it.file.digest));
+                .flat_map(|checkpoint| checkpoint.all_files());
+            kept.extend(saved.map(|input| input.file.digest));
             let awaited = failed
                 .body
                 .dependencies
                 .iter()
-                .filter(|it| it.output().is_some());
-            for producer in awaited.flat_map(|it| self.book.family(state.master, it.last)) {
+                .filter(|dependency| dependency.output().is_some());
+            for producer in
+                awaited.flat_map(|dependency| self.book.family(state.master, dependency.last))
+            {
                 if let Some((outcome, _)) = &producer.outcome
                     && let OutcomeKind::Ran { ran, .. } = &outcome.kind
                 {
-                    kept.extend(ran.outputs.iter().map(|it| it.file.digest));
+                    kept.extend(ran.outputs.iter().map(|output| output.file.digest));
                 }
             }
         }
         kept
     }
 
-    /// Returns how much has happened.
+    /// Returns the task and run counts so far.
     pub fn totals(&self) -> Totals {
         let tasks = || {
             self.actors
@@ -326,7 +327,7 @@ impl Checkers {
             tasks: tasks().count() as u64,
             runs: self.runs.started,
             recomputed: tasks()
-                .filter(|(_, it)| it.origin == Origin::Recomputation)
+                .filter(|(_, task)| task.origin == Origin::Recomputation)
                 .count() as u64,
         }
     }
@@ -454,7 +455,8 @@ pub struct Findings<'a> {
 }
 
 impl Findings<'_> {
-    /// Adds a violation, up to a limit: later ones tend to follow from the first.
+    /// Adds a violation unless `FOUND_MAX` is reached. Later violations tend to follow from the
+    /// first.
     pub fn add(&mut self, checker: &'static str, description: String, tasks: Vec<TaskKey>) {
         if self.violations.len() < FOUND_MAX {
             self.violations.push(Violation {
@@ -467,5 +469,5 @@ impl Findings<'_> {
     }
 }
 
-/// Violations kept of one world.
+/// The maximum number of violations kept per world.
 const FOUND_MAX: usize = 8;

@@ -11,11 +11,11 @@ use crate::actor::{LocalEffect, LocalInput};
 /// Asks for waiting tasks at intervals.
 #[derive(Debug)]
 pub struct DemandReader {
-    /// Workers that its pool can still start.
+    /// The number of workers that the pool can still start.
     pub room: u32,
-    /// The size that its pool may reach, if that is reported.
+    /// The pool's maximum size, if it is reported.
     pub limit: Option<muster_proto::wire::PoolLimit>,
-    /// The workers that should get no more tasks, and whether the last report had any.
+    /// The workers that should get no more tasks.
     pub retiring: Vec<String>,
     had_retiring: bool,
     /// The time between two polls.
@@ -25,7 +25,7 @@ pub struct DemandReader {
 }
 
 impl DemandReader {
-    /// Creates one for a pool with this many workers at most.
+    /// Creates a reader for a pool that can start up to `room` workers.
     pub fn new(now: Time, room: u32) -> DemandReader {
         DemandReader {
             room,
@@ -38,7 +38,7 @@ impl DemandReader {
         }
     }
 
-    /// Returns the tasks for which the pool may start workers, as last said.
+    /// Returns the tasks for which the pool may start workers, as last reported.
     pub fn waiting(&self) -> Vec<WaitingTasks> {
         self.waiting.values().flatten().cloned().collect()
     }

@@ -14,7 +14,7 @@ use muster_proto::rng::Rng;
 pub struct SimulatedJournal {
     records: Vec<Vec<u8>>,
     durable: usize,
-    /// The number of discarded records before these.
+    /// The number of records that were discarded before the first of `records`.
     discarded: u64,
     /// The number of records that the current fsync covers.
     fsync_upto: Option<usize>,
@@ -25,9 +25,9 @@ pub struct SimulatedJournal {
 /// A copy of a disk.
 #[derive(Clone, Debug)]
 pub struct Backup {
-    /// The durable records of its journal.
+    /// The durable records of the journal.
     pub records: Vec<Vec<u8>>,
-    /// The contents of its store with their sizes.
+    /// The size of each file in the store.
     pub contents: BTreeMap<Digest, u64>,
 }
 
@@ -46,7 +46,8 @@ impl SimulatedJournal {
         &self.records[..self.durable]
     }
 
-    /// Replaces the durable records by fewer. Returns whether they are fewer.
+    /// Replaces the durable records with `records` if that shortens the journal. Returns whether it
+    /// did.
     pub fn compact(&mut self, records: Vec<Vec<u8>>) -> bool {
         let Some(saved @ 1..) = self.durable.checked_sub(records.len()) else {
             return false;
@@ -80,7 +81,7 @@ impl SimulatedJournal {
 
     /// Starts an fsync of all appended records, unless one is running or nothing is pending.
     ///
-    /// Returns whether it started; the caller then calls `end_fsync`.
+    /// Returns whether an fsync started. If so, the caller must call `end_fsync` later.
     pub fn begin_fsync(&mut self) -> bool {
         if self.fsync_upto.is_some() || !self.has_unsynced() {
             return false;
@@ -96,7 +97,8 @@ impl SimulatedJournal {
         &self.records[from..self.durable]
     }
 
-    /// Discards durable records and keeps their number. The journal cannot be replayed afterwards.
+    /// Discards the durable records and keeps only their count. The journal cannot be replayed
+    /// afterwards.
     pub fn discard_durable(&mut self) {
         self.discarded += self.durable as u64;
         self.records.drain(..self.durable);
@@ -121,7 +123,7 @@ impl SimulatedJournal {
         self.records.extend(self.torn_record.take());
     }
 
-    /// Returns records that survived a crash without an fsync, until a start reads them.
+    /// Returns the records that survived a crash without an fsync. Empty after `replay`.
     pub fn unsynced_survivors(&self) -> &[Vec<u8>] {
         &self.records[self.durable..]
     }

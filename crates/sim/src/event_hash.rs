@@ -21,7 +21,7 @@ pub struct EventHash {
 enum HashedContent {
     /// Every byte.
     Everything,
-    /// Its kind and its length.
+    /// Only the kind and the length.
     KindsAndLengths,
 }
 
@@ -44,7 +44,6 @@ impl EventHash {
         }
     }
 
-    /// Returns the hash.
     pub fn value(&self) -> u64 {
         mix(self.value ^ self.event_count)
     }

@@ -34,7 +34,6 @@ const BUCKET_SECOND_BITS: u32 = 20;
 const BUCKET_MINUTE_BITS: u32 = 6;
 
 impl<E> EventQueue<E> {
-    /// Creates an empty queue.
     pub fn new() -> Self {
         Self {
             current: BinaryHeap::new(),
@@ -84,17 +83,17 @@ impl<E> EventQueue<E> {
     /// Loads the next second that has events.
     fn load_next_second(&mut self) {
         if self.seconds.is_empty()
-            && let Some((minute, pile)) = self.minutes.pop_first()
+            && let Some((minute, bucket)) = self.minutes.pop_first()
         {
             self.minute = minute;
-            for entry in pile {
+            for entry in bucket {
                 let second = entry.0.due.0.0 >> BUCKET_SECOND_BITS;
                 self.seconds.entry(second).or_default().push(entry);
             }
         }
-        if let Some((second, pile)) = self.seconds.pop_first() {
+        if let Some((second, bucket)) = self.seconds.pop_first() {
             self.second = second;
-            self.current = BinaryHeap::from(pile);
+            self.current = BinaryHeap::from(bucket);
         }
     }
 }
@@ -136,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_come_by_time_and_then_in_order_of_entry() {
+    fn events_are_ordered_by_time_then_insertion() {
         let mut queue = EventQueue::new();
         for (at, name) in [(5, "late"), (1, "first"), (5, "later"), (1, "second")] {
             queue.schedule(Time(at), name);
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_near_and_what_is_far_come_in_one_order() {
+    fn no_near_or_distant_event_is_lost() {
         let mut rng = muster_proto::rng::Rng::new(5);
         let mut queue = EventQueue::new();
         let mut wanted = Vec::new();

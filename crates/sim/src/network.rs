@@ -46,7 +46,6 @@ impl ConnectionSide {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnId(pub u32);
 
-/// A connection.
 #[derive(Debug)]
 pub struct Connection {
     /// The latency and loss of its packets.
@@ -73,9 +72,9 @@ pub struct Endpoint {
     pub actor: ActorId,
     /// The state of the connection as seen from this end.
     pub state: EndpointState,
-    /// The number of times that it became silent or active; identifies outdated idle time-outs.
+    /// Incremented whenever `is_silent` changes, to identify outdated idle timeouts.
     pub silence_no: u32,
-    /// Whether it receives nothing.
+    /// Whether this end currently receives no packets.
     pub is_silent: bool,
 }
 
@@ -93,14 +92,15 @@ pub enum EndpointState {
 /// One direction of a connection.
 #[derive(Debug, Default)]
 pub struct Direction {
-    /// Packets that have not arrived, each with its earliest time of arrival. Mostly there is one.
+    /// Packets in flight, each with its earliest arrival time. Usually there is only one.
     pub packets: ShortQueue<(Time, Packet)>,
     /// Whether the arrival of the first packet is scheduled.
     pub is_arrival_scheduled: bool,
     last_arrival: Time,
 }
 
-/// A queue that stores its first element inline: one memory access less while it is short.
+/// A queue that stores its first element inline, which saves a memory access while the queue is
+/// short.
 #[derive(Debug)]
 pub struct ShortQueue<T> {
     head: Option<T>,
@@ -109,7 +109,6 @@ pub struct ShortQueue<T> {
 }
 
 impl<T> ShortQueue<T> {
-    /// Returns the first element.
     pub fn front(&self) -> Option<&T> {
         self.head.as_ref()
     }
@@ -118,7 +117,6 @@ impl<T> ShortQueue<T> {
         usize::from(self.head.is_some()) + self.others.len()
     }
 
-    /// Appends an element.
     pub fn push_back(&mut self, last: T) {
         match self.head {
             Some(_) => self.others.push_back(last),
@@ -126,7 +124,6 @@ impl<T> ShortQueue<T> {
         }
     }
 
-    /// Removes the first element.
     pub fn pop_front(&mut self) -> Option<T> {
         let next = self.others.pop_front();
         std::mem::replace(&mut self.head, next)
@@ -186,7 +183,7 @@ impl Direction {
 /// All connections and cuts.
 #[derive(Debug, Default)]
 pub struct Network {
-    /// By number. Numbers are not reused; closed connections leave an empty place.
+    /// The connections, indexed by `ConnId`. IDs are not reused; a closed connection leaves `None`.
     connections: Vec<Option<Connection>>,
     /// The connections that each actor has open.
     by_actor: Vec<SmallMap<ConnId, ()>>,
@@ -195,7 +192,7 @@ pub struct Network {
     cuts: BTreeSet<(ActorId, ActorId)>,
     /// Packets that are lost and sent again, per thousand.
     pub loss_permille: u64,
-    /// The greatest jitter, in percent of the latency.
+    /// The maximum jitter, in percent of the latency.
     pub jitter_percent: u64,
 }
 

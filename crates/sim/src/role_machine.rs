@@ -25,15 +25,12 @@ use crate::user::{Script, User};
 /// The state machine of any role.
 #[derive(Debug)]
 pub enum RoleMachine {
-    /// A master.
     Master(Box<Master>),
-    /// A foreman.
     Foreman(Box<Foreman>),
-    /// A worker.
     Worker(Box<Worker>),
     /// A simulated user.
     User(Box<User>),
-    /// The process that learns for a pool which tasks wait.
+    /// The process that polls for waiting tasks on behalf of a pool.
     DemandReader(DemandReader),
 }
 
@@ -41,69 +38,55 @@ pub enum RoleMachine {
 #[derive(Clone, Debug)]
 #[allow(clippy::large_enum_variant, reason = "a process has one")]
 pub enum RoleConfig {
-    /// The configuration of a master.
     Master {
-        /// Seed of its scheduler.
+        /// The scheduler's random seed.
         seed: u64,
-        /// The number of its queue, if its journal is new.
+        /// The master's ID, if its journal is new.
         queue: MasterId,
-        /// What its operator has set.
         settings: OperatorSettings,
     },
-    /// The configuration of a foreman.
     Foreman {
-        /// What its site allows.
         rules: SiteRules,
-        /// The grace times of the sites below it.
+        /// The grace times of the sites below the foreman.
         site_grace: SiteGrace,
-        /// Its site, if it tells that from the sites below it.
+        /// The foreman's own site, if it distinguishes that site from the sites below it.
         site: Option<String>,
-        /// Its name.
         name: String,
-        /// Seed of its scheduler.
+        /// The scheduler's random seed.
         seed: u64,
-        /// The size limit of its cache.
         cache_bytes_max: u64,
     },
-    /// The configuration of a worker.
     Worker {
-        /// Its name.
         name: String,
-        /// The host that it runs on.
         host: String,
-        /// Its resources.
         shape: Resources,
-        /// Its features.
         features: BTreeSet<String>,
-        /// Its counted resources.
         counted: Counted,
-        /// The time from its start in which it runs tasks, if its batch job has a limit.
+        /// How long after its start the worker may run tasks, if its batch job has a time limit.
         time_limit: Option<muster_proto::Span>,
-        /// The size limit of its cache.
         cache_bytes_max: u64,
     },
-    /// Of a user.
     User(Script),
-    /// Of a pool's process: the most workers of the pool.
+    /// A pool's demand reader, with the pool's maximum number of workers.
     DemandReader(u32),
 }
 
 /// The settings made by a master's operator.
 #[derive(Clone, Debug, Default)]
 pub struct OperatorSettings {
-    /// The name of its project, if it tells foremen one.
+    /// The project name that the master announces to foremen, if any.
     pub project: Option<String>,
     /// The grace times of sites.
     pub site_grace: SiteGrace,
-    /// The size limit of the delivered outputs that it keeps.
+    /// The size limit of the master's cache of delivered outputs.
     pub output_cache_bytes: u64,
-    /// The bytes of unsent streams that it holds in memory, if not the usual.
+    /// Overrides how many bytes of unsent streams the master holds in memory.
     pub unsent_stream_bytes: Option<usize>,
-    /// The counted resources of its project.
+    /// The project's counted resources.
     pub resources: Counted,
-    /// Identifies the directory of its journal. It grows with each restore.
+    /// Identifies the journal's directory. Incremented by each restore.
     pub location: u64,
-    /// If its first start in that directory is a take-over: the last epoch that is known.
+    /// The last known epoch, if the master's first start in that directory is a take-over.
     pub take_over: Option<Epoch>,
 }
 
@@ -137,7 +120,7 @@ impl RoleMachine {
         }
     }
 
-    /// Returns whether a process that has got SIGTERM may exit.
+    /// Returns whether a process that has received SIGTERM may exit.
     pub fn is_drained(&self) -> bool {
         match self {
             RoleMachine::Master(master) => master.is_drained(),
@@ -156,13 +139,13 @@ impl RoleMachine {
         }
     }
 
-    /// Returns a task of a master that waits, and for which `explain` names no reason (M14).
+    /// Returns a waiting task of a master for which `explain` gives no reason (M14).
     pub fn find_unexplained(&self, now: Time) -> Option<TaskKey> {
         let RoleMachine::Master(master) = self else {
             return None;
         };
-        // In the middle of a turn, a task may be on its way to its queue.
-        let is_at_rest = master.deadline().is_none_or(|it| it.at > now);
+        // While a tick is due, a task may not have reached its queue yet.
+        let is_at_rest = master.deadline().is_none_or(|deadline| deadline.at > now);
         let mut open = master.state().open.keys().filter(|_| is_at_rest);
         let unexplained = CurrentState::Waiting(WaitCause::Unknown.into());
         let task = open.find(|task| master.current_state(now, *task) == unexplained)?;
@@ -172,7 +155,8 @@ impl RoleMachine {
         })
     }
 
-    /// Checks that the journal's records give the live state. Describes the difference, if any.
+    /// Checks that replaying the journal reproduces the live state. Describes the difference, if
+    /// any.
     pub fn check_journal(&self, records: &[Vec<u8>]) -> Option<String> {
         match self {
             RoleMachine::Master(master) => {
@@ -201,7 +185,7 @@ impl RoleMachine {
     }
 }
 
-/// The state that is read from a compacted journal.
+/// Returns `state` after a round trip through a compacted journal.
 fn compacted<S: RecordedState>(state: &S) -> S {
     fold(&encode_state(state))
 }
@@ -210,7 +194,7 @@ fn compact_records<S: RecordedState>(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
     encode_state(&fold::<S>(records))
 }
 
-/// Returns the state that these records give.
+/// Replays `records` and returns the resulting state.
 pub(crate) fn fold<S: RecordedState>(records: &[Vec<u8>]) -> S {
     let mut state = S::default();
     decode_records(records).for_each(|record| state.apply(&record));
@@ -241,9 +225,9 @@ impl RoleStateMachine for RoleMachine {
 
     fn files_of(part: &RoleConfig, record: &[u8]) -> Vec<Digest> {
         let files = if let RoleConfig::Master { .. } = part {
-            MasterEvent::decode(record).map(|it| it.files())
+            MasterEvent::decode(record).map(|event| event.files())
         } else {
-            muster_foreman::SpoolEvent::decode(record).map(|it| it.files())
+            muster_foreman::SpoolEvent::decode(record).map(|event| event.files())
         };
         files.unwrap_or_default()
     }
@@ -438,8 +422,8 @@ impl Machine for RoleMachine {
     }
 }
 
-/// Passes an input to a state machine and converts its outputs. The two functions convert local inputs and effects, and return none
-/// for what is not simulated.
+/// Passes an input to a state machine and converts its outputs. `input_of` and `effect_of` convert
+/// local inputs and effects, and return `None` for those that are not simulated.
 fn pass_input<M, L, E, C>(
     state_machine: &mut M,
     now: Time,
@@ -486,7 +470,8 @@ fn pass_input<M, L, E, C>(
 /// The initial capacity of an encoded record: most outcomes fit.
 const RECORD_BYTES: usize = 128;
 
-/// Converts an output: encodes its record, and converts its local effect by `convert_local`. None remains of an effect that is not simulated.
+/// Converts an output: encodes a record, or converts a local effect with `convert_local`. Returns
+/// `None` for an effect that is not simulated.
 fn convert_output<E: Record, C>(
     output: Output<E, C>,
     convert_local: impl Fn(C) -> Option<LocalEffect>,

@@ -84,7 +84,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         };
         let is_over = world.observer.tasks_ended() == submitted && end.is_none();
         let is_hopeless = pools.have_ended() && end.is_none() && at > last_event;
-        // Something may come of tasks that run, however long they take, unless they hang.
+        // Running tasks count as activity however long they take, unless they hang.
         let active_until = world.latest_run_end().max(last_event);
         let is_quiet = at > world.observer.latest_outcome().max(active_until) + QUIET_MAX;
         if is_over || is_hopeless || is_quiet {
@@ -111,7 +111,7 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
     metrics::make_report(scenario, options, world, job_time, ended_pools, submitted)
 }
 
-/// The longest time in which no task runs and nothing is submitted before a run is given up.
+/// The simulation gives up after this long without a running task or a submit.
 const QUIET_MAX: Span = Span::secs(60 * 24 * 3_600);
 
 fn span_in_hours(span: Span) -> f64 {

@@ -48,16 +48,15 @@ pub use shipped::{SHIPPED, shipped};
 /// The manual of scenarios, with a table of keys for each of their tables.
 pub const MANUAL: &str = include_str!("../scenarios/README.md");
 
-/// A scenario.
+/// A parsed and validated scenario.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Its description and the source of its numbers, for the report.
+    /// The scenario's description and the source of its numbers, for the report.
     pub about: String,
     /// The simulated time; without a limit the simulation ends when all work is done.
     pub span: Option<Duration>,
     /// Published figures to compare with the simulated ones, by the report's names.
     pub claims: BTreeMap<String, f64>,
-    /// The masters.
     pub masters: Vec<MasterSpec>,
     /// The work that users submit.
     pub work: Vec<WorkSpec>,
@@ -73,12 +72,12 @@ pub struct Scenario {
     pub costs: Option<Costs>,
     /// Whether workers of a site take large files from each other.
     pub has_peer_transfers: bool,
-    /// What the reader of a report should know about keys that have no or another effect.
+    /// Notes for the report about keys that have no effect, or an unexpected one.
     pub notes: Vec<String>,
 }
 
 impl Scenario {
-    /// Reads a scenario without traces.
+    /// Reads a scenario that refers to no other files.
     ///
     /// # Errors
     /// Fails if the scenario is invalid.
@@ -140,11 +139,11 @@ pub struct MasterSpec {
     pub name: String,
     /// The number of masters.
     pub count: u32,
-    /// The link of its host to all others.
+    /// The link between the master's host and all other hosts.
     pub link: LinkSpec,
-    /// Its part of the sites that it shares with others, which have one each.
+    /// The master's fair-share weight at sites that it shares with other masters. The default is 1.
     pub weight: Option<f64>,
-    /// The latency of its link, if the scenario names one. No child is nearer.
+    /// The minimum latency to any child: the latency of `link`, if the scenario sets one.
     pub latency_min: Duration,
     /// The master's relative CPU speed. The scenario's costs are divided by this value.
     pub processor_speed: f64,
@@ -155,11 +154,12 @@ pub struct MasterSpec {
 /// The tasks of one `[[work]]`: a list of jobs, or tasks that differ only in their run time.
 #[derive(Clone, Debug)]
 pub struct WorkSpec {
-    /// The kind of masters it is for, each of which gets all of it; all masters if there is none.
+    /// The kind of masters that get this work, or `None` for all masters. Each master gets all the
+    /// tasks.
     pub master: Option<String>,
     /// The number of tasks for each master.
     pub tasks: u64,
-    /// The time after which they are submitted.
+    /// When the tasks are submitted, from the start of the simulation.
     pub at: Duration,
     /// The category, within which run times are compared.
     pub category: String,
@@ -187,7 +187,7 @@ pub struct WorkSpec {
     pub priority: i32,
     /// A straggler is aborted when it has run this many times the mean of its category; at least 1.
     pub fast_abort: Option<f64>,
-    /// The scheduling algorithm; the default if there is none.
+    /// The scheduling algorithm, or `None` for the default.
     pub algorithm: Option<Algorithm>,
     /// The sizes of the files that all these tasks read.
     pub shared_inputs: Vec<Bytes>,
@@ -197,15 +197,15 @@ pub struct WorkSpec {
     pub output_bytes: Bytes,
     /// The position in [`Scenario::work`].
     pub table: usize,
-    /// The tasks for each worker that the pools start at once; it decides `tasks`.
+    /// The number of tasks per initial worker. If set, it determines `tasks`.
     pub tasks_per_worker: Option<u32>,
-    /// The category of an earlier work, all of whose tasks must succeed before these.
+    /// The category of an earlier `[[work]]` whose tasks must all succeed before these tasks start.
     pub after: Option<String>,
     /// Whether a straggler runs a second time, instead of being aborted.
     pub speculation: bool,
     /// The sites or hosts to choose, best first.
     pub preferred: Vec<String>,
-    /// The tasks that may run at once.
+    /// The maximum number of tasks that run at once.
     pub running_max: Option<u32>,
     /// The size of a checkpoint, if the tasks make any.
     pub checkpoint_bytes: Option<Bytes>,
@@ -216,7 +216,7 @@ pub struct WorkSpec {
 }
 
 impl WorkSpec {
-    /// Returns the settings of a task that has none from a list.
+    /// Returns the default task settings, which the rows of a job list may override.
     pub fn usual_kind(&self) -> JobKind {
         JobKind {
             category: self.category.clone(),
@@ -250,14 +250,14 @@ impl WorkSpec {
 
     /// Returns whether this work is submitted to the masters named `master`.
     pub fn is_for(&self, master: &str) -> bool {
-        self.master.as_ref().is_none_or(|it| it == master)
+        self.master.as_ref().is_none_or(|name| name == master)
     }
 }
 
 /// Foremen of one kind, each with its own site.
 #[derive(Clone, Debug)]
 pub struct SiteSpec {
-    /// Whether its foremen are behind one link, as on one campus.
+    /// Whether all foremen of this kind share one link, as on one campus.
     pub shares_link: bool,
     /// The hours of work that each site holds in reserve, as in its rules.
     pub reserve_hours: f64,
@@ -265,8 +265,8 @@ pub struct SiteSpec {
     pub name: String,
     /// The number of sites; at least 1, because kinds without any are dropped.
     pub count: u32,
-    /// The kind of sites or masters that are the parents, evenly distributed; each foreman is a child of every master
-    /// if there is none.
+    /// The kind of sites or masters over which these foremen are evenly distributed. If `None`,
+    /// each foreman is a child of every master.
     pub parent: Option<String>,
     /// The link between the site and everything outside.
     pub link: LinkSpec,
@@ -294,16 +294,17 @@ pub struct LinkSpec {
 /// Workers from one batch system.
 #[derive(Clone, Debug)]
 pub struct PoolSpec {
-    /// Its name, in figures and in the names of its workers.
+    /// The name used in charts and in the workers' names.
     pub name: String,
     /// The kind of batch system, for the report.
     pub kind: PoolKind,
-    /// The kind of sites of its workers, each of which gets such a pool; if there is none, the workers connect to the
-    /// masters.
+    /// The kind of sites that each get a copy of this pool. If `None`, the workers connect directly
+    /// to the masters.
     pub site: Option<String>,
-    /// The link of its campus, if its workers connect to the masters; as that of the masters if there is none.
+    /// The campus link of workers that connect directly to the masters. Defaults to the same values
+    /// as the masters' link.
     pub link: Option<LinkSpec>,
-    /// Machines that its workers run on.
+    /// The number of machines that the workers run on.
     pub machines: u32,
     /// The share of machines that are never free, between 0 and 1.
     pub unused_share: f64,
@@ -319,38 +320,40 @@ pub struct PoolSpec {
     pub disk: Bytes,
     /// Workers requested when the pool opens.
     pub initial_workers: u32,
-    /// The same for all its sites together; it decides `initial_workers`.
+    /// The number of workers for all of the pool's sites together. If set, it determines
+    /// `initial_workers`.
     pub total_workers: Option<u32>,
-    /// The time between two further requests; none are made if there is none.
+    /// The time between requests for further workers, or `None` for no further requests.
     pub request_interval: Option<Dist>,
     /// The time after which the pool opens.
     pub opens_at: Duration,
     /// The time that a worker waits in the batch system's queue, initially and after each eviction.
     pub queue_wait: Option<Dist>,
-    /// The time until a worker is evicted; never if there is none.
+    /// The time until a worker is evicted, or `None` for no evictions.
     pub eviction: Option<Dist>,
     /// The wall time limit of the batch system.
     pub walltime: Option<Duration>,
-    /// The time between the warning of a worker and its end; without one it is killed without warning.
+    /// How long before its end a worker is warned. If `None`, workers are killed without warning.
     pub eviction_notice: Option<Duration>,
-    /// The hours of the day at which it has workers; all if there are none.
+    /// The hours of the day during which the pool has workers, or `None` for all day.
     pub hours: Option<DailyHours>,
     /// Periods during which all of the pool's workers are down.
     pub outages: Option<OutageSpec>,
-    /// The times at which each of its machines is free, and has a worker.
+    /// The periods during which each machine is available and runs a worker.
     pub hosts: Option<HostTimes>,
-    /// The time during which a worker is restarted after evictions, from its first request; never if there is none.
+    /// How long after its first request a worker is still restarted after evictions, or `None` for
+    /// no restarts.
     pub returns_for: Option<Dist>,
-    /// How `muster pool` keeps workers for waiting tasks, if it does.
+    /// The `muster pool` options, if the pool starts workers on demand.
     pub kept: Option<KeptSpec>,
 }
 
 /// Outages that all workers of a pool have in common.
 #[derive(Clone, Debug)]
 pub struct OutageSpec {
-    /// The time from the end of one to the next.
+    /// The time from the end of one outage to the start of the next.
     pub interval: Dist,
-    /// How long one lasts.
+    /// How long an outage lasts.
     pub duration: Dist,
 }
 
@@ -360,11 +363,10 @@ pub struct KeptSpec {
     /// Whether each job requests what the waiting tasks need. The pool's cores, memory and GPUs are
     /// then the limits of a job.
     pub sizes_jobs: bool,
-    /// Workers at least.
     pub min_workers: u32,
     /// The maximum number of workers, including queued workers.
     pub max_workers: u32,
-    /// Jobs in the queue until the first worker has connected.
+    /// The maximum number of queued jobs until the first worker has connected.
     pub backlog: u32,
     /// The time after which a job that has not started is cancelled.
     pub queue_time: Duration,
@@ -372,7 +374,7 @@ pub struct KeptSpec {
     pub idle: Duration,
     /// The probability that a job is refused, between 0 and 1.
     pub refusal_chance: f64,
-    /// The probability that a request of a job's end, or an answer, is lost.
+    /// The probability that a request to cancel a job, or a reply from the batch system, is lost.
     pub silence_chance: f64,
 }
 
@@ -405,20 +407,16 @@ impl PoolKind {
 /// The distribution of the machines' speeds.
 #[derive(Clone, Copy, Debug)]
 pub struct SpeedDistribution {
-    /// The mean.
     pub mean: f64,
-    /// The standard deviation.
     pub sd: f64,
 }
 
 /// An event that changes the world.
 #[derive(Clone, Debug)]
 pub struct EventSpec {
-    /// The time.
     pub at: Duration,
-    /// Its letter in figures.
+    /// The letter that marks the event in charts.
     pub label: String,
-    /// The action.
     pub action: EventAction,
 }
 
@@ -438,24 +436,13 @@ impl EventSpec {
 #[derive(Clone, Debug)]
 pub enum EventAction {
     /// Requests workers in a pool.
-    Add {
-        /// The pool.
-        pool: String,
-        /// The number of workers.
-        workers: u32,
-    },
-    /// Removes workers of a pool for good, oldest first.
-    Remove {
-        /// The pool.
-        pool: String,
-        /// The number of workers.
-        workers: u32,
-    },
+    Add { pool: String, workers: u32 },
+    /// Permanently removes workers of a pool, oldest first.
+    Remove { pool: String, workers: u32 },
     /// Cuts a site off from everything outside.
     Cut {
         /// The site; one of several by number, as in `campus3`.
         site: String,
-        /// The duration.
         duration: Duration,
     },
     /// Crashes the process of a master or foreman, and restarts it later.
@@ -469,7 +456,7 @@ pub enum EventAction {
     Suspend {
         /// The master or the site.
         name: String,
-        /// The time until it wakes up.
+        /// The time until the process resumes.
         duration: Duration,
     },
 }
@@ -482,7 +469,8 @@ pub struct DiskSpec {
 }
 
 impl DiskSpec {
-    /// The median of a small append on the machine of `measured-limits`: 0.28 ms.
+    /// Returns the default fsync time, 0.28 ms: the median for a small append on the machine of
+    /// `measured-limits`.
     fn fsync() -> Dist {
         Dist::Fixed(Duration(Span(280)))
     }
@@ -516,7 +504,7 @@ impl LinkSpec {
 }
 
 impl SiteSpec {
-    /// The disk of a small file server.
+    /// The default cache size: the disk of a small file server.
     const CACHE: Bytes = Bytes(1_000_000_000_000);
 }
 
@@ -531,9 +519,9 @@ impl PoolSpec {
         }
     }
 
-    /// The least memory per core of a batch node.
+    /// The default memory of a worker: the least that batch nodes have per core.
     const MEMORY: Bytes = Bytes(1_000_000_000);
-    /// The share of a core in a batch node's scratch disk.
+    /// The default disk of a worker: one core's share of a batch node's scratch disk.
     const DISK: Bytes = Bytes(20_000_000_000);
 }
 

@@ -22,11 +22,11 @@ use world::World;
 /// A deliberate defect of a driver, which a checker must find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StandbyMutant {
-    /// The primary acknowledges what is on its own disk.
+    /// The primary acknowledges records that are only on its own disk.
     AcknowledgeBeforeMirror,
     /// A standby takes over although the catalog does not name its mirror.
     PromoteStaleStandby,
-    /// The primary goes on alone before the catalog has recorded that.
+    /// The primary continues without a standby before the catalog has recorded that.
     AloneWithoutCatalog,
     /// A record is sent before its file.
     RecordBeforeFile,
@@ -37,7 +37,6 @@ pub enum StandbyMutant {
 /// Event counts from one simulated world.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StandbyCounts {
-    /// Events.
     pub events: u64,
     /// Acknowledged records.
     pub acknowledged: u64,
@@ -45,22 +44,21 @@ pub struct StandbyCounts {
     pub take_overs: u64,
     /// Takeovers in which the primary had lost its disk.
     pub recovered_disks: u64,
-    /// Mirrors that went on after the loss of a link.
+    /// Mirrors that resumed after the loss of a link.
     pub resumed: u64,
     /// Running primaries that learned of a successor.
     pub fenced: u64,
-    /// Worlds that lost the only disk with everything.
+    /// Worlds that lost the only complete copy of the journal.
     pub unrecoverable: u64,
 }
 
 /// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// The checker that found it.
+    /// The checker that found the violation.
     pub checker: &'static str,
     /// The virtual time.
     pub at: Time,
-    /// A sentence about it.
     pub description: String,
 }
 
@@ -72,7 +70,7 @@ pub fn run_seed(seed: u64, mutant: Option<StandbyMutant>) -> Result<StandbyCount
     World::new(seed, FaultPlan::draw(seed), mutant).run()
 }
 
-/// Describes the faults of a seed for people.
+/// Returns a human-readable description of a seed's faults.
 pub fn describe_seed(seed: u64) -> String {
     FaultPlan::draw(seed).to_string()
 }
@@ -127,11 +125,11 @@ mod tests {
             all.iter().filter(|counts| count(counts) > 0).count()
         };
 
-        assert!(worlds_with(|it| it.take_overs) > 100);
-        assert!(worlds_with(|it| it.recovered_disks) > 30);
-        assert!(worlds_with(|it| it.fenced) > 30);
-        assert!(worlds_with(|it| it.resumed) > 3);
-        assert!(worlds_with(|it| it.unrecoverable) < 60);
+        assert!(worlds_with(|counts| counts.take_overs) > 100);
+        assert!(worlds_with(|counts| counts.recovered_disks) > 30);
+        assert!(worlds_with(|counts| counts.fenced) > 30);
+        assert!(worlds_with(|counts| counts.resumed) > 3);
+        assert!(worlds_with(|counts| counts.unrecoverable) < 60);
     }
 
     #[test]
@@ -157,7 +155,7 @@ mod tests {
             assert!(
                 broken
                     .as_ref()
-                    .is_some_and(|it| checkers.contains(&it.checker)),
+                    .is_some_and(|broken| checkers.contains(&broken.checker)),
                 "{mutant:?}: {broken:?}"
             );
         }

@@ -116,17 +116,23 @@ impl TaskModel {
         Some((limit - run.saved_time()).max(Span(1)))
     }
 
-    /// Returns the time that a run needs beyond its checkpoint, at least a microsecond; none if it hangs.
+    /// Returns the time that a run still needs after its checkpoint, at least a microsecond, or
+    /// `None` if the run hangs.
     fn time_left(&self, run: &SimulatedRun, speed: f64) -> Option<Span> {
         let whole = match self {
-            TaskModel::Random(alike) | TaskModel::Listed(alike, _) if alike.hangs(run) => {
+            TaskModel::Random(random_tasks) | TaskModel::Listed(random_tasks, _)
+                if random_tasks.hangs(run) =>
+            {
                 return None;
             }
-            TaskModel::Random(alike) => alike.draw_run_time(run.attempt),
+            TaskModel::Random(random_tasks) => random_tasks.draw_run_time(run.attempt),
             TaskModel::Recorded(known) => known.run_result(run.attempt).measured.wall,
-            TaskModel::Listed(alike, jobs) => {
-                let job = listed(jobs, &run.argv).filter(|it| !it.is_untimed);
-                job.map_or_else(|| alike.draw_run_time(run.attempt), |it| it.run_time)
+            TaskModel::Listed(random_tasks, jobs) => {
+                let job = listed(jobs, &run.argv).filter(|job| !job.is_untimed);
+                job.map_or_else(
+                    || random_tasks.draw_run_time(run.attempt),
+                    |job| job.run_time,
+                )
             }
         };
         Some(Span(
@@ -147,14 +153,19 @@ impl TaskModel {
             _ if left != Some(wall) && self.time_to_limit(run) == Some(wall) => {
                 RunResult::without_run(String::new(), Err(Failure::TimeLimit))
             }
-            TaskModel::Random(alike) | TaskModel::Listed(alike, _) if left != Some(wall) => alike
-                .stopped_result(
+            TaskModel::Random(random_tasks) | TaskModel::Listed(random_tasks, _)
+                if left != Some(wall) =>
+            {
+                random_tasks.stopped_result(
                     run,
                     wall,
                     left.map_or(0, |_| (wall.0 as f64 * speed) as u64),
-                ),
-            TaskModel::Random(alike) => alike.run_result(attempt, alike.output_bytes),
-            TaskModel::Listed(alike, jobs) => alike.listed_result(
+                )
+            }
+            TaskModel::Random(random_tasks) => {
+                random_tasks.run_result(attempt, random_tasks.output_bytes)
+            }
+            TaskModel::Listed(random_tasks, jobs) => random_tasks.listed_result(
                 attempt,
                 listed(jobs, &run.argv).unwrap_or(&ListedTask::default()),
             ),
@@ -174,14 +185,14 @@ pub(crate) fn location_of(file: &LinkedFile, keeps_intermediates: bool) -> Outpu
     }
 }
 
-/// Returns the work that a run's checkpoint holds, in microseconds at speed 1. Simulated files have
-/// no contents, so the end of the digest stands for them.
+/// Returns the work saved in a run's checkpoint, in microseconds at speed 1. Simulated files have
+/// no contents, so the value is stored in the last bytes of the digest.
 fn saved_work_us(run: &SimulatedRun) -> u64 {
     let state = run
         .checkpoint
         .as_ref()
-        .and_then(|it| it.files.first()?.file.digest.0.last_chunk());
-    state.map_or(0, |it| u64::from_le_bytes(*it))
+        .and_then(|checkpoint| checkpoint.files.first()?.file.digest.0.last_chunk());
+    state.map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// Returns the job that a command line names.
@@ -191,7 +202,7 @@ fn listed<'a>(list: &'a JobList, argv: &Argv) -> Option<&'a ListedTask> {
 
 impl ReplayedTasks {
     /// # Panics
-    /// The attempt belongs to another task model.
+    /// Panics if the attempt belongs to another task model.
     fn run_result(&self, attempt: AttemptId) -> &RunResult {
         let n = attempt.key.task.0.checked_sub(self.first_task.0);
         let ran = n.and_then(|n| self.results.get(usize::try_from(n).ok()?));
@@ -233,16 +244,18 @@ impl RandomTasks {
         if job.fails {
             return RunResult::without_run(String::new(), Err(Failure::Exit(1)));
         }
-        let named = job.links.as_ref().map_or(&[][..], |it| &it.outputs);
+        let named = job.links.as_ref().map_or(&[][..], |links| &links.outputs);
         let usual = if named.is_empty() {
             self.output_bytes
         } else {
             0
         };
         let mut ran = self.run_result(attempt, job.output_bytes.unwrap_or(usual));
-        // Each attempt writes the same bytes, also one that makes a lost output again.
+        // Every attempt writes the same contents, including an attempt that recomputes a lost
+        // output.
         let task =
-            mix(attempt.key.master.0 << 40 | job.links.as_ref().map_or(0, |it| it.number as u64));
+            mix(attempt.key.master.0 << 40
+                | job.links.as_ref().map_or(0, |links| links.number as u64));
         for output in named.iter().filter(|_| ran.result.is_ok()) {
             let digest = digest_from_seed(mix(task ^ mix(self.list << 32 | output.number)));
             let file = FileRef {
@@ -258,7 +271,7 @@ impl RandomTasks {
         ran
     }
 
-    /// Returns the result of a run that is stopped after `wall`, in which it has done this work.
+    /// Returns the result of a run that is stopped after `wall`, having done `work_us` of work.
     fn stopped_result(&self, run: &SimulatedRun, wall: Span, work_us: u64) -> RunResult {
         let mut digest = digest_from_seed(self.attempt_seed(run.attempt));
         digest.0[24..].copy_from_slice(&(saved_work_us(run) + work_us).to_le_bytes());
@@ -282,7 +295,8 @@ impl RandomTasks {
     }
 
     fn hangs(&self, run: &SimulatedRun) -> bool {
-        // A speculative run has the number of its original.
+        // Mix in the start time, because a speculative run has the same attempt number as its
+        // original.
         let start = if run.template.speculation {
             run.started.0
         } else {
@@ -301,7 +315,7 @@ impl RandomTasks {
     }
 }
 
-/// Returns a number from 0 (included) to 1 (excluded).
+/// Maps a random integer to a number in `0.0..1.0`.
 fn unit(random: u64) -> f64 {
     (random >> 11) as f64 / (1_u64 << 53) as f64
 }

@@ -40,17 +40,12 @@ pub struct Script {
 /// One action in a simulated user's script.
 #[derive(Clone, Debug)]
 pub enum UserAction {
-    /// Submits these tasks. Their dependencies count the user's own tasks from 1.
+    /// Submits these tasks. Their dependencies refer to the user's own tasks by position, from 1.
     Submit(Arc<Template>, Vec<TaskBody>),
     /// Submits tasks that are generated when they are submitted.
     SubmitGenerated(Arc<Template>, GeneratedTasks),
-    /// Cancels every known task whose number has this remainder.
-    Cancel {
-        /// The divisor.
-        divisor: u64,
-        /// The remainder.
-        remainder: u64,
-    },
+    /// Cancels every known task whose number modulo `divisor` is `remainder`.
+    Cancel { divisor: u64, remainder: u64 },
     /// Corrects the inputs of some failed tasks, and runs all of them again.
     Retry,
     /// Gives failed tasks these files.
@@ -100,7 +95,7 @@ impl GeneratedTasks {
 /// A set of tasks as a sparse bitmap: compact for a million consecutive tasks.
 #[derive(Debug, Default)]
 struct TaskSet {
-    /// By the number of the first task, divided by 64.
+    /// The words of the bitmap, by task number divided by 64.
     bits: SeqMap<TaskId, u64>,
     len: u64,
 }
@@ -136,28 +131,30 @@ pub struct User {
     task_counts: Vec<u64>,
     /// The answered submits by their first task, while a retry may follow.
     retriable: BTreeMap<TaskId, Submit>,
-    /// The numbers of its retries.
+    /// The task numbers of the user's retries.
     retries: BTreeSet<TaskId>,
     /// Failed tasks that were not run again.
     failed: BTreeSet<TaskId>,
-    /// Whether it watches all tasks of its person, because retries have numbers of their own.
+    /// Whether the user watches all of their tasks, which is needed because retries get new task
+    /// numbers.
     watches_all: bool,
     fetches_site_outputs: bool,
     has_retries: bool,
     /// The deliveries that are not confirmed yet, if the user defers them.
     deferred: Option<Vec<TaskId>>,
-    /// Whether it asks on each new link which tasks the master has.
+    /// Whether the user asks on each reconnect which tasks the master still has. Set after a
+    /// restore.
     checks_numbers: bool,
     /// The tasks that a restore has lost.
     lost: BTreeSet<TaskId>,
-    /// The time at which to repeat it after a refusal.
+    /// When to resend the `unanswered` request after it was rejected.
     resubmit_at: Option<Time>,
     ranges: Vec<(TaskId, TaskId)>,
     delivered: TaskSet,
     arriving: BTreeMap<TaskId, BTreeMap<Digest, u64>>,
     /// Outputs being fetched that stay at their site, which may lose them.
     site_outputs: BTreeSet<Digest>,
-    /// The live output requests that were sent, and the requests that are still unanswered.
+    /// The number of live output requests sent. `output_requests` has the unanswered requests.
     output_requests_sent: u64,
     output_requests: BTreeMap<u64, TaskId>,
 }
@@ -167,7 +164,7 @@ type UserOutputs = Vec<Output<Vec<u8>, LocalEffect>>;
 impl User {
     /// Creates a user at the start of its script.
     pub fn new(now: Time, script: &Script) -> Self {
-        let is_graph = |(_, it): &(Time, UserAction)| matches!(it, UserAction::Submit(_, bodies) if bodies.iter().any(|it| !it.dependencies.is_empty()));
+        let is_graph = |(_, action): &(Time, UserAction)| matches!(action, UserAction::Submit(_, bodies) if bodies.iter().any(|body| !body.dependencies.is_empty()));
         Self {
             deferred: (script.defers_deliveries && script.actions.iter().any(is_graph))
                 .then(Vec::new),
@@ -190,7 +187,7 @@ impl User {
             has_retries: script
                 .actions
                 .iter()
-                .any(|(_, it)| matches!(it, UserAction::Retry)),
+                .any(|(_, action)| matches!(action, UserAction::Retry)),
             resubmit_at: None,
             ranges: Vec::new(),
             delivered: TaskSet::default(),
@@ -223,7 +220,7 @@ impl User {
             .map(|(first, last)| last.0 - first.0 + 1)
             .sum();
         let is_told = self.unanswered.is_none() && self.output_requests.is_empty();
-        // The count saves most searches.
+        // Comparing the counts first avoids most calls of `awaited`, which searches all tasks.
         self.actions.is_empty()
             && is_told
             && known <= self.delivered.len
@@ -280,7 +277,7 @@ impl User {
         }
     }
 
-    /// Requests the live output of one of its tasks, each in turn.
+    /// Requests the live output of a pseudo-randomly chosen task.
     fn request_output(&mut self, out: &mut UserOutputs) {
         let known = self
             .ranges
@@ -302,7 +299,7 @@ impl User {
     }
 
     /// # Panics
-    /// The output belongs to another task.
+    /// Panics if the output belongs to another task.
     fn check_output(&mut self, reply: &ReadOutputReply) {
         if let (Some(task), Ok(chunk)) = (self.output_requests.remove(&reply.ask), &reply.seen) {
             let shown = String::from_utf8_lossy(&chunk.bytes);
@@ -330,8 +327,12 @@ impl User {
             self.note_outcome(&outcome);
             let files: BTreeMap<Digest, u64> = match &outcome.kind {
                 OutcomeKind::Ran { ran, .. } => {
-                    let at_sites = ran.outputs.iter().filter(|it| it.location.is_at_site());
-                    self.site_outputs.extend(at_sites.map(|it| it.file.digest));
+                    let at_sites = ran
+                        .outputs
+                        .iter()
+                        .filter(|output| output.location.is_at_site());
+                    self.site_outputs
+                        .extend(at_sites.map(|output| output.file.digest));
                     let files = if self.fetches_site_outputs {
                         Vec::from_iter(ran.files())
                     } else {
@@ -389,7 +390,7 @@ impl User {
                 bytes,
                 urgency: Urgency::default(),
             }),
-            // The outcome checker reports it, and that the user never gets the outcome.
+            // The checkers report the missing file, and that the user never gets the outcome.
             FetchResult::Absent if !self.site_outputs.contains(&digest) => {}
             FetchResult::Stored | FetchResult::Absent => {
                 self.site_outputs.remove(&digest);
@@ -459,7 +460,7 @@ impl Machine for User {
         let confirmation = self
             .deferred
             .as_ref()
-            .filter(|it| ready && !it.is_empty())
+            .filter(|tasks| ready && !tasks.is_empty())
             .map(|_| Time(0));
         let at = [
             action,

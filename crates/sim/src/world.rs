@@ -65,7 +65,7 @@ pub struct World<B: RoleStateMachine, O> {
     /// Processes to wake when nothing else happens at this instant.
     due_now: VecDeque<(ActorId, u32)>,
     actors: Vec<Host<B>>,
-    /// The downward and the upward channel of each link, one after the other, and what crosses them.
+    /// The channels of all links, and the transfers that cross them.
     bandwidth: Bandwidth,
     /// The files that were written to the storage of sites. No fault damages them.
     storage:
@@ -75,11 +75,9 @@ pub struct World<B: RoleStateMachine, O> {
     /// Whether a process has been given the name of another.
     has_shared_names: bool,
     rng: Rng,
-    /// Its configuration.
     pub config: WorldConfig,
-    /// Its observer.
     pub observer: O,
-    /// When the last of the runs that have begun so far ends, unless it is killed.
+    /// When the last of the runs started so far ends, unless it is killed.
     latest_run_end: Time,
     /// The ends of the runs whose time limits were raised. Their earlier events are ignored.
     extended_ends: BTreeMap<(ActorId, u32, u64), Time>,
@@ -120,15 +118,15 @@ pub struct WorldConfig {
     pub has_ledgers: bool,
     /// Throughput of one transfer, in bytes per second.
     pub transfer_bytes_per_s: u64,
-    /// Contents above this size are forwarded while they still arrive.
+    /// Files above this size are forwarded while they are still arriving.
     pub stream_above_bytes: u64,
-    /// Workers of a site take contents from this size on from each other.
+    /// Workers of a site fetch files of at least this size from each other.
     pub peer_transfer_bytes_min: u64,
     /// Packets that are lost and sent again, per thousand.
     pub loss_permille: u64,
     /// Frames that are delivered twice, per thousand; their order is kept.
     pub duplicate_permille: u64,
-    /// The greatest jitter, in percent of the latency.
+    /// The maximum jitter, in percent of the latency.
     pub jitter_percent: u64,
     /// A state machine checks its invariants once in this many inputs.
     pub check_interval: u64,
@@ -143,18 +141,18 @@ pub struct WorldConfig {
 /// Whether a disk stores records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JournalDetail {
-    /// It stores them.
+    /// Records are stored.
     Full,
-    /// It only counts them: no process can restart from this disk.
+    /// Records are only counted, so no process can restart from this disk.
     CountOnly,
 }
 
 /// Whether frames are encoded for delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Codec {
-    /// They are encoded and decoded.
+    /// Frames are encoded and decoded.
     On,
-    /// They are passed on as values, which is faster.
+    /// Frames are passed as values, which is faster.
     Off,
 }
 
@@ -195,11 +193,11 @@ struct Host<B: RoleStateMachine> {
     incarnation: u32,
     is_paused: bool,
     role: Role,
-    /// The speed of its machine; 1 is the reference.
+    /// The machine's relative speed; 1 is the reference.
     speed: f64,
-    /// Nanoseconds that its state machine took, if measured.
+    /// Real time spent in the state machine, in nanoseconds, if measured.
     machine_ns: u64,
-    /// Inputs handled by its state machine.
+    /// The number of inputs that the state machine has handled.
     inputs: u64,
     journal: SimulatedJournal,
     processor: Option<Box<processor::Processor>>,
@@ -212,11 +210,11 @@ struct HostDetails<B: RoleStateMachine> {
     spec: ActorSpec<B::Config>,
     contents: BTreeMap<Digest, u64>,
     store: stores::StoreState,
-    /// Its channels to other workers of its site, once used.
+    /// The channels to other workers of the site, created on first use.
     peer_channel: Option<LinkChannels>,
-    /// Events that arrived while it was paused.
+    /// Events that arrived while the process was paused.
     backlog: Vec<ScheduledEvent>,
-    /// Why it cannot run tasks, and until when.
+    /// Why the host cannot run tasks, and until when.
     fault: Option<(Loss, Time)>,
     stall: disk_stalls::DiskStall,
 }
@@ -234,13 +232,13 @@ struct Process<B> {
     gated_effects: VecDeque<(Lsn, GatedEffect)>,
     fetches: BTreeMap<u64, Fetch>,
     fetches_started: u64,
-    /// Fetches of others that have received all that has arrived here so far, by the contents that are still
-    /// arriving.
+    /// The suspended fetches of other processes that wait for more of a file which is still
+    /// arriving here, by digest.
     followers: BTreeMap<Digest, Vec<ScheduledEvent>>,
-    /// The broadcast trees by which its workers take large contents from each other.
+    /// The broadcast trees through which this process's workers fetch large files from each other.
     broadcast_trees: BroadcastTrees,
     runs: SmallMap<u64, Box<SimulatedRun>>,
-    /// Runs that start one after the other in the slot of the run that is the key.
+    /// For each running run, the runs that are queued for its slot.
     queued_runs: BTreeMap<u64, VecDeque<SimulatedRun>>,
 }
 
@@ -273,18 +271,19 @@ struct Fetch {
     link: LinkId,
     digest: Digest,
     bytes: u64,
-    /// The actor that sends them.
+    /// The actor that sends the file.
     source: ActorId,
     source_incarnation: u32,
-    /// Sources to try if that one fails, the first one last.
+    /// A stack of sources to try if `source` fails.
     other_sources: Vec<ActorId>,
-    /// Whether it is forwarded while it arrives.
+    /// Whether the file is forwarded while it arrives.
     is_streaming: bool,
     /// The transfer that is under way, if it crosses channels.
     transfer: Option<StartedTransfer>,
 }
 
-/// The most inputs at one instant; more mean that a state machine is in an endless loop.
+/// The maximum number of inputs at one instant. More inputs mean that a state machine is in an
+/// endless loop.
 const INPUTS_PER_INSTANT_MAX: u64 = 100_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
@@ -591,7 +590,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let turn_end = self.actors[actor.0]
             .processor
             .as_ref()
-            .map_or(Time(0), |it| it.turn_end(now));
+            .map_or(Time(0), |processor| processor.turn_end(now));
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
@@ -612,7 +611,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Wakes a process whose deadline has passed; if it was paused meanwhile, when it resumes.
+    /// Wakes a process whose deadline has passed. A paused process is woken when it resumes.
     fn wake_due_now(&mut self, actor: ActorId, incarnation: u32) {
         if self.actors[actor.0].is_paused {
             self.actors[actor.0]

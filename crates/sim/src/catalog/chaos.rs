@@ -22,7 +22,7 @@ use muster_proto::rng::Rng;
 const FAULTS_ID: u64 = 2_000;
 const SECOND: u64 = 1_000_000;
 
-/// Counts of one or several tests.
+/// Event counts of one or more chaos tests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CatalogChaosReport {
     /// Calls by clients.
@@ -31,7 +31,7 @@ pub struct CatalogChaosReport {
     pub crashes: usize,
     /// Disks lost.
     pub wipes: usize,
-    /// Directions cut.
+    /// Network partitions injected.
     pub cuts: usize,
     /// Hosts paused.
     pub pauses: usize,
@@ -48,9 +48,9 @@ pub struct CatalogChaosReport {
 /// Whether the target mutant is active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultMode {
-    /// It is active, and should be found.
+    /// The mutant is active, and the test should detect it.
     Injected,
-    /// It is not active; only the faults that would expose it are injected.
+    /// The mutant is inactive; only the faults that would expose it are injected.
     NotInjected,
 }
 
@@ -66,8 +66,8 @@ struct ChaosRun {
 }
 
 impl ChaosRun {
-    fn new(seed: u64, target: CatalogMutant, planted: FaultMode) -> Self {
-        let mutant = if planted == FaultMode::Injected {
+    fn new(seed: u64, target: CatalogMutant, mode: FaultMode) -> Self {
+        let mutant = if mode == FaultMode::Injected {
             target
         } else {
             CatalogMutant::None
@@ -87,7 +87,8 @@ impl ChaosRun {
         }
         world.geography = Geography::draw(seed, hosts, target, mutant);
         if world.geography.distance_us > 0 {
-            // A log that is shorter than a round trip's entries would let no learner catch up.
+            // A learner could never catch up if the log were compacted more than once per round
+            // trip.
             world.compact_entries = world.compact_entries.max(200);
         }
         world.start_all();
@@ -148,8 +149,8 @@ impl ChaosRun {
     }
 
     /// Advances the clock, and runs the clients and the operator, until a condition holds.
-    fn run_until(&mut self, until: u64, is_so: impl Fn(&Self) -> bool) -> Result<(), String> {
-        while !is_so(self) && self.world.run_until_due(until) {
+    fn run_until(&mut self, until: u64, condition: impl Fn(&Self) -> bool) -> Result<(), String> {
+        while !condition(self) && self.world.run_until_due(until) {
             for who in std::mem::take(&mut self.world.due_clients) {
                 match who {
                     OPERATOR_ID => self.operator.wake(&mut self.world),
@@ -169,8 +170,8 @@ impl ChaosRun {
         Ok(())
     }
 
-    fn require(&self, is_so: bool, sentence: &str) -> Result<(), String> {
-        is_so.then_some(()).ok_or_else(|| {
+    fn require(&self, condition: bool, sentence: &str) -> Result<(), String> {
+        condition.then_some(()).ok_or_else(|| {
             let short = |nodes: &[NodeId]| {
                 let ids = nodes.iter().map(|node| format!("{:04x}", node.0 >> 48));
                 Vec::from_iter(ids).join(" ")
@@ -195,8 +196,8 @@ impl ChaosRun {
                         format!("{id} follows {leader} in {term}, {log}, {members}")
                     })
             };
-            let standings: Vec<String> = self.world.hosts.iter().map(status).collect();
-            format!("{sentence}:\n{}", standings.join("\n"))
+            let statuses: Vec<String> = self.world.hosts.iter().map(status).collect();
+            format!("{sentence}:\n{}", statuses.join("\n"))
         })
     }
 
@@ -290,8 +291,8 @@ impl ChaosRun {
         }
     }
 
-    /// Loses a disk only while all others are intact and every earlier loss has been repaired, so that only a
-    /// minority is affected.
+    /// Wipes a disk, but only if all other disks are intact and every earlier loss has been
+    /// repaired, so that only a minority is affected.
     fn lose_disk(&mut self, host: usize) {
         if self.is_membership_safe() && self.world.hosts.len() >= 3 {
             self.report.wipes += 1;
@@ -377,19 +378,19 @@ impl ChaosRun {
 /// Describes the broken guarantee, or the panic of a replica.
 pub fn run_seed(
     seed: u64,
-    slant: CatalogMutant,
-    planted: FaultMode,
+    target_mutant: CatalogMutant,
+    mode: FaultMode,
 ) -> Result<CatalogChaosReport, String> {
-    run_seed_timed(seed, slant, planted).map_err(|(_, what)| what)
+    run_seed_timed(seed, target_mutant, mode).map_err(|(_, what)| what)
 }
 
 /// Tests one seed; an error includes the virtual time in microseconds.
 fn run_seed_timed(
     seed: u64,
-    slant: CatalogMutant,
-    planted: FaultMode,
+    target_mutant: CatalogMutant,
+    mode: FaultMode,
 ) -> Result<CatalogChaosReport, (u64, String)> {
-    let mut run = ChaosRun::new(seed, slant, planted);
+    let mut run = ChaosRun::new(seed, target_mutant, mode);
     let ran = catch_unwind(AssertUnwindSafe(|| run.run()));
     let ended = ran.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
@@ -424,7 +425,7 @@ pub fn report_seed(seed: u64, profile: &'static str) -> crate::chaos::ChaosRepor
     }
 }
 
-/// Describes a seed for people.
+/// Returns a human-readable description of the simulation that a seed generates.
 pub fn describe_seed(seed: u64) -> String {
     let run = ChaosRun::new(seed, CatalogMutant::None, FaultMode::NotInjected);
     format!(
@@ -439,7 +440,7 @@ pub fn describe_seed(seed: u64) -> String {
 /// Tests several seeds and adds up their counts.
 ///
 /// # Panics
-/// A seed fails.
+/// Panics if a seed fails.
 pub fn run_seeds(seeds: Range<u64>) -> CatalogChaosReport {
     let mut sum = CatalogChaosReport::default();
     for seed in seeds {

@@ -43,7 +43,7 @@ struct Client {
     seq: u64,
     pending: Option<PendingCall>,
     request: Option<RequestId>,
-    /// The time at which that request times out.
+    /// When `request` times out.
     deadline: u64,
     host: usize,
     rng: Rng,
@@ -66,16 +66,16 @@ pub struct CatalogWatcher {
     list_request: Option<RequestId>,
     /// Changes delivered.
     pub change_count: usize,
-    /// The number of times that it had to list again.
+    /// How often the watcher had to list again because its revision was compacted.
     pub compacted_count: usize,
-    /// A violation that it has seen.
+    /// A consistency violation that the watcher has seen.
     pub violation: Option<String>,
 }
 
 const WATCHER_ID: u64 = 900;
 
 impl Clients {
-    /// Creates clients that work on `keys` settings.
+    /// Creates clients that work on `key_count` settings.
     pub fn new(world: &mut CatalogWorld, clients: usize, key_count: u64) -> Self {
         for who in 0..clients as u64 {
             world.schedule(world.now + who * 1_000, CatalogEvent::Wake { client: who });
@@ -109,12 +109,11 @@ impl Clients {
         self.clients.iter().all(|client| client.pending.is_none())
     }
 
-    /// Returns the number of clients besides the watching one.
+    /// Returns the number of clients, excluding the watcher.
     pub fn client_count(&self) -> usize {
         self.clients.len()
     }
 
-    /// Returns the number of calls.
     pub fn call_count(&self) -> usize {
         self.history.values().map(Vec::len).sum()
     }
@@ -142,7 +141,8 @@ impl Clients {
         }
         let number = who as usize;
         let client = &mut self.clients[number];
-        // Nearby, any wake-up abandons a request. Far away, these would come faster than responses.
+        // Normally any wake-up abandons the pending request. With distant hosts, wake-ups come
+        // faster than responses, so the client waits for its deadline.
         if world.geography.distance_us > 0
             && client.request.is_some()
             && world.now < client.deadline
@@ -235,7 +235,6 @@ impl Clients {
         }
     }
 
-    /// Handles a response.
     pub fn handle_response(
         &mut self,
         world: &mut CatalogWorld,

@@ -3,19 +3,18 @@
 /// A deliberate defect, to test that it is found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatalogMutant {
-    /// None.
     None,
-    /// A replica that believes to be the leader answers reads without a quorum.
+    /// A replica that believes it is the leader answers reads without a quorum.
     LeaseRead,
-    /// Snapshots contain the first membership.
+    /// Snapshots contain the initial membership instead of the current one.
     ForgetMembership,
     /// Messages do not wait for the disk, and everything is reported as durable.
     AckBeforeSync,
-    /// A wiped replica returns under its old number.
+    /// A wiped replica rejoins under its old node ID.
     VoteAfterWipe,
     /// A replica that has lost its disk founds a catalog of its own instead of joining the others.
     FoundAfterWipe,
-    /// A follower refers its clients to the leader, which they may not reach.
+    /// A follower redirects its clients to the leader, which they may be unable to reach.
     ReferToLeader,
 }
 
@@ -26,9 +25,9 @@ pub struct Conditions {
     pub loss_permille: u64,
     /// Messages delivered twice, per thousand.
     pub duplicate_permille: u64,
-    /// One-way latency in milliseconds.
+    /// The range of one-way latencies, in milliseconds.
     pub latency_ms: (u64, u64),
-    /// The time of a sync in milliseconds.
+    /// The range of disk sync times, in milliseconds.
     pub sync_ms: (u64, u64),
 }
 

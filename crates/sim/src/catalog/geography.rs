@@ -18,7 +18,7 @@ pub struct Geography {
 }
 
 impl Geography {
-    /// Draws a geography that can expose `target`; `mutant` is the active one.
+    /// Draws a geography that can expose the mutant `target`. `mutant` is the active mutant.
     pub fn draw(seed: u64, hosts: usize, target: CatalogMutant, mutant: CatalogMutant) -> Self {
         let mut rng = Rng::new(seed ^ 0x6e0_6a9);
         if target == CatalogMutant::ReferToLeader {

@@ -18,14 +18,13 @@ pub enum Operation {
     Get,
     /// Sets a value, if the version is the expected one (0 for none).
     Put {
-        /// The value.
         value: u64,
-        /// The expected version; none if any will do.
+        /// The expected version, or `None` for an unconditional write.
         expect: Option<u64>,
     },
     /// Removes the key, if the version is the expected one.
     Delete {
-        /// The expected version; none if any will do.
+        /// The expected version, or `None` for an unconditional delete.
         expect: Option<u64>,
     },
 }
@@ -46,7 +45,6 @@ pub enum CallResult {
 /// A call with its times and result.
 #[derive(Clone, Copy, Debug)]
 pub struct Call {
-    /// The operation.
     pub operation: Operation,
     /// The time of the call.
     pub begun: u64,
@@ -196,7 +194,7 @@ mod tests {
     };
 
     #[test]
-    fn calls_one_after_the_other_must_see_each_other() {
+    fn sequential_calls_see_earlier_writes() {
         let put = call(PUT_7, 1, 2, CallResult::Done(1));
         let seen = call(Operation::Get, 3, 4, CallResult::Got(Some((7, 1))));
         let missed = call(Operation::Get, 3, 4, CallResult::Got(None));
@@ -208,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_at_the_same_time_may_stand_in_any_order_but_in_one() {
+    fn concurrent_calls_need_one_consistent_order() {
         let put = call(PUT_7, 1, 10, CallResult::Done(1));
         let early = call(Operation::Get, 2, 3, CallResult::Got(Some((7, 1))));
         let late = call(Operation::Get, 4, 5, CallResult::Got(None));
@@ -239,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_was_applied_twice_shows() {
+    fn command_applied_twice_is_detected() {
         let put = call(PUT_7, 1, 2, CallResult::Done(1));
         let twice = call(Operation::Get, 3, 4, CallResult::Got(Some((7, 2))));
         assert!(!is_linearizable(&[put, twice]));

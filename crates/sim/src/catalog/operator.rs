@@ -11,14 +11,13 @@ use muster_proto::{Role, Span};
 use super::event::CatalogEvent;
 use super::world::{CatalogWorld, ReplicaHost, identity};
 
-/// The operator's number among the clients.
+/// The operator's client ID.
 pub const OPERATOR_ID: u64 = 1_000;
 
 /// The operator and its pending request.
 #[derive(Debug, Default)]
 pub struct CatalogOperator {
     request: Option<RequestId>,
-    /// The number of voters wanted.
     pub voters_wanted: usize,
     /// A healthy host to remove, which then returns as a new replica.
     pub host_to_replace: Option<usize>,
@@ -41,7 +40,6 @@ impl CatalogOperator {
         }
     }
 
-    /// Handles a response.
     pub fn handle_response(&mut self, request: RequestId, response: &Response) {
         if self.request == Some(request) {
             self.request = None;

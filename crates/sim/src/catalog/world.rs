@@ -24,15 +24,14 @@ use muster_proto::rng::Rng;
 pub struct ReplicaHost {
     /// The replica, if its process is up.
     pub replica: Option<CatalogReplica>,
-    /// The number of its storage.
+    /// The node ID of the host's storage. A wiped disk gets a new ID.
     pub storage: NodeId,
-    /// Its identity.
     pub identity: Peer,
-    /// The incarnation of its process.
+    /// The incarnation of the host's process.
     pub boot: u64,
-    /// The time until which it is paused.
+    /// The virtual time at which the host's pause ends, in microseconds.
     pub paused_until: u64,
-    /// Whether it founded the catalog.
+    /// Whether the host founded the catalog.
     pub is_founder: bool,
     records: Vec<Vec<u8>>,
     /// The number of the first record.
@@ -56,19 +55,15 @@ impl ReplicaHost {
 pub struct CatalogWorld {
     /// The virtual time in microseconds.
     pub now: u64,
-    /// The random number generator.
     pub rng: Rng,
-    /// Its hosts.
     pub hosts: Vec<ReplicaHost>,
     /// The active mutant.
     pub mutant: CatalogMutant,
-    /// The quality of its network and disks.
     pub conditions: Conditions,
-    /// Its distances and firewalls.
     pub geography: Geography,
-    /// Entries after which a replica makes a snapshot.
+    /// The number of log entries after which a replica takes a snapshot.
     pub compact_entries: u64,
-    /// Cut directions, and when they heal.
+    /// When each one-way partition heals, by `(sender, receiver)`.
     pub cuts: BTreeMap<(usize, usize), u64>,
     /// A broken invariant.
     pub violation: Option<String>,
@@ -140,14 +135,13 @@ impl CatalogWorld {
         (0..self.hosts.len()).for_each(|host| self.start_process(host));
     }
 
-    /// Schedules an event.
     pub fn schedule(&mut self, at: u64, event: CatalogEvent) {
         self.last_number += 1;
         self.events
             .insert((at.max(self.now), self.last_number), event);
     }
 
-    /// Returns a new number.
+    /// Returns a new unique sequence number.
     pub fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -226,7 +220,7 @@ impl CatalogWorld {
         entries.flatten().collect()
     }
 
-    /// Returns the host of a storage.
+    /// Returns the host whose storage has this node ID.
     pub fn host_of(&self, id: NodeId) -> Option<usize> {
         self.hosts.iter().position(|host| host.storage == id)
     }
@@ -261,10 +255,10 @@ impl CatalogWorld {
             CatalogEvent::Tick {
                 host,
                 boot,
-                planned_at: other_host,
+                planned_at,
             } => {
-                // An earlier tick may have replaced it.
-                if self.hosts[host].boot == boot && self.hosts[host].tick_at == Some(other_host) {
+                // Ignore this tick if an earlier one has replaced it.
+                if self.hosts[host].boot == boot && self.hosts[host].tick_at == Some(planned_at) {
                     self.hosts[host].tick_at = None;
                     self.handle_input(host, ReplicaInput::Tick);
                 }
@@ -341,7 +335,7 @@ impl CatalogWorld {
             .iter()
             .map(|bytes| CatalogRecord::decode(bytes).expect("records are whole"))
             .collect();
-        // Records that a start has read are durable: the journal syncs them.
+        // Records read at startup are durable, because the journal syncs them.
         host.durable = host.last_record();
         match CatalogReplica::new(Time(self.now), config, records) {
             Ok(node) => host.replica = Some(node),
@@ -433,7 +427,7 @@ impl CatalogWorld {
         self.schedule(self.now + back_in, CatalogEvent::Restart { host: number });
     }
 
-    /// Kills a process and loses its disk; it returns as a new replica.
+    /// Kills a process and wipes its disk. The host comes back as a new replica.
     pub fn lose_disk(&mut self, number: usize, back_in: u64) {
         self.kill_process(number, back_in);
         let host = &mut self.hosts[number];
@@ -470,7 +464,7 @@ impl CatalogWorld {
         let Some(deadline) = host.replica.as_ref().and_then(|node| node.deadline()) else {
             return;
         };
-        // A tick covers the inputs of fifty microseconds.
+        // Delay the tick by at least 50 microseconds, so that it handles a batch of inputs.
         let planned_at = deadline.at.0.max(self.now + 50);
         if host.tick_at.is_none_or(|planned| planned > planned_at) {
             host.tick_at = Some(planned_at);
@@ -769,7 +763,7 @@ fn host_of_event(event: &CatalogEvent) -> Option<usize> {
     }
 }
 
-/// Returns an identity.
+/// Returns the identity of a peer at the site `campus`.
 pub fn identity(role: Role, name: &str) -> Peer {
     let (site, name) = ("campus".to_owned(), name.to_owned());
     Peer { role, site, name }

@@ -35,7 +35,7 @@ pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
                 UserAction::Update(Box::new(request)),
             ));
         }
-        // After the last fault, because a restored backup may bring holds back.
+        // Release all holds after the last fault, because a restored backup may bring holds back.
         let release = UpdateTasks {
             ranges: vec![(TaskId(1), TaskId(u64::MAX))],
             hold: Some(false),

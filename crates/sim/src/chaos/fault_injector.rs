@@ -34,7 +34,6 @@ struct LinkCut {
 }
 
 impl FaultInjector {
-    /// Creates an injector for the plan.
     pub fn new(rng: Rng, fault_plan: FaultPlan) -> Self {
         let mut faults = Self {
             rng,
@@ -75,7 +74,7 @@ impl FaultInjector {
             Some(FaultKind::Partition) => self.partition_link(world),
             Some(FaultKind::CutLongRun) => self.cut_long_run(world),
             Some(FaultKind::FlappingLink) => self.plan_flapping(world),
-            Some(FaultKind::LongAbsence) => self.part_site_and_master(world),
+            Some(FaultKind::LongAbsence) => self.disconnect_site_from_master(world),
             Some(FaultKind::Pause) => self.stall(world, World::pause_process),
             Some(FaultKind::DiskStall) => self.stall(world, World::stall_disk),
             Some(FaultKind::StaleFrame) => world.replay_stale_frame(&mut self.rng),
@@ -113,8 +112,8 @@ impl FaultInjector {
     /// Kills a process. For masters and foremen, most kills wait for a moment at which records are not yet durable.
     fn crash_process<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         if let Some(victim) = self.pick_victim(world) {
-            let keeps = matches!(world.identity(victim).role, Role::Master | Role::Foreman);
-            self.kill_process(world, victim, keeps);
+            let has_journal = matches!(world.identity(victim).role, Role::Master | Role::Foreman);
+            self.kill_process(world, victim, has_journal);
         }
     }
 
@@ -122,12 +121,12 @@ impl FaultInjector {
         &mut self,
         world: &mut World<RoleMachine, O>,
         victim: ActorId,
-        keeps: bool,
+        has_journal: bool,
     ) {
-        if keeps && self.rng.permille(900) {
-            let patience = world.now() + Span::secs(3);
+        if has_journal && self.rng.permille(900) {
+            let deadline = world.now() + Span::secs(3);
             while !world.has_unsynced_records(victim)
-                && world.next_at().is_some_and(|at| at < patience)
+                && world.next_at().is_some_and(|at| at < deadline)
             {
                 world.process_next_event();
             }
@@ -138,11 +137,12 @@ impl FaultInjector {
         world.kill_process(victim, Some(back));
     }
 
-    /// Kills a foreman and deletes its journal and store. Workers lose their disk with each death anyway. A master's
-    /// disk holds the only copy of its queue, and nothing is guaranteed without it.
+    /// Kills a foreman and deletes its journal and store. Other roles are left out: a worker loses
+    /// its disk whenever it is killed, and a master's disk holds the only copy of its queue,
+    /// without which nothing is guaranteed.
     fn lose_foreman_disk<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
-        let well = world.actors().filter(|actor| world.is_running(*actor));
-        let foremen: Vec<ActorId> = well
+        let live = world.actors().filter(|actor| world.is_running(*actor));
+        let foremen: Vec<ActorId> = live
             .filter(|actor| world.identity(*actor).role == Role::Foreman)
             .collect();
         if !foremen.is_empty() {
@@ -189,8 +189,10 @@ impl FaultInjector {
         let siblings: Vec<(ActorId, ActorId)> = siblings.take(SIBLINGS_MAX).collect();
         if !siblings.is_empty() {
             let (one, other) = *self.rng.pick(&siblings);
-            // Tasks may exclude the last worker by its name, and need the one that would take it.
-            let is_later = |it: ActorId| it > other && world.identity(it).role == Role::Worker;
+            // Never copy the last worker's name: tasks may exclude that name, and would then also
+            // exclude the renamed worker, which they may need.
+            let is_later =
+                |actor: ActorId| actor > other && world.identity(actor).role == Role::Worker;
             if world.actors().any(is_later) {
                 world.share_name(one, other);
             }
@@ -216,7 +218,7 @@ impl FaultInjector {
         };
         let busy: Vec<ActorId> = world
             .actors()
-            .filter(|it| world.running(*it).any(is_long))
+            .filter(|actor| world.running(*actor).any(is_long))
             .collect();
         if busy.is_empty() {
             return;
@@ -274,8 +276,8 @@ impl FaultInjector {
         }
     }
 
-    /// Suspends a master, or cuts one of its sites off. The other faults go on meanwhile.
-    fn part_site_and_master<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
+    /// Suspends a master, or partitions one of its sites from it. Other faults continue meanwhile.
+    fn disconnect_site_from_master<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (child, parent) = self.pick_link(world);
         if (world.identity(child).role, world.identity(parent).role)
             != (Role::Foreman, Role::Master)
@@ -312,17 +314,18 @@ impl FaultInjector {
         }
     }
 
-    /// Picks a running process that is no user's. Masters and foremen together are picked more often than workers.
+    /// Picks a running master, foreman or worker. Masters and foremen together are picked more
+    /// often than workers.
     fn pick_victim<O: Observer>(&mut self, world: &World<RoleMachine, O>) -> Option<ActorId> {
         let of = |roles: &[Role]| -> Vec<ActorId> {
-            let well = world.actors().filter(|actor| world.is_running(*actor));
-            well.filter(|actor| roles.contains(&world.identity(*actor).role))
+            let live = world.actors().filter(|actor| world.is_running(*actor));
+            live.filter(|actor| roles.contains(&world.identity(*actor).role))
                 .collect()
         };
-        let keepers = of(&[Role::Master, Role::Foreman]);
+        let schedulers = of(&[Role::Master, Role::Foreman]);
         let workers = of(&[Role::Worker]);
         let some = if self.rng.permille(600) {
-            &keepers
+            &schedulers
         } else {
             &workers
         };
@@ -346,12 +349,12 @@ fn lose_site_files<O: Observer>(world: &mut World<RoleMachine, O>) {
 }
 
 fn running_workers<O: Observer>(world: &World<RoleMachine, O>) -> Vec<ActorId> {
-    let well = world.actors().filter(|actor| world.is_running(*actor));
-    well.filter(|actor| world.identity(*actor).role == Role::Worker)
+    let live = world.actors().filter(|actor| world.is_running(*actor));
+    live.filter(|actor| world.identity(*actor).role == Role::Worker)
         .collect()
 }
 
-/// Pairs of workers that one is picked from; a large world has many more.
+/// The maximum number of worker pairs to choose from. A large world has many more.
 const SIBLINGS_MAX: usize = 1_000;
 
 fn cut_link<O: Observer>(world: &mut World<RoleMachine, O>, flap: LinkCut) {

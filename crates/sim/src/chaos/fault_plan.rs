@@ -19,7 +19,7 @@ pub enum FaultKind {
     DiskLoss,
     /// No packets pass between two processes for a while, in one direction or both.
     Partition,
-    /// A link above a long run is cut until that run has been replaced.
+    /// A link between a long run and its master is cut until that run has been replaced.
     CutLongRun,
     /// A link is cut and healed repeatedly.
     FlappingLink,
@@ -44,7 +44,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// The kinds after which a process may run on without its links.
+    /// The faults during which a process may stay alive but be unreachable.
     const SILENCING: [FaultKind; 5] = [
         FaultKind::LongAbsence,
         FaultKind::Partition,
@@ -114,7 +114,7 @@ impl AllowedFaults {
 pub struct FaultPlan {
     /// The injected kinds with their weights.
     pub weighted_kinds: Vec<(FaultKind, u64)>,
-    /// The time that faults are injected.
+    /// How long faults are injected.
     pub duration: Span,
     /// The mean time between two faults.
     pub mean_interval: Span,
@@ -122,7 +122,7 @@ pub struct FaultPlan {
     pub loss_permille: u64,
     /// Frames that are delivered twice, per thousand.
     pub duplicate_permille: u64,
-    /// The greatest jitter, in percent of the latency.
+    /// The maximum jitter, in percent of the latency.
     pub jitter_percent: u64,
     /// Fetches that fail at random, per thousand.
     pub fetch_failure_permille: u64,
@@ -130,13 +130,13 @@ pub struct FaultPlan {
     pub disk_full_permille: u64,
     /// Throughput of one transfer, in bytes per second.
     pub transfer_bytes_per_s: u64,
-    /// Contents above this size are forwarded while they still arrive.
+    /// Files above this size are forwarded while they are still arriving.
     pub stream_above_bytes: u64,
     /// Shortest and longest fsync, in microseconds.
     pub fsync_us: (u64, u64),
-    /// The greatest deviation of a clock's rate, per thousand.
+    /// The maximum deviation of a clock's rate, per thousand.
     pub clock_drift_permille: u64,
-    /// Workers of a site take contents from this size on from each other.
+    /// Workers of a site fetch files of at least this size from each other.
     pub peer_transfer_bytes_min: u64,
     /// The size of the disks of foremen and workers, if they are small.
     pub cache_disk_bytes: Option<u64>,
@@ -144,7 +144,7 @@ pub struct FaultPlan {
 
 impl FaultPlan {
     /// Draws the faults of one seed.
-    pub fn draw(rng: &mut Rng, climate: &AllowedFaults) -> FaultPlan {
+    pub fn draw(rng: &mut Rng, allowed: &AllowedFaults) -> FaultPlan {
         let mut pick = |quality: Quality, usual: u64, choices: &[u64]| match quality {
             Quality::Degraded if rng.permille(FAULT_USED_PERMILLE) => *rng.pick(choices),
             Quality::Degraded | Quality::Good => usual,
@@ -154,7 +154,7 @@ impl FaultPlan {
             links,
             disks,
             clocks,
-        } = *climate;
+        } = *allowed;
         let loss_permille = pick(links, 0, &[10, 100, 200, 300]);
         let duplicate_permille = pick(links, 0, &[5, 50, 300]);
         let jitter_percent = pick(links, 20, &[0, 200, 1_000]);
@@ -164,7 +164,7 @@ impl FaultPlan {
         let stream_above_bytes = pick(links, 1 << 20, &[0, 5_000]);
         let clock_drift_permille = pick(clocks, 0, &[1, 20, 100]);
         let slow = pick(disks, 8_000, &[500, 60_000, 900_000, 5_000_000]);
-        let kinds = choose_faults(rng, climate.kinds);
+        let kinds = choose_faults(rng, allowed.kinds);
         let duration = Span::secs(rng.between(30, 240));
         let mean_interval = Span::millis(rng.between(500, 15_000));
         // Drawn last, so that the other values of existing seeds stay the same.
@@ -193,16 +193,17 @@ impl FaultPlan {
 }
 
 /// Picks some of the allowed kinds; at least one if any is allowed.
-fn choose_faults(rng: &mut Rng, may: &[FaultKind]) -> Vec<(FaultKind, u64)> {
-    let mut chosen: Vec<FaultKind> = may
+fn choose_faults(rng: &mut Rng, allowed_kinds: &[FaultKind]) -> Vec<(FaultKind, u64)> {
+    let mut chosen: Vec<FaultKind> = allowed_kinds
         .iter()
         .copied()
         .filter(|_| rng.permille(FAULT_USED_PERMILLE))
         .collect();
-    if chosen.is_empty() && !may.is_empty() {
-        chosen.push(*rng.pick(may));
+    if chosen.is_empty() && !allowed_kinds.is_empty() {
+        chosen.push(*rng.pick(allowed_kinds));
     }
-    // A silent process loses its place to another one of its name, and both run its tasks.
+    // Shared names are not combined with silencing faults: a silent process would be replaced by
+    // the other process of the same name, and both would run its tasks.
     if chosen.contains(&FaultKind::SharedName) && (chosen.len() == 1 || rng.permille(300)) {
         chosen.retain(|kind| !FaultKind::SILENCING.contains(kind));
     } else {

@@ -28,17 +28,15 @@ use crate::world::{Codec, HostClock, Mutant, WorldConfig};
 /// A generated world.
 #[derive(Debug)]
 pub struct GeneratedWorld {
-    /// The configuration of the simulated world.
     pub config: WorldConfig,
-    /// The actors, in order of their numbers.
+    /// The actors, indexed by `ActorId`.
     pub actors: Vec<ActorSpec<RoleConfig>>,
     /// The actors by role, for the checkers.
     pub actors_by_role: ActorsByRole,
-    /// The clocks of their hosts, in the same order.
+    /// The clock of each actor's host, indexed by `ActorId`.
     pub clocks: Vec<HostClock>,
-    /// The faults to inject.
     pub fault_plan: FaultPlan,
-    /// The time that all tasks take one after the other, with every retry.
+    /// The time that all tasks take if run sequentially, including every retry.
     pub total_work: Span,
     /// The run time of the longest task.
     pub longest_run: Span,
@@ -129,7 +127,7 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
     }
 }
 
-/// Actors listed in a description.
+/// The maximum number of actors listed in a world's description.
 const DESCRIBED_ACTORS_MAX: usize = 40;
 
 #[derive(Debug, Default)]
@@ -235,7 +233,7 @@ impl TopologyBuilder {
         }
     }
 
-    /// Adds at least one worker below every parent, so that every task can run. The first one
+    /// Adds at least one worker below every parent, so that every task can run. The first worker
     /// below a master has the feature that some tasks need.
     fn add_workers(&mut self, rng: &mut Rng, profile: &Profile) {
         let parents: Vec<ActorId> = self.masters.iter().chain(&self.foremen).copied().collect();
@@ -279,7 +277,7 @@ impl TopologyBuilder {
             shape
         };
         let name = format!("worker{}", self.actors.len());
-        // The worker that has every feature has enough for every task.
+        // A worker with every feature also gets enough cards for every task.
         let cards = if features.contains(LICENCE) {
             rng.between(2, 3)
         } else {
@@ -303,7 +301,7 @@ impl TopologyBuilder {
         worker
     }
 
-    /// Tells the checkers how long each parent waits for a foreman at least.
+    /// Tells the checkers the minimum time that each parent waits for a disconnected foreman.
     fn note_graces(&mut self, foreman: ActorId) {
         let spec = &self.actors[foreman.0];
         for parent in &spec.parents {

@@ -26,25 +26,26 @@ pub struct Operator {
     rng: Rng,
     mean_interval: Span,
     next_action_at: Time,
-    /// Processes that have got SIGTERM, with their incarnation and the time of their SIGKILL.
+    /// Processes that have received SIGTERM, with their incarnation and the time of their SIGKILL.
     leaving: BTreeMap<ActorId, (u32, Time)>,
     next_poll_at: Time,
-    /// Sites with rules, and the time at which these are lifted.
+    /// Restricted sites, and when their rules are lifted.
     restricted: BTreeMap<ActorId, Time>,
     backups: BTreeMap<ActorId, Backup>,
-    /// Whether the rules that it draws include budgets.
+    /// Whether the generated site rules include budgets.
     pub sets_budgets: bool,
 }
 
-/// The time between two looks at leaving processes and restricted sites.
+/// How often leaving processes and restricted sites are polled.
 const POLL_INTERVAL: Span = Span::millis(250);
-/// The time that a process has after SIGTERM, besides the grace time of tasks that save.
+/// How long a process may take to exit after SIGTERM, plus the grace time of tasks that save a
+/// checkpoint.
 const LEAVING_TIME_MAX: Span = Span::secs(10);
-/// The restores of one master.
+/// The maximum number of restores per master.
 const RESTORES_MAX: u64 = 2;
 
 impl Operator {
-    /// Creates the operator of a world. One in five does nothing.
+    /// Creates the operator of a world. One operator in five never acts.
     pub fn new(mut rng: Rng, focus: Focus) -> Operator {
         let drawn = *rng.pick(&[3, 6, 10, 20, 1 << 30]);
         let mean_interval = Span::secs(focus.prefer(OPERATOR_FEATURES, 3, drawn));
@@ -60,7 +61,7 @@ impl Operator {
         }
     }
 
-    /// Returns when it has to be called next.
+    /// Returns when `act` must be called next.
     pub fn next_at(&self) -> Time {
         if self.leaving.is_empty() && self.restricted.is_empty() {
             self.next_action_at
@@ -69,7 +70,7 @@ impl Operator {
         }
     }
 
-    /// Does what is due.
+    /// Performs the actions that are due.
     pub fn act(&mut self, world: &mut ChaosWorld) {
         let now = world.now();
         self.next_poll_at = now + POLL_INTERVAL;
@@ -99,7 +100,8 @@ impl Operator {
         let actor = *self.rng.pick(&candidates);
         match (role, self.rng.below(10)) {
             (Role::Master, 0..3) | (Role::Foreman, 0) => compact(world, actor),
-            // A master that starts on an empty journal is another one.
+            // Never back up an empty journal: a master restored from it would be a different
+            // master.
             (Role::Master, 3..5) if !world.journal(actor).durable_records().is_empty() => {
                 world.announce(actor, &OperatorAction::BackUp);
                 self.backups.insert(actor, world.back_up(actor));
@@ -133,7 +135,7 @@ impl Operator {
         world.drain_process(actor);
     }
 
-    /// Ends the processes that have drained or whose time is over, and starts them again later.
+    /// Kills the leaving processes that have drained or timed out, and schedules their restart.
     fn end_leaving(&mut self, world: &mut ChaosWorld, now: Time) {
         self.leaving.retain(|actor, (incarnation, kill_at)| {
             let Some(machine) = world
@@ -151,7 +153,8 @@ impl Operator {
         });
     }
 
-    /// Starts a master again in another directory: on its last backup, or else on a complete copy.
+    /// Restarts a master in another directory, from its last backup or, without a backup, from a
+    /// complete copy.
     fn restore(&mut self, world: &mut ChaosWorld, master: ActorId) {
         let last_epoch = fold::<DurableState>(world.journal(master).durable_records()).epoch;
         let RoleConfig::Master { settings, seed, .. } = world.role_config_mut(master) else {
@@ -256,7 +259,7 @@ fn draw_budget(rng: &mut Rng) -> Budget {
     }
 }
 
-/// Gives a foreman rules, which also hold after its restart. The size of its reserve stays.
+/// Sets a foreman's rules, which persist across its restarts. The size of its reserve is unchanged.
 fn set_rules(world: &mut ChaosWorld, foreman: ActorId, mut new: SiteRules) {
     if let RoleConfig::Foreman { rules, .. } = world.role_config_mut(foreman) {
         new.reserve = rules.reserve;
@@ -271,7 +274,7 @@ fn compact(world: &mut ChaosWorld, actor: ActorId) {
     let durable = world.journal(actor).durable_records();
     if let Some(records) = world
         .state_machine(actor)
-        .and_then(|it| it.compact(durable))
+        .and_then(|machine| machine.compact(durable))
         && world.compact_journal(actor, records)
     {
         world.announce(actor, &OperatorAction::Compact);

@@ -8,21 +8,18 @@ use crate::world::Mutant;
 /// The size of generated worlds and the faults injected into them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// Its name at the command line.
+    /// The name used on the command line.
     pub name: &'static str,
-    /// The arrangement of actors.
     pub topology: Topology,
-    /// The most masters; at least one.
+    /// The maximum number of masters; at least one.
     pub masters_max: u64,
-    /// The fewest foremen.
     pub foremen_min: u64,
-    /// The most foremen.
     pub foremen_max: u64,
-    /// The most workers beyond one for each parent.
+    /// The maximum number of workers in addition to the one that each parent gets.
     pub workers_max: u64,
-    /// The most submits of one user.
+    /// The maximum number of submits per user.
     pub submits_max: u64,
-    /// The most tasks of one submit.
+    /// The maximum number of tasks per submit.
     pub tasks_max: u64,
     /// The faults that may be injected.
     pub allowed_faults: AllowedFaults,
@@ -37,7 +34,7 @@ pub struct Profile {
 /// The arrangement of actors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topology {
-    /// Masters, foremen and workers below each other at random.
+    /// A random hierarchy of masters, foremen and workers.
     Random,
     /// All masters share one foreman and its workers, and each has more work than fits.
     SharedForeman,
@@ -144,7 +141,8 @@ impl Profile {
         }
     }
 
-    /// Many tasks wait for few workers, so that sites work from their reserves for long.
+    /// Returns a profile in which many tasks wait for few workers, so that sites run from their
+    /// reserves for a long time.
     fn of_absences() -> Profile {
         use FaultKind::{Crash, CutLongRun, LongAbsence, Partition};
         Profile {

@@ -56,16 +56,15 @@ impl ChaosReport {
 /// A seed that broke a guarantee.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct FailedSeed {
-    /// The seed.
     pub seed: u64,
     /// The name of the profile.
     #[serde(skip)]
     pub profile: &'static str,
-    /// The checker that found it.
+    /// The checker that found the violation.
     pub checker: String,
-    /// The virtual time in seconds.
+    /// The virtual time of the violation, in seconds.
     pub at: f64,
-    /// A sentence about it.
+    /// A description of the violation.
     #[serde(skip)]
     pub description: String,
     /// A description of the generated world.

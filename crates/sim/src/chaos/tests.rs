@@ -14,7 +14,7 @@ const RARE: [Feature; 5] = [
     Feature::Speculation,
     Feature::FastAbort,
 ];
-/// The seeds of each profile. `cargo xtask soak` runs more.
+/// The number of seeds per profile. `cargo xtask soak` runs more.
 const SEEDS: u64 = 500;
 /// The steered seeds within which each pair of features must be reached.
 const SEEDS_PER_PAIR_MAX: usize = 100;
@@ -82,15 +82,19 @@ fn many_seeds_of_a_primary_and_its_standbys_break_no_guarantee() {
 #[test]
 fn a_little_of_every_profile_breaks_no_promise() {
     for profile in Profile::all() {
-        let is_dear = profile.name == "large" || profile.name == "fair";
-        let seeds = if is_dear { 1 } else { 5 };
+        let is_expensive = profile.name == "large" || profile.name == "fair";
+        let seeds = if is_expensive { 1 } else { 5 };
         let report = run_seeds(0..seeds, &profile);
-        assert!(report.failures.is_empty(), "{}", told(&report));
+        assert!(
+            report.failures.is_empty(),
+            "{}",
+            describe_first_failure(&report)
+        );
     }
 }
 
 #[test]
-fn a_seed_says_what_it_is_made_of_and_picks_its_own_faults() {
+fn each_seed_has_its_own_description_and_faults() {
     let profile = Profile::default();
     let first_line = |seed| {
         describe_seed(seed, &profile)
@@ -112,7 +116,7 @@ fn a_seed_says_what_it_is_made_of_and_picks_its_own_faults() {
 }
 
 #[test]
-fn an_unknown_profile_is_refused_with_the_names_of_those_there_are() {
+fn unknown_profile_error_lists_the_valid_names() {
     let refused = Profile::named("mild").map(|profile| profile.name);
     let sentence = refused.expect_err("there is none").to_string();
     assert_eq!(
@@ -122,7 +126,7 @@ fn an_unknown_profile_is_refused_with_the_names_of_those_there_are() {
 }
 
 #[test]
-fn a_failure_ends_with_the_line_that_repeats_it() {
+fn failure_report_ends_with_the_command_to_reproduce_it() {
     let profile = Profile {
         mutant: Some(crate::world::Mutant::OfferTooMuch),
         ..Profile::default()
@@ -140,12 +144,16 @@ fn a_failure_ends_with_the_line_that_repeats_it() {
     );
 }
 
-/// These contentions are as short as a few runs, after which a share can be far from even.
+/// The masters contend for only a few run times here, so their shares can be far from even.
 #[test]
 fn q1_masters_that_share_a_foreman_starve_no_one() {
     let fair = Profile::named("fair").expect("it is one of all");
     let report = run_seeds(0..4, &fair);
-    assert!(report.failures.is_empty(), "{}", told(&report));
+    assert!(
+        report.failures.is_empty(),
+        "{}",
+        describe_first_failure(&report)
+    );
     let share = report.share.expect("they contend long enough");
     assert!(share.least_share > 0.3, "{share:?}");
 }
@@ -153,7 +161,11 @@ fn q1_masters_that_share_a_foreman_starve_no_one() {
 /// Checks that the seeds break no guarantee, and reach no pair that is listed as impossible.
 fn assert_seeds_pass(seeds: Range<u64>, profile: &Profile) -> ChaosReport {
     let report = run_seeds(seeds.clone(), profile);
-    assert!(report.failures.is_empty(), "{}", told(&report));
+    assert!(
+        report.failures.is_empty(),
+        "{}",
+        describe_first_failure(&report)
+    );
     for pair in FeaturePair::all().filter(|pair| pair.exclusion().is_some()) {
         assert!(
             !report.coverage.contains(Scope::Task, pair),
@@ -163,7 +175,7 @@ fn assert_seeds_pass(seeds: Range<u64>, profile: &Profile) -> ChaosReport {
     report
 }
 
-fn told(report: &ChaosReport) -> String {
+fn describe_first_failure(report: &ChaosReport) -> String {
     report
         .failures
         .iter()
@@ -172,11 +184,17 @@ fn told(report: &ChaosReport) -> String {
         .collect()
 }
 
-/// Each has shown a rare fault: a write at a full cache; a lease that a refused report has left
-/// behind; an output that was gone and came back as site data; a moved task that waits for a site
-/// which refuses it; a task that avoids a repaired worker; site data of waiting tasks on a full disk;
-/// a lease ahead that a restarted foreman has lost; the files of a replaced result; a cancelled
-/// attempt that a late inventory lists; a task that waits for space behind a long run.
+/// Regression seeds. Each exposed a rare bug, involving:
+/// - a write to a full cache
+/// - a lease left behind by a rejected report
+/// - a lost output that reappeared as site data
+/// - a moved task that waits for a site which refuses it
+/// - a task that avoids a repaired worker
+/// - site data of waiting tasks on a full disk
+/// - a task leased ahead that a restarted foreman has lost
+/// - the files of a replaced result
+/// - a cancelled attempt listed in a late inventory
+/// - a task that waits for space behind a long run
 #[test]
 fn seeds_that_have_broken_a_promise_hold() {
     let profile = super::Profile::named("default").expect("a profile");

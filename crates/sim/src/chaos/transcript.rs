@@ -46,7 +46,7 @@ impl Transcript {
 
     fn add_line(&mut self, now: Time, line: &str) {
         if self.lines.len() == LINES_MAX {
-            // The start stays, because an endless loop would push out its cause.
+            // Keep the first lines, because an endless loop would otherwise push out its own cause.
             self.lines.remove(LINES_MAX / 2);
         }
         let mut told = String::new();
@@ -74,7 +74,7 @@ impl Transcript {
             let (free, tasks) = (backlog.free_cores, &backlog.tasks);
             let numbers = Vec::from_iter(tasks.iter().map(|task| task.0));
             let line = format!("{kind:?} {numbers:?} with {free} free cores");
-            let is_to_master = between.iter().any(|it| self.masters.contains(it));
+            let is_to_master = between.iter().any(|actor| self.masters.contains(actor));
             return (is_to_master || self.is_relevant(&between)).then_some(line);
         }
         let found = self.attempts_in_frame(frame);
@@ -98,16 +98,28 @@ impl Transcript {
     #[expect(clippy::wildcard_enum_match_arm, reason = "frames show the rest")]
     fn describe_record(&self, record: &[u8]) -> Option<String> {
         let lines: Vec<(TaskId, String)> = match MasterEvent::decode(record).ok()? {
-            MasterEvent::Submitted(it) if it.session == muster_master::RECOMPUTE_SESSION => vec![
-                (it.first, format!("recomputes t{}", it.sequence)),
-                (
-                    TaskId(it.sequence),
-                    format!("is recomputed by {}", it.first),
-                ),
-            ],
+            MasterEvent::Submitted(submitted)
+                if submitted.session == muster_master::RECOMPUTE_SESSION =>
+            {
+                vec![
+                    (
+                        submitted.first,
+                        format!("recomputes t{}", submitted.sequence),
+                    ),
+                    (
+                        TaskId(submitted.sequence),
+                        format!("is recomputed by {}", submitted.first),
+                    ),
+                ]
+            }
             MasterEvent::Accounted(outcomes) => outcomes
                 .iter()
-                .map(|it| (it.task, format!("has ended, done={}", it.is_done())))
+                .map(|outcome| {
+                    (
+                        outcome.task,
+                        format!("has ended, done={}", outcome.is_done()),
+                    )
+                })
                 .collect(),
             MasterEvent::Retried(tasks) => tasks
                 .iter()
@@ -115,7 +127,7 @@ impl Transcript {
                 .collect(),
             MasterEvent::Received(task, made) => made
                 .iter()
-                .map(|it| (task, format!("gets {} of {}", it.output, it.producer)))
+                .map(|input| (task, format!("gets {} of {}", input.output, input.producer)))
                 .collect(),
             MasterEvent::Checkpointed(task, saved) => {
                 vec![(task, format!("has saved {}", saved.run_time))]
@@ -273,7 +285,7 @@ impl Observer for Transcript {
     }
 }
 
-/// Lines kept; older ones are dropped.
+/// The maximum number of lines. Beyond it, lines are dropped from the middle.
 const LINES_MAX: usize = 400;
 
 fn describe_report(report: &AttemptReport) -> String {

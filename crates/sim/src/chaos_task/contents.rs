@@ -29,7 +29,6 @@ pub const SITE_DATA: &str = "data";
 /// The parameters that determine a program's output.
 #[derive(Debug)]
 pub struct Invocation<'a> {
-    /// The command.
     pub argv: &'a Argv,
     /// The environment and the settings.
     pub template: &'a Template,
@@ -42,13 +41,17 @@ pub struct Invocation<'a> {
 impl Invocation<'_> {
     /// Returns what a run finds in its sandbox.
     pub(super) fn of(run: &SimulatedRun) -> Invocation<'_> {
-        let packed = run.made_inputs.iter().filter(|it| it.files.is_empty());
-        let packed = packed.filter_map(|it| Some((it.name.clone(), it.pack.as_ref()?.file)));
+        let packed = run
+            .made_inputs
+            .iter()
+            .filter(|input| input.files.is_empty());
+        let packed =
+            packed.filter_map(|input| Some((input.name.clone(), input.pack.as_ref()?.file)));
         let files = run
             .inputs
             .iter()
             .chain(&run.software)
-            .map(|it| (it.name.clone(), it.file));
+            .map(|input| (input.name.clone(), input.file));
         Invocation {
             argv: &run.argv,
             template: &run.template,
@@ -61,13 +64,14 @@ impl Invocation<'_> {
 /// The files of a task after some steps.
 #[derive(Debug)]
 pub struct WrittenFiles {
-    /// The number of these steps.
+    /// The number of completed steps.
     pub steps: u64,
     /// The hash of the command, the environment and the inputs.
     source: u64,
-    /// Whether it has deleted an input, which its first step does.
+    /// Whether the task has deleted an input, which it does in its first step.
     has_deleted: bool,
-    /// The input that it copies to its first site output, as a filter that finds nothing to remove.
+    /// The input that the task copies unchanged to its first site output, like a filter that finds
+    /// nothing to remove.
     passed_on: Option<FileRef>,
     files: Vec<(ReturnedFile, ReturnWhen)>,
     stdout: u64,
@@ -87,14 +91,15 @@ impl WrittenFiles {
         let mut files: Vec<_> = run.outputs.iter().flat_map(files_of).collect();
         for (file, _) in &mut files {
             let name = file.to_input().name;
-            let saved = checkpoint.files.iter().find(|it| it.name == name);
+            let saved = checkpoint.files.iter().find(|saved| saved.name == name);
             file.file = saved.map_or(file.file, |saved| saved.file);
         }
         let (stdout, printed_steps) = checkpoint
             .stdout
             .as_ref()
-            .map_or((0, 0), |it| decode(it.file));
-        // In place, the state stays in the user's directory, and goes with the streams.
+            .map_or((0, 0), |stdout| decode(stdout.file));
+        // A task that runs in place keeps its state in the user's directory, so its progress is
+        // read from the saved standard output.
         let is_in_place = run.template.in_place.is_some();
         if is_in_place {
             files.clear();
@@ -111,7 +116,7 @@ impl WrittenFiles {
         }
     }
 
-    /// Does the steps up to this one.
+    /// Runs steps until `steps` of them are complete.
     pub(super) fn advance_to(&mut self, steps: u64) {
         while self.steps < steps {
             self.steps += 1;
@@ -125,7 +130,7 @@ impl WrittenFiles {
         }
     }
 
-    /// Gives the outputs that may vary bytes that depend on `salt`.
+    /// Mixes `salt` into the contents of the outputs that may vary between runs.
     pub(super) fn vary_outputs(&mut self, salt: u64) {
         for (file, _) in &mut self.files {
             if may_vary(file) {
@@ -134,13 +139,13 @@ impl WrittenFiles {
         }
     }
 
-    /// Returns the outputs of a success.
+    /// Returns the outputs of a successful run.
     pub fn outputs_of_success(&self) -> Vec<ReturnedFile> {
         let mut outputs =
             self.outputs(|when| matches!(when, ReturnWhen::Always | ReturnWhen::Success));
         if let Some((output, input)) = outputs
             .iter_mut()
-            .find(|it| it.location == OutputLocation::Site)
+            .find(|output| output.location == OutputLocation::Site)
             .zip(self.passed_on)
         {
             output.file = input;
@@ -148,7 +153,7 @@ impl WrittenFiles {
         outputs
     }
 
-    /// Returns the outputs of any other end.
+    /// Returns the outputs of an unsuccessful run.
     pub(super) fn outputs_of_failure(&self) -> Vec<ReturnedFile> {
         self.outputs(|when| when != ReturnWhen::Success)
     }
@@ -162,7 +167,7 @@ impl WrittenFiles {
         }
     }
 
-    /// Returns the snapshot of these files, after so much run time.
+    /// Returns a checkpoint of these files, taken after `run_time`.
     pub(super) fn snapshot(&self, run_time: Span) -> Checkpoint {
         let part = |name, value| InputFile {
             name: path(name),
@@ -192,7 +197,7 @@ impl WrittenFiles {
     }
 }
 
-/// Whether some programs write other bytes into this output in each run.
+/// Returns whether the contents of this output may differ from run to run.
 pub fn may_vary(output: &ReturnedFile) -> bool {
     output.location == OutputLocation::Site || output.name.as_str() == "o0"
 }
@@ -217,12 +222,12 @@ pub fn storage_key(place: &muster_proto::task::DataPlace) -> muster_proto::task:
 /// Returns a plain name as a path.
 ///
 /// # Panics
-/// It is no relative path.
+/// Panics if `name` is not a relative path.
 pub fn path(name: &str) -> RelPath {
     RelPath::new(name).expect("the simulator's names are paths")
 }
 
-/// Returns the empty files that a declaration stands for.
+/// Returns the files of a declared output, all empty.
 fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
     let file = |name| {
         (
@@ -242,8 +247,8 @@ fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
     }
 }
 
-/// Returns the input that a program passes on unchanged. One in six does, and prefers the output of
-/// another task.
+/// Returns the input that a program copies unchanged to an output. One program in six does so, and
+/// prefers an input that another task produced.
 fn passed_input(run: &Invocation<'_>) -> Option<FileRef> {
     let is_filter = hash(0, run.argv.as_str().as_bytes()).is_multiple_of(6);
     let files = run

@@ -19,7 +19,7 @@ use crate::actor::SimulatedRun;
 /// When and how a program ends.
 struct Exit {
     wall: Span,
-    /// The steps that its files hold then.
+    /// The number of steps saved in the program's files when it exits.
     steps: u64,
     result: Result<(), Failure>,
 }
@@ -57,7 +57,8 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     };
     written.advance_to(exit.steps);
     if exit.result.is_ok() && task.has_other_bytes {
-        // A speculative run has the number of its original.
+        // Mix in the start time, because a speculative run has the same attempt number as its
+        // original.
         written.vary_outputs(rng.next() ^ run.started.0);
     }
     let is_interrupted = matches!(
@@ -66,7 +67,7 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     );
     let checkpoint = || {
         if run.template.batch_job.is_some() {
-            // A batch job names no files, and begins anew.
+            // A batch job has no checkpoint files and restarts from the beginning.
             Some(Checkpoint::default())
         } else {
             (exit.steps > first).then(|| written.snapshot(previous.run_time + exit.wall))
@@ -127,7 +128,10 @@ fn natural_exit(
         });
     }
     if task.quirk == Quirk::NeedsCorrection
-        && run.inputs.iter().all(|it| it.name.as_str() != CORRECTION)
+        && run
+            .inputs
+            .iter()
+            .all(|input| input.name.as_str() != CORRECTION)
     {
         return early(Failure::Exit(2));
     }
@@ -149,7 +153,7 @@ fn natural_exit(
     }
 }
 
-/// Returns the run time at which a program is told to exit, and the result that it has then.
+/// Returns the run time at which a program is first told to exit, and the resulting failure.
 fn first_signal(run: &SimulatedRun) -> Option<(Span, Failure)> {
     let limit = run.time_limit.map(|at| (at, Failure::TimeLimit));
     let stop = run.stop_after.map(|at| (at, Failure::Cancelled));

@@ -29,22 +29,24 @@ pub struct CacheChecker {
     leases: BTreeMap<(ActorId, TaskKey), Lease>,
     /// Actors whose disk was full. They delete inputs of leases that wait for space, and fetch them again.
     disk_full: BTreeSet<ActorId>,
-    /// Actors that return new leases at once, because they leave or have rules.
+    /// Actors that return new leases immediately, because they are leaving or restricted by site
+    /// rules.
     refusing: BTreeSet<ActorId>,
     /// The refusing actors that are leaving, and so keep refusing even if their rules change.
     leaving: BTreeSet<ActorId>,
-    /// The leases that foremen had when they got a later attempt.
+    /// Foremen's leases that a later attempt of the same task has replaced.
     replaced: BTreeMap<(ActorId, TaskKey), Lease>,
-    /// The tasks that children have listed for foremen, which may have adopted them.
+    /// The running tasks in the inventories that foremen received. A foreman may have adopted them.
     listed: BTreeSet<(ActorId, TaskKey)>,
     /// The attempts that each foreman was assigned. It may restart them without its master.
     assigned: BTreeSet<(ActorId, AttemptId)>,
-    /// The inputs and checkpoints of such restarts.
+    /// The inputs and checkpoints of the attempts that a foreman may restart without its master.
     restarted: BTreeMap<(ActorId, TaskKey), Vec<Digest>>,
     features: BTreeMap<ActorId, BTreeSet<String>>,
     /// Files of results that no parent has acknowledged.
     results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
-    /// The files of all results that each actor has had of each task. Leases ahead may read them.
+    /// The result files that each actor has held, by task. Tasks that are leased ahead may read
+    /// them.
     outputs: BTreeMap<(ActorId, TaskKey), BTreeSet<Digest>>,
     /// Outputs that are retained at foremen, and the master that they are retained for.
     site_outputs: BTreeSet<(ActorId, MasterId, Digest)>,
@@ -57,7 +59,7 @@ pub struct CacheChecker {
 struct Lease {
     attempt_no: AttemptNo,
     inputs: BTreeSet<Digest>,
-    /// The tasks for which it waits at its site.
+    /// The tasks that this task waits for at its site.
     predecessors: Vec<TaskKey>,
     certainty: Certainty,
     has_started: bool,
@@ -66,9 +68,9 @@ struct Lease {
 /// Whether a lease is known to be active.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Certainty {
-    /// It is active.
+    /// The lease is active.
     Certain,
-    /// It may have ended.
+    /// The lease may have ended.
     Uncertain,
 }
 
@@ -142,7 +144,7 @@ impl CacheChecker {
                 ..
             } => {
                 let files = self.writes.entry((*to, *from, request.ask)).or_default();
-                files.extend(request.write.iter().map(|it| it.version.file.digest));
+                files.extend(request.write.iter().map(|write| write.version.file.digest));
             }
             Observation::FrameSent {
                 from,
@@ -229,7 +231,8 @@ impl CacheChecker {
         }
     }
 
-    /// A worker returns the leases that have not started. It cannot report that while its link is down.
+    /// Handles a disk stall. A worker then returns its unstarted leases, but cannot report this
+    /// while its link is down.
     fn disk_stalled(&mut self, actor: ActorId) {
         if self.workers.contains(&actor) {
             self.mark_uncertain(actor, |lease| !lease.has_started);
@@ -271,7 +274,8 @@ impl CacheChecker {
         }
     }
 
-    /// A run that found the disk full may start again.
+    /// Handles a killed or lost run. The lease is kept as uncertain, because a run that found the
+    /// disk full may start again.
     fn run_killed(&mut self, actor: ActorId, attempt: AttemptId, loss: Option<Loss>) {
         if loss == Some(Loss::DiskFull) {
             self.disk_full.insert(actor);
@@ -349,8 +353,12 @@ impl CacheChecker {
             Frame::Assign(assign) => self.tasks_assigned(to, assign),
             Frame::Revise(revise) => self.tasks_revised(to, revise),
             Frame::Inventory(inventory) => {
-                let running = inventory.held.iter().filter(|it| it.run_time > Span::ZERO);
-                self.listed.extend(running.map(|it| (to, it.attempt.key)));
+                let running = inventory
+                    .held
+                    .iter()
+                    .filter(|held| held.run_time > Span::ZERO);
+                self.listed
+                    .extend(running.map(|held| (to, held.attempt.key)));
             }
             Frame::Cancel(cancel) => {
                 for (task, attempt_no) in &cancel.attempts {
@@ -368,7 +376,7 @@ impl CacheChecker {
                     );
                 }
             }
-            // An attempt that does not run ends at once, and one that runs when it has exited.
+            // A waiting attempt ends immediately; a running attempt ends when its process exits.
             Frame::Vacate(Vacate { master, attempts })
             | Frame::Stop(Stop { master, attempts })
             | Frame::Recall(Recall { master, attempts }) => {
@@ -473,12 +481,12 @@ impl CacheChecker {
                 attempt_no: task.attempt_no,
                 inputs: inputs.map(|input| input.file.digest).collect(),
                 predecessors: awaited
-                    .map(|it| TaskKey {
-                        task: it.last,
+                    .map(|dependency| TaskKey {
+                        task: dependency.last,
                         ..key
                     })
                     .collect(),
-                // A lease ahead ends with any of its predecessors.
+                // A task that is leased ahead may lose its lease when any of its predecessors ends.
                 certainty: if is_refused || !task.body.dependencies.is_empty() {
                     Certainty::Uncertain
                 } else {
@@ -492,12 +500,13 @@ impl CacheChecker {
                 self.replaced.insert((to, key), before);
                 self.leases
                     .entry((to, key))
-                    .and_modify(|it| it.certainty = Certainty::Uncertain);
+                    .and_modify(|lease| lease.certainty = Certainty::Uncertain);
             }
         }
     }
 
-    /// A result is acknowledged, or not wanted. A foreman that dies before it has recorded this still has the result.
+    /// Handles the acknowledgement or cancellation of a result. Only workers drop the result now: a
+    /// foreman that dies before journalling the release still has it.
     fn result_acknowledged(&mut self, holder: ActorId, attempt: AttemptId) {
         if self.workers.contains(&holder) {
             self.results.remove(&(holder, attempt));
@@ -520,19 +529,20 @@ impl CacheChecker {
         let lease = self.leases.get(&place);
         if lease.is_some_and(|lease| lease.attempt_no == attempt_no) {
             self.leases.remove(&place);
-            self.leases.extend(self.replaced.remove(&place).map(|it| {
-                (
-                    place,
-                    Lease {
-                        certainty: Certainty::Uncertain,
-                        ..it
-                    },
-                )
-            }));
+            self.leases
+                .extend(self.replaced.remove(&place).map(|lease| {
+                    (
+                        place,
+                        Lease {
+                            certainty: Certainty::Uncertain,
+                            ..lease
+                        },
+                    )
+                }));
         } else if self
             .replaced
             .get(&place)
-            .is_some_and(|it| it.attempt_no == attempt_no)
+            .is_some_and(|lease| lease.attempt_no == attempt_no)
         {
             self.replaced.remove(&place);
         }

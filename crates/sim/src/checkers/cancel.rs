@@ -16,7 +16,7 @@ pub struct CancelChecker {
     started_at: BTreeMap<(ActorId, AttemptId), Time>,
 }
 
-/// The longest that a cancelled attempt may still run.
+/// How long a cancelled attempt may keep running.
 const CANCEL_TIME_MAX: Span = Span::secs(2);
 
 impl CancelChecker {
@@ -48,7 +48,7 @@ impl CancelChecker {
                     self.cancelled_at.entry((*to, attempt)).or_insert(now);
                 }
             }
-            // A foreman may place an attempt again that a site below it has returned.
+            // A foreman may reassign an attempt that a site below it has returned.
             Observation::FrameReceived {
                 to,
                 frame: Frame::Assign(assign),
@@ -73,7 +73,7 @@ impl CancelChecker {
                 attempt,
                 result,
             } => {
-                // A worker that was paused meanwhile reports late what ended in time.
+                // Use the measured run time, because a paused worker reports the end late.
                 let since = self.started_at.remove(&(*actor, *attempt));
                 let end = since.map_or(now, |since| since + result.measured.wall);
                 self.check_cancelled(*actor, *attempt, end, findings);

@@ -18,7 +18,7 @@ pub struct CapacityChecker {
     running: BTreeMap<ActorId, BTreeMap<AttemptId, Occupied>>,
 }
 
-/// What a run has asked for, and the GPUs that it has got.
+/// The resources that a run requested, and the GPUs assigned to it.
 #[derive(Debug)]
 struct Occupied {
     request: Request,
@@ -67,7 +67,7 @@ impl CapacityChecker {
         }
     }
 
-    /// Describes what the runs of a worker occupy beyond what it has.
+    /// Describes how a worker's runs exceed its resources, if they do.
     fn find_excess(&self, worker: ActorId) -> Option<String> {
         let shape = self.shapes.get(&worker)?;
         let (mut sum, mut counted) = (Resources::default(), Counted::NONE);

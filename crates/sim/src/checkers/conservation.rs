@@ -23,7 +23,7 @@ pub(super) fn check(
     let Some(known) = facts
         .actors
         .queue_of(*from)
-        .map(|it| ledger.acknowledged_count(it))
+        .map(|master| ledger.acknowledged_count(master))
     else {
         return;
     };

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-/// Lists the features once: their enum and their array.
+/// Defines the `Feature` enum and `Feature::ALL` from one list.
 macro_rules! features {
 ($($(#[$doc:meta])* $name:ident,)*) => {
-/// Something that can happen to a task. It is reached when it has taken effect.
+/// Something that can happen to a task. A feature counts as reached once it has taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature { $($(#[$doc])* $name,)* }
 
@@ -19,19 +19,19 @@ pub const ALL: &'static [Feature] = &[$(Feature::$name,)*];
 features! {
     /// A run continues from a snapshot.
     Checkpoint,
-    /// A run is stopped by its interval, and saves.
+    /// A run is stopped at its checkpoint interval and saves a checkpoint.
     PeriodicStop,
-    /// A run exits with 85 and has saved nothing.
+    /// A run exits with status 85 without saving anything.
     BackOff,
     /// A run reaches its time limit.
     TimeLimit,
     /// A failed attempt is charged to the retries.
     Retries,
-    /// A run has more memory than one that has lacked it.
+    /// A run gets more memory after an earlier attempt ran out of memory.
     SecondTry,
     /// An attempt runs on a newer CPU after an earlier attempt got SIGILL.
     LaterProcessor,
-    /// A first try has what others of its category have used.
+    /// A first attempt is sized by the measured usage of its category.
     Allocation,
     /// A run needs a feature that some worker lacks.
     WorkerFeature,
@@ -39,17 +39,17 @@ features! {
     WorkerResource,
     /// A run occupies a counted resource of its project.
     ProjectResource,
-    /// A run has a part of a GPU.
+    /// A run uses a fraction of a GPU.
     GpuShare,
-    /// A run has software.
+    /// A run uses a software environment.
     Software,
-    /// A run is a call of a server.
+    /// A run is a call to a server.
     Server,
-    /// A run is in the user's directory.
+    /// A run executes in the user's directory.
     InPlace,
     /// A run is a batch job.
     BatchJob,
-    /// A run is of an invited person.
+    /// A run belongs to an invited submitter.
     Invited,
     /// A run has waited for the end of other tasks.
     After,
@@ -63,9 +63,9 @@ features! {
     SiteData,
     /// The task runs again, because its output was lost.
     Recomputation,
-    /// A run reads an output that was computed again with other bytes.
+    /// A run reads an output that was recomputed with different contents.
     ChangedInput,
-    /// A run takes the last place that `-j` allows.
+    /// A run takes the last slot that `-j` allows.
     JobLimit,
     /// A run has `--delay`, and starts within twice that time after another.
     Delay,
@@ -75,17 +75,17 @@ features! {
     FastAbort,
     /// A run starts before an earlier task of a lower priority.
     Priority,
-    /// The task ends by a cancellation.
+    /// The task is cancelled.
     Cancel,
-    /// The task runs again by `retry`.
+    /// The task is rerun with `retry`.
     Retry,
-    /// It does so with corrected inputs.
+    /// The task is retried with corrected inputs.
     Correction,
     /// The task is leased while another child of its master is drained.
     Drain,
     /// A run is ended by `site stop --now`.
     SiteStop,
-    /// A site returns the task because of its other rules.
+    /// A site returns the task because of a rule other than a stop.
     SiteRules,
     /// The worker of a run gets SIGTERM.
     LeavingWorker,
@@ -93,11 +93,11 @@ features! {
     NestedForeman,
     /// A restarted master takes the result of an earlier epoch.
     Adoption,
-    /// A master that starts on a compacted journal has the task from there.
+    /// A master recovers the task from a compacted journal.
     Compaction,
     /// The task is open in an older copy from which its master is restored.
     Restore,
-    /// A run that was given up goes on, and the one that has replaced it is cancelled.
+    /// A run that was given up as lost continues, and its replacement is cancelled.
     Overtaking,
     /// A run starts before its master has recorded its predecessors.
     LeaseAhead,
@@ -108,7 +108,6 @@ features! {
 pub struct FeatureSet(u64);
 
 impl FeatureSet {
-    /// Adds a feature.
     pub fn insert(&mut self, feature: Feature) {
         self.0 |= 1 << feature as u32;
     }
@@ -128,7 +127,7 @@ pub struct Coverage {
     worlds: [FeatureSet; Feature::ALL.len()],
 }
 
-/// Where two features have to meet.
+/// Where two features must occur together for their pair to count as reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// In one world.
@@ -191,7 +190,10 @@ impl Coverage {
 }
 
 fn add_pairs(reached: &mut [FeatureSet], set: FeatureSet) {
-    for feature in Feature::ALL.iter().filter(|it| set.contains(**it)) {
+    for feature in Feature::ALL
+        .iter()
+        .filter(|feature| set.contains(**feature))
+    {
         reached[*feature as usize].0 |= set.0;
     }
 }
@@ -206,14 +208,17 @@ impl FeaturePair {
         })
     }
 
-    /// Returns the reason why no task can have both features, if that is so.
+    /// Returns why no task can have both features, or `None` if the pair is possible.
     pub fn exclusion(self) -> Option<&'static str> {
-        let excludes =
-            |it: &&Exclusion, one, other| it.these.contains(&one) && it.those.contains(&other);
+        let excludes = |exclusion: &&Exclusion, one, other| {
+            exclusion.these.contains(&one) && exclusion.those.contains(&other)
+        };
         EXCLUSIONS
             .iter()
-            .find(|it| excludes(it, self.0, self.1) || excludes(it, self.1, self.0))
-            .map(|it| it.reason)
+            .find(|exclusion| {
+                excludes(exclusion, self.0, self.1) || excludes(exclusion, self.1, self.0)
+            })
+            .map(|exclusion| exclusion.reason)
     }
 }
 

@@ -122,13 +122,16 @@ impl DurabilityChecker {
                 }
             }
             (Frame::Outcomes(told), Some(master)) => {
-                let mut keys = told.outcomes.iter().map(|it| TaskKey {
+                let mut keys = told.outcomes.iter().map(|outcome| TaskKey {
                     master,
-                    task: it.task,
+                    task: outcome.task,
                 });
-                if let Some(key) =
-                    keys.find(|key| facts.book.get(*key).is_none_or(|it| it.outcome.is_none()))
-                {
+                if let Some(key) = keys.find(|key| {
+                    facts
+                        .book
+                        .get(*key)
+                        .is_none_or(|task| task.outcome.is_none())
+                }) {
                     findings.add(
                         "durable",
                         format!("the outcome of {key} is told and not durable"),

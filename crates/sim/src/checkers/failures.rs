@@ -17,16 +17,16 @@ use crate::checkers::{ActorsByRole, Facts, Findings, TaskBook};
 #[derive(Debug, Default)]
 pub struct FailureChecker {
     cancelled: BTreeSet<TaskKey>,
-    /// Processes that were killed.
+    /// The number of processes that were killed.
     kills: u32,
     /// The sites whose rules have shut out a person or a project.
     strict_sites: BTreeSet<String>,
     /// The sites at which a disk has refused a file.
     full_sites: BTreeSet<String>,
-    /// The tasks that a parent has given to a child, and that are not reported.
+    /// The leased tasks that have not been reported yet, by parent and child.
     leased: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
-    /// The links that were lost while each task was leased over them. If the lease was on its way, the
-    /// worker returns without it, and its parent cannot tell that from a restart.
+    /// How many links were lost while each task was leased over them. If the lease was still in
+    /// flight, the worker reconnects without it, and its parent cannot tell that from a restart.
     lost_links: BTreeMap<TaskKey, u32>,
 }
 
@@ -50,12 +50,13 @@ impl FailureChecker {
             WriteFailure::WrittenBy(task) if task != key.task => {
                 let other = facts.book.get(TaskKey { task, ..key });
                 // A restore may have lost the other task, but not its file.
-                other.map_or(facts.book.is_restored(key.master), |it| {
-                    it.description
+                other.map_or(facts.book.is_restored(key.master), |writer| {
+                    writer
+                        .description
                         .body
                         .destinations
                         .iter()
-                        .any(|it| it.place == *place)
+                        .any(|destination| destination.place == *place)
                 })
             }
             _ => false,
@@ -84,9 +85,9 @@ impl FailureChecker {
                 frame: Frame::Assign(assign),
                 ..
             } => {
-                let keys = assign.tasks.iter().map(|it| TaskKey {
+                let keys = assign.tasks.iter().map(|assigned| TaskKey {
                     master: assign.master,
-                    task: it.task,
+                    task: assigned.task,
                 });
                 self.leased.entry((*from, *to)).or_default().extend(keys);
             }
@@ -156,18 +157,26 @@ impl FailureChecker {
                 facts.book.is_restored(key.master)
             }
             // The master may forget how to make a dropped output after it has accepted a late reader.
-            Failure::InputMissing(_) => entry.description.body.dependencies.iter().any(|it| {
-                it.output()
-                    .is_some_and(|output| is_gone(facts.book, key, it.last, output))
-            }),
+            Failure::InputMissing(_) => {
+                entry
+                    .description
+                    .body
+                    .dependencies
+                    .iter()
+                    .any(|dependency| {
+                        dependency
+                            .output()
+                            .is_some_and(|output| is_gone(facts.book, key, dependency.last, output))
+                    })
+            }
             Failure::NotStored(place, why) => self.is_write_refused(facts, key, place, *why),
             Failure::NoCheckpoint(_) => {
                 facts
                     .runs
                     .results(key)
-                    .filter(|it| {
-                        it.result == Err(Failure::Exit(EXIT_CODE_RESTART))
-                            && it.checkpoint().is_none()
+                    .filter(|ran| {
+                        ran.result == Err(Failure::Exit(EXIT_CODE_RESTART))
+                            && ran.checkpoint().is_none()
                     })
                     .count()
                     >= STALLS_MIN
@@ -192,25 +201,30 @@ impl FailureChecker {
     }
 }
 
-/// Returns whether the end of `other` keeps a dependency of a task from being met.
+/// Returns whether the outcome of `other` prevents one of a task's dependencies from being met.
 fn is_prevented(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId) -> bool {
     let Some((other, is_done)) = book
         .get(TaskKey { task: other, ..key })
-        .and_then(|it| Some((it.uid(), it.is_done()?)))
+        .and_then(|task| Some((task.uid(), task.is_done()?)))
     else {
         return false;
     };
-    entry.description.body.dependencies.iter().any(|it| {
-        let mut tasks = (it.first.0..=it.last.0).filter_map(|task| {
-            book.get(TaskKey {
-                task: TaskId(task),
-                ..key
-            })
-        });
-        tasks.any(|task| task.uid() == other)
-            && it.kind != DependencyKind::Ended
-            && is_done == (it.kind == DependencyKind::Failed)
-    })
+    entry
+        .description
+        .body
+        .dependencies
+        .iter()
+        .any(|dependency| {
+            let mut tasks = (dependency.first.0..=dependency.last.0).filter_map(|task| {
+                book.get(TaskKey {
+                    task: TaskId(task),
+                    ..key
+                })
+            });
+            tasks.any(|task| task.uid() == other)
+                && dependency.kind != DependencyKind::Ended
+                && is_done == (dependency.kind == DependencyKind::Failed)
+        })
 }
 
 /// Returns whether the task `key` cannot expect an output of `producer` any more.
@@ -241,25 +255,29 @@ fn is_dropped(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
     let mut at_site = ran
         .outputs
         .iter()
-        .filter(|it| it.name == *output && it.location == OutputLocation::Site);
-    *is_evicted || *is_delivered && at_site.any(|it| book.made_inputs.contains(&it.file.digest))
+        .filter(|returned| returned.name == *output && returned.location == OutputLocation::Site);
+    *is_evicted
+        || *is_delivered && at_site.any(|returned| book.made_inputs.contains(&returned.file.digest))
 }
 
 /// Returns whether the outputs of `producer` could not be computed again.
 fn is_lost(book: &TaskBook, key: TaskKey, producer: TaskId) -> bool {
     book.family(key.master, producer)
-        .any(|it| it.origin == Origin::Recomputation && it.is_done() == Some(false))
+        .any(|task| task.origin == Origin::Recomputation && task.is_done() == Some(false))
 }
 
-/// Returns the memory that a task gets at least before it fails for lack of it: twice its request,
-/// as far as every worker has that.
+/// Returns the minimum memory that a task must be given before it may fail as out of memory: twice
+/// its request, limited by the smallest worker.
 fn second_try_min(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
-    let asked = Some(entry.description.template.resources.memory_bytes).filter(|it| *it > 0);
+    let asked = Some(entry.description.template.resources.memory_bytes).filter(|bytes| *bytes > 0);
     let workers = actors.workers.iter().map(|(_, shape)| shape.memory_bytes);
-    workers.chain(asked.map(|it| 2 * it)).min().unwrap_or(0)
+    workers
+        .chain(asked.map(|bytes| 2 * bytes))
+        .min()
+        .unwrap_or(0)
 }
 
-/// Ends of workers after which a master takes a task for their cause.
+/// The number of worker deaths after which a master blames the task for them.
 const KILLS_MIN: u32 = 4;
-/// Exits with code 85 and without progress, after which a task fails.
+/// The number of exits with status 85 and without progress after which a task fails.
 const STALLS_MIN: usize = 6;

@@ -22,7 +22,7 @@ pub struct FairnessChecker {
     actors: ActorsByRole,
     running: BTreeMap<AttemptId, u64>,
     counted_until: Time,
-    /// The longest that a waiting master may go without a start.
+    /// How long a waiting master may go without any of its tasks starting.
     start_max: Span,
     /// The longest wait for a start while others ran tasks.
     longest_wait: Span,
@@ -33,11 +33,11 @@ struct MasterShare {
     acknowledged: u64,
     started: BTreeSet<TaskKey>,
     cores_milli: u64,
-    /// Core time received and due while it and others waited, in thousandths of a core times microseconds.
+    /// Core time received and due during contention, in millicore-microseconds.
     core_time: u128,
     core_time_due: u128,
     contention: Span,
-    /// The time since which it waits for a start.
+    /// When the master began to wait for its next task start.
     waiting_since: Option<Time>,
 }
 
@@ -97,7 +97,6 @@ impl FairnessChecker {
         })
     }
 
-    /// Handles an event.
     pub fn observe(
         &mut self,
         now: Time,
@@ -189,7 +188,8 @@ impl MasterShare {
     }
 }
 
-/// Shorter contentions are not measured: runs that had already started decide them.
+/// Shorter periods of contention are not measured, because runs that had already started dominate
+/// them.
 const CONTENTION_MIN: Span = Span::secs(60);
 /// The delay that links, disks and batching may add to a wait.
 const START_SLACK: Span = Span::secs(5);

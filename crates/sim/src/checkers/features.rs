@@ -19,7 +19,7 @@ use crate::checkers::{Facts, RuleChecker};
 /// The features that have taken effect in one world.
 #[derive(Debug, Default)]
 pub struct FeatureTracker {
-    /// By the number in the task's arguments.
+    /// The features of each task, by `ChaosTask::task_uid`.
     tasks: BTreeMap<u64, FeatureSet>,
     started: BTreeSet<TaskKey>,
     /// The last start of each submit with `--delay`, by its category.
@@ -29,7 +29,8 @@ pub struct FeatureTracker {
     compacted: BTreeMap<ActorId, Vec<TaskKey>>,
     /// Attempts that a parent has vacated.
     vacated: BTreeSet<AttemptId>,
-    /// Attempts that were leased with open predecessors. A restore makes others look so.
+    /// Attempts that were leased while their predecessors were open. They are tracked explicitly,
+    /// because a restore can reopen the predecessors of other attempts.
     leased_ahead: BTreeSet<AttemptId>,
 }
 
@@ -51,15 +52,15 @@ impl FeatureTracker {
                     facts
                         .book
                         .get(key(producer))
-                        .is_some_and(|it| it.is_delivered)
+                        .is_some_and(|entry| entry.is_delivered)
                 };
-                if made.iter().any(|it| is_delivered(it.producer)) {
+                if made.iter().any(|input| is_delivered(input.producer)) {
                     self.add(facts, key(*task), Feature::CachedOutput);
                 }
             }
             MasterEvent::Accounted(outcomes) => outcomes
                 .iter()
-                .for_each(|it| self.accounted(facts, key(it.task), it)),
+                .for_each(|outcome| self.accounted(facts, key(outcome.task), outcome)),
             _ => {}
         }
     }
@@ -76,9 +77,10 @@ impl FeatureTracker {
             ..
         } = observation
         {
-            let ahead = (assign.tasks.iter()).filter(|it| !it.body.dependencies.is_empty());
-            (self.leased_ahead)
-                .extend(ahead.map(|it| AttemptId::new(assign.master, it.task, it.attempt_no)));
+            let ahead = (assign.tasks.iter()).filter(|task| !task.body.dependencies.is_empty());
+            (self.leased_ahead).extend(
+                ahead.map(|task| AttemptId::new(assign.master, task.task, task.attempt_no)),
+            );
         }
         match *observation {
             Observation::RunStarted { actor, run } => self.run_started(now, facts, actor, run),
@@ -128,7 +130,11 @@ impl FeatureTracker {
             Observation::Operated { actor, action } => self.operated(facts, actor, action),
             Observation::ProcessStarted { actor, .. } => {
                 for key in self.compacted.remove(&actor).unwrap_or_default() {
-                    if facts.book.get(key).is_some_and(|it| it.outcome.is_none()) {
+                    if facts
+                        .book
+                        .get(key)
+                        .is_some_and(|task| task.outcome.is_none())
+                    {
                         self.add(facts, key, Feature::Compaction);
                     }
                 }
@@ -142,9 +148,9 @@ impl FeatureTracker {
             .actors
             .queue_of(actor)
             .into_iter()
-            .flat_map(|it| facts.book.tasks_of(it));
+            .flat_map(|master| facts.book.tasks_of(master));
         let open = tasks
-            .filter(|(_, it)| it.outcome.is_none())
+            .filter(|(_, task)| task.outcome.is_none())
             .map(|(key, _)| key);
         match action {
             OperatorAction::Terminate => {
@@ -173,7 +179,7 @@ impl FeatureTracker {
             facts
                 .runs
                 .running()
-                .filter(|(_, it)| it.template.category == template.category)
+                .filter(|(_, other)| other.template.category == template.category)
         };
         let is_paced = template.start_interval.is_some_and(|interval| {
             self.last_starts
@@ -184,10 +190,10 @@ impl FeatureTracker {
             .book
             .tasks_of(key.master)
             .take_while(|(other, _)| *other < key);
-        let passes = earlier.any(|(other, it)| {
-            it.outcome.is_none()
-                && it.description.template.policy.priority < template.policy.priority
-                && it.description.body.dependencies.is_empty()
+        let passes = earlier.any(|(other, task)| {
+            task.outcome.is_none()
+                && task.description.template.policy.priority < template.policy.priority
+                && task.description.body.dependencies.is_empty()
                 && !self.started.contains(&other)
         });
         let parent = facts.actors.parents[worker.0][0];
@@ -219,7 +225,7 @@ impl FeatureTracker {
                 Feature::NestedForeman,
                 facts.actors.parents[parent.0]
                     .iter()
-                    .any(|it| facts.actors.foremen.contains(it)),
+                    .any(|actor| facts.actors.foremen.contains(actor)),
             ),
         ];
         let features = situation
@@ -244,12 +250,14 @@ impl FeatureTracker {
         let run = facts.runs.runs_of(attempt).find(|(at, _)| *at == worker);
         let is_due = run
             .and_then(|(_, run)| run.stop_after)
-            .is_some_and(|it| it <= ran.measured.wall);
+            .is_some_and(|stop_after| stop_after <= ran.measured.wall);
         let feature = match ran.result {
             Err(Failure::TimeLimit) => Feature::TimeLimit,
             Err(Failure::Exit(EXIT_CODE_RESTART)) if ran.checkpoint().is_none() => Feature::BackOff,
             Err(Failure::Exit(EXIT_CODE_RESTART))
-                if ran.checkpoint().is_some_and(|it| it.run_time == Span::ZERO) =>
+                if ran
+                    .checkpoint()
+                    .is_some_and(|saved| saved.run_time == Span::ZERO) =>
             {
                 Feature::BackOff
             }
@@ -290,7 +298,7 @@ impl FeatureTracker {
                 && other.attempt.attempt_no < attempt.attempt_no
                 && other.started < run.started
         };
-        let feature = if site.is_some_and(|it| it.state == SiteState::Stopped) {
+        let feature = if site.is_some_and(|site| site.state == SiteState::Stopped) {
             Feature::SiteStop
         } else if is_vacated && is_first && site.is_none() {
             Feature::FastAbort
@@ -299,7 +307,7 @@ impl FeatureTracker {
             && facts
                 .book
                 .get(attempt.key)
-                .is_some_and(|it| it.outcome.is_none())
+                .is_some_and(|task| task.outcome.is_none())
         {
             Feature::Overtaking
         } else {
@@ -317,7 +325,7 @@ impl FeatureTracker {
     ) {
         let site = rules
             .rules_of(child)
-            .filter(|it| it.state != SiteState::Stopped);
+            .filter(|site| site.state != SiteState::Stopped);
         for report in &reports.reports {
             let feature = match report.end {
                 AttemptEnd::Lost(Loss::FastAbort) => Feature::FastAbort,
@@ -355,7 +363,7 @@ impl FeatureTracker {
     }
 }
 
-/// Returns the features that a run has by its submit.
+/// Returns the features that follow from a run's submitted settings.
 fn of_settings(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Feature, bool); 9] {
     let (template, body) = (&entry.description.template, &entry.description.body);
     let is_rare = |feature| {
@@ -380,17 +388,21 @@ fn of_settings(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fe
         (Feature::Invited, run.template.submitter.is_some()),
         (
             Feature::After,
-            body.dependencies.iter().any(|it| it.output().is_none()),
+            body.dependencies
+                .iter()
+                .any(|dependency| dependency.output().is_none()),
         ),
         (Feature::InputFrom, !run.made_inputs.is_empty()),
         (
             Feature::SiteData,
-            run.inputs.iter().any(|it| it.name.as_str() == SITE_DATA),
+            run.inputs
+                .iter()
+                .any(|input| input.name.as_str() == SITE_DATA),
         ),
     ]
 }
 
-/// Returns the features that a run has by what has happened before.
+/// Returns the features that follow from the earlier history of a run's task.
 fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Feature, bool); 9] {
     let key = run.attempt.key;
     let mut dependencies = entry.description.body.dependencies.iter();
@@ -398,11 +410,11 @@ fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fea
         facts
             .runs
             .results(key)
-            .filter_map(|it| it.result.as_ref().err())
+            .filter_map(|ran| ran.result.as_ref().err())
     };
     let lacked = failures()
-        .filter_map(|it| {
-            if let Failure::Exhausted { limit, .. } = it {
+        .filter_map(|failure| {
+            if let Failure::Exhausted { limit, .. } = failure {
                 Some(*limit)
             } else {
                 None
@@ -416,7 +428,7 @@ fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fea
                 task: made.producer,
                 ..key
             })
-            .and_then(|it| it.outcome.as_ref());
+            .and_then(|producer| producer.outcome.as_ref());
         let Some((
             Outcome {
                 kind: OutcomeKind::Ran { ran, .. },
@@ -430,8 +442,8 @@ fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fea
         let first = ran
             .outputs
             .iter()
-            .find(|it| it.location == OutputLocation::Site && it.name == made.output);
-        first.is_some_and(|first| made.files.iter().all(|it| it.file != first.file))
+            .find(|output| output.location == OutputLocation::Site && output.name == made.output);
+        first.is_some_and(|first| made.files.iter().all(|input| input.file != first.file))
     });
     [
         (Feature::Checkpoint, run.saved_time() > Span::ZERO),
@@ -456,7 +468,7 @@ fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fea
         (Feature::Correction, entry.is_corrected),
         (
             Feature::LeaseAhead,
-            dependencies.any(|it| !is_met(facts.book, key.master, it)),
+            dependencies.any(|dependency| !is_met(facts.book, key.master, dependency)),
         ),
     ]
 }

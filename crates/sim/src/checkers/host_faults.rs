@@ -16,9 +16,10 @@ use crate::checkers::{Facts, Findings};
 /// The runs that have not found their program.
 #[derive(Debug, Default)]
 pub(super) struct HostFaultChecker {
-    /// Their times.
+    /// When each task failed because its program was missing.
     failed: BTreeMap<TaskKey, Vec<Time>>,
-    /// The times that each task was returned. A site that returns one forgets its moves.
+    /// How often each task was returned. A site that returns a task forgets how often it has moved
+    /// the task.
     returns: BTreeMap<TaskKey, usize>,
 }
 
@@ -36,7 +37,7 @@ impl HostFaultChecker {
                 let names = &run.template.excluded;
                 if let Some(name) = names
                     .iter()
-                    .find(|it| [&peer.name, &peer.site].contains(it))
+                    .find(|name| [&peer.name, &peer.site].contains(name))
                 {
                     let key = run.attempt.key;
                     let what = format!("{key} excludes {name}, and runs at {peer}");
@@ -53,9 +54,9 @@ impl HostFaultChecker {
                 ..
             } => {
                 let master = frame.master;
-                let lost =
-                    (frame.reports.iter()).filter(|it| matches!(it.end, AttemptEnd::Lost(_)));
-                for task in lost.map(|it| it.task) {
+                let lost = (frame.reports.iter())
+                    .filter(|report| matches!(report.end, AttemptEnd::Lost(_)));
+                for task in lost.map(|report| report.task) {
                     *self.returns.entry(TaskKey { master, task }).or_default() += 1;
                 }
             }

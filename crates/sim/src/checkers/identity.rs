@@ -14,7 +14,7 @@ use crate::chaos_task::{ChaosTask, SEATS};
 use crate::checkers::task_book::SentTask;
 use crate::checkers::{Facts, Findings};
 
-/// What template numbers have stood for.
+/// The template that each template number has referred to.
 #[derive(Debug, Default)]
 pub struct IdentityChecker {
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
@@ -34,11 +34,11 @@ impl IdentityChecker {
             } => self.check_numbers(assign, findings),
             Observation::RunStarted { actor, run } => {
                 let attempt = run.attempt;
-                // `ledger` checks that this number is that of the task.
+                // `ledger` checks that this `task_uid` belongs to the task.
                 let mut sent = facts
                     .book
                     .descriptions(ChaosTask::from_argv(&run.argv).task_uid);
-                if !sent.any(|it| is_as_sent(it, run)) {
+                if !sent.any(|task| is_as_sent(task, run)) {
                     findings.add(
                         "submitted",
                         format!("{attempt} does not run as it was submitted"),
@@ -49,7 +49,7 @@ impl IdentityChecker {
                     .template
                     .features
                     .iter()
-                    .find(|it| !facts.actors.features[actor].contains(*it))
+                    .find(|feature| !facts.actors.features[actor].contains(*feature))
                 {
                     findings.add(
                         "submitted",
@@ -90,7 +90,7 @@ fn is_as_sent(sent: &SentTask, run: &SimulatedRun) -> bool {
         run.template
             .features
             .iter()
-            .filter(|it| it.starts_with(PROCESSOR))
+            .filter(|feature| feature.starts_with(PROCESSOR))
             .cloned(),
     );
     if let Some(submitted) = &run.template.submitted_options

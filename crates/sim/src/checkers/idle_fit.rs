@@ -3,8 +3,8 @@
 //! The check applies only while no fault is injected. It skips tasks that may need more than a free
 //! slot: tasks with predecessors, limits, GPUs, counted or learned resources, or site data.
 //!
-//! A worker that has run long tasks may be measured to be slow, and is then not suitable while others
-//! would finish sooner. Its bound is therefore longer, by twice its second longest run.
+//! A worker that has run long tasks may be measured as slow, and is then unsuitable while other
+//! workers would finish sooner. Its bound is therefore extended by twice its second longest run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use crate::chaos_task::{ChaosTask, EXIT_NOT_FOUND, Quirk, SITE_DATA};
 use crate::checkers::task_book::{BookedTask, Origin, SentTask};
 use crate::checkers::{Facts, Findings};
 
-/// The times since which tasks wait and workers have started nothing.
+/// Tracks how long tasks have waited and how long workers have been inactive.
 #[derive(Debug, Default)]
 pub(super) struct IdleFitChecker {
     waiting_since: BTreeMap<TaskKey, Time>,
@@ -26,7 +26,8 @@ pub(super) struct IdleFitChecker {
     changed_at: BTreeMap<ActorId, Time>,
     /// The two longest runs of each worker, in ascending order.
     longest_runs: BTreeMap<ActorId, [Span; 2]>,
-    /// The kinds of tasks that have failed by their own fault. Hosts may be suspected of that.
+    /// The categories with a task that failed through its own fault. The scheduler may blame hosts
+    /// for such failures.
     failing_kinds: BTreeSet<(MasterId, String)>,
 }
 
@@ -67,11 +68,12 @@ impl IdleFitChecker {
         let running = BTreeSet::from_iter(facts.runs.running().map(|(_, run)| run.attempt.key));
         let tasks =
             (facts.actors.masters.iter()).flat_map(|(_, queue)| facts.book.tasks_of(*queue));
-        let waiting = tasks.filter(|(key, it)| it.outcome.is_none() && !running.contains(key));
+        let waiting = tasks.filter(|(key, task)| task.outcome.is_none() && !running.contains(key));
         let waiting = Vec::from_iter(waiting);
         // A worker may keep free cores for a larger task.
-        let is_large = |it: &BookedTask| it.description.template.resources != Resources::cores(1);
-        let may_reserve = waiting.iter().any(|(_, it)| is_large(it));
+        let is_large =
+            |task: &BookedTask| task.description.template.resources != Resources::cores(1);
+        let may_reserve = waiting.iter().any(|(_, task)| is_large(task));
         let mut free = BTreeMap::from_iter(facts.actors.workers.iter().copied());
         free.retain(|worker, _| {
             let [slow_run, _] = self.longest_runs.get(worker).copied().unwrap_or_default();
@@ -86,7 +88,8 @@ impl IdleFitChecker {
                 *room = room.minus(&run.resources);
             }
         }
-        // A moved task waits for a host at which its kind works, and holds a lease of that kind.
+        // A moved task waits for a host on which its category works, and meanwhile holds one of
+        // that category's leases.
         let moved = (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
         let moved = BTreeSet::from_iter(moved.map(|(key, task)| kind_of(*key, task)));
         for (key, task) in waiting {
@@ -102,9 +105,9 @@ impl IdleFitChecker {
                 continue;
             }
             let mut able = facts.actors.able_workers(key.master, sent);
-            let fits = |it: &ActorId| {
-                free.get(it)
-                    .is_some_and(|it| sent.template.resources.fits(it))
+            let fits = |worker: &ActorId| {
+                free.get(worker)
+                    .is_some_and(|available| sent.template.resources.fits(available))
             };
             if let Some(worker) = able.find(fits) {
                 let (waited, worker) = (now.since(since), worker.0);
@@ -131,6 +134,6 @@ pub(super) fn needs_only_a_slot(task: &SentTask) -> bool {
         && template
             .inputs
             .iter()
-            .all(|it| it.name.as_str() != SITE_DATA)
+            .all(|input| input.name.as_str() != SITE_DATA)
         && matches!(quirk, Quirk::None | Quirk::NeedsProgram)
 }

@@ -1,5 +1,5 @@
-//! Checks that a master accepts only the latest attempt that it has leased at an in-place task (W8).
-//! A later attempt may already have overwritten the files of an earlier one.
+//! Checks that a master accepts only the latest leased attempt of an in-place task (W8). A later
+//! attempt may already have overwritten the files of an earlier one.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use muster_proto::{AttemptNo, TaskKey};
 use super::{Facts, Findings};
 use crate::actor::Observation;
 
-/// The latest attempt that the running masters have leased at each in-place task.
+/// The latest attempt of each in-place task that a running master has leased.
 #[derive(Debug, Default)]
 pub(super) struct InPlaceChecker(BTreeMap<TaskKey, AttemptNo>);
 

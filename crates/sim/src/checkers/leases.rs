@@ -23,7 +23,7 @@ pub struct LeaseChecker {
     held: BTreeMap<(ActorId, TaskKey), HeldAttempt>,
     /// Attempts listed so far by an incomplete inventory, by parent and child.
     inventories: BTreeMap<(ActorId, ActorId), BTreeSet<AttemptId>>,
-    /// The time since which a parent's link to a child is up.
+    /// When each link came up, by parent and child.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
     /// The tasks that each parent has leased ahead of a task.
     successors: BTreeMap<(ActorId, TaskKey), BTreeSet<TaskKey>>,
@@ -38,13 +38,15 @@ struct HeldAttempt {
     child: ActorId,
     attempt_no: AttemptNo,
     leased_at: Time,
-    /// The time until which it must not be leased again after its link was lost.
+    /// After the child's link is lost, the earliest time at which the task may be leased again.
     not_before: Option<Time>,
-    /// When its parent learnt of it from an inventory. A crash soon after that loses the record.
+    /// When the parent learnt of the attempt from an inventory. A crash soon after that loses the
+    /// record.
     adopted_at: Option<Time>,
-    /// Whether another child has listed a run of its task. A cancellation may then be on its way.
+    /// Whether another child has listed a run of the same task. A cancellation may then be in
+    /// flight.
     is_contested: bool,
-    /// Whether it was leased ahead of a predecessor.
+    /// Whether the attempt was leased before a predecessor had finished.
     is_ahead: bool,
 }
 
@@ -72,9 +74,9 @@ struct SuspectedConflict {
     at: Time,
 }
 
-/// The time within which such a cancellation must be sent: longer than any fsync.
+/// How soon the cancellation that clears a `SuspectedConflict` must be sent. Longer than any fsync.
 const CANCEL_SENT_WITHIN: Span = Span::secs(30);
-/// The longest time until a record is durable: the fsync that is under way, and its own.
+/// The maximum time until a record is durable: the fsync in progress, plus the record's own.
 const SYNC_MAX: Span = Span::secs(10);
 
 impl LeaseChecker {
@@ -138,12 +140,13 @@ impl LeaseChecker {
                 self.inventories.remove(&(*actor, *peer));
             }
             Observation::LinkDown { actor, peer } => self.link_lost(*actor, *peer, now),
-            // Its parent has taken the inventory of its namesake for its own.
+            // The parent has mistaken the inventory of another worker with the same name for this
+            // worker's.
             Observation::Operated {
                 actor,
                 action: OperatorAction::Rename,
-            } => self.suspects.retain(|it| it.child != *actor),
-            // The copy does not know who has got leases since.
+            } => self.suspects.retain(|suspect| suspect.child != *actor),
+            // The backup lacks the leases that were made after it was taken.
             Observation::Operated {
                 actor,
                 action: OperatorAction::Restore,
@@ -202,7 +205,12 @@ impl LeaseChecker {
                     at: now,
                 });
             }
-            for task in assigned.body.dependencies.iter().map(|it| it.last) {
+            for task in assigned
+                .body
+                .dependencies
+                .iter()
+                .map(|dependency| dependency.last)
+            {
                 let successors = self.successors.entry((parent, TaskKey { task, ..key }));
                 successors.or_default().insert(key);
             }
@@ -214,7 +222,7 @@ impl LeaseChecker {
         }
     }
 
-    /// A foreman received a new attempt in place of one that it has leased to a child.
+    /// Forgets a foreman's leases to its children when it receives new attempts of the same tasks.
     fn attempts_replaced(&mut self, foreman: ActorId, assign: &Assign) {
         for assigned in &assign.tasks {
             let key = TaskKey {
@@ -228,7 +236,8 @@ impl LeaseChecker {
         }
     }
 
-    /// A cancellation is sent, or reaches a foreman, which may have lost the link on which to forward it.
+    /// Handles a cancellation that a parent sends or a foreman receives. Receiving counts too,
+    /// because the foreman may have lost the link on which to forward it.
     fn attempts_cancelled(&mut self, parent: ActorId, cancel: &Cancel) {
         for (task, attempt_no) in &cancel.attempts {
             let key = TaskKey {
@@ -240,18 +249,19 @@ impl LeaseChecker {
                 attempt_no: *attempt_no,
             };
             self.suspects
-                .retain(|doubt| (doubt.parent, doubt.earlier) != (parent, earlier));
+                .retain(|conflict| (conflict.parent, conflict.earlier) != (parent, earlier));
             self.attempt_ended(parent, earlier);
         }
     }
 
-    /// The run of a task at `child` may count. Then the leases ahead of it at other children cannot.
+    /// Forgets the successors of `key` that are leased ahead to children other than `child`. If the
+    /// run at `child` is accepted, those leases become invalid.
     fn release_successors(&mut self, parent: ActorId, child: ActorId, key: TaskKey) {
         let mut ended = vec![key];
         while let Some(key) = ended.pop() {
             for &successor in self.successors.get(&(parent, key)).into_iter().flatten() {
                 let held = self.held.get(&(parent, successor));
-                if held.is_some_and(|it| it.child != child) {
+                if held.is_some_and(|held| held.child != child) {
                     self.held.remove(&(parent, successor));
                     ended.push(successor);
                 }
@@ -282,7 +292,8 @@ impl LeaseChecker {
             task: report.task,
         };
         match report.end {
-            // The result of any attempt ends the others, as far as children can be told.
+            // The result of any attempt ends the task's other attempts, even if their children
+            // cannot be notified.
             AttemptEnd::Ran(_) => {
                 self.held.remove(&(parent, key));
                 self.release_successors(parent, child, key);
@@ -298,7 +309,7 @@ impl LeaseChecker {
     }
 
     fn inventory_received(&mut self, parent: ActorId, child: ActorId, told: &Inventory, now: Time) {
-        for held in told.held.iter().filter(|it| it.run_time > Span::ZERO) {
+        for held in told.held.iter().filter(|held| held.run_time > Span::ZERO) {
             self.release_successors(parent, child, held.attempt.key);
         }
         let listing = self.inventories.entry((parent, child)).or_default();
@@ -313,12 +324,13 @@ impl LeaseChecker {
             if holding.child != child && held.run_time > Span::ZERO {
                 holding.is_contested = true;
                 if holding.not_before.is_some() {
-                    // It may have overtaken the attempt of a child that cannot be told.
+                    // The listed attempt may have overtaken the attempt of a disconnected child.
                     *holding = adopted();
                 }
             }
             if (holding.child, holding.attempt_no) == (child, attempt_no) {
-                // Leases that the parent has made after the grace may still wait for its journal.
+                // Leases that the parent made after the grace period may still be waiting for its
+                // journal.
                 if holding.not_before.take().is_some_and(|until| until <= now) {
                     (holding.leased_at, holding.adopted_at) = (now, Some(now));
                 }
@@ -351,9 +363,10 @@ impl LeaseChecker {
         self.inventories.remove(&(parent, child));
         self.linked_since.remove(&(parent, child));
         self.suspects
-            .retain(|doubt| (doubt.parent, doubt.child) != (parent, child));
-        self.held
-            .retain(|(above, _), it| (*above, it.child) != (parent, child) || !it.is_contested);
+            .retain(|conflict| (conflict.parent, conflict.child) != (parent, child));
+        self.held.retain(|(above, _), held| {
+            (*above, held.child) != (parent, child) || !held.is_contested
+        });
         let grace = if self.foremen.contains(&child) {
             self.site_graces
                 .get(&(parent, child))
@@ -371,9 +384,10 @@ impl LeaseChecker {
         }
     }
 
-    /// A restarted foreman has no leases. A restarted master waits for the inventories of all possible holders.
+    /// Handles the death of a process. A restarted foreman has no leases. A restarted master waits
+    /// for the inventories of all possible holders.
     fn parent_died(&mut self, parent: ActorId, now: Time) {
-        self.suspects.retain(|doubt| doubt.parent != parent);
+        self.suspects.retain(|conflict| conflict.parent != parent);
         self.inventories.retain(|(above, _), _| *above != parent);
         self.linked_since.retain(|(above, _), _| *above != parent);
         let is_durable = |holding: &HeldAttempt| {
@@ -383,7 +397,8 @@ impl LeaseChecker {
         self.held
             .retain(|(above, _), holding| *above != parent || is_durable(holding));
         if !self.masters.contains(&parent) && !self.foremen.contains(&parent) {
-            // A dead worker holds nothing, though its parent may know that only by a namesake.
+            // A dead worker holds nothing, although its parent may learn that only when a worker of
+            // the same name connects.
             self.held.retain(|_, holding| holding.child != parent);
         }
         for ((above, _), holding) in &mut self.held {
@@ -397,21 +412,21 @@ impl LeaseChecker {
 
     fn check_suspects(&mut self, findings: &mut Findings<'_>) {
         let now = findings.now;
-        let is_sure = |doubt: &&SuspectedConflict| now > doubt.at + CANCEL_SENT_WITHIN;
-        let Some(doubt) = self.suspects.first().filter(is_sure) else {
+        let is_confirmed = |conflict: &&SuspectedConflict| now > conflict.at + CANCEL_SENT_WITHIN;
+        let Some(conflict) = self.suspects.first().filter(is_confirmed) else {
             return;
         };
-        let (child, parent) = (doubt.child.0, doubt.parent.0);
+        let (child, parent) = (conflict.child.0, conflict.parent.0);
         let what = format!(
             "{} is leased as {} while {child} holds it of {parent}",
-            doubt.earlier, doubt.later
+            conflict.earlier, conflict.later
         );
-        findings.add("leases", what, vec![doubt.earlier.key]);
+        findings.add("leases", what, vec![conflict.earlier.key]);
         self.suspects.clear();
     }
 }
 
-/// The shortest that a grace may last by a clock that is 10 % fast.
+/// Returns the real duration of a grace period measured by a clock that runs 10% fast.
 fn shortest_by_fast_clock(grace: Span) -> Span {
     Span(grace.0 * 10 / 11)
 }

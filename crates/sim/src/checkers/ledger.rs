@@ -16,11 +16,11 @@ use crate::checkers::{Facts, Findings, TaskBook};
 /// What users were told, and which runs have ended.
 #[derive(Debug, Default)]
 pub struct OutcomeChecker {
-    /// The tasks of each submit of a user, by the numbers in their arguments.
+    /// The `task_uid`s in each submit, by user and sequence number.
     submits: BTreeMap<(ActorId, u64), Vec<u64>>,
-    /// The number that each of these was given.
+    /// The task key that the master acknowledged for each `task_uid`.
     acknowledged: BTreeMap<u64, TaskKey>,
-    /// Tasks whose outcome a user has, with its files.
+    /// Tasks whose outcome and files have reached their user.
     delivered: BTreeSet<TaskKey>,
     /// Runs whose report was acknowledged by a parent.
     acknowledged_runs: BTreeMap<AttemptId, Time>,
@@ -46,7 +46,8 @@ impl OutcomeChecker {
             .count() as u64
     }
 
-    /// Returns the tasks of a master that have no outcome, or whose user lacks it.
+    /// Returns the tasks of a master that have no outcome, or whose outcome has not reached their
+    /// user.
     pub fn unfinished(&self, book: &TaskBook, master: MasterId) -> Vec<TaskKey> {
         let unfinished = book.tasks_of(master).filter(|(key, entry)| {
             let has_user = entry.origin != Origin::Recomputation
@@ -81,7 +82,7 @@ impl OutcomeChecker {
                 ..
             } => self
                 .acknowledged_to_worker
-                .extend(ended_attempts(facts, ack).map(|it| (*to, it))),
+                .extend(ended_attempts(facts, ack).map(|attempt| (*to, attempt))),
             Observation::FrameReceived {
                 to,
                 frame: Frame::Reports(frame),
@@ -92,7 +93,7 @@ impl OutcomeChecker {
                 for report in frame
                     .reports
                     .iter()
-                    .filter(|it| matches!(it.end, AttemptEnd::Lost(_)))
+                    .filter(|report| matches!(report.end, AttemptEnd::Lost(_)))
                 {
                     self.acknowledged_runs.remove(&AttemptId::new(
                         frame.master,
@@ -110,7 +111,7 @@ impl OutcomeChecker {
                 self.site_files
                     .extend(result.staying().map(|file| file.digest));
             }
-            // A copy lacks the files of later outcomes.
+            // Restored masters are exempt, because a backup lacks the files of later outcomes.
             Observation::FetchEnded {
                 actor,
                 peer,
@@ -120,9 +121,9 @@ impl OutcomeChecker {
             } if facts
                 .actors
                 .queue_of(*peer)
-                .is_some_and(|it| !facts.book.is_restored(it))
+                .is_some_and(|master| !facts.book.is_restored(master))
                 && self.submits.contains_key(&(*actor, 1))
-                && self.result_files().any(|it| it == digest) =>
+                && self.result_files().any(|file| file == digest) =>
             {
                 let what =
                     format!("the master does not hold {digest:?} of an outcome it gave its user");
@@ -138,7 +139,8 @@ impl OutcomeChecker {
         }
     }
 
-    /// Notes the failed runs that a foreman has heard of, and may move under the same number (S2).
+    /// Records the failed runs reported to a foreman, which may move them to another host under the
+    /// same attempt number (S2).
     fn allow_moves(&mut self, facts: Facts<'_>, receiver: ActorId, frame: &Reports) {
         for report in &frame.reports {
             if matches!(&report.end, AttemptEnd::Ran(ran) if ran.result.is_err())
@@ -180,7 +182,7 @@ impl OutcomeChecker {
             (Frame::Outcomes(told), Some(master)) => told
                 .outcomes
                 .iter()
-                .for_each(|it| check_told(facts.book, master, it, findings)),
+                .for_each(|outcome| check_sent_outcome(facts.book, master, outcome, findings)),
             (Frame::Delivered(told), _) => self.delivered.extend(
                 told.tasks
                     .iter()
@@ -228,7 +230,7 @@ impl OutcomeChecker {
             let key = TaskKey { master, task };
             let before = self.acknowledged.insert(*uid, key);
             if before.is_some_and(|before| before != key)
-                || book.get(key).is_none_or(|it| it.uid() != *uid)
+                || book.get(key).is_none_or(|entry| entry.uid() != *uid)
             {
                 findings.add(
                     "ledger",
@@ -258,8 +260,8 @@ impl OutcomeChecker {
         }
         if let Some(wanted) = book
             .get(attempt.key)
-            .map(|it| it.uid())
-            .filter(|it| *it != uid)
+            .map(|task| task.uid())
+            .filter(|wanted| *wanted != uid)
         {
             findings.add(
                 "ledger",
@@ -269,7 +271,8 @@ impl OutcomeChecker {
         }
     }
 
-    /// Compares with the time at which the frame was sent: it may have waited for a record that makes it obsolete.
+    /// Checks that no acknowledged attempt is leased again. Compares with the time at which the
+    /// frame was queued, because the frame may have waited for a record that makes it obsolete.
     fn check_repetition(
         &mut self,
         book: &TaskBook,
@@ -282,7 +285,7 @@ impl OutcomeChecker {
             let attempt = AttemptId::new(assign.master, assigned.task, assigned.attempt_no);
             // A speculative run at another site has the number of its original, which may just have ended.
             let may_speculate =
-                (book.get(attempt.key)).is_some_and(|it| it.description.template.speculation);
+                (book.get(attempt.key)).is_some_and(|task| task.description.template.speculation);
             let was_reserved = self.reserved.remove(&(to, attempt));
             if !may_speculate
                 && !was_reserved
@@ -302,7 +305,7 @@ impl OutcomeChecker {
     }
 }
 
-/// Checks that the result of an outcome is that of a run of its attempt.
+/// Checks that an outcome's result comes from an actual run of its attempt.
 pub(super) fn check_run(
     facts: Facts<'_>,
     key: TaskKey,
@@ -316,8 +319,9 @@ pub(super) fn check_run(
     let has_checkpoints = facts
         .book
         .get(key)
-        .is_some_and(|it| it.description.template.checkpoint);
-    // The master says why an interrupted task is not continued.
+        .is_some_and(|task| task.description.template.checkpoint);
+    // The master may replace the failure of an interrupted run with the reason why the task is not
+    // continued.
     let is_same = |seen: &RunResult| {
         (seen.result == ran.result
             || seen.result.is_ok()
@@ -354,18 +358,23 @@ pub(super) fn check_run(
     }
 }
 
-fn check_told(book: &TaskBook, master: MasterId, told: &Outcome, findings: &mut Findings<'_>) {
+fn check_sent_outcome(
+    book: &TaskBook,
+    master: MasterId,
+    told: &Outcome,
+    findings: &mut Findings<'_>,
+) {
     let key = TaskKey {
         master,
         task: told.task,
     };
-    let recorded = book.get(key).and_then(|it| it.outcome.as_ref());
+    let recorded = book.get(key).and_then(|task| task.outcome.as_ref());
     if recorded.is_some_and(|(recorded, _)| recorded.kind != told.kind) {
         findings.add("ledger", format!("{key} has two outcomes"), vec![key]);
     }
 }
 
-/// Checks that a master hands down only open tasks.
+/// Checks that a master leases only open tasks.
 fn check_assign(book: &TaskBook, assign: &Assign, sent: Time, findings: &mut Findings<'_>) {
     for assigned in &assign.tasks {
         let key = TaskKey {

@@ -17,14 +17,15 @@ use crate::checkers::{Facts, Findings};
 /// The leases that parents know of, and the last start of each submit.
 #[derive(Debug, Default)]
 pub struct LimitChecker {
-    /// By the child that holds them.
+    /// The leases, by the child that holds them.
     leases: BTreeMap<(ActorId, AttemptId), Lease>,
-    /// By master and category, which each submit has of its own.
+    /// The last start of each submit, by master and category. Each submit has its own category.
     last_starts: BTreeMap<(MasterId, String), (AttemptId, Time)>,
     suspects: Vec<Suspect>,
 }
 
-/// Runs that break a limit, unless the cancellation of one was waiting for the journal.
+/// Runs that violate a limit, unless the cancellation of one of them was still waiting for the
+/// journal.
 #[derive(Debug)]
 struct Suspect {
     at: Time,
@@ -32,14 +33,14 @@ struct Suspect {
     description: String,
 }
 
-/// The time within which such a cancellation is sent: longer than any fsync.
+/// How soon the cancellation that clears a `Suspect` must be sent. Longer than any fsync.
 const CANCEL_SENT_WITHIN: Span = Span::secs(30);
 
 #[derive(Clone, Copy, Debug)]
 struct Lease {
     parent: ActorId,
     since: Time,
-    /// Whether the parent has learned of it from an inventory.
+    /// Whether the parent learned of the lease from an inventory.
     is_listed: bool,
 }
 
@@ -53,12 +54,12 @@ impl LimitChecker {
         if let Some(suspect) = self
             .suspects
             .first()
-            .filter(|it| it.at + CANCEL_SENT_WITHIN < findings.now)
+            .filter(|suspect| suspect.at + CANCEL_SENT_WITHIN < findings.now)
         {
             findings.add(
                 "limits",
                 suspect.description.clone(),
-                suspect.attempts.iter().map(|it| it.key).collect(),
+                suspect.attempts.iter().map(|attempt| attempt.key).collect(),
             );
             self.suspects.clear();
         }
@@ -94,7 +95,7 @@ impl LimitChecker {
             Observation::RunStarted { actor, run } => {
                 if let Some(lease) = self
                     .lease_above(facts, actor, run.attempt)
-                    .filter(|it| !it.is_listed)
+                    .filter(|lease| !lease.is_listed)
                 {
                     self.check_count(findings.now, facts, run, lease.since);
                     self.check_seats(findings.now, facts, run, lease.since);
@@ -121,15 +122,15 @@ impl LimitChecker {
                         .book
                         .get(attempt.key)
                         // Only the key of its submit ties a recomputation to the limits. Older clients send none.
-                        .filter(|it| {
-                            it.origin != Origin::Recomputation
-                                || it.description.template.submit.is_some()
+                        .filter(|entry| {
+                            entry.origin != Origin::Recomputation
+                                || entry.description.template.submit.is_some()
                         })
-                        .map(|it| &it.description.template);
-                    if template.is_some_and(|it| {
-                        it.running_max.is_some()
-                            || it.start_interval.is_some()
-                            || it.counted.get(SEATS.0) > 0
+                        .map(|entry| &entry.description.template);
+                    if template.is_some_and(|template| {
+                        template.running_max.is_some()
+                            || template.start_interval.is_some()
+                            || template.counted.get(SEATS.0) > 0
                     }) {
                         self.leases.insert(
                             (child, attempt),
@@ -146,9 +147,10 @@ impl LimitChecker {
                 for (task, attempt_no) in &cancel.attempts {
                     let attempt = AttemptId::new(cancel.master, *task, *attempt_no);
                     self.leases.remove(&(child, attempt));
-                    self.suspects
-                        .retain(|it| it.at < since || !it.attempts.contains(&attempt));
-                    // It may have started while its cancellation waited for the journal.
+                    self.suspects.retain(|suspect| {
+                        suspect.at < since || !suspect.attempts.contains(&attempt)
+                    });
+                    // The attempt may have started while its cancellation waited for the journal.
                     self.last_starts
                         .retain(|_, (last, at)| *last != attempt || *at < since);
                 }
@@ -188,7 +190,7 @@ impl LimitChecker {
         self.leases.retain(|(child, attempt), lease| {
             let is_lost = is_lost(lease.parent, *child);
             self.suspects
-                .retain(|it| !is_lost || !it.attempts.contains(attempt));
+                .retain(|suspect| !is_lost || !suspect.attempts.contains(attempt));
             !is_lost
         });
     }
@@ -222,10 +224,12 @@ impl LimitChecker {
         is_of_kind: impl Fn(&SimulatedRun) -> bool,
     ) -> Vec<AttemptId> {
         let mut known: Vec<AttemptId> = Vec::new();
-        for (worker, run) in facts.runs.running().filter(|(_, it)| is_of_kind(it)) {
-            // A run that returns may exceed the limit. An inventory lists an attempt once, even if it runs twice.
-            let counts =
-                |it: Lease| !it.is_listed || it.since < leased_at && !known.contains(&run.attempt);
+        for (worker, run) in facts.runs.running().filter(|(_, run)| is_of_kind(run)) {
+            // A run whose worker reconnects may exceed the limit. An inventory lists an attempt
+            // once, even if it runs twice.
+            let counts = |lease: Lease| {
+                !lease.is_listed || lease.since < leased_at && !known.contains(&run.attempt)
+            };
             if self
                 .lease_above(facts, worker, run.attempt)
                 .is_some_and(counts)
@@ -241,13 +245,13 @@ impl LimitChecker {
             facts
                 .book
                 .get(attempt.key)
-                .map_or(0, |it| it.description.template.counted.get(SEATS.0))
+                .map_or(0, |task| task.description.template.counted.get(SEATS.0))
         };
         if seats(run.attempt) == 0 {
             return;
         }
-        let mut attempts = self.known_runs(facts, leased_at, |it| {
-            it.attempt.key.master == run.attempt.key.master && seats(it.attempt) > 0
+        let mut attempts = self.known_runs(facts, leased_at, |other| {
+            other.attempt.key.master == run.attempt.key.master && seats(other.attempt) > 0
         });
         attempts.push(run.attempt);
         let used: u32 = attempts.iter().copied().map(seats).sum();
@@ -268,8 +272,8 @@ impl LimitChecker {
         let Some(most) = run.template.running_max else {
             return;
         };
-        let mut others = self.known_runs(facts, leased_at, |it| {
-            it.template.category == run.template.category
+        let mut others = self.known_runs(facts, leased_at, |other| {
+            other.template.category == run.template.category
         });
         if others.len() >= most as usize {
             let what = format!(
@@ -292,7 +296,7 @@ impl LimitChecker {
         };
         let attempt = run.attempt;
         let submit = (attempt.key.master, run.template.category.clone());
-        // The master's clock may be a tenth fast.
+        // The master's clock may run 10% fast.
         if let Some((other, at)) = self.last_starts.insert(submit, (attempt, now))
             && now.since(at) < Span(interval.0 * 10 / 11)
         {

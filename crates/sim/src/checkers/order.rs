@@ -19,7 +19,7 @@ use crate::checkers::{Facts, Findings, TaskBook};
 pub struct OrderChecker {
     last_starts: BTreeMap<AttemptId, Time>,
     first_successes: BTreeMap<AttemptId, Time>,
-    /// The tasks with a success in the spool of a foreman, by the numbers in their arguments.
+    /// The `task_uid`s of the tasks that have a successful result in a foreman's spool.
     spooled: BTreeSet<u64>,
 }
 
@@ -42,8 +42,8 @@ impl OrderChecker {
                 if facts.actors.foremen.contains(actor) =>
             {
                 if let Ok(SpoolEvent::Spooled(results)) = SpoolEvent::decode(record) {
-                    let successes = results.iter().filter(|it| it.ran.result.is_ok());
-                    let tasks = successes.filter_map(|it| facts.book.get(it.attempt.key));
+                    let successes = results.iter().filter(|spooled| spooled.ran.result.is_ok());
+                    let tasks = successes.filter_map(|spooled| facts.book.get(spooled.attempt.key));
                     self.spooled.extend(tasks.map(BookedTask::uid));
                 }
             }
@@ -64,12 +64,13 @@ impl OrderChecker {
     fn check_start(&self, book: &TaskBook, attempt: AttemptId, findings: &mut Findings<'_>) {
         let master = attempt.key.master;
         let is_durable = |key: &TaskKey| {
-            let is_spooled = |it: &BookedTask| self.spooled.contains(&it.uid());
+            let is_spooled = |task: &BookedTask| self.spooled.contains(&task.uid());
             book.get(*key).is_none_or(is_spooled) || success_of(book, *key).is_some()
         };
         // Restoring a master rolls back its outcomes.
         if !book.is_restored(master)
-            && let Some(early) = predecessors(book, attempt.key).find(|it| !is_durable(it))
+            && let Some(early) =
+                predecessors(book, attempt.key).find(|predecessor| !is_durable(predecessor))
         {
             let what = format!("{attempt} starts before the success of {early} is durable");
             findings.add("order", what, vec![attempt.key, early]);
@@ -92,7 +93,8 @@ impl OrderChecker {
             return;
         };
         for predecessor in predecessors(book, key) {
-            let ended = success_of(book, predecessor).and_then(|it| self.first_successes.get(&it));
+            let ended = success_of(book, predecessor)
+                .and_then(|attempt| self.first_successes.get(&attempt));
             if ended.is_none_or(|ended| ended > started) {
                 let what = format!(
                     "{key} counts, and has begun before the run of {predecessor} that counts"
@@ -106,12 +108,12 @@ impl OrderChecker {
 /// Returns the tasks whose success a task needs.
 fn predecessors(book: &TaskBook, key: TaskKey) -> impl Iterator<Item = TaskKey> {
     let entry = book.get(key).into_iter();
-    let dependencies = entry.flat_map(|it| &it.description.body.dependencies);
+    let dependencies = entry.flat_map(|task| &task.description.body.dependencies);
     dependencies
-        .filter(|it| needs_success(it))
-        .flat_map(|it| tasks_of((it.first, it.last)))
+        .filter(|dependency| needs_success(dependency))
+        .flat_map(|dependency| tasks_of((dependency.first, dependency.last)))
         .map(move |task| TaskKey { task, ..key })
-        .filter(|it| book.get(*it).is_some())
+        .filter(|predecessor| book.get(*predecessor).is_some())
 }
 
 fn needs_success(dependency: &Dependency) -> bool {
@@ -125,8 +127,8 @@ fn needs_success(dependency: &Dependency) -> bool {
 fn success_of(book: &TaskBook, key: TaskKey) -> Option<AttemptId> {
     let family = book.family(key.master, key.task);
     let mut outcomes = family
-        .filter(|it| it.origin != Origin::Recomputation)
-        .filter_map(|it| it.outcome.as_ref());
+        .filter(|task| task.origin != Origin::Recomputation)
+        .filter_map(|task| task.outcome.as_ref());
     let (outcome, _) = outcomes.find(|(outcome, _)| outcome.is_done())?;
     let OutcomeKind::Ran { attempt_no, .. } = outcome.kind else {
         return None;
@@ -139,18 +141,21 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
     let master = assign.master;
     let has_side_effects = |task| {
         let entry = book.get(TaskKey { master, task });
-        entry.is_some_and(|it| it.description.template.has_side_effects())
+        entry.is_some_and(|entry| entry.description.template.has_side_effects())
     };
     for assigned in &assign.tasks {
         let (task, awaited) = (assigned.task, &assigned.body.dependencies);
         let key = TaskKey { master, task };
         let is_harmless = !awaited.is_empty()
             && !has_side_effects(task)
-            && !awaited.iter().any(|it| has_side_effects(it.last));
-        let is_early =
-            |it: &&Dependency| !(is_harmless && needs_success(it) || is_met(book, master, it));
+            && !awaited
+                .iter()
+                .any(|dependency| has_side_effects(dependency.last));
+        let is_early = |dependency: &&Dependency| {
+            !(is_harmless && needs_success(dependency) || is_met(book, master, dependency))
+        };
         let entry = book.get(key).into_iter();
-        let mut dependencies = entry.flat_map(|it| &it.description.body.dependencies);
+        let mut dependencies = entry.flat_map(|entry| &entry.description.body.dependencies);
         if let Some(unmet) = dependencies.find(is_early) {
             let what = format!("{key} is leased before {unmet:?} is met");
             findings.add("order", what, vec![key]);
@@ -158,14 +163,15 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
     }
 }
 
-/// Whether the master has recorded what a dependency needs. A retry counts in the place of its task.
+/// Returns whether the master has recorded the outcomes that a dependency needs. A retry stands in
+/// for its original task.
 pub(super) fn is_met(book: &TaskBook, master: MasterId, dependency: &Dependency) -> bool {
     tasks_of((dependency.first, dependency.last)).all(|task| {
         let family = book
             .family(master, task)
-            .filter(|it| it.origin != Origin::Recomputation);
+            .filter(|entry| entry.origin != Origin::Recomputation);
         family
-            .filter_map(|it| it.is_done())
+            .filter_map(|entry| entry.is_done())
             .any(|is_done| match dependency.kind {
                 DependencyKind::Ended => true,
                 DependencyKind::Failed => !is_done,

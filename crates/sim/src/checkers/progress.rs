@@ -10,7 +10,7 @@ use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskKey, Time};
 use crate::actor::{ActorId, Observation, OperatorAction, SimulatedRun};
 use crate::checkers::{Facts, FailureChecker, Findings};
 
-/// How far each task has come, as its master can know it.
+/// The progress of each task, as far as its master can know it.
 #[derive(Debug, Default)]
 pub struct ProgressChecker {
     tasks: BTreeMap<TaskKey, Progress>,
@@ -18,7 +18,7 @@ pub struct ProgressChecker {
 
 #[derive(Debug, Default)]
 struct Progress {
-    /// Each attempt's run time at some time.
+    /// Each attempt's last known run time, and when it was observed.
     clocks: BTreeMap<AttemptNo, (Span, Time)>,
     /// The times at which the master has leased attempts.
     leased_at: BTreeMap<AttemptNo, Time>,
@@ -26,11 +26,12 @@ struct Progress {
     cancelled: BTreeSet<AttemptNo>,
     /// The times at which snapshots have reached the master, and their run times.
     reported: BTreeMap<AttemptNo, (Time, Span)>,
-    /// The last of them that it has acknowledged.
+    /// The last snapshot that the master has acknowledged: its attempt, arrival time and run time.
     saved: Option<(AttemptNo, Time, Span)>,
     /// Whether any result has reached the master.
     has_result: bool,
-    /// An attempt that was listed ahead of all others: its child, and the time of that inventory.
+    /// An attempt that an inventory listed with more progress than all others, with its child and
+    /// the time of that inventory.
     leader: Option<(AttemptNo, ActorId, Time)>,
 }
 
@@ -73,11 +74,11 @@ impl ProgressChecker {
                 (Frame::Reports(reports), Some(master)) => reports
                     .reports
                     .iter()
-                    .for_each(|it| self.reported(now, master, it)),
+                    .for_each(|report| self.reported(now, master, report)),
                 (Frame::Inventory(inventory), Some(_)) => inventory
                     .held
                     .iter()
-                    .for_each(|it| self.listed(now, from, it)),
+                    .for_each(|held| self.listed(now, from, held)),
                 _ => {}
             },
             Observation::RunStarted { run, .. } => self.check_start(facts, run, findings),
@@ -158,7 +159,7 @@ impl ProgressChecker {
     fn listed(&mut self, now: Time, child: ActorId, held: &HeldAttempt) {
         let AttemptId { key, attempt_no } = held.attempt;
         let progress = self.of(key.master, key.task);
-        // The master's clock may be a tenth fast.
+        // The master's clock may run 10% fast.
         let is_behind = |(run_time, at): &(Span, Time)| {
             *run_time + Span(now.since(*at).0 * 12 / 10) < held.run_time
         };
@@ -186,8 +187,10 @@ impl ProgressChecker {
     /// Checks that the attempt after an interrupted one has its snapshot.
     fn check_start(&self, facts: Facts<'_>, run: &SimulatedRun, findings: &mut Findings<'_>) {
         let AttemptId { key, attempt_no } = run.attempt;
-        let Some((progress, (saver, at, run_time))) =
-            self.tasks.get(&key).and_then(|it| Some((it, it.saved?)))
+        let Some((progress, (saver, at, run_time))) = self
+            .tasks
+            .get(&key)
+            .and_then(|progress| Some((progress, progress.saved?)))
         else {
             return;
         };
@@ -200,7 +203,7 @@ impl ProgressChecker {
                 .leased_at
                 .get(&attempt_no)
                 .is_some_and(|leased| at <= *leased);
-        // An attempt between them may have been leased over a link that was lost.
+        // Another attempt between the two may have been leased over a link that was lost.
         let is_next = is_next && (attempt_no.n == 1 || saver.n + 1 == attempt_no.n);
         let is_kept = !progress.cancelled.contains(&saver) && is_unchanged(facts, run.attempt);
         if is_next && is_kept && run.saved_time() < run_time {
@@ -226,11 +229,11 @@ fn is_unchanged(facts: Facts<'_>, attempt: AttemptId) -> bool {
     let (book, master) = (facts.book, attempt.key.master);
     let is_open = book
         .get(attempt.key)
-        .is_some_and(|it| it.outcome.is_none() && !it.has_new_inputs);
+        .is_some_and(|task| task.outcome.is_none() && !task.has_new_inputs);
     is_open
         && !book.is_restored(master)
         && !(book.is_moved(master)
             && book
                 .get(attempt.key)
-                .is_some_and(|it| !it.description.body.dependencies.is_empty()))
+                .is_some_and(|task| !task.description.body.dependencies.is_empty()))
 }

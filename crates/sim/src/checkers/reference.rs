@@ -14,14 +14,14 @@ use crate::chaos_task::{Invocation, WrittenFiles, may_vary};
 use crate::checkers::task_book::{Origin, SentTask};
 use crate::checkers::{Findings, TaskBook};
 
-/// The files that tasks have read of each other.
+/// Tracks which versions of other tasks' outputs each task has read.
 #[derive(Debug, Default)]
 pub struct ReferenceChecker {
-    /// By the producer and its output.
+    /// The readers of each output, by producer and output name.
     readers: BTreeMap<(TaskKey, RelPath), Vec<Reader>>,
 }
 
-/// A task that has succeeded.
+/// A successful task that read an output.
 #[derive(Debug)]
 struct Reader {
     task: TaskId,
@@ -54,7 +54,7 @@ impl ReferenceChecker {
             .body
             .dependencies
             .iter()
-            .filter(|it| it.output().is_some())
+            .filter(|dependency| dependency.output().is_some())
             .collect();
         let mut choices = vec![Vec::new()];
         for dependency in &made {
@@ -63,7 +63,7 @@ impl ReferenceChecker {
                 Vec::from_iter(
                     versions
                         .iter()
-                        .map(|it| [&before[..], std::slice::from_ref(it)].concat()),
+                        .map(|version| [&before[..], std::slice::from_ref(version)].concat()),
                 )
             };
             choices = choices.iter().flat_map(extend).collect();
@@ -99,7 +99,8 @@ impl ReferenceChecker {
         }
     }
 
-    /// Notes what a task has read. Returns an earlier reader of other bytes.
+    /// Records the files that a task has read. Returns an earlier reader that saw different
+    /// contents, if any.
     fn add_reader(
         &mut self,
         book: &TaskBook,
@@ -115,11 +116,12 @@ impl ReferenceChecker {
             .or_default();
         let ended_at = |task| Some(book.get(TaskKey { task, ..producer })?.outcome.as_ref()?.1);
         // Restoring a master rolls back outcomes, and their tasks may have finished again since.
-        readers.retain(|it| it.task != reader && ended_at(it.task) == it.ended_at);
+        readers
+            .retain(|earlier| earlier.task != reader && ended_at(earlier.task) == earlier.ended_at);
         let other = readers
             .iter()
-            .find(|it| it.contents != contents)
-            .map(|it| it.task);
+            .find(|earlier| earlier.contents != contents)
+            .map(|earlier| earlier.task);
         readers.push(Reader {
             task: reader,
             ended_at: ended_at(reader),
@@ -136,62 +138,63 @@ fn success(outcome: &Outcome) -> Option<&RunResult> {
     }
 }
 
-/// Returns the recorded forms of an input. Each recomputation of a site output adds one.
+/// Returns the recorded versions of an input. Each recomputation of a site output adds a version.
 fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<Files> {
     let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
         return Vec::new();
     };
     let version = |ran: &RunResult, origin| {
-        let is_valid = |it: &&ReturnedFile| {
-            origin != Origin::Recomputation || it.location == OutputLocation::Site
+        let is_valid = |returned: &&ReturnedFile| {
+            origin != Origin::Recomputation || returned.location == OutputLocation::Site
         };
-        let files = ran.outputs.iter().filter(is_valid).filter_map(|it| {
-            let is_in_pack = it.is_archive() && output.below(&it.name).is_some();
+        let files = ran.outputs.iter().filter(is_valid).filter_map(|returned| {
+            let is_in_pack = returned.is_archive() && output.below(&returned.name).is_some();
             Some((
                 if is_in_pack {
                     name.clone()
                 } else {
-                    it.name.moved(output, name)?
+                    returned.name.moved(output, name)?
                 },
-                it.file,
+                returned.file,
             ))
         });
         Some(Files::from_iter(files)).filter(|files| !files.is_empty())
     };
     let family = book.family(master, dependency.last);
     family
-        .filter_map(|it| version(success(&it.outcome.as_ref()?.0)?, it.origin))
+        .filter_map(|task| version(success(&task.outcome.as_ref()?.0)?, task.origin))
         .collect()
 }
 
 /// Returns whether `ran` is the result of an uninterrupted run with these outputs of other tasks.
 fn is_reference(task: &SentTask, made: &[Files], ran: &RunResult) -> bool {
     let (template, body) = (&task.template, &task.body);
-    let is_file = |it: &InputFile| it.kind != InputKind::Archive;
-    let is_replaced = |it: &&InputFile| {
-        is_file(it)
+    let is_file = |input: &InputFile| input.kind != InputKind::Archive;
+    let is_replaced = |input: &&InputFile| {
+        is_file(input)
             && body
                 .inputs
                 .iter()
-                .any(|own| is_file(own) && own.name == it.name)
+                .any(|own| is_file(own) && own.name == input.name)
     };
-    let is_made = |it: &&InputFile| {
-        // A made input replaces a directory of its name with all its files.
+    let is_made = |input: &&InputFile| {
+        // An input produced by another task replaces a directory of the same name, with all its
+        // files.
         let mut names = body.dependencies.iter().filter_map(Dependency::input_name);
-        names.any(|name| it.name.below(name).is_some())
+        names.any(|name| input.name.below(name).is_some())
     };
     let sent = template
         .inputs
         .iter()
-        .filter(|it| !is_replaced(it))
+        .filter(|input| !is_replaced(input))
         .chain(&body.inputs)
-        .filter(|it| !is_made(it));
+        .filter(|input| !is_made(input));
     let sent = sent.chain(body.software.as_deref().or(template.software.as_deref()));
     let invocation = Invocation {
         argv: &body.argv,
         template,
         files: sent
-            .map(|it| (it.name.clone(), it.file))
+            .map(|input| (input.name.clone(), input.file))
             .chain(made.concat())
             .collect(),
         outputs: template
@@ -202,7 +205,7 @@ fn is_reference(task: &SentTask, made: &[Files], ran: &RunResult) -> bool {
             .collect(),
     };
     let reference = WrittenFiles::uninterrupted(&invocation, task.program.steps);
-    let varies = |it: &ReturnedFile| task.program.has_other_bytes && may_vary(it);
+    let varies = |output: &ReturnedFile| task.program.has_other_bytes && may_vary(output);
     let is_same = |(wanted, found): (&ReturnedFile, &ReturnedFile)| {
         wanted == found || varies(wanted) && wanted.name == found.name
     };

@@ -12,9 +12,9 @@ use crate::chaos_task::SEATS;
 
 #[derive(Debug, Default)]
 pub struct ReserveChecker {
-    /// The attempts that each foreman has only as unused entries, with the master's actor.
+    /// The unused reserve entries of each foreman, with the master that sent them.
     unused: BTreeMap<(ActorId, AttemptId), ActorId>,
-    /// Since when the link from an actor to a peer is up.
+    /// When each link came up, by actor and peer.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
     /// Foremen that have lost a child's link. An assignment may have been dropped unseen.
     interrupted: BTreeSet<ActorId>,

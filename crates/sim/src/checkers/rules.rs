@@ -11,7 +11,7 @@ use muster_proto::{TaskKey, Time};
 use crate::actor::{ActorId, Observation, OperatorAction};
 use crate::checkers::{ActorsByRole, Facts, Findings};
 
-/// What operators have ordered, each with the time since which it holds.
+/// The operators' orders, each with the time at which it took effect.
 #[derive(Debug, Default)]
 pub struct RuleChecker {
     rules: BTreeMap<ActorId, (SiteRules, Time)>,
@@ -22,7 +22,7 @@ pub struct RuleChecker {
 }
 
 impl RuleChecker {
-    /// Returns the rules of a site, unless it has none.
+    /// Returns the rules of a site, or `None` if they are the defaults.
     pub fn rules_of(&self, foreman: ActorId) -> Option<&SiteRules> {
         self.rules
             .get(&foreman)
@@ -51,8 +51,9 @@ impl RuleChecker {
             &actors.peers[child.0],
             actors.clocks[master.0].reading_at(at).0 / 1_000,
         );
-        windows.iter().any(|it| {
-            [&peer.name, &peer.site].contains(&&it.name) && (it.begins_ms..it.ends_ms).contains(&ms)
+        windows.iter().any(|window| {
+            [&peer.name, &peer.site].contains(&&window.name)
+                && (window.begins_ms..window.ends_ms).contains(&ms)
         })
     }
 
@@ -112,9 +113,9 @@ impl RuleChecker {
                 ..
             } => {
                 if let Some(why) = self.find_breach(facts, from, to, assign, queued_at) {
-                    let tasks = assign.tasks.iter().map(|it| TaskKey {
+                    let tasks = assign.tasks.iter().map(|assigned| TaskKey {
                         master: assign.master,
-                        task: it.task,
+                        task: assigned.task,
                     });
                     findings.add(
                         "rules",
@@ -140,10 +141,10 @@ impl RuleChecker {
             .get(&parent)
             .filter(|(_, since)| *since < at)
             .map(|(rules, _)| rules);
-        let mut tasks = assign.tasks.iter().filter_map(|it| {
+        let mut tasks = assign.tasks.iter().filter_map(|assigned| {
             facts.book.get(TaskKey {
                 master: assign.master,
-                task: it.task,
+                task: assigned.task,
             })
         });
         let is_refused = tasks.any(|task| {
@@ -168,7 +169,7 @@ impl RuleChecker {
                 "it is leaving",
             ),
             (
-                rules.is_some_and(|it| it.state != SiteState::Open),
+                rules.is_some_and(|rules| rules.state != SiteState::Open),
                 "its site is not open",
             ),
             (is_refused, "its site does not serve the submitter"),

@@ -11,7 +11,8 @@ use crate::actor::{ActorId, Observation, SimulatedRun};
 #[derive(Debug, Default)]
 pub struct RunLog {
     running: BTreeMap<(AttemptId, ActorId), SimulatedRun>,
-    /// An attempt at a slow task may run twice.
+    /// The results of each task. An attempt number may occur twice, because a slow attempt may be
+    /// run speculatively.
     ended: BTreeMap<TaskKey, Vec<(AttemptNo, RunResult)>>,
     /// The number of runs that have started.
     pub started: u64,
@@ -31,7 +32,7 @@ impl RunLog {
         runs.map(|((_, worker), run)| (*worker, run))
     }
 
-    /// Returns the results of a task's runs, in the order of their ends.
+    /// Returns the results of a task's runs, in the order in which they ended.
     pub fn results(&self, key: TaskKey) -> impl Iterator<Item = &RunResult> {
         self.ended
             .get(&key)

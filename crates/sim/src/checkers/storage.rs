@@ -67,9 +67,9 @@ impl StorageChecker {
             .filter(|_| ran.result.is_ok() && is_original)
         {
             let place = storage_key(&wanted.place);
-            let output = ran.outputs.iter().find(|it| it.name == wanted.name);
+            let output = ran.outputs.iter().find(|output| output.name == wanted.name);
             if !ran.stored_at.contains(wanted)
-                || self.files.get(&place) != output.map(|it| &it.file)
+                || self.files.get(&place) != output.map(|output| &output.file)
             {
                 findings.add(
                     "storage",

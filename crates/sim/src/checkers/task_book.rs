@@ -19,9 +19,9 @@ use crate::checkers::{ActorsByRole, Findings};
 /// All tasks of all masters.
 #[derive(Debug, Default)]
 pub struct TaskBook {
-    /// What users have submitted, by the number in the task's arguments.
+    /// The submitted tasks, by `ChaosTask::task_uid`.
     submitted: BTreeMap<u64, Arc<SentTask>>,
-    /// What they have sent for a retry.
+    /// The corrected tasks that users sent for a retry, by `ChaosTask::task_uid`.
     corrected: BTreeMap<u64, Arc<SentTask>>,
     queues: BTreeMap<MasterId, Queue>,
     backups: BTreeMap<MasterId, Queue>,
@@ -39,14 +39,14 @@ pub struct SentTask {
     pub template: Arc<Template>,
     pub body: TaskBody,
     pub program: ChaosTask,
-    /// Its user, if that is an invited person.
+    /// The submitter's name, if the submitter is an invited person.
     pub submitter: Option<String>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Queue {
     tasks: BTreeMap<TaskId, BookedTask>,
-    /// Each submitted task with its retries and recomputations, by the number in their arguments.
+    /// Each submitted task with its retries and recomputations, by `ChaosTask::task_uid`.
     families: BTreeMap<u64, Vec<TaskId>>,
 }
 
@@ -56,16 +56,16 @@ pub struct BookedTask {
     pub description: Arc<SentTask>,
     pub origin: Origin,
     pub is_corrected: bool,
-    /// Its outcome, and the time at which that became durable.
+    /// The outcome, and when it became durable.
     pub outcome: Option<(Outcome, Time)>,
-    /// The attempts that were charged to its retries.
+    /// The attempts that count against the task's retries.
     pub failures: Vec<AttemptNo>,
-    /// Whether its inputs were replaced by recomputed ones.
+    /// Whether the task's inputs were replaced by recomputed files.
     pub has_new_inputs: bool,
-    /// Whether its dependencies were met.
+    /// Whether the task's dependencies are met.
     is_ready: bool,
     pub is_delivered: bool,
-    /// Whether its outputs have left the master's cache.
+    /// Whether the task's outputs were evicted from the master's cache.
     pub is_evicted: bool,
     is_retried: bool,
 }
@@ -79,12 +79,12 @@ pub enum Origin {
 }
 
 impl BookedTask {
-    /// Returns the number in its arguments.
+    /// Returns the `task_uid` encoded in the task's arguments.
     pub fn uid(&self) -> u64 {
         self.description.program.task_uid
     }
 
-    /// Returns whether it has succeeded; none while it is open.
+    /// Returns whether the task succeeded, or `None` while it is open.
     pub fn is_done(&self) -> Option<bool> {
         self.outcome.as_ref().map(|(outcome, _)| outcome.is_done())
     }
@@ -120,7 +120,7 @@ impl TaskBook {
             let family = queue
                 .tasks
                 .get(&task)
-                .and_then(|it| queue.families.get(&it.uid()));
+                .and_then(|entry| queue.families.get(&entry.uid()));
             family.into_iter().flatten().map(|task| &queue.tasks[task])
         })
     }
@@ -129,10 +129,10 @@ impl TaskBook {
     pub fn descriptions(&self, uid: u64) -> impl Iterator<Item = &SentTask> {
         [&self.submitted, &self.corrected]
             .into_iter()
-            .filter_map(move |it| it.get(&uid).map(Arc::as_ref))
+            .filter_map(move |sent| sent.get(&uid).map(Arc::as_ref))
     }
 
-    /// Returns whether a master has lost a part of its history.
+    /// Returns whether a master was restored from a backup, and so has lost part of its history.
     pub fn is_restored(&self, master: MasterId) -> bool {
         self.restored.contains(&master)
     }
@@ -198,7 +198,9 @@ impl TaskBook {
             MasterEvent::Accounted(outcomes) => {
                 for outcome in outcomes {
                     let entry = queue.tasks.get_mut(&outcome.task);
-                    if entry.is_none_or(|it| it.outcome.replace((outcome.clone(), now)).is_some()) {
+                    if entry
+                        .is_none_or(|entry| entry.outcome.replace((outcome.clone(), now)).is_some())
+                    {
                         complain(outcome.task, "is accounted twice, or was never submitted");
                     }
                 }
@@ -218,19 +220,20 @@ impl TaskBook {
             MasterEvent::Received(task, made) => {
                 self.made_inputs.extend(
                     made.iter()
-                        .flat_map(|it| it.all_files())
-                        .map(|it| it.file.digest),
+                        .flat_map(|input| input.all_files())
+                        .map(|input| input.file.digest),
                 );
-                queue.change([*task], |it| it.has_new_inputs |= it.is_ready);
+                queue.change([*task], |entry| entry.has_new_inputs |= entry.is_ready);
             }
-            MasterEvent::Ready(tasks) => {
-                queue.change(tasks.iter().map(|(task, _)| *task), |it| it.is_ready = true)
-            }
+            MasterEvent::Ready(tasks) => queue
+                .change(tasks.iter().map(|(task, _)| *task), |entry| {
+                    entry.is_ready = true
+                }),
             MasterEvent::Delivered(tasks) => {
-                queue.change(tasks.clone(), |it| it.is_delivered = true)
+                queue.change(tasks.clone(), |entry| entry.is_delivered = true)
             }
             MasterEvent::OutputsDropped(tasks) => {
-                queue.change(tasks.clone(), |it| it.is_evicted = true)
+                queue.change(tasks.clone(), |entry| entry.is_evicted = true)
             }
             _ => {}
         }
@@ -275,7 +278,8 @@ impl Queue {
         }
     }
 
-    /// Adds the retry of a task. Returns whether that has failed, and has had none.
+    /// Adds `new` as the retry of `task`. Returns whether the retry is valid: `task` has failed and
+    /// was not retried before.
     fn retry(&mut self, task: TaskId, new: TaskId) -> bool {
         let Some(failed) = self.tasks.get_mut(&task) else {
             return false;

@@ -36,16 +36,16 @@ pub(super) struct LoggedTask {
 /// The scenario of a real run.
 #[derive(Clone, Debug)]
 pub struct RunScenario {
-    /// Its TOML, which has all tasks.
+    /// The scenario as TOML, including all tasks.
     pub text: String,
-    /// What it assumes or leaves out, in sentences.
+    /// Sentences that state what the scenario assumes or leaves out.
     pub assumptions: Vec<String>,
     /// The real time from the first submit to the last outcome, if the log has it.
     pub makespan_s: Option<f64>,
 }
 
 impl LoggedRun {
-    /// Adds a line of an event log. Like all its readers, this skips lines that are no events.
+    /// Adds a line of an event log. Like all event log readers, skips lines that are not events.
     pub fn add_line(&mut self, line: &[u8]) {
         #[derive(Default, Deserialize)]
         struct WorkField {
@@ -64,7 +64,7 @@ impl LoggedRun {
             Ok(Event::TasksRetried {
                 tasks,
                 retried_ms: Some(ms),
-            }) => self.submits.extend(tasks.iter().map(|it| (it.1, ms))),
+            }) => self.submits.extend(tasks.iter().map(|retry| (retry.1, ms))),
             Ok(Event::TaskEnded(record))
                 if !record.host.is_empty() && record.state != TaskState::Cancelled =>
             {
@@ -83,7 +83,11 @@ impl LoggedRun {
         for submit in &run.submits {
             let template = &submit.template;
             for (task, body) in &submit.tasks {
-                let (mut record, ran) = match run.outcomes.get(task).map(|it| (it, &it.kind)) {
+                let (mut record, ran) = match run
+                    .outcomes
+                    .get(task)
+                    .map(|outcome| (outcome, &outcome.kind))
+                {
                     Some((_, OutcomeKind::Cancelled)) => continue,
                     Some((outcome, OutcomeKind::Ran { ran, .. })) => {
                         (TaskRecord::ended(outcome, &body.argv, None), Some(&**ran))
@@ -115,13 +119,13 @@ impl LoggedRun {
 
     /// Returns whether any task has run to completion.
     pub fn has_runs(&self) -> bool {
-        self.tasks.values().any(|it| !it.record.host.is_empty())
+        self.tasks.values().any(|task| !task.record.host.is_empty())
     }
 
-    /// Returns the scenario.
+    /// Builds a scenario from the logged run.
     ///
     /// # Errors
-    /// Fails if no task has run to its end.
+    /// Fails if no task has run to completion.
     pub fn scenario(&self, choice: WorkerChoice) -> Result<RunScenario, NotReplayable> {
         if !self.has_runs() {
             return Err(NotReplayable::Unmeasured);
@@ -129,12 +133,12 @@ impl LoggedRun {
         let began_ms = self
             .tasks
             .keys()
-            .filter_map(|it| self.submitted_ms(*it))
+            .filter_map(|task| self.submitted_ms(*task))
             .min();
         let ended_ms = self
             .tasks
             .values()
-            .filter_map(|it| it.record.ended_ms)
+            .filter_map(|task| task.record.ended_ms)
             .max();
         let makespan_s = began_ms
             .zip(ended_ms)
@@ -148,10 +152,14 @@ impl LoggedRun {
         let settings = self.settings_toml(&mut assumptions);
         let text = format!(
             "{}\nabout = \"A real run of {} tasks.\"\ncosts = \"measured\"\n{}{platform}\n[[work]]\nat = \"{}us\"\n{settings}list = '''\n{}'''\n",
-            String::from_iter(assumptions.iter().map(|it| format!("# {it}\n"))),
+            String::from_iter(
+                assumptions
+                    .iter()
+                    .map(|assumption| format!("# {assumption}\n"))
+            ),
             self.tasks.len(),
             makespan_s
-                .map(|it| format!("\n[claims]\nmakespan_s = {it}\n"))
+                .map(|seconds| format!("\n[claims]\nmakespan_s = {seconds}\n"))
                 .unwrap_or_default(),
             SUBMIT_AT.0,
             write_table(&jobs),
@@ -172,7 +180,7 @@ impl LoggedRun {
         let counted = [
             (
                 jobs.iter()
-                    .filter(|it| it.job.at > Span::millis(REACTION_MS))
+                    .filter(|found| found.job.at > Span::millis(REACTION_MS))
                     .count() as u64,
                 "Tasks that keep their recorded submission time, regardless of the number of workers",
             ),
@@ -182,23 +190,23 @@ impl LoggedRun {
             ),
             (
                 tasks()
-                    .map(|it| u64::from(it.record.attempts.saturating_sub(1)))
+                    .map(|task| u64::from(task.record.attempts.saturating_sub(1)))
                     .sum(),
                 "Earlier attempts that are left out, because their times are unknown",
             ),
             (
                 tasks()
-                    .filter(|it| it.record.state == TaskState::Failed)
+                    .filter(|task| task.record.state == TaskState::Failed)
                     .count() as u64,
                 "Failed tasks, which fail at each attempt, and for which no --after-end or --after-failure waits",
             ),
             (
-                tasks().filter(|it| it.lacks_files()).count() as u64,
+                tasks().filter(|task| task.lacks_files()).count() as u64,
                 "Tasks of an earlier release, which share the smallest input of their category and have no dependencies",
             ),
             (
                 tasks()
-                    .filter(|it| it.record.cores_milli % 1_000 > 0)
+                    .filter(|task| task.record.cores_milli % 1_000 > 0)
                     .count() as u64,
                 "Tasks whose fraction of a core is rounded up",
             ),
@@ -213,17 +221,17 @@ impl LoggedRun {
         ];
         counted
             .iter()
-            .filter(|it| it.0 > 0)
+            .filter(|counted| counted.0 > 0)
             .map(|(count, what)| format!("{what}: {count}."))
             .collect()
     }
 
-    /// Returns the keys of the settings that most tasks have.
+    /// Returns the TOML for the most common task settings.
     fn settings_toml(&self, assumptions: &mut Vec<String>) -> String {
         let mut counts: BTreeMap<LoggedSettings, u64> = BTreeMap::new();
         for task in self.tasks.values() {
             let mut settings = task.settings();
-            // Each row has its own.
+            // Ignore the settings that each row of the job list specifies itself.
             (settings.memory_bytes, settings.gpus, settings.shares_gpu) = (0, 0, false);
             (settings.policy.priority, settings.policy.wall_max) = (0, None);
             *counts.entry(settings).or_default() += 1;
@@ -231,14 +239,19 @@ impl LoggedRun {
         assumptions.extend((counts.len() > 1).then(|| {
             "The submits had different --jobs, --retries or policies. All tasks get the most common ones.".to_owned()
         }));
-        let (settings, _) = counts.into_iter().max_by_key(|it| it.1).unwrap_or_default();
+        let (settings, _) = counts
+            .into_iter()
+            .max_by_key(|counted| counted.1)
+            .unwrap_or_default();
         let policy = &settings.policy;
         assumptions.extend(
             policy.preferred.first().map(|_| {
                 "Preferred hosts are left out; `prefer` names sites or machines.".to_owned()
             }),
         );
-        let algorithm = Algorithm::ALL.iter().find(|it| it.0 == policy.algorithm);
+        let algorithm = Algorithm::ALL
+            .iter()
+            .find(|named| named.0 == policy.algorithm);
         let for_stragglers = if settings.speculation {
             "speculate"
         } else {
@@ -249,15 +262,17 @@ impl LoggedRun {
             algorithm.map(|(_, name)| format!("algorithm = \"{name}\"\n")),
             policy
                 .fast_abort_percent
-                .map(|it| format!("{for_stragglers} = {}\n", f64::from(it) / 100.0)),
-            settings.running_max.map(|it| format!("jobs = {it}\n")),
+                .map(|percent| format!("{for_stragglers} = {}\n", f64::from(percent) / 100.0)),
+            settings
+                .running_max
+                .map(|limit| format!("jobs = {limit}\n")),
         ];
         lines.into_iter().flatten().collect()
     }
 
     fn jobs(&self, began_ms: u64) -> Vec<FoundJob> {
         let mut least_inputs: BTreeMap<&String, u64> = BTreeMap::new();
-        for record in self.tasks.values().map(|it| &it.record) {
+        for record in self.tasks.values().map(|task| &task.record) {
             let least = least_inputs.entry(&record.category).or_insert(u64::MAX);
             *least = record.input_bytes.min(*least);
         }
@@ -266,7 +281,7 @@ impl LoggedRun {
             Steps::find(
                 self.tasks
                     .values()
-                    .map(|it| (&*it.record, self.submitted_ms(it.record.task))),
+                    .map(|task| (&*task.record, self.submitted_ms(task.record.task))),
             ),
         );
         let job = |task: &LoggedTask| {
@@ -319,8 +334,8 @@ impl LoggedRun {
         self.tasks.values().map(job).collect()
     }
 
-    /// Returns the predecessors and files of a task, and whether the end of a predecessor has caused its
-    /// submit. `writers` has the earlier tasks that have written each file.
+    /// Returns a task's predecessors and files, and whether it was submitted in reaction to the end
+    /// of a predecessor. `writers` maps each file to the earlier tasks that wrote it.
     fn names_of(
         &self,
         task: &LoggedTask,
@@ -330,10 +345,10 @@ impl LoggedRun {
     ) -> (TaskNames, bool) {
         let (id, work) = (task.record.task, &task.work);
         let has_run = !task.record.host.is_empty();
-        let ranges = work.after.iter().filter(|it| it.0 <= it.1);
-        let named = ranges.flat_map(|it| self.tasks.range(it.0..=it.1));
-        let named = named.filter(|(before, it)| {
-            **before < id && !(has_run && it.record.state == TaskState::Failed)
+        let ranges = work.after.iter().filter(|range| range.0 <= range.1);
+        let named = ranges.flat_map(|range| self.tasks.range(range.0..=range.1));
+        let named = named.filter(|(before, earlier)| {
+            **before < id && !(has_run && earlier.record.state == TaskState::Failed)
         });
         // A simulated person can only wait for their own tasks.
         let is_own = |before: &TaskId| self.tasks[before].record.submitter == task.record.submitter;
@@ -344,7 +359,7 @@ impl LoggedRun {
             let all = writers.get(file)?;
             all.intersection(&after)
                 .next()
-                .or(all.first().filter(|it| since_end(it).is_some()))
+                .or(all.first().filter(|writer| since_end(writer).is_some()))
                 .copied()
                 .filter(is_own)
         };
@@ -354,14 +369,15 @@ impl LoggedRun {
                 .filter_map(writer_of)
                 .chain(after.iter().copied()),
         );
-        let is_recent = |it: &TaskId| since_end(it).is_some_and(|ms| ms < REACTION_MS);
-        // The log has no files of a task in place, and only the largest of many.
+        let is_recent = |before: &TaskId| since_end(before).is_some_and(|ms| ms < REACTION_MS);
+        // The log lists no files for an in-place task, and only the largest files for a task with
+        // many.
         let is_unlisted = after.is_empty() && (3..work.inputs.len()).contains(&known.len());
         let step = Some(steps.before(id))
             .filter(|step| step.iter().all(is_own))
-            .filter(|it| {
+            .filter(|step| {
                 if known.is_empty() {
-                    it.iter().any(is_recent)
+                    step.iter().any(is_recent)
                 } else {
                     is_unlisted
                 }
@@ -374,13 +390,17 @@ impl LoggedRun {
             inputs: work
                 .inputs
                 .iter()
-                .map(|it| name(writer_of(it), it))
+                .map(|file| name(writer_of(file), file))
                 .collect(),
-            outputs: work.outputs.iter().map(|it| name(Some(id), it)).collect(),
+            outputs: work
+                .outputs
+                .iter()
+                .map(|file| name(Some(id), file))
+                .collect(),
             site_outputs: work
                 .site_outputs
                 .iter()
-                .map(|it| name(Some(id), it))
+                .map(|file| name(Some(id), file))
                 .collect(),
         };
         let written = work.outputs.iter().chain(&work.site_outputs);
@@ -400,19 +420,20 @@ impl LoggedTask {
         self.record.cores_milli.div_ceil(1_000).max(1)
     }
 
-    /// Whether the log has only the sums of its files.
+    /// Returns whether the log has only the total sizes of the task's files.
     fn lacks_files(&self) -> bool {
         self.work.is_empty() && (self.record.input_bytes > 0 || self.record.output_bytes > 0)
     }
 }
 
 fn name(writer: Option<TaskId>, file: &LoggedFile) -> NamedFile {
-    let prefix = writer.map(|it| format!("{it}.")).unwrap_or_default();
+    let prefix = writer.map(|task| format!("{task}.")).unwrap_or_default();
     NamedFile {
         name: format!("{prefix}{:x}", file.0),
         bytes: Some(file.1),
     }
 }
 
-/// A task that is submitted so soon after a predecessor's end has waited for it, as a rule of a workflow does.
+/// A task that is submitted within this time after a predecessor ends is assumed to have waited for
+/// it, as a workflow rule does.
 const REACTION_MS: u64 = 1_000;

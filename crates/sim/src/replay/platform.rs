@@ -188,7 +188,8 @@ impl Platform {
 }
 
 impl WorkerChoice {
-    /// Changes the workers of one site. The shapes keep their proportions, and at least one worker.
+    /// Applies the choice to the workers of one site. The shapes keep their proportions, and each
+    /// keeps at least one worker.
     fn apply(self, arrivals: BTreeMap<Resources, Vec<Span>>) -> Vec<(Resources, Vec<Span>)> {
         let mut logged: usize = arrivals.values().map(Vec::len).sum();
         let mut wanted = self.workers_per_site.map(|count| count as usize);
@@ -248,8 +249,8 @@ impl<'a> Estimate<'a> {
         estimate
     }
 
-    /// Returns the largest size that divides each of a site's numbers of slots, and that gives at
-    /// least as many workers as have run tasks there.
+    /// Estimates the cores per worker: the largest number that divides every slot count logged for
+    /// the site and gives at least as many workers as have run tasks there.
     fn cores_at(&self, site: &String, changes: &[&Change]) -> u32 {
         let slots = changes.iter().map(|change| change.slots).fold(1, u32::max);
         let seen = self.hosts.get(site).map_or(1, |hosts| hosts.len() as u32);
@@ -262,7 +263,7 @@ impl<'a> Estimate<'a> {
         cores.unwrap_or(1).max(self.task_cores).min(slots)
     }
 
-    /// Returns workers whose memory limits no task.
+    /// Returns `count` workers with enough memory that it never limits a task.
     fn workers(&mut self, cores: u32, count: u32) -> WorkerCounts {
         self.is_used = true;
         let cores = self.choice.cores.unwrap_or(cores);
@@ -307,7 +308,7 @@ fn arrivals_toml(pool: &str, arrivals: &[Span]) -> String {
     text
 }
 
-/// The most workers that a pool of a scenario may have.
+/// The maximum number of workers in a scenario's pool.
 const WORKERS_MAX: u32 = 10_000_000;
 const ASSUMPTIONS: [&str; 3] = [
     "Workers connect at their recorded times, and never leave.",
@@ -318,5 +319,5 @@ const MASTER: &str = "replayed-master";
 const LINK: &str = "link = { latency = \"1ms\", bandwidth = \"10Gbit/s\" }";
 /// The time after which the first tasks are submitted: the first workers run by then.
 pub(super) const SUBMIT_AT: Span = Span::secs(10);
-/// Workers that come within this time count as started at once.
+/// Workers that connect within this time count as started together.
 const TOGETHER: Span = Span::millis(500);

@@ -25,7 +25,6 @@ pub struct JournaledRun {
 /// Consecutive tasks of one template.
 #[derive(Clone, Debug)]
 pub struct JournaledSubmit {
-    /// Their common part.
     pub template: Arc<Template>,
     /// The tasks with their ids.
     pub tasks: Vec<(TaskId, TaskBody)>,
@@ -119,7 +118,8 @@ impl JournaledRun {
         }
     }
 
-    /// Adds what a compaction has left of the run: the tasks that had no outcome then.
+    /// Adds a part of a compacted journal. Only the tasks that were still open at the compaction
+    /// remain.
     fn restore(&mut self, part: StatePart) {
         match part {
             StatePart::Counters(counters) => {
@@ -161,7 +161,7 @@ impl JournaledRun {
         }
     }
 
-    /// Adds a task that runs another one again, unless it was submitted by a user.
+    /// Adds `new` as a retry of `task`, unless a user's submit already contains it.
     fn retry(&mut self, task: TaskId, new: TaskId) {
         let tasks = self.submits.iter().flat_map(|submit| &submit.tasks);
         if tasks.clone().any(|(known, _)| *known == new) {
@@ -187,7 +187,7 @@ impl JournaledRun {
         })
     }
 
-    /// Iterates over the tasks that have run to their end.
+    /// Iterates over the tasks that have run to completion.
     pub fn ran(&self) -> impl Iterator<Item = (&Template, &Outcome, &RunResult)> {
         self.tasks().filter_map(|(template, outcome)| {
             let outcome = outcome?;
@@ -218,13 +218,13 @@ impl JournaledRun {
 /// The reason why a journal cannot be replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReplayable {
-    /// It belongs to a foreman.
+    /// The journal belongs to a foreman.
     #[error("it is a foreman's journal, and only a master's journal describes the tasks")]
     Foreman,
     /// No task was submitted.
     #[error("no tasks were submitted")]
     Empty,
-    /// No task has run to its end.
+    /// No task has run to completion.
     #[error("no task has run to its end, so the run times are unknown")]
     Unmeasured,
 }

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 
-/// For the first task of each step, the successful tasks of the step before that have ended last.
+/// Maps the first task of each step to the successful tasks of the previous step that ended last.
 #[derive(Debug)]
 pub(super) struct Steps(BTreeMap<TaskId, Vec<TaskId>>);
 
 impl Steps {
-    /// Takes the tasks in order, each with the time of its submit.
+    /// Finds the steps. `tasks` must be in order, each with the time of its submit.
     pub fn find<'a>(tasks: impl ExactSizeIterator<Item = (&'a TaskRecord, Option<u64>)>) -> Steps {
         let awaited_max = (DEPENDENCIES_MAX / tasks.len().max(1)).max(1);
         let (mut steps, mut ends, mut last_end_ms) = (BTreeMap::new(), Vec::new(), 0);
@@ -29,13 +29,14 @@ impl Steps {
         Steps(steps)
     }
 
-    /// Returns the tasks that stand for the step before that of `task`.
+    /// Returns the tasks that represent the step before the step of `task`.
     pub fn before(&self, task: TaskId) -> &[TaskId] {
-        self.0.range(..=task).next_back().map_or(&[], |it| it.1)
+        self.0.range(..=task).next_back().map_or(&[], |step| step.1)
     }
 }
 
-/// Dependencies between steps in one scenario. All of them would grow with the square of the tasks.
+/// The maximum number of dependencies between steps in one scenario. Without a limit, their number
+/// would be quadratic in the number of tasks.
 const DEPENDENCIES_MAX: usize = 250_000;
 
 #[cfg(test)]
@@ -51,7 +52,7 @@ mod tests {
             (record.state, record.ended_ms) = (TaskState::Done, Some(ended));
             (record, Some(submitted))
         }));
-        let steps = Steps::find(tasks.iter().map(|it| (&it.0, it.1)));
+        let steps = Steps::find(tasks.iter().map(|task| (&task.0, task.1)));
         assert_eq!(steps.before(TaskId(3)), []);
         assert_eq!(steps.before(TaskId(5)), [1, 3, 2].map(TaskId));
         assert_eq!(steps.before(TaskId(6)), [4, 5].map(TaskId));

@@ -15,7 +15,8 @@ pub(super) type WorkerCounts = BTreeMap<Resources, u32>;
 pub(super) struct WorkerHistory {
     /// The arrival time and the shape of each simulated worker.
     workers: Vec<(Span, Resources)>,
-    /// Positions in `workers`, by the shape of the real worker that is connected or has left.
+    /// Indices into `workers`, by the shape of the connected real worker. `vacant` has the same for
+    /// real workers that have left.
     connected: BTreeMap<Resources, Vec<usize>>,
     vacant: BTreeMap<Resources, Vec<usize>>,
     /// Whether a simulated worker stands for real workers of different shapes.

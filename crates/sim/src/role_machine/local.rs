@@ -29,8 +29,13 @@ pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> Loca
             made_inputs: start.made_inputs,
             software: start.software,
             outputs: start.outputs,
-            stop_after: start.checkpoint.as_ref().and_then(|it| it.stop_after),
-            checkpoint: start.checkpoint.map(|it| Box::new(it.previous)),
+            stop_after: start
+                .checkpoint
+                .as_ref()
+                .and_then(|checkpoint| checkpoint.stop_after),
+            checkpoint: start
+                .checkpoint
+                .map(|checkpoint| Box::new(checkpoint.previous)),
             grace: start.grace,
             processor_level,
             lacks_program: false,
@@ -63,7 +68,8 @@ pub(super) fn worker_input(input: LocalInput) -> Option<RunnerEvent> {
     })
 }
 
-/// No simulated foreman has a task log.
+/// Converts a foreman's local request. Ignores task log requests, because simulated foremen have no
+/// task log.
 pub(super) fn foreman_effect(request: LocalRequest) -> Option<LocalEffect> {
     if let LocalRequest::Data(request) = request {
         Some(LocalEffect::ReadData(request))

@@ -37,9 +37,9 @@ struct ScenarioBuilder<'a> {
     recorded_work: &'a [RecordedWork],
     world: World<RoleMachine, RunMetrics>,
     actors_by_name: ActorsByName,
-    /// The actors of each kind of masters and sites, with their channels.
+    /// The actors of each `[[master]]` and `[[site]]` table, with their channels.
     actors_by_kind: BTreeMap<String, Vec<(ActorId, LinkChannels)>>,
-    /// The weights of masters that have one of their own.
+    /// The masters' explicitly configured weights.
     weights: BTreeMap<String, u32>,
     rng: Rng,
 }
@@ -80,7 +80,10 @@ pub(super) fn build_world(
     builder.add_sites();
     let submitted = builder.add_users();
     let mut pools = Pools::default();
-    pools.waits_for_checkpoints = scenario.work.iter().any(|it| it.checkpoint_bytes.is_some());
+    pools.waits_for_checkpoints = scenario
+        .work
+        .iter()
+        .any(|work| work.checkpoint_bytes.is_some());
     pools.poll_interval = poll_interval(scenario);
     pools.reports_limits = scenario.sites.iter().any(|site| site.reserve_hours > 0.0);
     builder.open_pools(&mut pools);
@@ -322,7 +325,8 @@ impl ScenarioBuilder<'_> {
     fn add_users(&mut self) -> u64 {
         let class = self.world.observer.add_kind("users", ActorLevel::User);
         let (mut submitted, all_work) = (0, &self.scenario.work);
-        // The sessions of owners are the numbers of their masters.
+        // Owners' session numbers come from their masters' numbers, so other people's sessions
+        // start after those.
         let mut last_session = self.actors_by_name.len() as u64;
         for spec in &self.scenario.masters {
             let own = || all_work.iter().filter(|work| work.is_for(&spec.name));
@@ -380,7 +384,8 @@ impl ScenarioBuilder<'_> {
         self.world.observer.set_kind(user, class);
     }
 
-    /// The task models of recorded work come after the models of the scenario's own work.
+    /// Returns the submits of the recorded work. Its task models are numbered after those of the
+    /// scenario's own work.
     fn recorded_actions(&self) -> Vec<(Time, user::UserAction)> {
         let numbered = (self.scenario.work.len()..).zip(self.recorded_work);
         numbered
@@ -443,7 +448,8 @@ impl ScenarioBuilder<'_> {
         }
     }
 
-    /// Adds the process that asks the parents of a pool's workers for waiting tasks, if the pool is kept.
+    /// Adds the process that polls the parents of a pool's workers for waiting tasks, if the pool
+    /// starts workers on demand.
     fn add_demand_reader(&mut self, spec: &PoolSpec, place: &PoolSite) -> Option<ActorId> {
         let kept = spec.kept.as_ref()?;
         let class = self.world.observer.add_kind("pools", ActorLevel::User);

@@ -14,16 +14,16 @@ use muster_proto::{Resources, Span, Time};
 use crate::actor::ActorId;
 use crate::scenario::{KeptSpec, PoolSpec};
 
-/// A pool that is kept.
+/// A pool that starts workers on demand, as `muster pool` does.
 #[derive(Debug)]
 pub(super) struct KeptPool {
     /// The process that asks for waiting tasks.
     pub reader: ActorId,
     definition: Definition,
-    /// The most that the batch system grants to one job.
+    /// The resources of one node, which is the most that a job can get.
     node: Resources,
     pool: Pool,
-    /// The pilots of jobs that the batch system has, by the numbers of the jobs.
+    /// The pilot of each job in the batch system, by job number.
     pub pilots: BTreeMap<u64, usize>,
     refusal_chance: f64,
     silence_chance: f64,
@@ -33,9 +33,9 @@ pub(super) struct KeptPool {
 /// The state of a pilot, as the batch system knows it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct PilotState {
-    /// Whether its worker runs; else it waits in the queue.
+    /// Whether the pilot's worker is running. Otherwise the pilot waits in the queue.
     pub is_up: bool,
-    /// Runs of its worker.
+    /// The number of tasks that the worker is running.
     pub tasks: u32,
     pub shape: Resources,
 }
@@ -45,7 +45,7 @@ pub(super) struct PilotState {
 pub(super) struct Requests {
     /// Jobs to put into the queue, each with the resources that it will get.
     pub submit: Vec<(u64, Resources)>,
-    /// Jobs to end.
+    /// Jobs to cancel.
     pub cancel: Vec<u64>,
 }
 
@@ -104,10 +104,11 @@ impl KeptPool {
         self.pool.jobs.get(&job).is_none_or(|job| !job.is_lasting)
     }
 
-    /// Decides what to do, and asks the batch system. Some requests and answers are lost.
+    /// Decides which jobs to submit and cancel. Some requests to the batch system, and some
+    /// replies, are lost at random.
     ///
     /// # Panics
-    /// There are more jobs than allowed, or one is submitted twice.
+    /// Panics if there are more jobs than allowed, or if a job is submitted twice.
     pub fn decide(
         &mut self,
         now: Time,
@@ -245,18 +246,18 @@ impl KeptPool {
         chance > 0.0 && super::pools::draw_unit(&mut self.rng) < chance
     }
 
-    /// What the time of its jobs was used for.
+    /// Returns a breakdown of the time that the pool's jobs have used.
     pub fn time(&self) -> JobTime {
         self.pool.time()
     }
 
-    /// The time without a task after which its workers leave.
+    /// Returns how long a worker may be idle before it leaves.
     pub fn idle_ms(&self) -> u64 {
         self.definition.idle_ms
     }
 }
 
-/// A pool takes 0 for no time.
+/// Converts virtual time to a pool's wall-clock time. Adds 1, because a pool treats 0 as unset.
 fn wall_ms(now: Time) -> u64 {
     1 + now.0 / 1_000
 }

@@ -47,7 +47,8 @@ pub(super) struct RunMetrics {
     /// The cause of the next kill.
     pub kill_cause: LossCause,
     actors: Vec<ActorMetrics>,
-    /// The kind of each actor. Stored apart, because every message looks up two.
+    /// The kind of each actor. Stored separately from `actors`, because every message needs two
+    /// lookups.
     kind_of_actor: Vec<u16>,
     /// Machines that have run an attempt.
     machines_used: BTreeSet<u32>,
@@ -56,7 +57,7 @@ pub(super) struct RunMetrics {
     running: u64,
     /// Core time of workers while they were up, in core microseconds.
     present_core_us: u128,
-    /// The part of it before the first submit.
+    /// The workers' core time before the first submit, in core microseconds.
     early_core_us: u128,
     pub watched: scaling::WatchedResources,
     timeline: Timeline,
@@ -70,22 +71,22 @@ pub(super) struct RunMetrics {
 struct ActorMetrics {
     /// A worker's current machine.
     machine: u32,
-    /// The time since which its process is up.
+    /// When the actor's process started, if it is running.
     up_since: Option<Time>,
     /// A worker's cores, in thousandths.
     cores_milli: u32,
     memory_bytes: u64,
-    /// The reason why it was told to stop.
+    /// Why the worker was told to stop.
     leave_cause: Option<LossCause>,
-    /// Whether it ever received a task.
+    /// Whether the worker ever received a task.
     was_used: bool,
-    /// Whether its machine is counted as used.
+    /// Whether the worker's machine is counted as used.
     is_machine_counted: bool,
     /// A master's queue.
     queue: MasterId,
 }
 
-/// Files that attempts needed, and files that were fetched.
+/// Files that attempts needed, and files that were fetched, each as `(count, bytes)`.
 #[derive(Clone, Debug, Default)]
 struct InputCounts {
     /// Inputs of runs that started.
@@ -106,7 +107,7 @@ struct Timeline {
     next: Time,
 }
 
-/// Points kept. When there are twice as many, every other one is removed.
+/// The target number of timeline points. At twice as many, every other point is removed.
 const TIMELINE_POINTS: usize = 360;
 
 impl RunMetrics {
@@ -142,7 +143,7 @@ impl RunMetrics {
         self.traffic.add_kind(name, level)
     }
 
-    /// Lists each task from now on.
+    /// Enables the per-task rows of the report.
     pub fn list_tasks(&mut self) {
         self.attempts.tasks = Some(task_rows::TaskRows::default());
     }
@@ -169,7 +170,6 @@ impl RunMetrics {
         }
     }
 
-    /// Sets the kind of an actor.
     pub fn set_kind(&mut self, actor: ActorId, kind: u16) {
         if self.actors.len() <= actor.0 {
             self.actors.resize(actor.0 + 1, ActorMetrics::default());
@@ -386,7 +386,6 @@ impl RunMetrics {
         }
     }
 
-    /// Sets the queue of a master.
     pub fn set_queue(&mut self, actor: ActorId, queue: MasterId) {
         self.actors[actor.0].queue = queue;
         let kind = self.traffic.name_of(self.kind_of_actor[actor.0]);
@@ -394,7 +393,6 @@ impl RunMetrics {
         self.masters.insert(queue, group);
     }
 
-    /// Sets the resources of a worker.
     pub fn set_shape(&mut self, actor: ActorId, shape: Resources) {
         let worker = &mut self.actors[actor.0];
         (worker.cores_milli, worker.memory_bytes) = (shape.cores_milli, shape.memory_bytes);
@@ -403,7 +401,7 @@ impl RunMetrics {
     fn run_started(&mut self, now: Time, actor: ActorId, run: &SimulatedRun) {
         self.running += 1;
         self.inputs.needed.0 += run.inputs.len() as u64;
-        self.inputs.needed.1 += run.inputs.iter().map(|it| it.file.bytes).sum::<u64>();
+        self.inputs.needed.1 += run.inputs.iter().map(|input| input.file.bytes).sum::<u64>();
         let ActorLevel::Worker { pool } = self.level_of(actor) else {
             return;
         };
@@ -506,7 +504,7 @@ impl Observer for RunMetrics {
     }
 }
 
-/// By category: the run time from which a task is a straggler.
+/// The run time in seconds above which a task is a straggler, by category.
 type AbortThresholds = BTreeMap<String, f64>;
 
 /// The latencies of each hop.

@@ -47,31 +47,29 @@ pub(super) enum PoolEvent {
     CloseForDay { pool: usize },
     /// All workers of a pool stop until the outage is over.
     BeginOutage { pool: usize },
-    /// A pool that is kept looks for waiting tasks.
+    /// An on-demand pool polls for waiting tasks.
     Keep { pool: usize },
-    /// The scenario's event of this number.
+    /// The scenario's event with this index.
     ScenarioEvent(usize),
 }
 
 /// The site of a pool's workers.
 #[derive(Clone, Debug)]
 pub(super) struct PoolSite {
-    /// The site's name.
     pub site_name: String,
-    /// The routes to parents, dealt out to the workers; at least one.
+    /// The routes to parents, assigned to the workers round-robin. Never empty.
     pub routes: Vec<ParentRoute>,
     /// The link between the workers and their parents, if they are at a campus without a foreman.
     pub link: Option<LinkChannels>,
-    /// Bandwidth between its workers, in bytes per second.
+    /// Bandwidth between the site's workers, in bytes per second.
     pub peer_bytes_per_s: u64,
 }
 
 /// The route from workers to their parent.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ParentRoute {
-    /// The parent that they dial.
     pub parent: ActorId,
-    /// The parent's link, which they share.
+    /// The parent's link, which the workers share.
     pub channel: LinkChannels,
     /// One-way latency in microseconds.
     pub latency_us: u64,
@@ -104,14 +102,14 @@ struct Pool {
 struct Pilot {
     actor: ActorId,
     shape: Resources,
-    /// The time since which its worker has had no task, as far as its pool looks.
+    /// When the pool first saw the worker idle.
     idle_since: Option<Time>,
-    /// The time until which it is started again after an eviction.
+    /// The pilot is restarted after an eviction until this time.
     returns_until: Time,
     sessions: u32,
     is_up: bool,
     is_gone: bool,
-    /// Its host and the times at which that is free, if they are known in advance.
+    /// The pilot's host and its periods of availability, if they are known in advance.
     host: Option<HostSessions>,
 }
 
@@ -128,7 +126,7 @@ pub(super) struct Pools {
     event_queue: EventQueue<PoolEvent>,
     pools: Vec<Pool>,
     machine_count: u32,
-    /// Whether a worker needs all the time of its notice, to send checkpoints.
+    /// Whether an evicted worker uses its whole notice period, to upload checkpoints.
     pub waits_for_checkpoints: bool,
     /// How often pools with `max_workers` look for waiting tasks.
     pub poll_interval: Span,
@@ -153,7 +151,7 @@ impl Pools {
 
     /// Opens a pool at a site; `kind` is the kind of its workers in the metrics.
     ///
-    /// If it is kept, `reader` is the process that asks for waiting tasks.
+    /// For an on-demand pool, `reader` is the process that polls for waiting tasks.
     pub fn open_pool(
         &mut self,
         spec: &PoolSpec,
@@ -209,7 +207,7 @@ impl Pools {
         }
     }
 
-    /// Schedules the ends that all workers of a pool have in common.
+    /// Schedules a pool's first daily closing time and first outage, which stop all its workers.
     fn begin_hours(&mut self, pool: usize, from: Time) {
         let Pool {
             spec,
@@ -259,7 +257,7 @@ impl Pools {
         }
     }
 
-    /// Removes workers of a pool for good, oldest first.
+    /// Permanently removes workers of a pool, oldest first.
     pub fn remove_workers(
         &mut self,
         name: &str,
@@ -277,7 +275,7 @@ impl Pools {
         }
     }
 
-    /// Removes a pilot for good. Returns whether it was there.
+    /// Permanently removes a pilot. Returns false if it was already gone.
     fn remove_pilot(
         &mut self,
         pool: usize,
@@ -303,7 +301,6 @@ impl Pools {
             .collect()
     }
 
-    /// Handles an event.
     pub fn handle_event(&mut self, event: PoolEvent, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
         match event {
@@ -366,7 +363,7 @@ impl Pools {
         }
     }
 
-    /// Lets a kept pool submit and cancel jobs, and lets idle workers leave.
+    /// Lets an on-demand pool submit and cancel jobs, and removes its idle workers.
     fn keep(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
         let next = PoolEvent::Keep { pool };
@@ -422,7 +419,7 @@ impl Pools {
         }
     }
 
-    /// Lets the workers of a kept pool leave that have had no task for long.
+    /// Removes the workers of an on-demand pool that have reached the idle timeout.
     fn dismiss_idle(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
         let Pool { kept, pilots, .. } = &mut self.pools[pool];
@@ -446,7 +443,8 @@ impl Pools {
         }
     }
 
-    /// Returns for each kept pool what the time of its jobs was used for. Pools of one name at several sites count as one.
+    /// Returns the breakdown of job time for each on-demand pool. Pools with the same name at
+    /// several sites are summed.
     pub fn job_time(&self) -> BTreeMap<String, JobTime> {
         let mut times: BTreeMap<String, JobTime> = BTreeMap::new();
         for pool in &self.pools {
@@ -493,7 +491,7 @@ impl Pools {
         pilot
     }
 
-    /// Notes that a pilot will not start again. Returns whether it might have before.
+    /// Marks a pilot as gone, so that it never starts again. Returns false if it was already gone.
     fn end_pilot(&mut self, pool: usize, pilot: usize, now: Time) -> bool {
         let pool = &mut self.pools[pool];
         if std::mem::replace(&mut pool.pilots[pilot].is_gone, true) {
@@ -510,7 +508,8 @@ impl Pools {
         self.pilots_left == 0 && self.pools.iter().all(|pool| !pool.asks_for_more())
     }
 
-    /// Returns the pools that will have no worker any more, with the times in seconds at which the last one left.
+    /// Returns the pools that will never have a worker again, each with the time in seconds at
+    /// which its last worker left.
     pub fn ended(&self, scenario: &Scenario) -> BTreeMap<String, f64> {
         let mut ended = BTreeMap::new();
         for spec in &scenario.pools {
@@ -620,7 +619,8 @@ impl Pools {
         world: &mut World<RoleMachine, RunMetrics>,
     ) {
         let actor = self.pools[pool].pilots[pilot].actor;
-        // The worker of a kept pool leaves by itself, or gets SIGTERM when its job is cancelled.
+        // A worker of an on-demand pool leaves by itself, or gets SIGTERM when its job is
+        // cancelled.
         if self.pools[pool].spec.eviction_notice.is_some() || self.pools[pool].kept.is_some() {
             world.observer.set_leave_cause(actor, cause);
             world.drain_process(actor);
@@ -676,12 +676,12 @@ impl Pilot {
 }
 
 impl Pool {
-    /// Whether it asks for workers again and again.
+    /// Returns whether the pool keeps requesting new workers.
     fn asks_for_more(&self) -> bool {
         self.kept.is_some() || self.spec.request_interval.is_some()
     }
 
-    /// Lets a kept pool tell the parents of its workers which of them should get no more tasks.
+    /// Makes an on-demand pool tell its workers' parents which workers should get no more tasks.
     fn report_retired(&self, world: &mut World<RoleMachine, RunMetrics>) {
         if let Some(kept) = &self.kept
             && let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(kept.reader)
@@ -746,7 +746,7 @@ impl Pool {
     }
 }
 
-/// Draws a number from 0 (included) to 1 (excluded).
+/// Draws a uniform number in `0.0..1.0`.
 pub(super) fn draw_unit(rng: &mut Rng) -> f64 {
     (rng.next() >> 11) as f64 / (1_u64 << 53) as f64
 }

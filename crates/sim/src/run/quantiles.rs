@@ -2,17 +2,17 @@
 
 use muster_proto::Span;
 
-/// Counts of durations in buckets 1/256 wide relative to their octave: a quantile is off by 0.4 % at most.
+/// A logarithmic histogram of durations, with 256 buckets per octave (doubling). A quantile is off
+/// by at most 0.4%.
 #[derive(Clone, Debug)]
 pub(super) struct Quantiles {
-    /// The buckets of each octave, once one of them is used.
+    /// The buckets of each octave, allocated on first use.
     octaves: Vec<Option<Box<[u64; COUNTERS_PER_OCTAVE as usize]>>>,
     total: u64,
 }
 
-/// Buckets for each doubling.
 const COUNTERS_PER_OCTAVE: u64 = 256;
-/// The first octave that is split; shorter durations have a bucket each.
+/// Durations of up to this many bits, in microseconds, have one bucket per value.
 const EXACT_BITS: u32 = 9;
 
 impl Quantiles {
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_of_a_ladder() {
+    fn quantiles_of_evenly_spaced_values() {
         let mut ladder = Quantiles::new();
         (1..=1_000).for_each(|n| ladder.add(Span::secs(n)));
         for (permille, wanted) in [(500, 500.0), (900, 900.0), (990, 990.0)] {

@@ -16,16 +16,15 @@ use crate::user::UserAction;
 /// Tasks that are submitted together.
 #[derive(Clone, Debug)]
 pub struct RecordedWork {
-    /// The time after which they are submitted.
+    /// When the tasks are submitted, from the start of the simulation.
     pub at: Span,
-    /// The common part of the tasks.
     pub template: Template,
     /// Each task with its result on a machine of speed 1. A run takes as long as was measured.
     pub tasks: Vec<(TaskBody, RunResult)>,
 }
 
 impl RecordedWork {
-    /// Returns the task model; `first` is the number of its first task.
+    /// Returns the task model that replays these tasks, numbered from `first_task`.
     pub(super) fn task_model(&self, first_task: TaskId) -> TaskModel {
         TaskModel::Recorded(ReplayedTasks {
             first_task,
@@ -101,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn many_tasks_travel_in_frames_that_hold_them() {
+    fn large_submits_are_split_into_frames() {
         let lengths = vec![10; BATCH_MAX + 5];
         let actions = work(&lengths, usize::MAX).submit_actions(0);
         let sizes = actions.iter().map(|(_, act)| match act {
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn tasks_that_write_the_same_are_brought_back_once() {
+    fn tasks_with_identical_outputs_all_complete() {
         let mut work = work(&[10; 40], usize::MAX);
         let output = ReturnedFile::new(
             RelPath::new("out").expect("a path"),
@@ -151,7 +150,7 @@ mod tests {
         Scenario::parse(&text).expect("a scenario")
     }
 
-    /// Tasks of so many milliseconds, one of which fails.
+    /// Returns tasks with these run times in milliseconds. The task at index `failing` fails.
     fn work(lengths: &[u64], failing: usize) -> RecordedWork {
         let result = |n| {
             if n == failing {

@@ -16,7 +16,6 @@ pub struct RunReport {
     pub scenario: String,
     /// The scenario's own description.
     pub about: String,
-    /// The seed.
     pub seed: u64,
     /// The changes made to the scenario, as `key=value`.
     pub set: Vec<String>,
@@ -32,7 +31,7 @@ pub struct RunReport {
     pub execution_minutes: MeanAndDeviation,
     /// Workers that received at least one task. A worker that returns is counted once.
     pub workers: u64,
-    /// Machines that they ran on.
+    /// Machines on which workers received tasks.
     pub machines: u64,
     /// Lost attempts by cause. Together with `received` and the attempts still `open` at the end,
     /// they sum to `assigned`.
@@ -48,14 +47,14 @@ pub struct RunReport {
     /// Throughput, loads and the bottleneck.
     #[serde(flatten)]
     pub scaling: Scaling,
-    /// When parts of the tasks had their outcomes, in seconds since the first submit.
+    /// Quantiles of the tasks' completion times.
     pub done: DoneTimes,
     /// Results, losses and waiting times by master, category, pool and site.
     pub groups: Vec<GroupReport>,
-    /// Whether every task had its outcome.
+    /// Whether every task has an outcome.
     pub is_complete: bool,
-    /// The pools that had no worker any more, nor would have one again, before all tasks had their outcome; with the time in
-    /// seconds.
+    /// The pools that permanently ran out of workers before all tasks had an outcome, each with the
+    /// time in seconds.
     pub ended_pools: BTreeMap<String, f64>,
     /// Traffic between masters, sites and workers.
     pub links: Vec<LinkReport>,
@@ -71,11 +70,11 @@ pub struct RunReport {
     pub timeline: Vec<TimelinePoint>,
     /// The pools, in the order of the numbers in `timeline`.
     pub pools: Vec<String>,
-    /// What the time of jobs was used for, of each pool that starts workers for waiting tasks.
+    /// The breakdown of job time for each pool that starts workers on demand.
     pub pool_times: Vec<PoolHours>,
     /// Events, to be marked in figures.
     pub marks: Vec<Mark>,
-    /// Each task with an outcome, if that was asked for. Not in the JSON.
+    /// A row for each task with an outcome, if `RunOptions::lists_tasks` is set. Not in the JSON.
     #[serde(skip)]
     pub tasks: Vec<TaskRow>,
     /// A histogram of the run times of successful results.
@@ -101,7 +100,7 @@ pub struct RunReport {
 pub struct Scaling {
     /// Whether the scenario has `costs`.
     pub has_costs: bool,
-    /// Successful results in a second.
+    /// Successful results per second.
     pub throughput_per_s: f64,
     /// The core time of successful results, divided by the time of the run.
     pub speedup: f64,
@@ -109,25 +108,26 @@ pub struct Scaling {
     pub efficiency: f64,
     /// The CPU utilization of the busiest master.
     pub master_load: f64,
-    /// The same for foremen.
+    /// The CPU utilization of the busiest foreman.
     pub foreman_load: f64,
     /// The share of the workers' slots that runs have occupied.
     pub worker_load: f64,
     /// The greatest loads, in descending order.
     pub loads: Vec<ResourceLoad>,
-    /// What has limited the run.
+    /// The resource that limited the run.
     pub bottleneck: String,
-    /// Keys that have had no or another effect, and what is assumed.
+    /// Notes on assumptions, and on scenario keys that had no effect or an unexpected one.
     pub notes: Vec<String>,
     /// How the lists of jobs were read: used columns, ignored columns and skipped rows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub job_lists: Vec<String>,
 }
 
-/// The share of a run's time that one thing alone would need.
+/// The fraction of a simulation's duration for which one resource was busy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ResourceLoad {
-    /// Its description. Of several hosts or links of a kind, the busiest counts.
+    /// A description of the resource. For several hosts or links of one kind, the busiest is
+    /// reported.
     pub name: String,
     /// The share, from 0 to 1.
     pub load: f64,
@@ -136,15 +136,14 @@ pub struct ResourceLoad {
 /// A breakdown of the time used by a pool's jobs, in job-hours.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct PoolHours {
-    /// The pool's name.
     pub pool: String,
-    /// In the batch system's queue.
+    /// Time in the batch system's queue.
     pub queued_h: f64,
-    /// With tasks; of a worker that is partly used, that part.
+    /// Time running tasks. A partly used worker counts proportionally.
     pub used_h: f64,
-    /// With a worker without tasks.
+    /// Time with an idle worker.
     pub idle_h: f64,
-    /// Started, without a worker.
+    /// Time in which the job ran without a connected worker.
     pub lost_h: f64,
 }
 
@@ -164,19 +163,18 @@ impl PoolHours {
 /// A task and its last attempt. Times are in seconds since the start.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct TaskRow {
-    /// The kind of its master.
+    /// The name of the master's `[[master]]` table.
     pub master: String,
-    /// Its number there.
+    /// The task's number at its master.
     pub task: u64,
-    /// Its category.
     pub category: String,
     /// `done` or `failed`.
     pub outcome: &'static str,
-    /// When it was submitted.
+    /// When the task was submitted.
     pub submitted_s: f64,
     /// When the last attempt began; empty if none did.
     pub started_s: Option<f64>,
-    /// When its outcome reached the user.
+    /// When the outcome reached the user.
     pub ended_s: f64,
     /// The pool of the worker.
     pub pool: String,
@@ -198,14 +196,14 @@ pub struct TaskRow {
     pub time_limit_s: Option<f64>,
 }
 
-/// The times at which parts of the tasks had their outcomes, in seconds since the first submit.
+/// Quantiles of the tasks' completion times, in seconds since the first submit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct DoneTimes {
     /// The time by which half of the finished tasks had their outcomes.
     pub p50_s: f64,
-    /// 95 % of them.
+    /// The time by which 95% of the finished tasks had their outcomes.
     pub p95_s: f64,
-    /// 99 % of them.
+    /// The time by which 99% of the finished tasks had their outcomes.
     pub p99_s: f64,
 }
 
@@ -214,7 +212,7 @@ pub struct DoneTimes {
 pub struct GroupReport {
     /// `master`, `category`, `pool` or `site`.
     pub by: String,
-    /// Its name; that of the kind, where there are several.
+    /// The group's name. Masters or sites that come from one table share the table's name.
     pub name: String,
     /// Successful results.
     pub received: u64,
@@ -230,16 +228,14 @@ pub struct GroupReport {
     pub goodput: f64,
     /// The median of the time from the submit of a task to its first start, in seconds.
     pub wait_p50_s: f64,
-    /// The 95 % quantile of that time.
+    /// The 95th percentile of the time from submit to first start, in seconds.
     pub wait_p95_s: f64,
 }
 
 /// A mean and a standard deviation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct MeanAndDeviation {
-    /// The mean.
     pub mean: f64,
-    /// The standard deviation.
     pub sd: f64,
 }
 
@@ -261,17 +257,17 @@ pub struct LinkReport {
     pub upper: String,
     /// The children's name, or kind.
     pub lower: String,
-    /// Messages down.
+    /// Messages from parent to child.
     pub messages_down: u64,
-    /// Messages up.
+    /// Messages from child to parent.
     pub messages_up: u64,
-    /// Bytes of messages down.
+    /// Bytes of messages from parent to child.
     pub bytes_down: u64,
-    /// Bytes of messages up.
+    /// Bytes of messages from child to parent.
     pub bytes_up: u64,
-    /// Bytes of files down.
+    /// Bytes of files from parent to child.
     pub files_down: u64,
-    /// Bytes of files up.
+    /// Bytes of files from child to parent.
     pub files_up: u64,
 }
 
@@ -308,9 +304,9 @@ pub struct CacheReport {
 /// The traffic of one file, or of several together.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct FileReport {
-    /// Its description.
+    /// The file's name, or a description of the group of files.
     pub name: String,
-    /// Its size; 0 for several files of different sizes.
+    /// The file's size, or 0 for a group of files.
     pub bytes: u64,
     /// Copies sent to masters.
     pub to_masters: u64,
@@ -325,7 +321,7 @@ pub struct FileReport {
 /// The latency of one hop.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Latency {
-    /// Its name: `lease to worker`, `worker to start`, `end to user`, `lease to user`.
+    /// One of `lease to worker`, `worker to start`, `end to user` and `lease to user`.
     pub hop: String,
     /// The number of values that were measured.
     pub count: u64,
@@ -352,14 +348,14 @@ pub struct TimelinePoint {
     pub assigned: u64,
 }
 
-/// An event that figures mark.
+/// A scenario event that is marked in charts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Mark {
     /// Seconds since the start.
     pub at_s: u64,
-    /// Its letter.
+    /// The letter that marks the event.
     pub label: String,
-    /// The event.
+    /// A description of the event.
     pub what: String,
 }
 
@@ -368,14 +364,14 @@ pub struct Mark {
 pub struct Bar {
     /// The upper limit in seconds.
     pub to_s: u64,
-    /// The count.
     pub count: u64,
 }
 
 /// A published figure next to the simulated one.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct PublishedFigure {
-    /// Its name: `assigned`, `received`, `mean_minutes`, `sd_minutes`, `workers`, `machines`, `busy_cpu_days`.
+    /// One of `assigned`, `received`, `mean_minutes`, `sd_minutes`, `workers`, `machines`,
+    /// `busy_cpu_days` and `makespan_s`.
     pub name: String,
     /// The published value.
     pub published: f64,
@@ -387,7 +383,7 @@ impl RunReport {
     /// The name of the JSON contract.
     pub const SCHEMA: &'static str = "muster.sim.run/1";
 
-    /// Returns the simulated value of a claim's name.
+    /// Returns the simulated value for the claim `name`.
     pub fn figure(&self, name: &str) -> Option<f64> {
         Some(match name {
             "assigned" => self.assigned as f64,

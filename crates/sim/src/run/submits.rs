@@ -17,7 +17,7 @@ use crate::scenario::{JobKind, LinkedFile, ListedTask, TaskLinks, WorkSpec};
 use crate::task_model::{TaskModel, location_of};
 use crate::user::{GeneratedTasks, UserAction};
 
-/// What one person submits, in the order of the times.
+/// One person's submits, in chronological order.
 pub(super) type Submits = Vec<(Time, UserAction)>;
 
 /// The submits of one person. Dependencies count the person's tasks from 1.
@@ -27,7 +27,8 @@ struct SubmitPlan<'a> {
     salt: u64,
     actions: Submits,
     task_count: u64,
-    /// The number of the first task of the last submit, and the bytes that its frame has left.
+    /// The number of the last submit's first task. `free_bytes` is the space left in that submit's
+    /// frame.
     last_first: u64,
     free_bytes: usize,
     /// The numbers and submit times of the tasks of graphs, by table and position.
@@ -36,7 +37,7 @@ struct SubmitPlan<'a> {
     generated: BTreeMap<&'a str, Vec<Dependency>>,
 }
 
-/// A listed job, or all generated tasks of a work. Entries are submitted in the order of this type.
+/// A listed job, or all generated tasks of a `[[work]]` table. Entries are submitted in sort order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Entry {
     at: Time,
@@ -111,7 +112,7 @@ impl<'a> SubmitPlan<'a> {
         let awaited = work
             .after
             .as_deref()
-            .and_then(|it| self.generated.get(it).cloned());
+            .and_then(|category| self.generated.get(category).cloned());
         let input_bytes = work.own_input_bytes.0;
         let each = BATCH_MAX as u64 / if input_bytes > 0 { 2 } else { 1 };
         for part in 0..work.tasks.div_ceil(each) {
@@ -177,7 +178,10 @@ impl<'a> SubmitPlan<'a> {
             argv: TaskModel::job_argv(work.table, row).unwrap_or_default(),
             ..TaskBody::default()
         };
-        let has_named_inputs = job.links.as_ref().is_some_and(|it| !it.inputs.is_empty());
+        let has_named_inputs = job
+            .links
+            .as_ref()
+            .is_some_and(|links| !links.inputs.is_empty());
         let usual = if has_named_inputs {
             0
         } else {
@@ -213,8 +217,8 @@ impl<'a> SubmitPlan<'a> {
         // The user has received the outputs of earlier submits, and sends them again.
         let at = |number: usize| self.listed[&(work.table, number)].1;
         let writer_of = |file: &LinkedFile| {
-            file.writer.filter(|it| {
-                at(*it) == at(links.number)
+            file.writer.filter(|writer| {
+                at(*writer) == at(links.number)
                     || location_of(file, work.keeps_intermediates).is_at_site()
             })
         };
@@ -231,14 +235,14 @@ impl<'a> SubmitPlan<'a> {
             links
                 .after
                 .difference(&writers)
-                .map(|it| on(*it, DependencyKind::Succeeded)),
+                .map(|predecessor| on(*predecessor, DependencyKind::Succeeded)),
         );
         body.outputs
-            .extend(links.outputs.iter().map(|it| OutputFile {
-                name: it.name.clone(),
+            .extend(links.outputs.iter().map(|output| OutputFile {
+                name: output.name.clone(),
                 need: OutputNeed::Required,
                 when: ReturnWhen::Success,
-                location: location_of(it, work.keeps_intermediates),
+                location: location_of(output, work.keeps_intermediates),
             }));
     }
 }
@@ -275,7 +279,7 @@ fn templates_of(work: &WorkSpec) -> Vec<Arc<Template>> {
     work.kinds().iter().map(of_kind).map(Arc::new).collect()
 }
 
-/// Returns the settings that all tasks of a work share.
+/// Returns the settings that all tasks of a `[[work]]` table share.
 fn common_template(work: &WorkSpec) -> Template {
     let shared = work.shared_inputs.iter().zip(0_u64..);
     let inputs = shared.map(|(bytes, at)| InputFile {
@@ -312,7 +316,7 @@ fn common_template(work: &WorkSpec) -> Template {
         },
         speculation: work.speculation,
         checkpoint: work.checkpoint_bytes.is_some(),
-        checkpoint_interval: work.checkpoint_interval.map(|it| it.0),
+        checkpoint_interval: work.checkpoint_interval.map(|interval| interval.0),
         running_max: work.running_max,
         submit: work
             .running_max

@@ -26,9 +26,11 @@ fn play(text: &str, seed: u64) -> RunReport {
     run(&scenario, &options)
 }
 
-/// Runs a scenario with changes `KEY=VALUE`, which spaces separate, and lists its tasks.
+/// Runs a scenario with space-separated `KEY=VALUE` overrides, and lists its tasks.
 fn play_changed(text: &str, changes: &str) -> RunReport {
-    let pairs = changes.split(' ').filter_map(|it| it.split_once('='));
+    let pairs = changes
+        .split(' ')
+        .filter_map(|change| change.split_once('='));
     let set = Vec::from_iter(pairs.map(|(key, value)| (key.to_owned(), value.to_owned())));
     let scenario = Scenario::load(text, &set, &mut |_| Err(String::new())).unwrap();
     run(
@@ -48,8 +50,8 @@ fn assert_near(found: f64, wanted: f64, error: f64) {
     );
 }
 
-/// Every attempt has come to one end.
-fn sums(report: &RunReport) {
+/// Asserts that every assigned attempt is counted as either received or lost.
+fn assert_attempts_add_up(report: &RunReport) {
     let lost: u64 = report.losses.values().sum();
     assert_eq!(
         report.received + lost,
@@ -94,7 +96,7 @@ fn ten_minutes_of_work_take_two_workers_five_minutes() {
     assert!((report.core_days.busy * 1_440.0 - 10.0).abs() < 1e-6);
     assert!(report.core_days.lost.abs() < 1e-9);
     assert!(report.goodput > 0.999);
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
 #[test]
@@ -116,7 +118,7 @@ fn a_fast_machine_takes_less_time() {
 }
 
 #[test]
-fn evictions_are_counted_and_made_good() {
+fn evicted_attempts_are_counted_and_rerun() {
     let text = format!("{TWO_CORES}eviction = \"150s\"\nqueue = \"10s\"\nstays = \"1d\"\n");
     let report = play(&text, 1);
     assert!(report.is_complete);
@@ -124,22 +126,22 @@ fn evictions_are_counted_and_made_good() {
     assert!(report.losses["evicted"] >= 2, "{:?}", report.losses);
     assert!(report.core_days.lost > 0.0);
     assert_eq!(report.workers, 2, "they come back under their names");
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
 #[test]
-fn a_worker_that_is_told_hands_back_what_it_has() {
+fn worker_with_eviction_notice_returns_its_tasks() {
     let text = format!(
         "{TWO_CORES}eviction = \"150s\"\nnotice = \"20s\"\nqueue = \"10s\"\nstays = \"1d\"\n"
     );
     let report = play(&text, 1);
     assert!(report.is_complete);
     assert!(report.losses["evicted"] >= 2, "{:?}", report.losses);
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
 #[test]
-fn workers_come_and_go_by_events_and_the_letters_are_kept() {
+fn events_add_and_remove_workers_and_keep_their_labels() {
     let text = TWO_CORES.replace("at_once = 2", "at_once = 0")
         + r#"
 [[event]]
@@ -170,7 +172,7 @@ workers = 2
         report.timeline.last().map(|point| point.workers[0]),
         Some(2)
     );
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
 #[test]
@@ -182,22 +184,22 @@ fn a_site_that_is_cut_off_works_on_and_loses_nothing() {
     let report = play(&text, 3);
     assert!(report.is_complete);
     assert_eq!(report.assigned, 80, "{:?}", report.losses);
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
 #[test]
-fn a_master_that_dies_comes_back_to_its_journal() {
+fn crashed_master_recovers_from_its_journal() {
     let text = TWO_CORES.to_owned()
         + "[[event]]\nat = \"90s\"\nlabel = \"X\"\ndo = \"crash\"\nname = \"m\"\nlasts = \"30s\"\n";
     let report = play(&text, 3);
     assert!(report.is_complete);
     assert_eq!(report.received, 10);
     assert_eq!(report.core_days.lost, 0.0, "what ran went on");
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
 #[test]
-fn workers_that_have_gone_for_good_end_the_run_and_are_named() {
+fn exhausted_pool_ends_the_run_and_is_reported() {
     let report = play(&format!("{TWO_CORES}walltime = \"150s\"\n"), 1);
     assert!(!report.is_complete);
     assert_eq!((report.assigned, report.received), (4, 4));
@@ -228,7 +230,7 @@ fn results_and_waits_are_shown_by_master_category_pool_and_site() {
     let [c, d] = ["c", "d"].map(|name| group("category", name));
     assert_eq!((c.received, c.failed, d.received, d.failed), (10, 0, 0, 2));
     assert_eq!((c.goodput, d.goodput), (1.0, 0.0));
-    // Five rounds of a minute each, then the others.
+    // Category `c` takes five rounds of a minute each; then category `d` starts.
     assert!((118.0..121.0).contains(&c.wait_p50_s), "{}", c.wait_p50_s);
     assert!((300.0..303.0).contains(&d.wait_p50_s), "{}", d.wait_p50_s);
     for (by, name) in [("master", "m"), ("pool", "p"), ("site", "p")] {
@@ -248,14 +250,14 @@ fn results_and_waits_are_shown_by_master_category_pool_and_site() {
 }
 
 #[test]
-fn evictions_keep_their_name_under_a_foreman() {
+fn evictions_below_a_foreman_are_reported_as_evictions() {
     let text = TWO_CORES.replace("[[work]]", "[[site]]\nname = \"s\"\n[[work]]")
         + "site = \"s\"\neviction = \"150s\"\nqueue = \"10s\"\nstays = \"1d\"\n";
     let report = play(&text, 1);
     assert!(report.is_complete);
     let causes: Vec<_> = report.losses.keys().copied().collect();
     assert_eq!(causes, ["evicted"]);
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
 #[test]
@@ -266,7 +268,8 @@ fn stragglers_are_judged_by_their_category() {
     assert_eq!(lines, [("c".to_owned(), 120.0), ("d".to_owned(), 540.0)]);
 }
 
-/// A worker is there only while tasks wait for it or it has one, and the rest of its time is accounted for.
+/// A worker exists only while tasks are waiting or running, and the report accounts for all of its
+/// time.
 #[test]
 fn a_kept_pool_starts_workers_for_waiting_tasks() {
     let kept = "max_workers = 2\nbacklog = 2\nidle_timeout = \"1min\"\nqueue = \"30s\"\n";
@@ -295,7 +298,7 @@ fn a_kept_pool_starts_workers_for_waiting_tasks() {
 }
 
 #[test]
-fn a_kept_pool_has_its_least_workers_without_tasks() {
+fn idle_pool_keeps_min_workers() {
     let kept = "max_workers = 2\nmin_workers = 1\nidle_timeout = \"1min\"\n";
     let text = format!("span = \"2h\"{}", TWO_CORES.replace("at_once = 2\n", kept));
     let report = play(&text, 1);
@@ -303,7 +306,8 @@ fn a_kept_pool_has_its_least_workers_without_tasks() {
     assert_eq!((last, report.workers), (Some(vec![1]), 2));
 }
 
-/// Returns the part of one site's core time that a master with tasks of 10 minutes gets beside one with tasks of 2 hours.
+/// Returns the share of one site's core time that a master with 10-minute tasks gets while
+/// competing with a master with 2-hour tasks.
 fn part_of_short(weight: &str) -> f64 {
     let report = play(
         &format!(
@@ -336,7 +340,7 @@ at_once = 20
         ),
         1,
     );
-    // Of all results, so many are long ones.
+    // Derive the number of long tasks from the mean run time.
     let all = report.received as f64;
     let long = all * (report.execution_minutes.mean - 10.0) / 110.0;
     10.0 * (all - long) / (10.0 * (all - long) + 120.0 * long)
@@ -378,7 +382,8 @@ cores = 8
     let alone = report.timeline.iter();
     let alone = alone.filter(|point| point.at_s > 3_660 && point.running == 1);
     let first = alone.map(|point| point.at_s).next().expect("it runs");
-    // The small ones before it take an hour, and the last of them a quarter.
+    // The small tasks ahead of the wide task take an hour, and the last of them up to 15 minutes
+    // more.
     assert!(first < 8_640, "{first}");
     assert!(report.is_complete);
 }
@@ -448,21 +453,22 @@ fn long_tasks_after_many_quick_ones_are_shared_out() {
             text += "site = \"s\"\n";
         }
         let report = play(&text, 1);
-        // The last ten of each worker take four seconds.
+        // The last ten tasks of each worker take four seconds.
         assert!(report.makespan_s < 14.1, "{}", report.makespan_s);
     }
 }
 
 #[test]
 fn a_pool_closes_by_day_and_all_its_workers_fail_together() {
-    // Midnight to four, and from eight on again: a task of three hours, and two that wait.
+    // The pool is open until 04:00 and again from 20:00. Each worker has three tasks of three
+    // hours.
     let text = TWO_CORES
         .replace("tasks = 10", "tasks = 6")
         .replace("run = \"1min\"", "run = \"3h\"")
         + "hours = \"20:00-04:00\"\n";
     let report = play(&text, 1);
     assert!(report.is_complete);
-    // Two at 3:00, two evicted at 4:00, two at 23:00, two at 2:00.
+    // Two tasks finish at 03:00, two are evicted at 04:00, two finish at 23:00 and two at 02:00.
     assert!(
         (93_600.0..93_700.0).contains(&report.makespan_s),
         "{}",

@@ -24,7 +24,7 @@ pub struct Costs {
     pub file: Span,
     /// File bytes that the process sends or receives per second of CPU time.
     pub transfer_bytes_per_s: u64,
-    /// The bytes that its disk takes in a second.
+    /// The disk's write throughput.
     pub disk_bytes_per_s: u64,
 }
 
@@ -41,7 +41,8 @@ impl Costs {
         disk_bytes_per_s: 251_000_000,
     };
 
-    /// The part of a link that files get beside headers and acknowledgements, by `muster bench transfer --rate 20`.
+    /// The fraction of a link's bandwidth left for file data after headers and acknowledgements, as
+    /// measured by `muster bench transfer --rate 20`.
     pub const PAYLOAD_SHARE: f64 = 0.95;
 
     /// Formats the costs as a line of a scenario file.
@@ -73,8 +74,9 @@ impl Costs {
             keys.table_or_word("costs", Some("measured"))?,
             Costs::MEASURED,
         );
-        let mut time =
-            |key, usual| Ok::<_, InvalidScenario>(keys.duration(key)?.map_or(usual, |it| it.0));
+        let mut time = |key, usual| {
+            Ok::<_, InvalidScenario>(keys.duration(key)?.map_or(usual, |duration| duration.0))
+        };
         let costs = Costs {
             handshake: time("handshake", usual.handshake)?,
             connection: time("connection", usual.connection)?,
@@ -84,10 +86,10 @@ impl Costs {
             file: time("file", usual.file)?,
             transfer_bytes_per_s: keys
                 .rate("transfer_rate")?
-                .map_or(usual.transfer_bytes_per_s, |it| it.0),
+                .map_or(usual.transfer_bytes_per_s, |rate| rate.0),
             disk_bytes_per_s: keys
                 .rate("disk_rate")?
-                .map_or(usual.disk_bytes_per_s, |it| it.0),
+                .map_or(usual.disk_bytes_per_s, |rate| rate.0),
         };
         keys.finish().map(|()| Some(costs))
     }

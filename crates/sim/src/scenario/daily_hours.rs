@@ -4,7 +4,8 @@ use std::str::FromStr;
 
 use muster_proto::{Span, Time};
 
-/// Hours of the day, in microseconds since midnight. An end before the begin is on the next day.
+/// Daily opening hours, in microseconds since midnight. If `closes` is before `opens`, it is on the
+/// next day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DailyHours {
     opens: u64,

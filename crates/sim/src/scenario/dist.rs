@@ -1,6 +1,7 @@
 //! Distributions of times.
 
-// Not the functions of the platform: they may differ in the last bit, which would change the events of a seed.
+// The platform's math functions may differ in the last bit, which would change the events of a
+// seed.
 use libm::{exp, log as ln, tgamma as gamma};
 use muster_proto::Span;
 use muster_proto::rng::Rng;
@@ -13,35 +14,27 @@ use super::{Duration, MeasuredTimes};
 pub enum Dist {
     /// A constant.
     Fixed(Duration),
-    /// Uniform.
     Uniform {
-        /// The least.
         low: Duration,
-        /// The greatest.
         high: Duration,
     },
     /// Exponential (memoryless): for example evictions by returning owners.
     Exponential {
-        /// The mean.
         mean: Duration,
     },
     /// Weibull: with a shape above 1 the end becomes more likely with time, with one below 1 less likely.
     Weibull {
-        /// The mean.
         mean: Duration,
-        /// The shape.
         shape: f64,
     },
     /// Gamma: a peak with a tail to the right.
     Gamma {
-        /// The mean.
         mean: Duration,
         /// The standard deviation.
         sd: Duration,
     },
     /// Log-normal: a peak with a heavier tail to the right.
     Lognormal {
-        /// The mean.
         mean: Duration,
         /// The standard deviation.
         sd: Duration,
@@ -54,7 +47,7 @@ pub enum Dist {
 pub const SHAPE_MIN: f64 = 0.1;
 /// The greatest shape of a Weibull distribution, which is nearly constant.
 pub const SHAPE_MAX: f64 = 100.0;
-/// The greatest standard deviation, in means.
+/// The maximum standard deviation, as a multiple of the mean.
 pub const SPREAD_MAX: f64 = 100.0;
 
 impl Dist {
@@ -87,7 +80,6 @@ impl Dist {
         }
     }
 
-    /// Returns the mean.
     pub fn mean(&self) -> Span {
         match self {
             Dist::Fixed(always) => always.0,
@@ -112,7 +104,8 @@ fn to_span(seconds: f64) -> Span {
     Span((seconds * 1e6).round() as u64)
 }
 
-/// Draws a number strictly between 0 and 1: an odd multiple of 2^-54. So no exponential time is longer than 38 means.
+/// Draws a number strictly between 0 and 1: an odd multiple of 2^-54. This limits exponential times
+/// to 38 times their mean.
 fn draw_unit(rng: &mut Rng) -> f64 {
     ((rng.next() >> 11) as f64 + 0.5) / (1_u64 << 53) as f64
 }

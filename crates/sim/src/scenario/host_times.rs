@@ -58,7 +58,7 @@ impl HostTimes {
         Ok(HostTimes(hosts.collect()))
     }
 
-    /// The free times of each host.
+    /// Returns each host's periods of availability.
     pub fn hosts(&self) -> impl ExactSizeIterator<Item = &[(Span, Span)]> {
         self.0.iter().map(Vec::as_slice)
     }

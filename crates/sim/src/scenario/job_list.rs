@@ -35,38 +35,35 @@ pub struct ListedTask {
     pub kind: usize,
     /// The submission time.
     pub at: Span,
-    /// Its run time on a machine of speed 1.
+    /// The run time on a machine of speed 1.
     pub run_time: Span,
     /// The size of the input, if the list states it. 0 means no file.
     pub input_bytes: Option<u64>,
     /// The size of the output, if the list states it. 0 means no file.
     pub output_bytes: Option<u64>,
-    /// Whether the list has no run time, so that the work's is drawn.
+    /// Whether the list has no run time for this job, so that one is drawn from the work's
+    /// distribution.
     pub is_untimed: bool,
     /// The number of nodes on which the job ran, or 0 if the list does not state it.
     pub nodes: u32,
-    /// Whether each of its attempts fails.
+    /// Whether every attempt fails.
     pub fails: bool,
-    /// Its place in a graph, if its list has predecessors or named files.
+    /// The job's dependencies and files, if its list has predecessors or named files.
     pub links: Option<Box<TaskLinks>>,
 }
 
 /// The settings shared by jobs with the same template.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JobKind {
-    /// Their category.
     pub category: String,
-    /// Cores of each.
     pub cores: u32,
-    /// Memory of each.
     pub memory_bytes: u64,
-    /// What they add to the priority of their work.
+    /// Added to the priority of the `[[work]]` table.
     pub priority: i32,
-    /// GPUs of each.
     pub gpus: u32,
-    /// The run time after which each fails.
+    /// The run time after which a job fails.
     pub time_limit: Option<Span>,
-    /// The person who submits them, unless that is the project's owner.
+    /// The person who submits the jobs, or `None` for the project's owner.
     pub submitter: Option<String>,
 }
 
@@ -98,7 +95,8 @@ impl JobList {
     }
 }
 
-/// The reason why a text is no list of jobs; completes a sentence that begins with the file's name.
+/// Why a text is not a valid job list. The message completes a sentence that begins with the file's
+/// name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidJobs {
     /// There are no jobs that ran.
@@ -107,9 +105,9 @@ pub enum InvalidJobs {
     /// The heading lacks a column.
     #[error("has no column with {wanted}: its first row must have a heading such as {example}")]
     NoColumn {
-        /// What the column has.
+        /// What the missing column should contain.
         wanted: &'static str,
-        /// One of its names.
+        /// One accepted name for the column.
         example: &'static str,
     },
     /// The output of `sacct` lacks the run times, as it does by default.
@@ -124,17 +122,17 @@ pub enum InvalidJobs {
     /// A row has an invalid value.
     #[error("has {found:?} in row {row} where {wanted} should be")]
     InvalidRow {
-        /// The row, counted from 1 with the heading.
+        /// The row number. The header is row 1.
         row: usize,
-        /// What should be there.
+        /// A description of a valid value.
         wanted: &'static str,
-        /// Its contents.
+        /// The invalid text.
         found: String,
     },
     /// There are more jobs than can be simulated.
     #[error("has more than {JOBS_MAX} jobs")]
     TooMany,
-    /// A predecessor's name is that of no task, or of several.
+    /// A predecessor's name matches no task, or several.
     #[error("lets a task wait for {0:?}, which is not the `id` of exactly one task")]
     Predecessor(String),
     /// Several tasks write a file that another reads.
@@ -146,7 +144,7 @@ pub enum InvalidJobs {
     /// A task waits for a task of another person.
     #[error("lets job {0} wait for a job of another `submitter`, which cannot be simulated")]
     OtherSubmitter(usize),
-    /// A JSON document is no workflow.
+    /// A JSON document is not a valid workflow.
     #[error("is not a workflow in WfFormat 1.4 to 1.6: {0}")]
     Workflow(String),
 }
@@ -154,9 +152,7 @@ pub enum InvalidJobs {
 /// A job as the reader of a format returns it.
 #[derive(Clone, Debug, Default)]
 pub struct FoundJob {
-    /// What it shares with others.
     pub kind: JobKind,
-    /// Its times.
     pub job: ListedTask,
     /// The names of the job, its predecessors and its files.
     pub names: Option<Box<TaskNames>>,
@@ -269,7 +265,7 @@ pub fn is_no_table(text: &str) -> bool {
         || job_log::is_unquoted(text)
 }
 
-/// Returns a name for a category that may have any characters.
+/// Converts arbitrary text to a valid category name.
 pub fn category_name(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
     let plain = text.chars().map(|c| if is_plain(c) { c } else { '_' });
@@ -279,9 +275,10 @@ pub fn category_name(text: &str) -> String {
 const BYTE_ORDER_MARK: char = '\u{feff}';
 const SACCT_COMMAND: &str =
     "sacct -P -o JobID,JobName,User,Submit,State,Elapsed,AllocTRES,Timelimit";
-/// The maximum number of jobs: ten times as many as in the archive's longest logs.
+/// The maximum number of jobs: ten times as many as in the longest logs of the Parallel Workloads
+/// Archive.
 const JOBS_MAX: usize = 50_000_000;
-/// The longest name in a scenario.
+/// The maximum length of a name in a scenario.
 const CATEGORY_CHARS_MAX: usize = 24;
 
 #[cfg(test)]

@@ -30,15 +30,15 @@ pub enum InvalidTimes {
     /// A row is shorter than the heading.
     #[error("ends in row {row} before the column")]
     ShortRow {
-        /// The row, counted from 1 with the heading.
+        /// The row number, counted from 1 and including the header.
         row: usize,
     },
     /// A row has no valid time.
     #[error("has {found:?} in row {row} where a number of seconds from 0 to a century should be")]
     InvalidRow {
-        /// The row, counted from 1 with the heading.
+        /// The row number, counted from 1 and including the header.
         row: usize,
-        /// Its contents.
+        /// The invalid text.
         found: String,
     },
 }
@@ -94,7 +94,6 @@ impl MeasuredTimes {
         &self.values
     }
 
-    /// Returns the mean.
     pub fn mean(&self) -> Span {
         self.mean
     }

@@ -22,7 +22,7 @@ pub(super) struct OverrideSet<'d> {
 #[derive(Debug)]
 pub(super) struct ParsedOverride<'d> {
     key: &'d str,
-    /// Its text for error messages.
+    /// The override as `key=value`, for error messages.
     text: String,
     value: DeValue<'d>,
 }
@@ -60,11 +60,11 @@ impl<'d> OverrideSet<'d> {
         self.settable.extend(bare.map(str::to_owned));
         let mut last = None;
         for (change, used) in self.all.iter().zip(&mut self.used) {
-            // Such as `link.latency`.
+            // A dotted key such as `link.latency` matches every path that ends with it.
             let is_end = change.key.contains('.')
                 && path
                     .strip_suffix(change.key)
-                    .is_some_and(|it| it.ends_with('.'));
+                    .is_some_and(|prefix| prefix.ends_with('.'));
             if change.key == path || is_end || Some(change.key) == bare {
                 *used = true;
                 last = Some((change.text.as_str(), &change.value));
@@ -205,5 +205,5 @@ fn flatten(text: &str, table: &DeTable<'_>) -> Vec<(String, String)> {
     flat.into_iter().map(|(_, change)| change).collect()
 }
 
-/// The most runs of a sweep: at a second each, a quarter of an hour.
+/// The maximum number of runs in a sweep. At a second each, they take about a quarter of an hour.
 pub const RUNS_MAX: usize = 1_000;

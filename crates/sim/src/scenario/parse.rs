@@ -237,7 +237,8 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
     let hosts = keys.host_times("hosts")?;
     let total_workers = keys.count("total_workers", 1..=WORKERS_MAX)?;
     let machines = match &hosts {
-        // One for each worker, when these are dealt out.
+        // 0 stands for one machine per worker, and is replaced when the workers are distributed
+        // over the sites.
         None if total_workers.is_some() => keys.count("machines", 1..=WORKERS_MAX)?.unwrap_or(0),
         Some(hosts) => u32::try_from(hosts.hosts().len()).unwrap_or(WORKERS_MAX),
         None => keys.require("machines", |keys, key| keys.count(key, 1..=WORKERS_MAX))?,
@@ -296,7 +297,7 @@ fn outages(mut keys: TableReader<'_, '_>) -> Result<OutageSpec, InvalidScenario>
     keys.finish().map(|()| spec)
 }
 
-/// Reads how a pool keeps workers for waiting tasks; without `max_workers` it does not.
+/// Reads the options of a pool that starts workers on demand. Returns `None` without `max_workers`.
 fn kept_pool(keys: &mut TableReader<'_, '_>) -> Result<Option<KeptSpec>, InvalidScenario> {
     let Some(max_workers) = keys.count("max_workers", 1..=WORKERS_MAX)? else {
         if keys.has("size_jobs") {
@@ -394,7 +395,7 @@ const CLAIM_NAMES: [&str; 8] = [
     "busy_cpu_days",
     "makespan_s",
 ];
-/// As many as fit into the memory of one machine.
+/// As many masters as fit into the memory of one machine.
 const MASTERS_MAX: u32 = 1_000;
 /// Ten times what `million.toml` has.
 const SITES_MAX: u32 = 10_000;
@@ -402,19 +403,19 @@ const SITES_MAX: u32 = 10_000;
 const WORKERS_MAX: u32 = 10_000_000;
 /// Ten times what `million.toml` has.
 pub(super) const TASKS_MAX: u32 = 100_000_000;
-/// More than any machine has, and far below the limit of 32 bits in thousandths.
+/// More cores than any machine has, and few enough that their millicores fit in 32 bits.
 pub(super) const CORES_MAX: u32 = 10_000;
-/// Each packet is sent ten times on average; above this the link is useless.
+/// At this packet loss, each packet is sent ten times on average. Above it, the link is useless.
 const LOSS_MAX: f64 = 0.9;
-/// Above this a pool learns next to nothing of its jobs.
+/// If more replies are lost, a pool learns almost nothing about its jobs.
 const SILENCE_MAX: f64 = 0.5;
-/// As for real projects.
+/// The same limit as for real projects.
 const WEIGHT_MAX: f64 = 1_000_000.0;
-/// Some machine of a pool should be free.
+/// Below 1, so that some machines of a pool are free.
 const UNUSED_MAX: f64 = 0.99;
-/// A hundredth of the reference.
+/// A hundredth of the reference machine's speed.
 const SPEED_MIN: f64 = 0.01;
-/// A hundred times the reference.
+/// A hundred times the reference machine's speed.
 const SPEED_MAX: f64 = 100.0;
-/// The most GPUs of a worker or task.
+/// The maximum number of GPUs of a worker or task.
 pub(super) const GPUS_MAX: u32 = 1_000;

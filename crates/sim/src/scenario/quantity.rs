@@ -17,57 +17,37 @@ pub struct Bytes(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rate(pub u64);
 
-/// The reason why a text is no valid quantity; completes a sentence that begins with the quantity's name.
+/// Why a text is not a valid quantity. The message completes a sentence that begins with the
+/// quantity's name. In each variant, `found` is the text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidQuantity {
-    /// It does not begin with a number.
+    /// The text does not begin with a number.
     #[error("must be {wanted}, not {found:?}")]
     NoNumber {
         /// An example of a valid quantity.
         wanted: &'static str,
-        /// The text.
         found: String,
     },
-    /// It is below zero.
     #[error("must not be negative, and is {found:?}")]
-    Negative {
-        /// The text.
-        found: String,
-    },
-    /// Its unit does not fit this quantity.
+    Negative { found: String },
+    /// The unit is not valid for this quantity.
     #[error("is {found:?}, whose unit {unit:?} is not among {}", units.join(", "))]
     Unit {
-        /// The text.
         found: String,
-        /// Its unit.
         unit: String,
         /// The valid units.
         units: Vec<&'static str>,
     },
-    /// It has no unit.
     #[error("is {found:?} and lacks a unit, one of {}", units.join(", "))]
     NoUnit {
-        /// The text.
         found: String,
         /// The valid units.
         units: Vec<&'static str>,
     },
-    /// It is below the minimum.
     #[error("must be at least {least}, and is {found:?}")]
-    TooSmall {
-        /// The least.
-        least: &'static str,
-        /// The text.
-        found: String,
-    },
-    /// It is above the maximum.
+    TooSmall { least: &'static str, found: String },
     #[error("must be at most {most}, and is {found:?}")]
-    TooGreat {
-        /// The greatest.
-        most: &'static str,
-        /// The text.
-        found: String,
-    },
+    TooGreat { most: &'static str, found: String },
 }
 
 impl FromStr for Duration {
@@ -227,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_per_second_in_bits_or_bytes_and_never_nothing() {
+    fn rates_are_positive_bits_or_bytes_per_second() {
         for (text, rate) in [
             ("100Mbit/s", 12_500_000),
             ("1Gbit/s", 125_000_000),
@@ -240,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_describe_the_problem() {
         let said = |text: &str| text.parse::<Duration>().unwrap_err().to_string();
         assert_eq!(said("-5min"), "must not be negative, and is \"-5min\"");
         assert_eq!(

@@ -26,11 +26,11 @@ pub(super) struct TableReader<'r, 'd> {
     reader: &'r mut LoadContext<'d>,
     table: Option<&'d DeTable<'d>>,
     location: SourceLocation<'d>,
-    /// Its name in error messages.
+    /// The table's name in error messages.
     title: String,
-    /// Its path in overrides; empty for the scenario itself.
+    /// The table's path in overrides. Empty for the scenario itself.
     path: String,
-    /// Whether an override without a path applies to it.
+    /// Whether an override without a path applies to this table.
     reach: OverrideReach,
     known_keys: Vec<&'static str>,
 }
@@ -77,7 +77,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         }
     }
 
-    /// Reads a text.
+    /// Reads a string.
     pub fn text(&mut self, key: &'static str) -> Result<Option<String>, InvalidScenario> {
         self.get(key, |value| match value.as_str() {
             Some(text) => Ok(text.to_owned()),
@@ -268,7 +268,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         })
     }
 
-    /// Reads a text, or a list of them.
+    /// Reads a string, or a list of strings.
     pub fn texts(&mut self, key: &'static str) -> Result<Option<Vec<String>>, InvalidScenario> {
         let text = |value: &DeValue<'_>| {
             value
@@ -277,7 +277,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
                 .ok_or_else(|| format!("must have names in quotes, not {}", describe_value(value)))
         };
         self.get(key, |value| match value.as_array() {
-            Some(all) => all.iter().map(|it| text(it.get_ref())).collect(),
+            Some(all) => all.iter().map(|element| text(element.get_ref())).collect(),
             None => Ok(vec![text(value)?]),
         })
     }
@@ -291,10 +291,10 @@ impl<'r, 'd> TableReader<'r, 'd> {
             let table = value
                 .as_table()
                 .ok_or("must be a table such as { align = \"5min\" }")?;
-            let entries = table.iter().map(|(name, it)| {
+            let entries = table.iter().map(|(name, duration)| {
                 Ok((
                     name.get_ref().to_string(),
-                    parse_quantity(it.get_ref(), Duration::EXAMPLE)?,
+                    parse_quantity(duration.get_ref(), Duration::EXAMPLE)?,
                 ))
             });
             entries.collect()
@@ -362,7 +362,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         self.table_or_word(key, None)
     }
 
-    /// The same, where `word` stands for the empty table.
+    /// Like `table`, but also accepts the string `word` in place of an empty table.
     pub fn table_or_word(
         &mut self,
         key: &'static str,
@@ -374,7 +374,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             Some((DeValue::Table(table), location)) => (Some(table), location),
             Some((DeValue::String(text), location)) if word == Some(text) => (None, location),
             Some((other, location)) => {
-                let or_word = word.map(|it| format!(" or {it:?}")).unwrap_or_default();
+                let or_word = word.map(|word| format!(" or {word:?}")).unwrap_or_default();
                 let complaint = format!("must be a table{or_word}, not {}", describe_value(other));
                 return Err(self.error(location, key, &complaint));
             }
@@ -467,7 +467,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         self.location.error(format!("{} {complaint}", self.title))
     }
 
-    /// Makes the error that no table `[[key]]` exists.
+    /// Returns the error for a scenario without any `[[key]]` table.
     pub fn lacking_list(&self, key: &'static str) -> InvalidScenario {
         self.missing(key, &format!("needs at least one [[{key}]]"))
     }
@@ -493,7 +493,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
     /// Returns the value from an override, or else from the file.
     fn find_value(&mut self, key: &'static str, reach: OverrideReach) -> Option<FoundValue<'d>> {
         self.known_keys.push(key);
-        // `workers=10` does not mean a published figure.
+        // Bare overrides skip `[claims]`, so that `workers=10` does not change a published figure.
         let bare = (reach == OverrideReach::Bare && self.path != "claims").then_some(key);
         match self
             .reader
@@ -531,13 +531,13 @@ impl<'r, 'd> TableReader<'r, 'd> {
             .filter(|key| !self.known_keys.contains(&key.get_ref().as_ref()))
     }
 
-    /// Makes the error that `key` is missing, or misspelled.
+    /// Returns the error for a missing or misspelled `key`.
     fn missing(&self, key: &'static str, complaint: &str) -> InvalidScenario {
-        let slip = self
+        let typo = self
             .unknown()
             .find(|found| is_likely_typo(found.get_ref(), key));
-        match slip {
-            Some(slip) => self.unknown_key(slip),
+        match typo {
+            Some(typo) => self.unknown_key(typo),
             None => self.complain(complaint),
         }
     }
@@ -625,7 +625,8 @@ const DISTRIBUTIONS: [&str; 6] = [
 const MEAN_MIN: Span = Span::millis(1);
 /// Above every figure of a report, and below the limit of exact integers.
 const CLAIM_MAX: f64 = 1e15;
-/// Two names with numbers and dashes make a worker's name, as in `campus12-condor-345678`.
+/// The maximum length of a name. Two names, with numbers and dashes, must fit into a worker's name
+/// such as `campus12-condor-345678`.
 const NAME_BYTES_MAX: usize = 24;
 /// The digits of the greatest numbers of sites and of workers in a pool.
 const DIGITS_MAX: usize = 5 + 8;

@@ -97,7 +97,7 @@ fn powers_of_ten_have_ten_tasks_for_each_worker() {
 }
 
 #[test]
-fn a_dotted_change_reaches_one_place_and_a_bare_one_all() {
+fn dotted_override_sets_one_table_and_bare_override_sets_all() {
     let load = |set: &[(&str, &str)]| Scenario::load(SMALL, &owned(set), &mut no_files).unwrap();
     let scenario = load(&[
         ("span", "2d"),
@@ -131,7 +131,7 @@ fn a_dotted_change_reaches_one_place_and_a_bare_one_all() {
 }
 
 #[test]
-fn the_later_change_wins_and_none_takes_away() {
+fn later_override_wins_and_none_removes_a_key() {
     let load = |set: &[(&str, &str)]| Scenario::load(SMALL, &owned(set), &mut no_files).unwrap();
     let scenario = load(&[
         ("machines", "7"),
@@ -166,7 +166,7 @@ fn a_trace_that_two_settings_use_is_read_once() {
 }
 
 #[test]
-fn sites_of_which_there_are_none_are_left_out() {
+fn sites_with_count_zero_are_dropped() {
     let text = SMALL.replace("name = \"campus\"", "name = \"campus\"\nunder = \"region\"")
         + "\n[[site]]\nname = \"region\"\ncount = 0\n";
     let set = [("site.campus.under", "none")];
@@ -179,7 +179,7 @@ fn sites_of_which_there_are_none_are_left_out() {
 }
 
 #[test]
-fn sweeps_are_every_value_with_every_other() {
+fn sweep_is_the_cartesian_product() {
     let runs = |specs: &[&str]| {
         let specs: Vec<String> = specs.iter().map(|spec| (*spec).to_owned()).collect();
         sweep(&specs)
@@ -267,7 +267,8 @@ fn no_files(name: &str) -> Result<String, String> {
     Err(format!("{name} is not there"))
 }
 
-/// Something of everything. Its lines are counted by the tests of bad input.
+/// A small scenario with one table of most kinds. The tests of bad input depend on its line
+/// numbers.
 const SMALL: &str = r#"about = "small"
 span = "24h"
 [claims]

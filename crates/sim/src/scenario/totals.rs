@@ -6,7 +6,7 @@ use super::parse::{InvalidScenario, SourceLocation, TASKS_MAX};
 use super::{EventAction, EventSpec, PoolSpec, Scenario};
 
 impl Scenario {
-    /// Returns the number of workers that its pools start at once.
+    /// Returns the number of workers that the pools start when they open.
     pub fn initial_workers(&self) -> u64 {
         let of_pool = |pool: &PoolSpec| {
             let each = u64::from(pool.initial_workers) * u64::from(self.site_count(pool));
@@ -20,8 +20,8 @@ impl Scenario {
         let site = self
             .sites
             .iter()
-            .find(|it| Some(&it.name) == pool.site.as_ref());
-        site.map_or(1, |it| it.count)
+            .find(|site| Some(&site.name) == pool.site.as_ref());
+        site.map_or(1, |site| site.count)
     }
 }
 
@@ -38,7 +38,8 @@ impl PoolSpec {
     }
 }
 
-/// Returns the workers of a pool's total that no event adds: at least one. Events beyond the total are dropped.
+/// Returns how many of a pool's `total` workers are not added by events; at least one. Events that
+/// would exceed the total are reduced or dropped.
 fn subtract_added(events: &mut Vec<EventSpec>, name: &str, mut total: u32) -> u32 {
     events.retain_mut(|event| {
         if let EventAction::Add { pool, workers } = &mut event.action
@@ -61,8 +62,8 @@ fn apply_total_workers(scenario: &mut Scenario) {
         let site = scenario
             .sites
             .iter()
-            .find(|it| Some(&it.name) == pool.site.as_ref());
-        if let Some(site) = site.filter(|it| it.count == 0) {
+            .find(|site| Some(&site.name) == pool.site.as_ref());
+        if let Some(site) = site.filter(|site| site.count == 0) {
             (pool.site, pool.link) = (None, Some(site.link.clone()));
         }
         if pool.initial_workers > 0 {
@@ -72,7 +73,7 @@ fn apply_total_workers(scenario: &mut Scenario) {
             ));
         }
         let first = subtract_added(&mut scenario.events, &pool.name, total);
-        let sites = site.map_or(1, |it| it.count.max(1));
+        let sites = site.map_or(1, |site| site.count.max(1));
         (pool.total_workers, pool.initial_workers) = (Some(first), first.div_ceil(sites));
         if pool.machines == 0 {
             pool.machines = total.div_ceil(sites);
@@ -81,7 +82,7 @@ fn apply_total_workers(scenario: &mut Scenario) {
     if scenario
         .pools
         .iter()
-        .filter(|it| it.total_workers.is_some())
+        .filter(|pool| pool.total_workers.is_some())
         .count()
         > 1
     {
@@ -96,7 +97,11 @@ pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
     apply_total_workers(scenario);
     let (workers, masters) = (
         scenario.initial_workers(),
-        scenario.masters.iter().map(|it| it.count).sum::<u32>(),
+        scenario
+            .masters
+            .iter()
+            .map(|master| master.count)
+            .sum::<u32>(),
     );
     for work in &mut scenario.work {
         let Some(each) = work.tasks_per_worker else {
@@ -114,7 +119,7 @@ pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
     for pool in scenario
         .pools
         .iter_mut()
-        .filter(|it| it.eviction.is_none() && it.walltime.is_none())
+        .filter(|pool| pool.eviction.is_none() && pool.walltime.is_none())
     {
         let most =
             (CHILDREN_MAX as u32).saturating_mul(if pool.site.is_some() { 1 } else { masters });

@@ -12,15 +12,13 @@ use super::{EventAction, JobKind, MasterSpec, PoolSpec, Scenario, SiteSpec, Work
 pub(super) struct Reference<'d> {
     /// The position of the reference.
     pub location: SourceLocation<'d>,
-    /// The key that contains it, for error messages.
+    /// The key that contains the reference, for error messages.
     pub origin: String,
-    /// The kind of its target.
     pub kind: ReferenceKind,
-    /// The name.
     pub name: String,
 }
 
-/// The kind of its target.
+/// What a reference must refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReferenceKind {
     /// A kind of masters.
@@ -82,15 +80,17 @@ impl Validator<'_, '_> {
             pools,
             ..
         } = self.scenario;
-        let masters = masters.iter().map(|it| (it.name.as_str(), it.count));
-        let sites = sites.iter().map(|it| (it.name.as_str(), it.count));
+        let masters = masters
+            .iter()
+            .map(|master| (master.name.as_str(), master.count));
+        let sites = sites.iter().map(|site| (site.name.as_str(), site.count));
         let processes: Vec<_> = masters
-            .map(|it| ("master", it))
-            .chain(sites.map(|it| ("site", it)))
+            .map(|kind| ("master", kind))
+            .chain(sites.map(|kind| ("site", kind)))
             .collect();
         let pools: Vec<_> = pools
             .iter()
-            .map(|it| ("pool", (it.name.as_str(), 1)))
+            .map(|pool| ("pool", (pool.name.as_str(), 1)))
             .collect();
         for all in [processes, pools] {
             let mut seen: Vec<(&str, u32)> = Vec::new();
@@ -123,13 +123,17 @@ impl Validator<'_, '_> {
         } = self.scenario;
         let name = reference.name.as_str();
         let kinds_of_sites = || sites.iter().map(|site| (site.name.as_str(), site.count));
-        let kinds_of_masters = || masters.iter().map(|it| (it.name.as_str(), it.count));
+        let kinds_of_masters = || {
+            masters
+                .iter()
+                .map(|master| (master.name.as_str(), master.count))
+        };
         let is_one = |(kind, count): (&str, u32)| is_one_of(name, kind, count);
         let is_kind = |(kind, count): (&str, u32)| kind == name && count > 0;
-        let (stands, what) = match reference.kind {
+        let (exists, what) = match reference.kind {
             ReferenceKind::Masters => (kinds_of_masters().any(is_kind), "[[master]]"),
             ReferenceKind::Sites => (kinds_of_sites().any(is_kind), "[[site]]"),
-            ReferenceKind::SitesOrNone => (kinds_of_sites().any(|it| it.0 == name), "[[site]]"),
+            ReferenceKind::SitesOrNone => (kinds_of_sites().any(|kind| kind.0 == name), "[[site]]"),
             ReferenceKind::Above => (
                 kinds_of_sites().chain(kinds_of_masters()).any(is_kind),
                 "[[site]] or [[master]]",
@@ -141,7 +145,7 @@ impl Validator<'_, '_> {
                 "site or master",
             ),
         };
-        if stands {
+        if exists {
             return Ok(());
         }
         let text = &reference.origin;
@@ -150,7 +154,7 @@ impl Validator<'_, '_> {
         Err(reference.location.error(what))
     }
 
-    /// Suggests a name for one that refers to nothing.
+    /// Returns a suggestion for a name that refers to nothing.
     fn suggestion_for(&self, name: &str, wanted: ReferenceKind) -> String {
         let sites = self.scenario.sites.iter();
         let sites = sites.map(|site| (site.name.as_str(), site.count));
@@ -284,7 +288,7 @@ impl Validator<'_, '_> {
         if let Some(name) = &work.after {
             let mut named = all[..at]
                 .iter()
-                .filter(|it| it.category == *name)
+                .filter(|other| other.category == *name)
                 .peekable();
             let suits = |other: &WorkSpec| {
                 other.jobs.is_none()
@@ -301,12 +305,14 @@ impl Validator<'_, '_> {
             let is_host = |pool: &PoolSpec| {
                 is_one_of(name, &format!("{}-m", pool.name), pool.machines.max(2))
             };
-            sites.iter().any(|it| is_one_of(name, &it.name, it.count))
+            sites
+                .iter()
+                .any(|site| is_one_of(name, &site.name, site.count))
                 || pools
                     .iter()
-                    .any(|it| it.site.is_none() && it.name == **name || is_host(it))
+                    .any(|pool| pool.site.is_none() && pool.name == **name || is_host(pool))
         };
-        work.preferred.iter().find(|it| !is_known(it)).map_or(Ok(()), |name| {
+        work.preferred.iter().find(|name| !is_known(name)).map_or(Ok(()), |name| {
             Err(format!("`prefer` of work `{category}` has `{name}`, which is not a site, a pool without a site, or a machine such as `{}-m1`", pools[0].name))
         })
     }
@@ -387,7 +393,8 @@ enum RootMasters<'a> {
     Kind(&'a str),
 }
 
-/// Returns whether `name` is the only one of a kind, or one of several by its number.
+/// Returns whether `name` names a member of `kind`: the kind's own name if `count` is 1, or else
+/// that name followed by a number.
 fn is_one_of(name: &str, kind: &str, count: u32) -> bool {
     match count {
         0 => false,

@@ -78,7 +78,7 @@ fn exceeds_every_walltime(pools: &[PoolSpec], kind: &JobKind) -> bool {
     })
 }
 
-/// Reads all but the tasks and their run times.
+/// Reads all keys except the tasks and their run times.
 fn read_settings(
     keys: &mut TableReader<'_, '_>,
     category: String,
@@ -176,7 +176,7 @@ fn read_run_times(
     ))
 }
 
-/// Says which sizes the named files of a list get.
+/// Returns notes on the sizes that a list's named files get.
 fn notes_on_files(work: &WorkSpec) -> Notes {
     let mut notes = Notes::new();
     let links = work.listed().iter().flat_map(|job| &job.links);
@@ -194,5 +194,5 @@ fn notes_on_files(work: &WorkSpec) -> Notes {
     notes
 }
 
-/// Far above any useful value, and fits into percent.
+/// Far above any useful factor, and small enough to be stored as a percentage.
 const FAST_ABORT_MAX: f64 = 10_000.0;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_proto::{CopyId, Digest, Epoch, Lsn, MirrorId};
 
-/// A record. Its number in the world makes it differ from every other.
+/// A journal record. Its random `id` distinguishes it from every other record in the world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub id: u64,
@@ -102,7 +102,7 @@ impl Disk {
     }
 }
 
-/// Whether the last record about a file names it.
+/// Returns whether the last record about a file references it rather than releases it.
 pub(super) fn is_needed<'a>(
     records: impl DoubleEndedIterator<Item = &'a Record>,
     file: u8,
@@ -111,5 +111,5 @@ pub(super) fn is_needed<'a>(
     records.rev().map(|record| record.fact).find(is_about) == Some(Fact::Names(file))
 }
 
-/// Few, so that a deleted file is soon named again.
+/// The number of distinct files. It is small, so that a deleted file is soon referenced again.
 pub(super) const FILES: u8 = 6;

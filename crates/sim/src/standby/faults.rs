@@ -19,7 +19,7 @@ pub(super) enum Target {
 pub(super) enum Fault {
     /// The process is killed, and starts again after this time.
     Crash(Target, Span),
-    /// The same, and the host returns with an empty disk.
+    /// Like `Crash`, but the host restarts with an empty disk.
     LoseDisk(Target, Span),
     Pause(Target, Span),
     /// Cuts directions between primary, standby and catalog: one bit for each of the six.
@@ -28,7 +28,7 @@ pub(super) enum Fault {
     CatalogDown(Span),
     /// Commits take seconds.
     SlowDisk(Target, Span),
-    /// The links between the hosts end.
+    /// All links between the hosts are closed.
     ResetLinks,
     HandOver,
 }
@@ -49,7 +49,7 @@ pub(super) struct FaultPlan {
     pub faults: Vec<(Time, Fault)>,
     /// The longest usual delay of a message.
     pub delay: Span,
-    /// The thousandths of calls to the catalog that arrive after their caller has given up.
+    /// Calls to the catalog that arrive after their caller has timed out, per thousand.
     pub late_calls: u64,
 }
 
@@ -58,7 +58,7 @@ impl FaultPlan {
         let mut rng = Rng::new(seed).fork(1);
         let (mut faults, mut at) = (Vec::new(), Time(0));
         loop {
-            // Faults come in bursts, so that they meet a take-over or a snapshot.
+            // Faults come in bursts, so that some happen during a take-over or a snapshot.
             let pause_max = *rng.pick(&[50_000, 1_000_000, 4_000_000, 20_000_000]);
             at = at + Span(rng.below(pause_max));
             if at >= FAULTS_END {

@@ -14,15 +14,16 @@ pub(super) struct History {
 }
 
 impl History {
-    /// Notes the start of a primary. It must have all that was acknowledged, with its files.
+    /// Records the start of a primary, and checks that it has every acknowledged record and its
+    /// files.
     pub fn start_primary(&mut self, process: u64, disk: &Disk) -> Result<(), Finding> {
         self.check_disk("nothing_lost", disk)?;
         self.latest = (process, disk.journal.clone());
         Ok(())
     }
 
-    /// Notes that a process has acknowledged the record at `index`. An earlier primary may still do
-    /// that for a record that its successor has.
+    /// Records that a process has acknowledged the record at `index`. A replaced primary may still
+    /// acknowledge a record, but only if its successor has that record.
     pub fn acknowledge(
         &mut self,
         process: u64,
@@ -49,7 +50,8 @@ impl History {
         Ok(())
     }
 
-    /// Checks a disk that is the primary's, or that the catalog calls in sync.
+    /// Checks that a disk has every acknowledged record and its files. Applies to the primary, and
+    /// to the mirror that the catalog lists as in sync.
     pub fn check_disk(&self, checker: &'static str, disk: &Disk) -> Result<(), Finding> {
         if !disk.journal.starts_with(&self.acknowledged) {
             let (has, needs) = (disk.journal.len(), self.acknowledged.len());

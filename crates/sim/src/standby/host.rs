@@ -21,16 +21,16 @@ use super::world::{PROJECT, World};
 pub(super) struct Host {
     pub disk: Disk,
     pub process: Process,
-    /// The number that its process has drawn.
+    /// The random ID of the current process, or 0 while the host is down.
     pub number: u64,
     pub paused_until: Time,
     pub slow_until: Time,
-    /// The speed of its clock, in thousandths.
+    /// The rate of the host's clock, in thousandths.
     rate: u64,
 }
 
 pub(super) enum Process {
-    /// It starts again at this time.
+    /// The process is down, and restarts at this time.
     Down(Time),
     Primary(Box<PrimaryProcess>),
     Standby(Box<StandbyProcess>),
@@ -39,13 +39,13 @@ pub(super) enum Process {
 pub(super) struct PrimaryProcess {
     pub machine: Primary,
     pub epoch: Epoch,
-    /// The records that are not on its disk.
+    /// The records that are not on disk yet.
     pub unwritten: Vec<Record>,
-    /// The number of records that it has acknowledged.
+    /// The number of acknowledged records.
     acknowledged: usize,
     pub backlog: Option<Backlog>,
     pub sender: Option<Sender>,
-    /// The contents of the standby that has asked last.
+    /// The files held by the standby that connected last.
     pub offered: BTreeSet<Digest>,
 }
 
@@ -75,7 +75,8 @@ impl Host {
 }
 
 impl World {
-    /// Starts a master on a host's disk; `promoted` is the number under which the catalog has it.
+    /// Starts a master on a host's disk. For a promoted standby, `promoted` is its process ID as
+    /// recorded in the catalog.
     pub fn start_primary(&mut self, host: usize, promoted: Option<u64>) -> Result<(), Finding> {
         let (number, id) = (promoted.unwrap_or_else(|| self.rng.next()), self.rng.next());
         let host = &mut self.hosts[host];
@@ -210,7 +211,7 @@ impl World {
         }
     }
 
-    /// Gives a primary an input, and acknowledges what its limit allows then.
+    /// Passes an input to a primary, and then acknowledges records up to its limit.
     pub fn step_primary(&mut self, host: usize, input: PrimaryInput) -> Result<(), Finding> {
         let now = self.hosts[host].clock(self.now);
         let Host {

@@ -26,9 +26,9 @@ pub(super) struct Sender {
 }
 
 enum Stage {
-    /// It waits until the journal has this record. The standby has these contents.
+    /// Waiting until the journal reaches this position. The set has the standby's files.
     Journal(Lsn, BTreeSet<Digest>),
-    /// It has read these records, and lists the store next.
+    /// The journal's records have been read, and the store is listed next.
     Store(Vec<Record>, BTreeSet<Digest>),
     Changes(Cursor),
 }
@@ -55,7 +55,7 @@ pub(super) struct StandbyProcess {
     machine: Standby,
     link: Option<LinkId>,
     heard_at: Time,
-    /// The mirror and the epoch that the primary has told on this link.
+    /// The mirror and the epoch that the primary has announced on this link.
     pub start: Option<(MirrorId, Epoch)>,
     pub unwritten: Vec<Record>,
     items: u64,
@@ -154,7 +154,8 @@ impl World {
         }));
     }
 
-    /// Commits, reports or connects. It dials any host, so it also meets primaries that are replaced.
+    /// Lets a standby commit records, and report progress or connect. It dials a random host, so it
+    /// also reaches replaced primaries.
     pub fn tick_standby(&mut self, host: usize) -> Result<(), Finding> {
         let Host {
             disk,

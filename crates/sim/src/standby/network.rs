@@ -9,7 +9,7 @@ use muster_standby::Step;
 use super::disk::Record;
 
 pub(super) const HOSTS: usize = 3;
-/// The number of the catalog among the hosts.
+/// The catalog's index among the hosts.
 pub(super) const CATALOG: usize = HOSTS;
 
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub(super) enum Message {
     Closed,
 }
 
-/// The streams of a link. They are not ordered among each other.
+/// The streams of a link. Messages of different streams may overtake each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stream {
     ToPrimary,

@@ -19,7 +19,8 @@ pub(super) enum Event {
     /// A host's timers, users and disk take a step.
     Tick(usize),
     Deliver(LinkId, Stream),
-    /// A call of a host's process arrives at the catalog; with true, its answer is awaited.
+    /// A process's call arrives at the catalog. The flag says whether the caller still waits for
+    /// the answer.
     Call(Caller, CatalogCall, bool),
     Answer(Caller, CatalogAnswer),
     Fault(Fault),
@@ -100,8 +101,9 @@ impl World {
             return Ok(());
         }
         let is_in_sync = |host: &Host| {
-            host.primary()
-                .is_some_and(|it| it.machine.standby_state() == Some(StandbyState::InSync))
+            host.primary().is_some_and(|primary| {
+                primary.machine.standby_state() == Some(StandbyState::InSync)
+            })
         };
         if self.history.acknowledged.len() == before || !self.hosts.iter().any(is_in_sync) {
             return Err((
@@ -192,7 +194,8 @@ impl World {
         self.events.schedule(at, Event::Deliver(link, stream));
     }
 
-    /// Sends a call to the catalog. One that is held up arrives after its caller was told that it failed.
+    /// Sends a call to the catalog. A delayed call may arrive after its caller was told that it
+    /// failed.
     pub fn call(&mut self, host: usize, call: CatalogCall) {
         let caller = (host, self.hosts[host].number);
         let mut at = self.network.open_at(host, CATALOG).max(self.now) + self.draw_delay();
@@ -283,7 +286,7 @@ impl World {
         })
     }
 
-    /// Whether the record names a host's disk, as the primary's or as the mirror in sync.
+    /// Returns whether the catalog names a host's disk as the primary's or as the in-sync mirror.
     fn may_be_primary(&self, host: usize) -> bool {
         let disk = &self.hosts[host].disk;
         self.recorded().is_some_and(|Recorded { record, .. }| {
@@ -299,11 +302,15 @@ impl World {
         let primary = self
             .hosts
             .iter()
-            .position(|host| record.as_ref().is_some_and(|it| it.copy == host.disk.id))
+            .position(|host| {
+                record
+                    .as_ref()
+                    .is_some_and(|record| record.copy == host.disk.id)
+            })
             .unwrap_or(0);
         let follows = |host: &usize| {
             *host != primary
-                && matches!(&self.hosts[*host].process, Process::Standby(it) if it.start.is_some())
+                && matches!(&self.hosts[*host].process, Process::Standby(standby) if standby.start.is_some())
         };
         match target {
             Target::Primary => primary,
@@ -320,7 +327,8 @@ impl World {
                 let host = self.host_of(target);
                 let is_only = !(0..HOSTS).any(|other| other != host && self.may_be_primary(other));
                 self.crash(host, time);
-                // Most worlds are to go on. The others show that no stale standby takes over.
+                // Usually spare the only complete copy, so that most worlds can recover. The other
+                // worlds show that no stale standby takes over.
                 if !is_only || self.rng.permille(50) {
                     self.hosts[host].disk = Disk::empty(CopyId(self.rng.next()));
                 }
@@ -362,7 +370,7 @@ impl World {
 
 pub(super) const PROJECT: &str = "fold";
 const MASTER: MasterId = MasterId(7);
-/// The time after which the daemons give a call up.
+/// The daemons' timeout for catalog calls.
 const CALL_TIMEOUT: Span = Span::secs(3);
 /// The time before the first fault.
 const WARM_UP: Span = Span::secs(1);

@@ -17,10 +17,10 @@ use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 /// The pause before a refused request is repeated.
 const REPEAT_PAUSE: Span = Span::secs(1);
 
-/// The most submits that a user watches one by one. Chaos tests, whose restores lose single submits,
-/// have fewer.
+/// The maximum number of submits that a user watches separately. Chaos tests, in which a restore
+/// can lose individual submits, stay below it.
 pub(super) const SEPARATE_RANGES_MAX: usize = 256;
-/// The numbers behind each submit that a cancellation covers too.
+/// How many task numbers after each submit a cancellation also covers.
 const NEIGHBOURS: u64 = 8;
 
 impl User {
@@ -78,7 +78,8 @@ impl User {
     }
 
     pub(super) fn handle_submitted(&mut self, now: Time, answer: Submitted, out: &mut UserOutputs) {
-        if !matches!(&self.unanswered, Some(Frame::Submit(it)) if it.sequence == answer.sequence) {
+        if !matches!(&self.unanswered, Some(Frame::Submit(pending)) if pending.sequence == answer.sequence)
+        {
             return;
         }
         let Ok((first, count)) = answer.result else {
@@ -92,7 +93,7 @@ impl User {
         self.submits.push(range);
         self.task_counts
             .push(self.task_counts.last().unwrap_or(&0) + u64::from(count));
-        // A master keeps the outcomes of batch jobs for no user.
+        // A master does not keep the outcomes of batch jobs for delivery to a user.
         if submit.template.batch_job.is_none() {
             self.ranges.push(range);
             // Beyond the limit, one watch covers all later tasks.
@@ -118,7 +119,7 @@ impl User {
     }
 
     pub(super) fn handle_found(&mut self, now: Time, answer: &FoundData) {
-        if matches!(&self.unanswered, Some(Frame::FindData(it)) if it.ask == answer.ask) {
+        if matches!(&self.unanswered, Some(Frame::FindData(pending)) if pending.ask == answer.ask) {
             if answer.found.is_ok() {
                 self.unanswered = None;
             } else {
@@ -127,7 +128,7 @@ impl User {
         }
     }
 
-    /// Gives up the tasks that a restored master does not have, and the dependencies on them.
+    /// Forgets the tasks that a restored master does not have, and the dependencies on them.
     pub(super) fn forget_lost(&mut self, numbering: &Numbering) {
         let known = self
             .submits
@@ -142,7 +143,7 @@ impl User {
         }
     }
 
-    /// Notes a failed task, and the number of a retry.
+    /// Remembers a failed task for a later retry, and the task number of a retry.
     pub(super) fn note_outcome(&mut self, outcome: &Outcome) {
         let task = outcome.task;
         if self.watches_all
@@ -233,7 +234,8 @@ impl User {
 
 fn drop_dependencies(tasks: &mut [TaskBody], lost: &BTreeSet<TaskId>) {
     for task in tasks {
-        task.dependencies.retain(|it| !lost.contains(&it.first));
+        task.dependencies
+            .retain(|dependency| !lost.contains(&dependency.first));
     }
 }
 
@@ -243,7 +245,8 @@ fn corrected_body(body: &TaskBody) -> TaskBody {
     body
 }
 
-/// Without a key, the template is the only thing that the tasks of a submit share, and stays.
+/// Adds a common input to a template that has a submit key. A template without a key stays
+/// unchanged, because it is the only thing that ties a submit's tasks together.
 fn corrected_template(template: &Template) -> Arc<Template> {
     let mut template = template.clone();
     template

@@ -27,7 +27,7 @@ pub const MANY_WORKERS: u32 = 300;
 pub enum LimitCase {
     /// More tasks in a second than a slow master can lease to its workers.
     Flat,
-    /// The same below foremen.
+    /// Like `Flat`, but with foremen between the master and the workers.
     Foremen,
     /// Inputs and outputs that fill both directions of a link.
     Link,
@@ -40,9 +40,8 @@ pub enum LimitCase {
 /// The master of [`LimitCase::Flat`] and [`LimitCase::Foremen`], as measured in other runs.
 #[derive(Clone, Copy, Debug)]
 pub struct SlowMaster {
-    /// Its costs.
     pub costs: Costs,
-    /// The share of a core that it gets.
+    /// The fraction of a core that the master gets.
     pub speed: f64,
 }
 
@@ -120,7 +119,7 @@ impl LimitCase {
         let all = Vec::from_iter((0..count).map(|number| {
             let mut inputs = match (number / width).checked_sub(1) {
                 Some(layer) => [number - width, layer * width + rng.below(width)]
-                    .map(|it| file(format!("out{it}")))
+                    .map(|task| file(format!("out{task}")))
                     .into(),
                 None => vec![file(format!("in{number}"))],
             };
@@ -154,7 +153,7 @@ impl LimitCase {
         master: Option<SlowMaster>,
     ) -> String {
         let mut jobs = layers.concat();
-        for found in jobs.iter_mut().filter(|it| it.names.is_some()) {
+        for found in jobs.iter_mut().filter(|found| found.names.is_some()) {
             found.job.run_time += Span(host.script_us);
         }
         let table = |latency_us: u64, bytes_per_s: u64| {
@@ -163,12 +162,12 @@ impl LimitCase {
         let near = table(host.latency_us, host.bytes_per_s);
         let far = self.link().map_or_else(
             || near.clone(),
-            |it| table(it.round_trip.0 / 2, it.bytes_per_s),
+            |link| table(link.round_trip.0 / 2, link.bytes_per_s),
         );
         let (sites, workers, cores) = self
             .foremen()
-            .map_or((1, SITE_WORKERS, SITE_WORKER_CORES), |it| {
-                (it, MANY_WORKERS, 1)
+            .map_or((1, SITE_WORKERS, SITE_WORKER_CORES), |foremen| {
+                (foremen, MANY_WORKERS, 1)
             });
         let SlowMaster { costs, speed } = master.unwrap_or(SlowMaster {
             costs: Costs::MEASURED,

@@ -32,7 +32,7 @@ pub struct HostParameters {
 pub struct Model {
     name: String,
     toml: String,
-    /// The run time of each task in seconds, one a line.
+    /// The run time of each task in seconds, one per line.
     lengths: String,
     /// Time that a slot needs for a task beyond its sleep.
     start: Span,

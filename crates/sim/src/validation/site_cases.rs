@@ -25,7 +25,7 @@ pub struct SiteCase {
 
 #[derive(Clone, Copy, Debug)]
 struct Submit {
-    /// Further keys of its `[[work]]`.
+    /// Additional TOML keys for the submit's `[[work]]` table.
     keys: &'static str,
     after_s: u64,
     tasks: u32,

@@ -14,7 +14,6 @@ use muster_proto::rng::Rng;
 pub struct WorkloadTasks {
     /// The common part of all tasks.
     pub template: Template,
-    /// The tasks.
     pub bodies: Vec<TaskBody>,
     /// The time that each task sleeps.
     pub lengths: Vec<Span>,
@@ -68,7 +67,7 @@ impl WorkloadTasks {
     }
 }
 
-/// Returns a template of one core whose tasks bring their own command lines.
+/// Returns a single-core template whose tasks have their own command lines.
 pub fn template(category: String) -> Template {
     Template {
         command: Command::Noop,

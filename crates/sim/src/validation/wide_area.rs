@@ -15,7 +15,7 @@ use crate::scenario::{InvalidScenario, Scenario};
 
 /// The workers of the site.
 pub const SITE_WORKERS: u32 = 4;
-/// The cores of each. Tasks mostly sleep, so there may be more than the host has.
+/// The cores of each worker. Tasks mostly sleep, so there may be more cores than the host has.
 pub const SITE_WORKER_CORES: u32 = 8;
 
 /// The link between the master and the site.
@@ -32,9 +32,9 @@ pub struct WideAreaLink {
 pub enum WorkShape {
     /// Independent tasks without files.
     Tasks,
-    /// The same with a small input and output each.
+    /// Independent tasks, each with a small input and output.
     Files,
-    /// Chains of such tasks, without files.
+    /// Chains of dependent tasks without files.
     Chains,
     /// Chains whose tasks pass a large file on.
     Pipelines,
@@ -45,7 +45,7 @@ struct Step {
     tasks: u64,
     sleep: Span,
     script: &'static str,
-    /// What each task needs of its counterpart in the step before.
+    /// Each task's dependency on its counterpart in the previous step.
     needs: Option<DependencyKind>,
     input_bytes: Option<u64>,
     output: Option<(u64, OutputLocation)>,
@@ -80,16 +80,19 @@ impl WorkShape {
         }
     }
 
-    /// Returns the least possible time: the sleeps, a round trip, and one more for files.
+    /// Returns a lower bound on the makespan: the sleeps or the upload of the inputs, plus a round
+    /// trip, and one more for files.
     pub fn least_time(self, link: WideAreaLink) -> Span {
         let slots = u64::from(SITE_WORKERS * SITE_WORKER_CORES);
         let steps = self.steps();
-        let sleeps = steps.iter().map(|it| it.sleep.0 * it.tasks.div_ceil(slots));
+        let sleeps = steps
+            .iter()
+            .map(|step| step.sleep.0 * step.tasks.div_ceil(slots));
         let inputs = steps
             .iter()
-            .filter_map(|it| Some(it.input_bytes? * it.tasks));
+            .filter_map(|step| Some(step.input_bytes? * step.tasks));
         let sending = inputs.sum::<u64>() * 1_000_000 / link.bytes_per_s.max(1);
-        let has_files = steps.iter().any(|it| it.output.is_some());
+        let has_files = steps.iter().any(|step| step.output.is_some());
         let trips = link.round_trip.0 * (1 + u64::from(has_files));
         Span(sleeps.sum::<u64>().max(sending) + trips)
     }
@@ -227,7 +230,7 @@ impl Step {
     }
 }
 
-/// Returns the seconds that the simulator needs for `work` at a site behind `link`.
+/// Returns the simulated makespan of `work` at a site behind `link`, in seconds.
 ///
 /// # Errors
 /// Fails if the link is beyond the bounds of a scenario.

@@ -37,7 +37,6 @@ impl WorkloadKind {
 /// A workload for a federation of [`SITES`] sites with [`WORKERS`] workers in all.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// The kind.
     pub kind: WorkloadKind,
     /// Cores of each worker. Tasks only sleep, so there may be more than the host has.
     pub cores: u32,
@@ -71,7 +70,8 @@ impl Workload {
             high: Duration(Span::millis(900)),
         };
         let (cores, usual, lengths) = match kind {
-            // 64 slots, 0.8 s each: 80 tasks/s, which is far from what starting them could take.
+            // 64 slots at 0.8 s per task give 80 tasks/s, far below the rate at which tasks can be
+            // started.
             WorkloadKind::Sleeps | WorkloadKind::Churn => (16, 600, sleeping),
             // 16 slots, 0.6 s each: 27 tasks/s and 28 MB/s in all.
             WorkloadKind::Files => (4, 200, short),
@@ -88,7 +88,8 @@ impl Workload {
             }),
             kills: match kind {
                 WorkloadKind::Sleeps | WorkloadKind::Files => Vec::new(),
-                // So early that the longest task, if it is lost, is not the last to end.
+                // The kills come early, so that even the longest task is not the last to end if it
+                // is lost.
                 WorkloadKind::Churn => [(0, 1_000), (1, 2_000), (2, 3_000), (3, 4_000)]
                     .map(|(worker, ms)| (worker, Span::millis(ms)))
                     .into(),
@@ -123,7 +124,8 @@ impl Workload {
     }
 }
 
-/// Rounds a length to milliseconds, at least one: what tasks are told.
+/// Rounds a duration down to whole milliseconds, at least one, which is the precision of the tasks'
+/// `sleep` argument.
 fn in_millis(length: Span) -> Span {
     Span::millis((length.0 / 1_000).max(1))
 }

@@ -27,12 +27,12 @@ pub struct LinkChannels {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelId(u32);
 
-/// The way of a transfer.
+/// The route of a transfer.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Path {
-    /// The channels that it crosses, each once; at least one.
+    /// The channels that the transfer crosses, without duplicates. Never empty.
     pub channels: Vec<ChannelId>,
-    /// The most that one transfer can get, however much bandwidth is free.
+    /// The rate limit of a single transfer, however much bandwidth is free.
     pub transfer_bytes_per_s_max: Option<u64>,
 }
 
@@ -43,7 +43,7 @@ pub type TransferId = u64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StartedTransfer {
     path: usize,
-    /// The count of virtual bytes at which it is complete.
+    /// The path's count of virtual bytes at which the transfer completes.
     completes_at: u128,
 }
 
@@ -70,21 +70,21 @@ pub struct Bandwidth {
 #[derive(Debug)]
 struct Channel {
     bytes_per_s: u64,
-    /// The time at which the files that have got their turn have left, if nothing else is sent.
+    /// When the files queued by `take_turn` will have been sent, assuming no other traffic.
     turns_end: Time,
-    /// The paths across it that have transfers.
+    /// The active paths that cross this channel.
     paths: Vec<usize>,
-    /// The last round that has visited it.
+    /// The last rate computation that visited this channel.
     round: u64,
     /// While rates are computed: the bandwidth that is left, and the transfers that have no rate yet.
     left: f64,
     waiting: u64,
-    /// The share of its bandwidth that is used, and since when.
+    /// The fraction of the bandwidth in use since `load_since`.
     load: f64,
     load_since: Time,
-    /// The sum of the earlier loads, each times its seconds.
+    /// The integral of the load over the time before `load_since`, in seconds.
     used_s: f64,
-    /// The time since which it is full.
+    /// When the channel became saturated, if it still is.
     full_since: Option<Time>,
 }
 
@@ -93,15 +93,15 @@ struct ActivePath {
     path: Path,
     /// The rate of one transfer, in units of 1/[`BYTE_PARTS`] bytes per second.
     rate: u128,
-    /// Virtual bytes so far, in the same parts.
+    /// Virtual bytes so far, in units of 1/`BYTE_PARTS` bytes.
     virtual_bytes: u128,
-    /// The time at which they were last updated.
+    /// When `virtual_bytes` was last updated.
     updated_at: Time,
     /// The transfers, by the count at which they are complete.
     transfers: BTreeSet<(u128, TransferId)>,
-    /// When the first of them is complete.
+    /// When the next transfer completes.
     completion: Option<Time>,
-    /// The last round that has given it a rate.
+    /// The last rate computation that gave this path a rate.
     round: u64,
 }
 
@@ -126,7 +126,6 @@ impl Bandwidth {
         ChannelId(self.channels.len() as u32 - 1)
     }
 
-    /// Starts a transfer.
     pub fn start_transfer(
         &mut self,
         now: Time,
@@ -149,7 +148,7 @@ impl Bandwidth {
         let ends = path
             .channels
             .iter()
-            .map(|it| self.channels[it.0 as usize].turns_end);
+            .map(|channel| self.channels[channel.0 as usize].turns_end);
         let start = ends.fold(ready, Time::max);
         for channel in &path.channels {
             let channel = &mut self.channels[channel.0 as usize];
@@ -158,13 +157,13 @@ impl Bandwidth {
         start
     }
 
-    /// Returns the time, from `ready` on, at which a file starts on the only connection of a path.
-    /// A connection sends its files in order, but much smaller ones overtake.
+    /// Returns when a file starts on a path's only connection, no earlier than `ready`. A
+    /// connection sends its files in order, except that much smaller files overtake larger ones.
     pub fn start_in_order(&mut self, ready: Time, path: Path, bytes: u64) -> Time {
         let rates = path
             .channels
             .iter()
-            .map(|it| self.channels[it.0 as usize].bytes_per_s);
+            .map(|channel| self.channels[channel.0 as usize].bytes_per_s);
         let us = bytes as f64 * 1e6 / rates.min().unwrap_or(1) as f64;
         let end = self
             .order_ends
@@ -246,7 +245,8 @@ impl Bandwidth {
         number
     }
 
-    /// Notes that transfers of a path have ended, and forgets it if it has no others.
+    /// Marks a path's channels as changed after transfers have ended, and removes the path if it
+    /// has no transfers left.
     fn transfers_left(&mut self, path: usize) {
         let active = &mut self.paths[path];
         self.changed.extend(&active.path.channels);
@@ -278,7 +278,8 @@ impl Bandwidth {
             })
             .collect();
         limited.sort_unstable_by(|a, b| b.cmp(a));
-        // The share of a channel never falls while others get their rates, so an outdated entry is too small, if anything.
+        // A channel's fair share never falls while rates are assigned, so an outdated heap entry
+        // can only be too small.
         let mut shares: BinaryHeap<Reverse<(u64, ChannelId)>> = channels
             .iter()
             .map(|channel| Reverse((self.share_of(*channel).to_bits(), *channel)))
@@ -320,7 +321,7 @@ impl Bandwidth {
         channel.used_s + channel.load * now.since(channel.load_since).as_secs_f64()
     }
 
-    /// Returns the time since which transfers use all of a channel.
+    /// Returns when a channel became saturated, if it still is.
     pub fn full_since(&self, channel: ChannelId) -> Option<Time> {
         self.channels[channel.0 as usize].full_since
     }
@@ -348,13 +349,14 @@ impl Bandwidth {
         (channels, paths.into_iter().collect())
     }
 
-    /// Returns what each transfer without a rate would get of a channel if all got the same.
+    /// Returns a channel's remaining bandwidth, divided equally among its transfers that have no
+    /// rate yet.
     fn share_of(&self, channel: ChannelId) -> f64 {
         let channel = &self.channels[channel.0 as usize];
         channel.left.max(0.0) / channel.waiting.max(1) as f64
     }
 
-    /// Gives the transfers of a path their rate, unless they have one since this round.
+    /// Sets the rate of a path's transfers, unless it was already set in this round.
     fn set_rate(&mut self, now: Time, path: usize, bytes_per_s: f64) {
         let active = &mut self.paths[path];
         if std::mem::replace(&mut active.round, self.round) == self.round {

@@ -11,9 +11,9 @@ use crate::world::World;
 /// A host's monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostClock {
-    /// Milliseconds that it advances per second.
+    /// Milliseconds that the clock advances per second of virtual time.
     pub rate_permille: u64,
-    /// Its lead over a clock of the same rate that started at 0.
+    /// The clock's reading at virtual time 0.
     pub offset: Span,
 }
 

@@ -12,7 +12,7 @@ use crate::network::{ConnId, ConnectionSide, EndpointState};
 use crate::world::links::CloseMode;
 use crate::world::{Mutant, ScheduledEvent, World};
 
-/// The longest that it takes to find out that a run cannot start.
+/// The maximum time to detect that a run cannot start.
 const REFUSAL_US_MAX: u64 = 20_000;
 /// How long a worker takes to start again under another name.
 const RENAME_TIME: Span = Span::millis(50);
@@ -23,7 +23,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.actors[actor.0].details.fault = Some((loss, self.now + span));
     }
 
-    /// Refuses to start a run if the host is at fault. Returns whether it does.
+    /// Schedules the loss of a run if its host is faulty. Returns whether the run was refused.
     pub(super) fn refuse_run(&mut self, actor: ActorId, run_spec: &SimulatedRun) -> bool {
         let host = &self.actors[actor.0];
         let fault = host.details.fault.filter(|(_, until)| self.now < *until);
@@ -70,14 +70,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         spec.peer.name = name;
     }
 
-    /// Handles a connection whose dialler has the name of another process that is connected: the newer one takes another name.
-    /// A silent older connection is closed. Returns whether the new one is accepted.
+    /// Returns whether a new connection is accepted, given that its dialler may have the same name
+    /// as a connected process. If the older connection is alive, the dialler is rejected and takes
+    /// another name. If the older connection is silent, it is closed.
     pub(super) fn admit_name(&mut self, conn: ConnId, dialler: ActorId, dialled: ActorId) -> bool {
         if !self.has_shared_names {
             return true;
         }
         let name = self.actors[dialler.0].details.spec.peer.clone();
-        for older in self.connections_of_namesakes(&name, dialler, dialled) {
+        for older in self.connections_with_same_name(&name, dialler, dialled) {
             let endpoint = self.network.get(older);
             let is_alive = endpoint.is_some_and(|older| !older.endpoints[1].is_silent);
             if is_alive && !self.has_mutant(Mutant::PushOffNamesake) {
@@ -93,7 +94,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         true
     }
 
-    fn connections_of_namesakes(
+    fn connections_with_same_name(
         &mut self,
         name: &Peer,
         dialler: ActorId,
@@ -103,13 +104,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let accepted = accepted.filter(|(_, side)| *side == ConnectionSide::Listener);
         let accepted: Vec<ConnId> = accepted.map(|(conn, _)| conn).collect();
         let (network, actors) = (&mut self.network, &self.actors);
-        let is_namesake = |conn: &ConnId| {
+        let has_same_name = |conn: &ConnId| {
             network.get(*conn).is_some_and(|connection| {
                 let other = connection.endpoints[0].actor;
                 let is_open = matches!(connection.endpoints[1].state, EndpointState::Open(_));
                 is_open && other != dialler && actors[other.0].details.spec.peer == *name
             })
         };
-        accepted.into_iter().filter(is_namesake).collect()
+        accepted.into_iter().filter(has_same_name).collect()
     }
 }

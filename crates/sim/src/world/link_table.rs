@@ -12,7 +12,7 @@ pub(super) struct Link {
     pub conn: ConnId,
     pub side: ConnectionSide,
     pub peer: ActorId,
-    /// Whether its child has not yet sent the whole inventory.
+    /// Whether this end is a child that has not yet sent its whole inventory.
     pub is_sending_inventory: bool,
 }
 

@@ -33,9 +33,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let pause = process.dialers[dial].pause;
         process.dialers[dial].pause = (pause + pause).min(REDIAL_MAX);
         // The dialer has its link after one round trip.
-        let shake = Span(self.rng.below(pause.0 / 2 + 1) + 2 * latency_us);
+        let handshake_time = Span(self.rng.below(pause.0 / 2 + 1) + 2 * latency_us);
         self.event_queue.schedule(
-            self.now + pause + shake,
+            self.now + pause + handshake_time,
             ScheduledEvent::Dial {
                 actor,
                 incarnation,
@@ -89,7 +89,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         process.links.insert(link, held);
         self.count_links(actor, 1.0);
-        self.charge(actor, |it| it.handshake);
+        self.charge(actor, |costs| costs.handshake);
         let identity = self.actors[peer.0].details.spec.peer.clone();
         let relation = match (side, identity.role) {
             (ConnectionSide::Dialer, _) => Relation::Parent,
@@ -113,19 +113,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
-    /// Sends a packet.
     pub(super) fn send_packet(&mut self, conn: ConnId, from: ConnectionSide, packet: Packet) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
         let (route, sender) = (connection.route, connection.endpoints[from as usize].actor);
         let (now, receiver) = (self.now, connection.endpoints[from.other() as usize].actor);
-        self.charge(sender, |it| it.message);
+        self.charge(sender, |costs| costs.message);
         // A busy process sends a frame only when its CPU has caught up with the earlier work.
         let busy = self.actors[sender.0]
             .processor
             .as_ref()
-            .map_or(Span::ZERO, |it| it.busy_until.since(now));
+            .map_or(Span::ZERO, |processor| processor.busy_until.since(now));
         let travel = busy
             + self.queue_delay(sender, receiver)
             + self.network.packet_delay(route, &mut self.rng);
@@ -306,12 +305,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Closes one end of a connection and tells its process, if that is up.
-    pub(super) fn close_endpoint(
-        &mut self,
-        conn: ConnId,
-        side: ConnectionSide,
-        farewell: CloseMode,
-    ) {
+    pub(super) fn close_endpoint(&mut self, conn: ConnId, side: ConnectionSide, mode: CloseMode) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
@@ -332,7 +326,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Some(connection) = self.network.get(conn) {
             connection.directions[side as usize].drop_undelivered(cut, &mut rng);
         }
-        if farewell == CloseMode::Notify && !cut {
+        if mode == CloseMode::Notify && !cut {
             self.send_packet(conn, side, Packet::Closed);
         }
         self.update_endpoint_silence(conn, side.other());
@@ -390,7 +384,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if end.state == EndpointState::Closed {
             return;
         }
-        let (actor, peer, gone, was_deaf) = (
+        let (actor, peer, gone, was_silent) = (
             end.actor,
             other.actor,
             other.state == EndpointState::Closed,
@@ -398,18 +392,19 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
         let stopped =
             |host: ActorId| self.actors[host.0].process.is_none() || self.actors[host.0].is_paused;
-        let deaf = gone || stopped(actor) || stopped(peer) || self.network.is_cut(peer, actor);
-        if deaf == was_deaf {
+        let is_now_silent =
+            gone || stopped(actor) || stopped(peer) || self.network.is_cut(peer, actor);
+        if is_now_silent == was_silent {
             return;
         }
         let Some(connection) = self.network.get(conn) else {
             return;
         };
         let end = &mut connection.endpoints[side as usize];
-        end.is_silent = deaf;
+        end.is_silent = is_now_silent;
         end.silence_no += 1;
         let silence_no = end.silence_no;
-        if deaf {
+        if is_now_silent {
             let heard_before = Span(self.rng.below(KEEP_ALIVE_INTERVAL.0));
             let at = self.now + (IDLE_TIMEOUT - heard_before);
             self.event_queue.schedule(

@@ -56,9 +56,9 @@ pub enum Mutant {
     UnverifiedFetch,
     /// Silent links never time out.
     NeverIdle,
-    /// What a host loses that cannot run tasks is blamed on the tasks.
+    /// Attempts lost to a host fault are blamed on their tasks.
     BlameForHost,
-    /// What a host loses whose disk is full is blamed on the tasks.
+    /// Attempts lost to a full disk are blamed on their tasks.
     BlameForDisk,
     /// Of two processes with one name, the newer connection always closes the older one.
     PushOffNamesake,
@@ -82,11 +82,11 @@ pub enum Mutant {
     SizeByAnyWorker,
     /// `--delay` spaces leases instead of starts.
     PaceLeases,
-    /// A run that returns is cancelled, however far it has come.
+    /// A run whose worker reconnects is cancelled, regardless of its progress.
     CancelReturningRun,
     /// Records are synced without the files that they name.
     SkipFileSync,
-    /// A site says that it has written an output which it has not got.
+    /// A site reports that it has written an output which it never received.
     SkipRelay,
     /// A foreman frees nothing when a result finds its disk full, so that inputs keep results out.
     PinInputs,
@@ -97,7 +97,7 @@ pub enum Mutant {
     /// A process is not told that its disk has stalled.
     IgnoreStall,
 
-    /// A parent takes a missing program for a fault of the task.
+    /// A parent blames the task for a program that is missing on a host.
     BlameForProgram,
 }
 
@@ -120,8 +120,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             Some(Mutant::WriteTwice) => 2,
             _others => return 1,
         };
-        let is_struck = self.role_of(actor) == Role::Master && self.rng.below(MUTATED_ONE_IN) == 0;
-        if is_struck { wrong } else { 1 }
+        let is_mutated = self.role_of(actor) == Role::Master && self.rng.below(MUTATED_ONE_IN) == 0;
+        if is_mutated { wrong } else { 1 }
     }
 
     /// Returns whether an actor's frames do not wait for its journal.
@@ -216,7 +216,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             (_, Role::Worker, Frame::Assign(assign)) => assign
                 .tasks
                 .iter_mut()
-                .for_each(|it| mutate_body(mutant, &mut it.body)),
+                .for_each(|task| mutate_body(mutant, &mut task.body)),
             (Mutant::DropSnapshots, Role::Master, Frame::Reports(reports)) => {
                 for report in &mut reports.reports {
                     if let AttemptEnd::Ran(ran) = &mut report.end
@@ -305,8 +305,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 }
 
-/// Takes a part of its progress away from an assigned task. The files of a snapshot are still
-/// staged, under names that no program reads.
+/// Removes part of an assigned task's progress. The files of a snapshot are still staged, under
+/// names that no program reads.
 fn mutate_body(mutant: Mutant, body: &mut TaskBody) {
     let Some(progress) = &mut body.progress else {
         return;
@@ -315,20 +315,20 @@ fn mutate_body(mutant: Mutant, body: &mut TaskBody) {
         (Mutant::SaveOnlyState, Some(saved)) => saved
             .files
             .iter_mut()
-            .filter(|it| it.name.as_str() != STATE)
-            .for_each(|it| it.name = path("unused")),
+            .filter(|file| file.name.as_str() != STATE)
+            .for_each(|file| file.name = path("unused")),
         (Mutant::SaveNoStdout, Some(saved)) if !saved.files.is_empty() => {
             saved.stderr = saved.stdout.take()
         }
         (Mutant::SaveNoDeletions, Some(saved)) => saved.stderr = saved.layout.take(),
         (Mutant::LocalFileWins, _) => progress
             .made_inputs
-            .retain(|made| body.inputs.iter().all(|it| it.name != made.name)),
+            .retain(|made| body.inputs.iter().all(|input| input.name != made.name)),
         (_, _) => {}
     }
 }
 
-/// Reports attempts that were lost to a fault of their host as others that count.
+/// Replaces each report of the loss `lost` with `blamed`, which counts against the task.
 fn blame_tasks(reports: &mut Reports, lost: Loss, blamed: &AttemptEnd) {
     for report in &mut reports.reports {
         if report.end == AttemptEnd::Lost(lost) {
@@ -337,5 +337,5 @@ fn blame_tasks(reports: &mut Reports, lost: Loss, blamed: &AttemptEnd) {
     }
 }
 
-/// Longer than every grace.
+/// Longer than every grace period.
 const BEYOND_EVERY_GRACE: Span = Span::secs(90);

@@ -10,7 +10,8 @@ use crate::actor::{ActorId, Observer, RoleStateMachine};
 use crate::world::{LinkChannels, World};
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Returns the sources that a process tries for contents, the first one last. Empty: only `parent`.
+    /// Returns a stack of sources to try for a file. An empty stack means that `parent` is the only
+    /// source.
     pub(super) fn choose_sources(
         &mut self,
         actor: ActorId,

@@ -130,7 +130,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.handle_input(actor, Input::Local(input));
     }
 
-    /// Replaces the durable records of a journal by fewer. Returns whether they are fewer.
+    /// Replaces a journal's durable records with `records` if that shortens it. Returns whether it
+    /// did.
     pub fn compact_journal(&mut self, actor: ActorId, records: Vec<Vec<u8>>) -> bool {
         self.actors[actor.0].journal.compact(records)
     }
@@ -161,7 +162,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Corrupts contents in a host's store that one of its parents has too; `pick` chooses among this many.
+    /// Corrupts a file in a host's store that one of its parents also has. `pick` receives the
+    /// number of candidates and returns an index.
     pub fn corrupt_content(&mut self, actor: ActorId, pick: impl FnOnce(u64) -> u64) {
         let home = &self.actors[actor.0].details;
         let above = |digest: &Digest| {

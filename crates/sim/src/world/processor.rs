@@ -16,9 +16,9 @@ use crate::scenario::Costs;
 /// The limits on the transfers of a host, beside its links.
 #[derive(Clone, Copy, Debug)]
 pub struct HostChannels {
-    /// All bytes that it sends or receives.
+    /// Limits all bytes that the host sends or receives.
     pub transfers: ChannelId,
-    /// The bytes that it stores.
+    /// Limits the bytes that the host stores.
     pub disk: ChannelId,
 }
 
@@ -27,11 +27,11 @@ pub struct HostChannels {
 pub(super) struct Processor {
     speed: f64,
     pub channels: Option<HostChannels>,
-    /// The time until which it handles what has arrived.
+    /// When the CPU finishes the work that has arrived so far.
     pub busy_until: Time,
-    /// The share that keep-alives take.
+    /// The fraction of the CPU that keep-alives use.
     keep_alive_share: f64,
-    /// The time that it was busy, in microseconds, with keep-alives until `counted_until`.
+    /// The busy time in microseconds, including keep-alives up to `counted_until`.
     used_us: f64,
     counted_until: Time,
 }
@@ -60,7 +60,8 @@ impl Processor {
         self.busy_until = now;
     }
 
-    /// Returns the earliest end of the present turn. Short delays save no frame, and are not simulated.
+    /// Returns the earliest end of the event loop's current turn. Short delays are not simulated,
+    /// because they would not reduce the number of frames.
     pub fn turn_end(&self, now: Time) -> Time {
         let is_behind = self.channels.is_some() && self.busy_until > now + Span::millis(1);
         if is_behind { self.busy_until } else { Time(0) }
@@ -91,7 +92,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Resets the busy time of all CPUs.
     pub fn reset_processor_times(&mut self) {
-        for processor in self.actors.iter_mut().flat_map(|it| &mut it.processor) {
+        for processor in self.actors.iter_mut().flat_map(|host| &mut host.processor) {
             (processor.used_us, processor.counted_until) = (0.0, self.now);
         }
     }
@@ -101,7 +102,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.actors[actor.0]
             .processor
             .as_ref()
-            .map_or(0.0, |it| it.used_us(self.now) / 1e6)
+            .map_or(0.0, |processor| processor.used_us(self.now) / 1e6)
     }
 
     /// Returns the seconds that a channel needs at its full rate for the bytes that have crossed it.
@@ -118,7 +119,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Notes that the number of a process's links has changed by this much.
+    /// Updates a process's keep-alive load after its number of links has changed by `change`.
     pub(super) fn count_links(&mut self, actor: ActorId, change: f64) {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
@@ -145,12 +146,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (is_idle, own) = (processor.busy_until < self.now, host.details.spec.task_cost);
         processor.work(self.now, (own.0 * tasks / 2) as f64);
         let tasks = if own == Span::ZERO { tasks } else { 0 };
-        self.charge(actor, |it| {
-            it.message
-                + Span(it.task.0.saturating_mul(tasks) / 2 + u64::from(is_idle) * it.wake_up.0)
+        self.charge(actor, |costs| {
+            costs.message
+                + Span(
+                    costs.task.0.saturating_mul(tasks) / 2 + u64::from(is_idle) * costs.wake_up.0,
+                )
         });
     }
 }
 
-/// A real process would lose connections beyond this. The simulated one goes on, slowly.
+/// The maximum fraction of a CPU that keep-alives use. Beyond it, a real process would lose
+/// connections; the simulated process continues slowly.
 const KEEP_ALIVE_SHARE_MAX: f64 = 0.95;

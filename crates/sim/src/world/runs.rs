@@ -13,11 +13,11 @@ use crate::chaos_task;
 use crate::task_model::TaskModel;
 use crate::world::{ScheduledEvent, World};
 
-/// The longest that it takes to kill a run.
+/// The maximum time to kill a run.
 const KILL_US_MAX: u64 = 300_000;
-/// The longest that it takes to recall a run.
+/// The maximum time to recall a run.
 const RECALL_US_MAX: u64 = 1_000;
-/// The longest that it takes to read live output.
+/// The maximum time to read live output.
 const READ_OUTPUT_US_MAX: u64 = 100_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
@@ -29,17 +29,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(ahead) = run_spec.after_run else {
             return self.execute_run(actor, run_spec);
         };
-        let in_line =
-            |line: &VecDeque<SimulatedRun>| line.iter().any(|run_spec| run_spec.run == ahead);
-        let mut lines = process.queued_runs.values_mut();
+        let is_in_queue =
+            |queue: &VecDeque<SimulatedRun>| queue.iter().any(|run_spec| run_spec.run == ahead);
+        let mut queues = process.queued_runs.values_mut();
         if process.runs.contains_key(ahead) {
             process
                 .queued_runs
                 .entry(ahead)
                 .or_default()
                 .push_back(run_spec);
-        } else if let Some(line) = lines.find(|line| in_line(line)) {
-            line.push_back(run_spec);
+        } else if let Some(queue) = queues.find(|queue| is_in_queue(queue)) {
+            queue.push_back(run_spec);
         } else {
             self.execute_run(actor, run_spec);
         }
@@ -118,11 +118,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
-        let mut line = process.queued_runs.remove(&run).unwrap_or_default();
-        let Some(first) = line.pop_front() else {
+        let mut queue = process.queued_runs.remove(&run).unwrap_or_default();
+        let Some(first) = queue.pop_front() else {
             return;
         };
-        process.queued_runs.insert(first.run, line);
+        process.queued_runs.insert(first.run, queue);
         self.execute_run(actor, first);
     }
 
@@ -186,8 +186,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Tells a run to exit. One that has not started is lost, and a task of a scenario
-    /// without checkpoints is killed.
+    /// Tells a run to exit. A queued run is reported as lost, and a scenario's task without
+    /// checkpoints is killed.
     pub(super) fn stop_run(&mut self, actor: ActorId, run: u64) {
         let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
         self.extended_ends.remove(&(actor, incarnation, run));
@@ -198,8 +198,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .queued_runs
             .values()
             .flatten()
-            .find(|it| it.run == run);
-        if let Some(attempt) = queued.map(|it| it.attempt) {
+            .find(|queued| queued.run == run);
+        if let Some(attempt) = queued.map(|queued| queued.attempt) {
             self.remove_queued_run(actor, incarnation, run);
             let loss = Loss::Evicted;
             return self.event_queue.schedule(
@@ -222,7 +222,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         let elapsed = now.since(run_spec.started);
         run_spec.stop_after = Some(run_spec.stop_after.map_or(elapsed, |own| own.min(elapsed)));
-        // It ends no later than it would have, so the earlier event finds no run.
+        // The run ends no later than originally scheduled, so the original event will find no run.
         let end = if is_modelled {
             now
         } else {
@@ -238,7 +238,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
-    /// Killing takes time, and the run may end by itself meanwhile.
+    /// Kills a run after a random delay, during which the run may end by itself.
     pub(super) fn kill_run(&mut self, actor: ActorId, run: u64) {
         let incarnation = self.actors[actor.0].incarnation;
         let at = self.now + Span(self.rng.between(500, KILL_US_MAX));
@@ -269,7 +269,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.handle_input(actor, Input::Local(LocalInput::RunKilled(run)));
     }
 
-    /// Reading takes time, and the run may end meanwhile.
+    /// Reads a run's live output after a random delay, during which the run may end.
     pub(super) fn read_output(&mut self, actor: ActorId, request: Box<OutputRead>) {
         let incarnation = self.actors[actor.0].incarnation;
         let at = self.now + Span(self.rng.between(50, READ_OUTPUT_US_MAX));
@@ -292,7 +292,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };
-        // After the end of the run the output is not the task's.
+        // Once the run has ended, a read returns output that does not belong to its task.
         let run_spec = process.runs.get(request.run.0);
         let written = run_spec.map(|run_spec| run_spec.attempt.key.task.to_string());
         let chunk = OutputChunk {
@@ -305,7 +305,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.handle_input(actor, Input::Local(LocalInput::OutputRead(request, chunk)));
     }
 
-    /// Recalling takes time, and the run may start meanwhile.
+    /// Recalls a queued run after a random delay, during which the run may start.
     pub(super) fn recall_run(&mut self, actor: ActorId, run: u64) {
         let incarnation = self.actors[actor.0].incarnation;
         let at = self.now + Span(self.rng.between(50, RECALL_US_MAX));
@@ -331,10 +331,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return false;
         };
         let mut has_left = false;
-        for line in process.queued_runs.values_mut() {
-            let before = line.len();
-            line.retain(|run_spec| run_spec.run != run);
-            has_left |= line.len() < before;
+        for queue in process.queued_runs.values_mut() {
+            let before = queue.len();
+            queue.retain(|run_spec| run_spec.run != run);
+            has_left |= queue.len() < before;
         }
         has_left
     }

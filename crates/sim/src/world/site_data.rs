@@ -11,7 +11,7 @@ use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine}
 use crate::chaos_task::{BUCKET, site_data, storage_key};
 use crate::world::{Mutant, ScheduledEvent, World};
 
-/// The longest that it takes to read and hash such a file.
+/// The maximum time to read and hash a file of a site's storage.
 const READ_US_MAX: u64 = 500_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
@@ -28,7 +28,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
-    /// A simulated write is never given up, so it may end after that of a later attempt.
+    /// Writes a file after a random delay. A simulated write is never abandoned, so it may finish
+    /// after the write of a later attempt.
     pub(super) fn write_data(&mut self, actor: ActorId, request: Box<WriteRequest>) {
         let incarnation = self.actors[actor.0].incarnation;
         let longest = if self.rng.permille(50) {
@@ -99,7 +100,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 request.path.clone(),
             );
             let written = self.storage.get(&storage_key(&DataPlace { site, path }));
-            let file = written.map_or_else(|| site_data(&request.path), |it| it.file);
+            let file = written.map_or_else(|| site_data(&request.path), |version| version.file);
             self.put_content(actor, file.digest, file.bytes);
             self.actors[actor.0]
                 .details

@@ -108,5 +108,5 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 }
 
-/// Frames kept for each pair.
+/// The maximum number of frames kept per sender and receiver.
 const ASSIGNS_KEPT_MAX: usize = 16;

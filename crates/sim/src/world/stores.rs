@@ -32,7 +32,7 @@ pub(super) struct StoreState {
     /// The files read from the site's data directories. They use no space in the store.
     pub site_data: BTreeSet<Digest>,
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
-    /// The bytes of the files that its state machine has saved.
+    /// The contents of the files that the state machine has saved.
     saved: BTreeMap<Digest, Vec<u8>>,
 }
 
@@ -91,7 +91,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 let counted = host
                     .contents
                     .iter()
-                    .filter(|(it, _)| !host.store.site_data.contains(it));
+                    .filter(|(digest, _)| !host.store.site_data.contains(digest));
                 counted.map(|(_, bytes)| bytes).sum::<u64>() + bytes
                     <= size.max(host.store.task_bytes_max)
             })
@@ -106,13 +106,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     ) -> bool {
         if self.config.cache_disk_bytes.is_some() {
             let host = &mut self.actors[actor.0].details;
-            // Inputs that others of the same name replace are fetched all the same.
-            let inputs = run.template.files().chain(run.files()).map(|it| it.file);
+            // An input is fetched even if another input of the same name replaces it.
+            let inputs = run
+                .template
+                .files()
+                .chain(run.files())
+                .map(|input| input.file);
             host.store
                 .grow_for(bytes_of(inputs.chain(ran.files())) + REPLACED_INPUT_BYTES);
             let new = bytes_of(
                 ran.files()
-                    .filter(|it| !host.contents.contains_key(&it.digest)),
+                    .filter(|file| !host.contents.contains_key(&file.digest)),
             );
             if !self.has_room(actor, new) {
                 return false;
@@ -121,7 +125,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.actors[actor.0]
             .details
             .contents
-            .extend(ran.files().map(|it| (it.digest, it.bytes)));
+            .extend(ran.files().map(|file| (file.digest, file.bytes)));
         true
     }
 
@@ -133,15 +137,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 assign
                     .templates
                     .iter()
-                    .map(|(id, it)| ((assign.master, *id), Arc::clone(it))),
+                    .map(|(id, template)| ((assign.master, *id), Arc::clone(template))),
             );
             for task in &assign.tasks {
                 let shared = store
                     .templates
                     .get(&(assign.master, task.template))
                     .into_iter()
-                    .flat_map(|it| it.files());
-                store.grow_for(bytes_of(shared.chain(task.body.files()).map(|it| it.file)));
+                    .flat_map(|template| template.files());
+                store.grow_for(bytes_of(
+                    shared.chain(task.body.files()).map(|input| input.file),
+                ));
             }
         } else if let Frame::Reports(frame) = frame {
             for report in &frame.reports {
@@ -227,5 +233,5 @@ fn bytes_of(files: impl Iterator<Item = FileRef>) -> u64 {
         .sum()
 }
 
-/// The most bytes of a task's own inputs that outputs of other tasks replace.
+/// The maximum size of a task's own inputs that are replaced by outputs of other tasks.
 const REPLACED_INPUT_BYTES: u64 = 120_000;

@@ -27,7 +27,7 @@ fn a_short_cut_delays_frames_and_loses_none() {
 }
 
 #[test]
-fn a_long_cut_is_noticed_by_each_end_for_itself_and_the_child_comes_back() {
+fn long_cut_times_out_each_end_separately_and_the_child_reconnects() {
     let mut world = pair(2, TestMachine::SENDING);
     world.run_until(secs(10));
     world.cut_direction(WORKER, MASTER, secs(60));
@@ -50,7 +50,7 @@ fn a_long_cut_is_noticed_by_each_end_for_itself_and_the_child_comes_back() {
 }
 
 #[test]
-fn of_a_one_way_cut_the_deaf_end_tires_first_and_the_other_much_later() {
+fn one_way_cut_times_out_the_receiver_first() {
     let mut world = pair(3, TestMachine::SENDING);
     world.run_until(secs(10));
     world.cut_direction(WORKER, MASTER, secs(600));
@@ -67,7 +67,7 @@ fn of_a_one_way_cut_the_deaf_end_tires_first_and_the_other_much_later() {
 }
 
 #[test]
-fn who_comes_back_at_once_supersedes_its_own_old_link() {
+fn quick_reconnect_replaces_the_old_link() {
     let mut world = pair(4, TestMachine::SENDING);
     world.run_until(secs(10));
     world.kill_process(WORKER, Some(Span::millis(500)));
@@ -81,7 +81,7 @@ fn who_comes_back_at_once_supersedes_its_own_old_link() {
 }
 
 #[test]
-fn who_stays_away_is_missed_after_the_idle_time_out() {
+fn dead_peer_is_detected_after_the_idle_timeout() {
     let mut world = pair(5, TestMachine::SENDING);
     world.run_until(secs(10));
     world.kill_process(WORKER, None);
@@ -91,7 +91,7 @@ fn who_stays_away_is_missed_after_the_idle_time_out() {
 }
 
 #[test]
-fn a_paused_process_hears_nothing_and_takes_up_what_came_meanwhile() {
+fn paused_process_receives_its_backlog_on_resume() {
     let mut world = pair(6, TestMachine::SENDING);
     world.run_until(secs(10));
     world.pause_process(MASTER, Span::secs(8));
@@ -103,7 +103,7 @@ fn a_paused_process_hears_nothing_and_takes_up_what_came_meanwhile() {
 }
 
 #[test]
-fn what_is_gated_leaves_when_it_is_durable_and_not_if_the_process_dies_before() {
+fn gated_frame_is_sent_only_once_its_record_is_durable() {
     let mut world = pair(7, TestMachine::RECORDING);
     world.config.fsync_us = (400_000, 400_000);
     world.run_until(Time(3_100_000));
@@ -135,7 +135,7 @@ fn what_is_gated_leaves_when_it_is_durable_and_not_if_the_process_dies_before() 
 }
 
 #[test]
-fn contents_come_if_the_peer_has_them() {
+fn fetch_succeeds_only_if_the_peer_has_the_file() {
     let mut world = pair(8, TestMachine::FETCHING);
     world.put_content(MASTER, chaos_task::digest_from_seed(1), 10);
     world.run_until(secs(5));

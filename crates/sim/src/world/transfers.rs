@@ -38,7 +38,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let mut other_sources = self.choose_sources(actor, parent, digest, bytes);
         let source = other_sources.pop().unwrap_or(parent);
         let trips = if self.is_pushed(actor, source, bytes) {
-            // It has left together with the frame that names it.
+            // The file was sent together with the frame that names it.
             0
         } else if source == parent {
             1
@@ -163,7 +163,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         !self.actors[lower.0].details.spec.parent_links.is_empty()
     }
 
-    /// Returns the way of a transfer from `peer` to `actor`, if it shares bandwidth with others.
+    /// Returns the path of a transfer from `peer` to `actor`, if it shares bandwidth with other
+    /// transfers.
     fn path_between(&mut self, actor: ActorId, peer: ActorId) -> Option<Path> {
         let is_down = self.parents(actor).contains(&peer);
         if !is_down && !self.parents(peer).contains(&actor) {
@@ -183,8 +184,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             self.links_between(lower, upper).map(direction).collect();
         channels.first()?;
         let of_host = |host: ActorId| self.actors[host.0].processor.as_ref()?.channels;
-        channels.extend(of_host(peer).map(|it| it.transfers));
-        channels.extend(of_host(actor).iter().flat_map(|it| [it.transfers, it.disk]));
+        channels.extend(of_host(peer).map(|host| host.transfers));
+        channels.extend(
+            of_host(actor)
+                .iter()
+                .flat_map(|host| [host.transfers, host.disk]),
+        );
         let spec = &self.actors[lower.0].details.spec;
         let round_trip_us = 2 * self.latency_us(lower, upper).unwrap_or(spec.latency_us);
         Some(Path {
@@ -194,7 +199,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         })
     }
 
-    /// Returns the latency between a child and its parent, in either order, if the parent is one of a scenario.
+    /// Returns the latency between a child and its parent, given in either order. Returns `None` if
+    /// the parent has no simulated CPU, which only scenarios add.
     pub(super) fn latency_us(&self, one: ActorId, other: ActorId) -> Option<u64> {
         let (lower, upper) = if self.parents(one).contains(&other) {
             (one, other)
@@ -221,13 +227,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (lower, upper) = if is_up { (from, to) } else { (to, from) };
         let channels = self
             .links_between(lower, upper)
-            .map(|it| if is_up { it.up } else { it.down });
+            .map(|link| if is_up { link.up } else { link.down });
         let since = channels
-            .filter_map(|it| self.bandwidth.full_since(it))
+            .filter_map(|channel| self.bandwidth.full_since(channel))
             .min();
-        since.map_or(Span::ZERO, |it| {
+        since.map_or(Span::ZERO, |since| {
             self.now
-                .since(it)
+                .since(since)
                 .min(Span(2 * self.latency_us(lower, upper).unwrap_or(0)))
         })
     }
@@ -244,7 +250,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         of_parent.into_iter().chain(&spec.own_link).copied()
     }
 
-    /// The first bytes of a transfer arrive: from now on it shares the bandwidth on its way.
+    /// Handles the arrival of a transfer's first bytes. From now on, the transfer shares the
+    /// bandwidth on its path.
     pub(super) fn fetch_started(&mut self, actor: ActorId, incarnation: u32, fetch: u64) {
         let (now, pending) = (self.now, self.process(actor, incarnation));
         let Some(pending) = pending.and_then(|process| process.fetches.get(&fetch)) else {
@@ -252,10 +259,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let (peer, digest, bytes) = (pending.source, pending.digest, pending.bytes);
         if !pending.other_sources.is_empty() && self.awaits_content(peer, digest) {
-            if self.waits_in_circle(peer, actor, digest) {
+            if self.has_wait_cycle(peer, actor, digest) {
                 return self.fetch_from_next_source(actor, fetch);
             }
-            // Nothing has arrived there yet.
+            // The source has not received any of the file yet.
             return self.follow_source(
                 peer,
                 digest,
@@ -320,7 +327,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Returns whether `peer` itself waits for `actor`, directly or by way of others.
-    fn waits_in_circle(&self, mut peer: ActorId, actor: ActorId, digest: Digest) -> bool {
+    fn has_wait_cycle(&self, mut peer: ActorId, actor: ActorId, digest: Digest) -> bool {
         for _ in 0..CHAIN_MAX {
             let process = self.actors[peer.0].process.iter();
             let mut fetches = process.flat_map(|process| process.fetches.values());
@@ -340,7 +347,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// A source is gone: transfers with other sources switch to the next; the others fail when their link is lost.
+    /// Switches the fetches that followed a dead source to their next source. Fetches without
+    /// another source fail when their link is lost.
     pub(super) fn redirect_followers(&mut self, followers: impl Iterator<Item = ScheduledEvent>) {
         for event in followers {
             let (ScheduledEvent::FetchStarted {
@@ -427,7 +435,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let Frame::Submit(submit) = frame {
             let own = submit.tasks.iter().flat_map(|task| task.files());
             let inputs = submit.template.files().chain(own);
-            for input in inputs.filter(|it| it.name.as_str() != crate::chaos_task::SITE_DATA) {
+            for input in inputs.filter(|input| input.name.as_str() != crate::chaos_task::SITE_DATA)
+            {
                 self.put_content(master, input.file.digest, input.file.bytes);
                 self.cancel_deletion(master, input.file.digest);
             }
@@ -441,7 +450,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         else {
             return;
         };
-        let (peer, peer_life) = (pending.source, pending.source_incarnation);
+        let (peer, peer_incarnation) = (pending.source, pending.source_incarnation);
         let (digest, bytes) = (pending.digest, pending.bytes);
         let is_last = pending.other_sources.is_empty();
         let again = ScheduledEvent::FetchDone {
@@ -461,27 +470,27 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return self.event_queue.schedule(self.now + STALL_RETRY, again);
         }
         let is_coming = || host.is_streaming(digest) || (!is_last && host.is_fetching(digest));
-        if host.incarnation == peer_life
+        if host.incarnation == peer_incarnation
             && !host.details.contents.contains_key(&digest)
             && is_coming()
         {
-            if self.waits_in_circle(peer, actor, digest) {
+            if self.has_wait_cycle(peer, actor, digest) {
                 if is_last {
-                    // Real transfers without progress are given up after a time.
+                    // A real transfer without progress would time out.
                     return self.finish_fetch(actor, fetch, FetchResult::Failed);
                 }
                 return self.fetch_from_next_source(actor, fetch);
             }
-            // Everything that has arrived there has arrived here; the rest follows.
+            // This fetch has caught up with its source, and waits for the rest of the file.
             return self.follow_source(peer, digest, again);
         }
-        let end = self.fetch_result_from(peer, peer_life, digest, bytes);
+        let end = self.fetch_result_from(peer, peer_incarnation, digest, bytes);
         if end == FetchResult::Absent {
             self.handle_input(peer, Input::Missed { digest });
-            // A child does not wait for its parent on behalf of that parent.
+            // A parent must not wait for a child that is fetching the same file from that parent.
             let is_above = self.parents(peer).contains(&actor);
             if !is_above && self.actors[peer.0].is_fetching(digest) {
-                // The source fetches them itself now.
+                // The source is now fetching the file itself.
                 return self.event_queue.schedule(self.now + SOURCE_RETRY, again);
             }
         }
@@ -525,7 +534,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(peer) = pending.and_then(|pending| pending.other_sources.pop()) else {
             return;
         };
-        let peer_life = self.actors[peer.0].incarnation;
+        let peer_incarnation = self.actors[peer.0].incarnation;
         if let Some(process) = &mut self.actors[actor.0].process
             && let Some(pending) = process.fetches.get_mut(&fetch)
         {
@@ -533,7 +542,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 pending.source,
                 pending.source_incarnation,
                 pending.is_streaming,
-            ) = (peer, peer_life, false);
+            ) = (peer, peer_incarnation, false);
         }
         let event = ScheduledEvent::FetchStarted {
             actor,
@@ -557,8 +566,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             (pending.link, pending.digest, pending.source, pending.bytes);
         if result == FetchResult::Stored {
             self.put_content(actor, digest, bytes);
-            self.charge(actor, |it| it.file);
-            self.charge(peer, |it| it.file);
+            self.charge(actor, |costs| costs.file);
+            self.charge(peer, |costs| costs.file);
         }
         if result == FetchResult::DiskFull {
             self.actors[actor.0].details.store.paused_until =
@@ -613,9 +622,9 @@ fn transfer_id(actor: ActorId, fetch: u64) -> u64 {
 /// The bits of a transfer's number that hold the fetch.
 const FETCH_BITS: u64 = 0xffff_ffff;
 
-/// Returns the most that a transfer gets on a short way that loses packets, as measured with the real transport and the
-/// proxy of `muster bench transfer`. Near peers use Cubic, which takes a lost packet for a full queue; for distant ones the
-/// transport follows the delivery rate.
+/// Returns the maximum rate of a transfer over a short, lossy path, as measured with the real
+/// transport and the proxy of `muster bench transfer`. Nearby peers use Cubic, which treats packet
+/// loss as congestion. For distant peers, the transport follows the delivery rate.
 fn lossy_bytes_per_s(round_trip_us: u64, loss_ppm: u64) -> Option<u64> {
     if loss_ppm == 0 || round_trip_us >= LONG_ROUND_TRIP_US {
         return None;
@@ -625,14 +634,14 @@ fn lossy_bytes_per_s(round_trip_us: u64, loss_ppm: u64) -> Option<u64> {
     Some((CUBIC_BYTES / (round_trip_s * loss.sqrt())) as u64)
 }
 
-/// Returns the most that the largest window carries to a distant peer.
+/// Returns the maximum rate that the largest window allows to a distant peer.
 fn window_bytes_per_s(round_trip_us: u64) -> Option<u64> {
     (round_trip_us >= LONG_ROUND_TRIP_US).then(|| WINDOW_BYTES_MAX * 1_000_000 / round_trip_us)
 }
 
-/// Round trips from which on a peer is distant.
+/// The minimum round-trip time at which a peer counts as distant.
 const LONG_ROUND_TRIP_US: u64 = DISTANT_RTT_MIN.0;
-/// What the hosts add to a round trip.
+/// The time that the two hosts add to a round trip.
 const HOSTS_US: u64 = 400;
-/// Bytes that Cubic keeps under way for each loss, times the square root of the loss.
+/// Cubic's bytes in flight, multiplied by the square root of the packet loss rate.
 const CUBIC_BYTES: f64 = 6_300.0;

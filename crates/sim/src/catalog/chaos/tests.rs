@@ -32,7 +32,7 @@ fn t1_the_same_seed_gives_the_same_chaos_run() {
 }
 
 /// Checks that a mutant is found, and that the same faults are harmless without it.
-fn is_caught(mutant: CatalogMutant) {
+fn assert_caught(mutant: CatalogMutant) {
     let caught = (0..60).find(|seed| run_seed(*seed, mutant, FaultMode::Injected).is_err());
     let seed = caught.unwrap_or_else(|| panic!("no seed finds {mutant:?}"));
     run_seed(seed, mutant, FaultMode::NotInjected)
@@ -41,30 +41,30 @@ fn is_caught(mutant: CatalogMutant) {
 
 #[test]
 fn a_replica_that_answers_reads_because_it_believes_it_leads_is_caught() {
-    is_caught(CatalogMutant::LeaseRead);
+    assert_caught(CatalogMutant::LeaseRead);
 }
 
 #[test]
 fn a_snapshot_that_forgets_the_membership_is_caught() {
-    is_caught(CatalogMutant::ForgetMembership);
+    assert_caught(CatalogMutant::ForgetMembership);
 }
 
 #[test]
 fn an_acknowledgement_before_the_disk_has_it_is_caught() {
-    is_caught(CatalogMutant::AckBeforeSync);
+    assert_caught(CatalogMutant::AckBeforeSync);
 }
 
 #[test]
 fn c4_a_wiped_replica_that_votes_as_its_old_self_is_caught() {
-    is_caught(CatalogMutant::VoteAfterWipe);
+    assert_caught(CatalogMutant::VoteAfterWipe);
 }
 
 #[test]
 fn a_replica_that_founds_a_catalog_of_its_own_after_losing_its_disk_is_caught() {
-    is_caught(CatalogMutant::FoundAfterWipe);
+    assert_caught(CatalogMutant::FoundAfterWipe);
 }
 
 #[test]
 fn c11_a_follower_that_only_refers_to_the_leader_is_caught() {
-    is_caught(CatalogMutant::ReferToLeader);
+    assert_caught(CatalogMutant::ReferToLeader);
 }

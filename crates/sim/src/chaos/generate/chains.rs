@@ -44,7 +44,8 @@ impl TopologyBuilder {
                 self.total_work += work_max(&template, &task);
                 self.longest_run = self.longest_run.max(Span(run_time_us));
                 let before = context.earlier.last().filter(|_| step > 0);
-                let dependencies = before.map(|it| draw_links(rng, &template, it, chain));
+                let dependencies =
+                    before.map(|previous| draw_links(rng, &template, previous, chain));
                 tasks.push(draw_body(
                     rng,
                     &template,
@@ -69,7 +70,7 @@ impl TopologyBuilder {
     }
 }
 
-/// Draws the template of a step. Most have nothing that keeps them from being leased ahead.
+/// Draws the template of a step. Most templates avoid the settings that prevent leasing ahead.
 fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, slow: u64) -> Template {
     let mut template = draw_template(rng, context, number, slow);
     if rng.permille(900) {
@@ -86,7 +87,7 @@ fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, slow: u64) -> 
     template
 }
 
-/// Draws what a step of a chain needs of the step `before`.
+/// Draws the dependencies of a chain's step on the previous step, `before`.
 fn draw_links(
     rng: &mut Rng,
     template: &Template,

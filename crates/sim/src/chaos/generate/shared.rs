@@ -86,7 +86,7 @@ impl TopologyBuilder {
             }
         });
         let tasks: Vec<TaskBody> = tasks.collect();
-        // One run in many takes ten times as long.
+        // Allow for stragglers, which take ten times as long.
         self.longest_run = self.longest_run.max(Span(10 * run_time_us));
         let submits = tasks.chunks(TASKS_PER_SUBMIT);
         let submit =
@@ -110,5 +110,4 @@ impl TopologyBuilder {
 
 /// The time that one master's work takes if it has all workers for itself.
 const CONTENTION_TIME: Span = Span::secs(120);
-/// Tasks per submit.
 const TASKS_PER_SUBMIT: usize = 1_000;

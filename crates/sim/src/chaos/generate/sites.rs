@@ -72,7 +72,8 @@ impl TopologyBuilder {
         );
     }
 
-    /// Draws tasks of one core. Short ones are leased in advance, and some of them take long.
+    /// Draws a submit of single-core tasks. Short tasks get prefetched, and some tasks among them
+    /// turn out to be long.
     fn draw_plain_submit(
         &mut self,
         rng: &mut Rng,
@@ -104,7 +105,7 @@ impl TopologyBuilder {
                 quirk,
                 ..ChaosTask::plain(self.tasks_made, rng.between(slow / 2, slow))
             };
-            // One run in many takes ten times as long.
+            // Allow for stragglers, which take ten times as long.
             self.total_work += Span(10 * slow);
             TaskBody {
                 argv: task.to_argv().unwrap_or_default(),

@@ -29,38 +29,39 @@ use crate::user::UserAction;
 pub(super) struct SubmitContext {
     /// The shape of a worker that has every feature.
     pub largest: Resources,
-    /// A site or a host that is not that worker's.
+    /// A site or host that a submit can exclude without excluding the worker that has every
+    /// feature.
     pub excludable: Option<String>,
     pub tasks_max: u64,
-    /// A file that a site has ready.
+    /// A file that is available in a site's data directories.
     pub site_data: Option<RelPath>,
-    /// The sites to whose storage outputs may go.
+    /// The sites whose storage can receive outputs.
     pub sites: Vec<String>,
     pub earlier: Vec<EarlierSubmit>,
 }
 
-/// A submit for whose tasks later ones may wait.
+/// A submit whose tasks later submits may depend on.
 pub(super) struct EarlierSubmit {
     /// The submit's first and last task, as positions among its user's tasks.
     pub first: u64,
     pub last: u64,
-    /// What a success returns.
+    /// The outputs that a successful task returns.
     outputs: Vec<RelPath>,
 }
 
 impl SubmitContext {
-    /// Notes a submit of `count` tasks.
+    /// Records a submit of `count` tasks.
     pub fn add_submit(&mut self, template: &Template, count: u64) {
-        let first = self.earlier.last().map_or(1, |it| it.last + 1);
-        let is_returned = |it: &&OutputFile| {
+        let first = self.earlier.last().map_or(1, |submit| submit.last + 1);
+        let is_returned = |output: &&OutputFile| {
             template.in_place.is_none()
-                && matches!(it.when, ReturnWhen::Always | ReturnWhen::Success)
+                && matches!(output.when, ReturnWhen::Always | ReturnWhen::Success)
         };
         let outputs = template
             .outputs
             .iter()
             .filter(is_returned)
-            .map(|it| it.name.clone())
+            .map(|output| output.name.clone())
             .collect();
         self.earlier.push(EarlierSubmit {
             first,
@@ -120,7 +121,7 @@ impl TopologyBuilder {
             let mut body = draw_body(rng, &template, &task, dependencies);
             let place = storage
                 .as_ref()
-                .and_then(|it| DataPlace::parse(&format!("{it}/{}", self.tasks_made)));
+                .and_then(|storage| DataPlace::parse(&format!("{storage}/{}", self.tasks_made)));
             body.destinations.extend(place.map(|place| SiteDestination {
                 name: path(SITE_OUTPUT),
                 place,
@@ -156,7 +157,7 @@ fn draw_storage(seed: u64, context: &SubmitContext, template: &Template) -> Opti
     let has_output = template
         .outputs
         .iter()
-        .any(|it| it.name.as_str() == SITE_OUTPUT);
+        .any(|output| output.name.as_str() == SITE_OUTPUT);
     let is_drawn = has_output
         && template.command != Command::Noop
         && !context.sites.is_empty()
@@ -170,8 +171,8 @@ fn draw_storage(seed: u64, context: &SubmitContext, template: &Template) -> Opti
     })
 }
 
-/// Draws the template of a submit whose tasks take about `slow` microseconds. It leaves out what
-/// clients refuse together with a run in place.
+/// Draws the template of a submit whose tasks take about `slow` microseconds. Avoids the settings
+/// that clients reject for tasks that run in place.
 pub(super) fn draw_template(
     rng: &mut Rng,
     context: &SubmitContext,
@@ -237,9 +238,9 @@ pub(super) fn draw_template(
         side_effects: rng.permille(100),
         prefers_bash: number.is_multiple_of(2),
         excluded: Vec::from_iter((context.excludable.clone()).filter(|_| number % 7 == 3)),
-        // Only the end of a batch job sets it.
+        // Set only when a batch job ends.
         time_need: None,
-        // The master sets these two, whatever a user sends.
+        // The master sets `submitter` and `body_needs`, whatever a user sends.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
         direct_dir: None,
         body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
@@ -293,7 +294,8 @@ pub(super) fn draw_body(
     let has_sandbox = template.in_place.is_none();
     TaskBody {
         argv: task.to_argv().unwrap_or_default(),
-        // Own files replace common ones, and outputs of other tasks replace both.
+        // Names collide on purpose: a task's own inputs replace the template's, and outputs of
+        // other tasks replace both.
         inputs: if has_sandbox {
             let prefix = *rng.pick(&["b", "b", "t", "o"]);
             draw_inputs(rng, prefix).into()
@@ -307,7 +309,7 @@ pub(super) fn draw_body(
         dependencies: dependencies.into(),
         software: (has_sandbox && rng.permille(20)).then(|| draw_software(rng)),
         output_dir: draw_output_dir(rng),
-        // A master refuses a submit that has any.
+        // A master rejects a submit that includes progress.
         progress: None,
         direct_inputs: muster_proto::task::ThinVec::new(),
         destinations: muster_proto::task::ThinVec::new(),
@@ -337,7 +339,8 @@ pub(super) fn draw_program(
         _ if template.category.ends_with(['1', '6']) => Quirk::NeedsProgram,
         _ => Quirk::None,
     };
-    // A master does not know which workers of a site an excluded host has, and sizes second tries by all.
+    // A master does not know which of a site's workers are on an excluded host, so it sizes a
+    // second try by all of them. Tasks with exclusions therefore stay small.
     let is_excluding = !template.excluded.is_empty();
     ChaosTask {
         task_uid,
@@ -405,7 +408,7 @@ fn draw_dependencies(
     dependencies
 }
 
-/// Draws the output of an earlier submit that becomes the `n`-th made input of a task, or none.
+/// Draws which output of an earlier submit, if any, becomes a task's `n`-th dependency.
 pub(super) fn draw_dependency_kind(
     rng: &mut Rng,
     template: &Template,
@@ -415,7 +418,10 @@ pub(super) fn draw_dependency_kind(
     if submit.outputs.is_empty() || template.in_place.is_some() || !rng.permille(800) {
         return None;
     }
-    let at_site = submit.outputs.iter().find(|it| it.as_str() == SITE_OUTPUT);
+    let at_site = submit
+        .outputs
+        .iter()
+        .find(|name| name.as_str() == SITE_OUTPUT);
     let at_site = at_site.filter(|_| rng.permille(800));
     let mut output = at_site.unwrap_or_else(|| rng.pick(&submit.outputs)).clone();
     if output.as_str() == PACK {

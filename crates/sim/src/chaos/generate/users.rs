@@ -16,7 +16,7 @@ use crate::role_machine::RoleConfig;
 use crate::user::{Script, UserAction};
 
 impl TopologyBuilder {
-    /// Adds the owner of each master, and for some an invited submitter.
+    /// Adds an owner for each master, and an invited submitter for some masters.
     pub(super) fn add_users(&mut self, rng: &mut Rng, profile: &Profile) {
         for master in self.masters.clone() {
             self.add_user(rng, profile, master, Role::User);
@@ -74,19 +74,24 @@ impl TopologyBuilder {
         }
     }
 
-    /// Draws a user's submits. Later ones wait for earlier ones, which may be delivered by then.
+    /// Draws a user's submits. Later submits depend on earlier tasks, whose outcomes may already
+    /// have been delivered.
     fn draw_submits(
         &mut self,
         rng: &mut Rng,
         profile: &Profile,
         master: ActorId,
     ) -> Vec<(Time, UserAction)> {
-        let children = || self.actors.iter().filter(|it| it.parents.contains(&master));
-        let worker = children().find(|it| it.peer.role == Role::Worker);
-        let foremen = children().filter(|it| it.peer.role == Role::Foreman);
-        let sites: Vec<String> = foremen.map(|it| it.peer.site.clone()).collect();
+        let children = || {
+            self.actors
+                .iter()
+                .filter(|actor| actor.parents.contains(&master))
+        };
+        let worker = children().find(|child| child.peer.role == Role::Worker);
+        let foremen = children().filter(|child| child.peer.role == Role::Foreman);
+        let sites: Vec<String> = foremen.map(|foreman| foreman.peer.site.clone()).collect();
         let others = self.actors_by_role.workers.iter().rev();
-        let other = others.map(|(it, _)| &self.actors[it.0].peer).next();
+        let other = others.map(|(actor, _)| &self.actors[actor.0].peer).next();
         let excludable = other.zip(worker).and_then(|(other, worker)| {
             let site = (other.site != worker.peer.site).then_some(&other.site);
             let host = (other.name != worker.peer.name).then_some(&other.name);
@@ -94,7 +99,7 @@ impl TopologyBuilder {
         });
         let mut context = SubmitContext {
             excludable,
-            largest: worker.map(|it| it.shape).unwrap_or_default(),
+            largest: worker.map(|worker| worker.shape).unwrap_or_default(),
             tasks_max: profile.tasks_max,
             site_data: None,
             sites: sites.clone(),
@@ -130,7 +135,7 @@ impl TopologyBuilder {
         actions
     }
 
-    /// Draws a window for a host or a site, or the end of all windows.
+    /// Draws a drain window for a host or a site, or a request to remove all windows.
     fn draw_drain(&self, rng: &mut Rng, at: Time) -> Drains {
         let master = MasterId(0);
         if rng.permille(200) {
@@ -162,5 +167,5 @@ impl TopologyBuilder {
     }
 }
 
-/// Submits that chains follow, per thousand.
+/// The chance per thousand that a submit is followed by chains of tasks.
 const CHAINS_PERMILLE: u64 = 250;

@@ -19,7 +19,11 @@ use crate::user::{Script, UserAction};
 #[test]
 fn updates_holds_and_budgets_change_no_result_under_faults() {
     let report = run_seeds(0..25, &Profile::named("updates").unwrap());
-    assert!(report.failures.is_empty(), "{}", super::told(&report));
+    assert!(
+        report.failures.is_empty(),
+        "{}",
+        super::describe_first_failure(&report)
+    );
 }
 
 #[test]

@@ -48,7 +48,7 @@ fn dropping_a_result_before_it_is_acknowledged_is_caught() {
 }
 
 #[test]
-fn losing_an_outcome_that_is_told_again_is_caught() {
+fn losing_a_redelivered_outcome_is_caught() {
     caught(Mutant::LoseRedelivery, 20, &["liveness"]);
 }
 
@@ -68,7 +68,7 @@ fn giving_a_lost_child_no_grace_is_caught() {
 }
 
 #[test]
-fn not_hearing_that_an_attempt_is_cancelled_is_caught() {
+fn ignoring_a_cancellation_is_caught() {
     caught(
         Mutant::IgnoreCancel,
         20,
@@ -82,17 +82,17 @@ fn running_more_than_a_worker_has_is_caught() {
 }
 
 #[test]
-fn giving_a_needed_file_up_is_caught() {
+fn deleting_a_needed_file_is_caught() {
     caught(Mutant::ForgetPinned, 5, &["cache", "staging"]);
 }
 
 #[test]
-fn taking_a_failed_fetch_for_a_file_is_caught() {
+fn treating_a_failed_fetch_as_stored_is_caught() {
     caught(Mutant::UnverifiedFetch, 20, &["staging", "ledger"]);
 }
 
 #[test]
-fn never_giving_up_a_silent_link_is_caught() {
+fn missing_idle_timeout_is_caught() {
     caught(Mutant::NeverIdle, 20, &["liveness", "nothing_left"]);
 }
 
@@ -184,7 +184,7 @@ fn x11_inputs_that_keep_results_out_are_caught() {
 
 #[test]
 fn x11_site_outputs_that_fill_a_site_are_caught() {
-    // The outputs of many tasks must meet at one site.
+    // Use a single site, so that the outputs of many tasks accumulate there.
     let profile = Profile {
         foremen_min: 1,
         foremen_max: 1,
@@ -229,10 +229,14 @@ fn caught_in(profile: &Profile, mutant: Mutant, seeds: impl Iterator<Item = u64>
     };
     let failures = seeds.filter_map(|seed| run_seeds(seed..seed + 1, &mutated).failures.pop());
     let failure = { failures }
-        .find(|it| by.contains(&it.checker.as_str()))
+        .find(|failure| by.contains(&failure.checker.as_str()))
         .expect("every mutant must be found");
     let healthy = run_seeds(failure.seed..failure.seed + 1, profile);
-    assert!(healthy.failures.is_empty(), "{}", told(&healthy));
+    assert!(
+        healthy.failures.is_empty(),
+        "{}",
+        describe_first_failure(&healthy)
+    );
     println!(
         "{mutant:?}: caught by {} with seed number {}",
         failure.checker,

@@ -18,30 +18,30 @@ use crate::scenario::Scenario;
 /// The cause of a lost attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::run) enum LossCause {
-    /// The batch system evicted its worker.
+    /// The batch system evicted the worker.
     Evicted,
-    /// Its worker's wall time was over.
+    /// The worker reached its wall-time limit.
     Walltime,
-    /// The scenario removed its worker.
+    /// The scenario removed the worker.
     Removed,
     /// The scenario crashed a process.
     Crash,
-    /// Its program failed.
+    /// The task's program failed.
     Application,
-    /// It was stopped, and the next attempt continues from its checkpoint.
+    /// The attempt was stopped, and the next attempt continues from its checkpoint.
     Checkpoint,
-    /// It was cancelled as a straggler, or because another attempt finished first.
+    /// The attempt was cancelled as a straggler, or because another attempt finished first.
     Cancelled,
     /// The child returned the attempt before starting it, because other children had free slots.
     Returned,
     /// Reported by a child.
     Reported(Loss),
-    /// No event explains it: its link was lost.
+    /// No observed event explains the loss, so it is attributed to a lost link.
     LinkLost,
 }
 
 impl LossCause {
-    /// Returns its name in reports.
+    /// Returns the name used in reports.
     pub fn name(self) -> &'static str {
         match self {
             LossCause::Evicted | LossCause::Reported(Loss::Evicted) => "evicted",
@@ -61,9 +61,9 @@ impl LossCause {
 /// How an attempt finished on its worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::run) enum RunEndKind {
-    /// By itself, with the cause if it has not succeeded.
+    /// The program exited. Contains the cause if it did not succeed.
     Ended(Option<LossCause>),
-    /// It was killed, or its worker was.
+    /// The attempt or its worker was killed.
     Killed,
 }
 
@@ -72,13 +72,12 @@ pub(in crate::run) enum RunEndKind {
 struct OpenAttempt {
     attempt_no: AttemptNo,
     leased_at: Time,
-    /// The time at which it reached a worker.
     reached_worker_at: Time,
-    /// Its worker, and how often that had died before.
+    /// The attempt's worker, and how often that worker had died before.
     worker: Option<(u32, u32)>,
     ended_at: Option<Time>,
     cores_milli: u32,
-    /// The groups of its run, if it has begun, and when that was.
+    /// The report groups of the run, once it has started.
     groups: Option<RunGroups>,
     started_at: Option<Time>,
     /// Whether an earlier attempt at the task had begun.
@@ -93,7 +92,8 @@ struct OpenAttempt {
 pub(super) struct RunUnderWay {
     pub since: Time,
     pub cores_milli: u32,
-    /// The cores of its slot: more than its own if memory leaves some of its worker's unused.
+    /// The millicores of the run's slot. Exceeds `cores_milli` if memory requests leave some of the
+    /// worker's cores unused.
     pub slot_milli: u32,
     pub groups: RunGroups,
 }
@@ -102,9 +102,9 @@ pub(super) struct RunUnderWay {
 #[derive(Debug)]
 pub(super) struct AttemptMetrics {
     open: BTreeMap<MasterId, SeqMap<TaskId, OpenAttempt>>,
-    /// The runs under way. The attempt of one may have been replaced meanwhile.
+    /// The runs in progress, including runs whose attempt has since been replaced.
     running: BTreeMap<(AttemptId, ActorId), RunUnderWay>,
-    /// The tasks that have failed with a predecessor.
+    /// The tasks that failed because a dependency was not met.
     prevented: BTreeSet<TaskKey>,
     /// The unfinished tasks that have been in a reserve, which a site may start without a lease.
     pub reserved: BTreeSet<TaskKey>,
@@ -112,7 +112,7 @@ pub(super) struct AttemptMetrics {
     pub submit_times: SubmitTimes,
     /// When outcomes reached their users, since the first submit.
     pub done: Quantiles,
-    /// Each task with an outcome, if they are listed.
+    /// A row for each task with an outcome, if per-task rows are enabled.
     pub tasks: Option<TaskRows>,
     /// The number of times that each worker has died, and the latest cause.
     worker_deaths: Vec<(u32, LossCause)>,
@@ -185,7 +185,7 @@ impl AttemptMetrics {
         self.open.get_mut(&key.master)?.get_mut(&key.task)
     }
 
-    /// A master leases an attempt; the previous attempt is lost.
+    /// Records that a master leased an attempt, and counts the task's previous attempt as lost.
     pub fn attempt_leased(&mut self, now: Time, key: TaskKey, attempt_no: AttemptNo) {
         let open = self.open.get(&key.master);
         let open = open.and_then(|open| open.get(&key.task));
@@ -230,7 +230,6 @@ impl AttemptMetrics {
         .unwrap_or(LossCause::LinkLost)
     }
 
-    /// An attempt reaches a worker.
     pub fn attempt_reached_worker(
         &mut self,
         now: Time,
@@ -258,14 +257,12 @@ impl AttemptMetrics {
         }
     }
 
-    /// A worker dies.
     pub fn worker_died(&mut self, worker: ActorId, cause: LossCause) {
         if let Some(death) = self.worker_deaths.get_mut(worker.0) {
             *death = (death.0 + 1, cause);
         }
     }
 
-    /// A run begins.
     pub fn run_started(&mut self, actor: ActorId, attempt: AttemptId, run: RunUnderWay) {
         let RunUnderWay {
             since: now,
@@ -289,7 +286,6 @@ impl AttemptMetrics {
         self.groups.add_start(groups, waited);
     }
 
-    /// A run ends.
     pub fn run_ended(&mut self, now: Time, actor: ActorId, attempt: AttemptId, end: RunEndKind) {
         if let Some(run) = self.running.remove(&(attempt, actor)) {
             self.add_core_time(now, run);
@@ -302,7 +298,8 @@ impl AttemptMetrics {
         }
     }
 
-    /// A child reports the ends of attempts.
+    /// Records the causes of the losses that a child reports. `leaves` is why the child is leaving,
+    /// if it is.
     pub fn attempts_reported(&mut self, reports: &Reports, leaves: Option<LossCause>) {
         for report in &reports.reports {
             let attempt = AttemptId {
@@ -327,7 +324,8 @@ impl AttemptMetrics {
         }
     }
 
-    /// A parent cancels attempts. The lease of the next attempt may have been sent just before, at the same instant.
+    /// Records that a parent cancelled attempts. The next attempt may have been leased just before,
+    /// at the same instant.
     pub fn attempts_cancelled(&mut self, now: Time, cancel: &Cancel) {
         for (task, attempt_no) in &cancel.attempts {
             let key = TaskKey {
@@ -351,7 +349,7 @@ impl AttemptMetrics {
         }
     }
 
-    /// Outcomes reach their user.
+    /// Records outcomes that have reached their user.
     pub fn outcomes_received(&mut self, now: Time, master: MasterId, outcomes: &Outcomes) {
         for outcome in &outcomes.outcomes {
             let key = TaskKey {
@@ -376,7 +374,7 @@ impl AttemptMetrics {
         }
     }
 
-    /// Lists a task with its outcome, if that was asked for.
+    /// Adds a row for a task and its outcome, if per-task rows are enabled.
     fn list_task(
         &mut self,
         now: Time,

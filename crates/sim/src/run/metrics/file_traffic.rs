@@ -11,7 +11,7 @@ use crate::run::report::FileReport;
 use crate::run::submits::named_input;
 use crate::scenario::Scenario;
 
-/// Shared inputs one by one; inputs of single tasks and results as sums.
+/// Counts the traffic of each shared input, and the totals of single-task inputs and of results.
 #[derive(Debug)]
 pub(super) struct FileTraffic {
     shared: BTreeMap<Digest, FileReport>,
@@ -20,14 +20,15 @@ pub(super) struct FileTraffic {
 }
 
 impl FileTraffic {
-    /// Begins with the named inputs that several tasks of a list read.
+    /// Creates the counters, with an entry for each named input that several tasks of a job list
+    /// read.
     pub fn new(scenario: &Scenario) -> FileTraffic {
         let mut shared = BTreeMap::new();
         for work in &scenario.work {
             let links = work.listed().iter().flat_map(|job| &job.links);
             for file in links
-                .flat_map(|it| &it.inputs)
-                .filter(|it| it.readers > 1 && it.writer.is_none())
+                .flat_map(|links| &links.inputs)
+                .filter(|input| input.readers > 1 && input.writer.is_none())
             {
                 let input = named_input(work, file);
                 shared
@@ -100,5 +101,6 @@ impl FileTraffic {
     }
 }
 
-/// Files in a report. Further ones cause little traffic, or all the same.
+/// The maximum number of files in a report. Further files cause either little traffic or all the
+/// same amount.
 const REPORTED_MAX: usize = 20;

@@ -9,7 +9,7 @@ use crate::run::quantiles::Quantiles;
 use crate::run::report::GroupReport;
 use crate::scenario::Scenario;
 
-/// What tasks have in common.
+/// The property by which tasks are grouped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::run) enum GroupKind {
     Master,
@@ -72,7 +72,8 @@ impl Groups {
         groups
     }
 
-    /// Returns the number of a group, which is added if it is new. Beyond [`GROUPS_MAX`] the last one has all others.
+    /// Returns the number of a group, adding the group if it is new. Beyond [`GROUPS_MAX`], all new
+    /// groups of a kind are merged into one named `others`.
     pub fn number(&mut self, kind: GroupKind, name: &str) -> u16 {
         let key = (kind, name.to_owned());
         if let Some(number) = self.numbers.get(&key) {
@@ -105,7 +106,6 @@ impl Groups {
         [master, category, pool, site]
     }
 
-    /// The name of a group.
     pub fn name(&self, number: u16) -> &str {
         &self.groups[usize::from(number)].name
     }
@@ -116,7 +116,7 @@ impl Groups {
         }
     }
 
-    /// Counts a run that begins. `waited` is the time since the submit, if it is the first of its task.
+    /// Counts the start of a run. For a task's first run, `waited` is the time since its submit.
     pub fn add_start(&mut self, groups: RunGroups, waited: Option<Span>) {
         self.each(groups, |group| {
             group.runs += 1;
@@ -126,7 +126,7 @@ impl Groups {
         });
     }
 
-    /// Counts the core time of a run, whatever became of it.
+    /// Counts the core time of a run, regardless of its result.
     pub fn add_core_time(&mut self, groups: RunGroups, core_us: u128) {
         self.each(groups, |group| group.run_core_us += core_us);
     }
@@ -178,7 +178,7 @@ impl Groups {
     }
 }
 
-/// When tasks were submitted: the first of each submit, by master.
+/// The time of each submit, by its first task.
 #[derive(Debug, Default)]
 pub(super) struct SubmitTimes(BTreeMap<TaskKey, Time>);
 
@@ -194,5 +194,5 @@ impl SubmitTimes {
     }
 }
 
-/// Groups in all; further ones count as one for each kind.
+/// The maximum number of named groups. Further groups are merged into one per kind.
 const GROUPS_MAX: usize = 1_000;

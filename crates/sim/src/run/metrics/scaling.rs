@@ -19,7 +19,7 @@ pub(in crate::run) struct WatchedResources {
     pub channels: Vec<(String, ChannelId)>,
 }
 
-/// Returns the figures of a run that has ended.
+/// Computes the throughput, loads and bottleneck of a finished simulation.
 pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics>) -> Scaling {
     let (metrics, attempts) = (&world.observer, &world.observer.attempts);
     let seconds = world
@@ -34,9 +34,9 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
             .watched
             .processors
             .iter()
-            .filter(|it| world.identity(it.1).role == role);
+            .filter(|processor| world.identity(processor.1).role == role);
         hosts
-            .map(|it| share(world.processor_seconds(it.1)))
+            .map(|processor| share(world.processor_seconds(processor.1)))
             .fold(0.0, f64::max)
     };
     let worker_load = (attempts.slot_core_us as f64 / present_us).min(1.0);
@@ -45,12 +45,12 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .watched
         .processors
         .iter()
-        .map(|it| (&*it.0, world.processor_seconds(it.1)));
+        .map(|processor| (&*processor.0, world.processor_seconds(processor.1)));
     let channels = metrics
         .watched
         .channels
         .iter()
-        .map(|it| (&*it.0, world.channel_seconds(it.1)));
+        .map(|channel| (&*channel.0, world.channel_seconds(channel.1)));
     for (name, busy_s) in processors
         .chain(channels)
         .chain(bounds_of_work(scenario, metrics))
@@ -58,7 +58,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         let load = by_name.entry(name).or_default();
         *load = load.max(share(busy_s));
     }
-    let notable = by_name.into_iter().filter(|it| it.1 >= 0.01);
+    let notable = by_name.into_iter().filter(|load| load.1 >= 0.01);
     let mut loads = Vec::from_iter(notable.map(|(name, load)| ResourceLoad {
         name: name.to_owned(),
         load,
@@ -67,8 +67,8 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     loads.truncate(LOADS_MAX);
     let greatest = loads
         .first()
-        .filter(|it| is_limiting(it))
-        .map_or(WAITS, |it| &it.name);
+        .filter(|resource| is_limiting(resource))
+        .map_or(WAITS, |resource| &resource.name);
     Scaling {
         has_costs: scenario.costs.is_some(),
         throughput_per_s: attempts.received as f64 / seconds,
@@ -94,7 +94,8 @@ fn is_limiting(resource: &ResourceLoad) -> bool {
     resource.load >= LIMITING_SLOT_LOAD || resource.load >= LIMITING_LOAD && resource.name != SLOTS
 }
 
-/// Returns the seconds that the work needs with any number of workers, for each reason.
+/// Returns the lower bounds on the makespan that hold for any number of workers, in seconds, each
+/// with its reason.
 fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, f64); 3] {
     let attempts = &metrics.attempts;
     let (mut last_submit, mut limited_s) = (Span::ZERO, 0.0_f64);
@@ -132,7 +133,7 @@ fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, 
         let start_s = links
             .after
             .iter()
-            .map(|it| ends[&(table, *it)])
+            .map(|predecessor| ends[&(table, *predecessor)])
             .fold(0.0, f64::max);
         ends.insert((table, links.number), start_s + run_s);
     }
@@ -158,9 +159,10 @@ const CHAIN: &str = "longest task or chain";
 const WAITS: &str = "none: slots wait for round trips, syncs or other tasks";
 /// The load from which the workers count as the bottleneck.
 const FULL_LOAD: f64 = 0.9;
-/// A resource with less load does not explain the time of a run.
+/// The minimum load at which a resource can be the bottleneck.
 const LIMITING_LOAD: f64 = 0.5;
-/// The same for slots. They are half busy in many runs that more workers would not shorten.
+/// The minimum load at which slots can be the bottleneck. It is higher than `LIMITING_LOAD`,
+/// because slots are half busy in many runs that more workers would not shorten.
 const LIMITING_SLOT_LOAD: f64 = 0.7;
-/// Loads in a report.
+/// The maximum number of loads in a report.
 const LOADS_MAX: usize = 8;

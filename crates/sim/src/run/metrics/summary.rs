@@ -98,7 +98,7 @@ pub(in crate::run) fn make_report(
     report
 }
 
-/// Returns the inputs of all masters' state machines, and the nanoseconds that these took.
+/// Returns how many inputs all masters' state machines handled, and how many nanoseconds that took.
 fn masters_cost(world: &World<RoleMachine, RunMetrics>) -> (u64, u64) {
     let masters = world
         .actors()
@@ -175,7 +175,7 @@ fn caches(metrics: &RunMetrics) -> Vec<CacheReport> {
 
 fn done_times(metrics: &RunMetrics) -> DoneTimes {
     let attempts = &metrics.attempts;
-    // A quantile is the middle of a bucket, which may lie behind the last outcome.
+    // A quantile is rounded up to the end of its bucket, which may be later than the last outcome.
     let last_s = attempts
         .latest_outcome
         .since(attempts.first_submit.unwrap_or_default())

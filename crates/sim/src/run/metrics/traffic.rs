@@ -7,7 +7,7 @@ use crate::run::report::LinkReport;
 pub(in crate::run) enum ActorLevel {
     Master,
     Foreman,
-    /// Workers of the scenario's pool of this number.
+    /// Workers of the scenario's pool with this index.
     Worker {
         pool: usize,
     },
@@ -22,7 +22,7 @@ pub(super) struct Traffic {
     pairs: Vec<LinkReport>,
 }
 
-/// Kinds of actors in one scenario; further ones share the last number.
+/// The maximum number of actor kinds in a scenario. Further kinds share the last number.
 const KINDS_MAX: usize = 64;
 
 impl Traffic {

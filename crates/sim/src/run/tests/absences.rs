@@ -55,7 +55,7 @@ fn f8_a_site_whose_jobs_are_still_queued_gets_a_reserve_and_releases_its_jobs_af
         "[[event]],at = '2min',do = 'suspend',name = 'm',lasts = '1437min'",
     );
 
-    // Nothing was measured, so each of the 8 slots has 32 tasks.
+    // No run time has been measured yet, so the reserve holds 32 tasks for each of the 8 slots.
     assert_eq!(report.received, 8 * 32);
     let idle_hours: f64 = report.pool_times.iter().map(|time| time.idle_h).sum();
     assert!(idle_hours < 1.0, "{idle_hours}");

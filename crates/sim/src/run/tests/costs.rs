@@ -56,7 +56,7 @@ fn the_scarcest_resource_gives_the_throughput_and_is_named() {
 #[test]
 fn foremen_relieve_the_master_and_keep_the_slots_busy() {
     let [flat, below] =
-        [0, 1].map(|it| play_changed(CAMPUS, &format!("costs=measured site.s.count={it}")));
+        [0, 1].map(|count| play_changed(CAMPUS, &format!("costs=measured site.s.count={count}")));
     assert!(
         below.top.messages * 2 < flat.top.messages,
         "{:?} {:?}",
@@ -88,10 +88,10 @@ fn without_costs_processors_are_free() {
 
 #[test]
 fn the_latency_of_a_master_counts_above_a_foreman() {
-    let [near, far] = ["1ms", "500ms"].map(|it| {
+    let [near, far] = ["1ms", "500ms"].map(|latency| {
         play_changed(
             CAMPUS,
-            &format!("site.s.count=1 tasks_per_worker=1 master.m.link.latency={it}"),
+            &format!("site.s.count=1 tasks_per_worker=1 master.m.link.latency={latency}"),
         )
     });
     assert!(far.makespan_s > near.makespan_s + 1.0);

@@ -44,7 +44,8 @@ fn a_shared_file_crosses_to_each_site_once() {
     assert!((80..=84).contains(&inputs), "{inputs}");
     assert_eq!(campus.files_up, up);
     let workers = link(&report, "campus", "p");
-    // Two workers of each site have it from the foreman, the others from these.
+    // Two workers of each site fetch the shared file from the foreman, and the others from their
+    // peers.
     assert_eq!(workers.files_down, 4 * 100_000_000 + 80 * 1_000_000);
     assert_eq!(workers.files_up, up);
     assert_eq!(link(&report, "p", "p").files_down, 4 * 100_000_000);
@@ -74,12 +75,12 @@ fn a_shared_file_crosses_to_each_site_once() {
         "{}",
         report.makespan_s
     );
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
-/// X6, cut-through: two links of 10 MB/s one behind the other take little longer than one of them.
+/// Cut-through forwarding (X6): two 10 MB/s links in series take little longer than one.
 #[test]
-fn a_worker_has_what_arrives_at_its_site_soon_after_it() {
+fn foreman_forwards_a_file_while_it_arrives() {
     let lan = "link = { latency = \"10ms\", bandwidth = \"10MB/s\" }\nlan = { latency = \"1ms\", bandwidth = \"10MB/s\" }";
     let text = SITES
         .replace("link = { latency = \"10ms\", bandwidth = \"10MB/s\" }", lan)
@@ -94,11 +95,11 @@ fn a_worker_has_what_arrives_at_its_site_soon_after_it() {
         "{}",
         report.makespan_s
     );
-    sums(&report);
+    assert_attempts_add_up(&report);
 }
 
 #[test]
-fn many_workers_have_a_large_file_not_much_later_than_few() {
+fn broadcast_time_barely_grows_with_worker_count() {
     let makespan = |workers: u32| {
         let text = SITES
             .replace("count = 2", "count = 1")
@@ -115,10 +116,11 @@ fn many_workers_have_a_large_file_not_much_later_than_few() {
         let report = play(&text, 3);
         assert!(report.is_complete);
         assert_eq!(link(&report, "campus", "p").files_down, 2 * 100_000_000);
-        sums(&report);
+        assert_attempts_add_up(&report);
         report.makespan_s
     };
-    // Two copies share the foreman's link of 10 MB/s, and two each worker's; before the tasks of 30 s.
+    // Two transfers share the foreman's 10 MB/s link, and two share each worker's link. The tasks
+    // then take 30 s.
     let (few, many) = (makespan(2), makespan(200));
     assert!((50.0..51.0).contains(&few), "{few}");
     assert!((50.0..52.0).contains(&many), "{many}");
@@ -136,7 +138,7 @@ fn sites_share_the_link_of_their_master() {
         .replace("tasks = 80", "tasks = 2")
         .replace("at_once = 4", "at_once = 1");
     let report = play(&text, 3);
-    // Each could have its file in 15 s, but the master sends 15 MB/s in all.
+    // Each site could fetch its file in 15 s, but the master sends only 15 MB/s in total.
     assert!(
         (50.0..51.0).contains(&report.makespan_s),
         "{}",
@@ -158,7 +160,8 @@ fn a_lossy_link_of_a_campus_without_a_foreman_is_slower_and_its_workers_share_fi
             + &pool("there");
         let report = play(&text, 1);
         let sent = ["here", "there"].map(|pool| link(&report, "m", pool).files_down);
-        // Two workers of each campus have it from the master, the others from these.
+        // Two workers of each campus fetch the shared file from the master, and the others from
+        // their peers.
         assert_eq!(sent, [2 * 100_000_000; 2]);
         report.makespan_s - 60.0
     };
@@ -186,7 +189,7 @@ fn workers_stay_with_the_files_that_they_have() {
         assert!(report.is_complete);
         report.files.iter().map(|file| file.to_workers).sum::<u64>()
     };
-    // One for each group, and a few more when the first groups are done.
+    // One copy per group, and a few more once the first groups are done.
     for (site, workers) in [("", 20), ("[[site]]\nname = \"s\"\ncount = 2\n", 10)] {
         let copies = copies(site, workers);
         assert!((20..=40).contains(&copies), "{copies}");

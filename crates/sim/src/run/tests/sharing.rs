@@ -35,7 +35,7 @@ fn delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     delays
 }
 
-/// Describes each way in which a run has moved tasks and files, or started batch jobs, in vain.
+/// Describes each way in which a run has needlessly moved tasks or files, or started batch jobs.
 fn waste(workload: &Workload, report: &RunReport) -> Vec<String> {
     // A site holds later steps in advance. It returns them if it has no slot for them, and whenever
     // a task of a higher priority waits.

@@ -21,12 +21,12 @@ fn campuses() {
         let ends = report
             .tasks
             .iter()
-            .filter(|it| it.master == master)
-            .map(|it| it.ended_s);
+            .filter(|task| task.master == master)
+            .map(|task| task.ended_s);
         assert_near(ends.fold(0.0, f64::max), report.makespan_s, 0.1);
     }
-    let shared = report.files.iter().filter(|it| it.bytes == 200 << 20);
-    assert_eq!(Vec::from_iter(shared.map(|it| it.to_foremen)), [4; 3]);
+    let shared = report.files.iter().filter(|file| file.bytes == 200 << 20);
+    assert_eq!(Vec::from_iter(shared.map(|file| file.to_foremen)), [4; 3]);
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn cluster_pools() {
         report
             .pool_times
             .iter()
-            .all(|it| it.used_h > it.idle_h + it.lost_h)
+            .all(|time| time.used_h > time.idle_h + time.lost_h)
     );
 }
 
@@ -48,8 +48,8 @@ fn flat_vs_hierarchy() {
         let sent: u64 = report
             .links
             .iter()
-            .filter(|it| it.upper == "top")
-            .map(|it| it.files_down)
+            .filter(|link| link.upper == "top")
+            .map(|link| link.files_down)
             .sum();
         (sent - report.received * 4_096) >> 26
     };
@@ -101,7 +101,7 @@ fn replica_exchange() {
         let point = report
             .timeline
             .iter()
-            .find(|it| it.at_s as f64 >= hours * HOUR)
+            .find(|point| point.at_s as f64 >= hours * HOUR)
             .unwrap();
         assert_near(point.workers.iter().sum::<u32>().into(), wanted, 0.05);
     }

@@ -68,7 +68,8 @@ fn hosts_have_workers_while_they_are_free() {
     let text = format!("{LISTED}hosts = \"hosts.csv\"\n").replace("cores = 4", "cores = 1");
     let report = play_with(&text, &[("jobs.csv", jobs), ("hosts.csv", hosts)]);
     assert!(report.is_complete);
-    // One at a until 100, one at b until 150; the third begins at a at 100 and at b at 150, is evicted twice, and ends at 400.
+    // One task runs on `a` until 100 s, and one on `b` until 150 s. The third starts on `a` at 100
+    // s and on `b` at 150 s, is evicted both times, and finishes at 400 s.
     assert!(
         (399.0..402.0).contains(&report.makespan_s),
         "{}",
@@ -79,7 +80,7 @@ fn hosts_have_workers_while_they_are_free() {
 }
 
 #[test]
-fn a_file_that_is_no_list_is_named_with_its_fault() {
+fn invalid_job_list_error_names_the_file_and_the_problem() {
     let text = format!("{LISTED}machines = 1\nat_once = 1\n");
     let mut read = |_: &str| Ok("id\n1\n".to_owned());
     let error = Scenario::load(&text, &[], &mut read).expect_err("no run times");

@@ -30,7 +30,7 @@ type Step = (u64, Vec<u64>);
 
 fn as_table(steps: &[Step], column: &str) -> String {
     let rows = steps.iter().enumerate().map(|(n, (seconds, before))| {
-        let before = Vec::from_iter(before.iter().map(|it| format!("n{it}"))).join(" ");
+        let before = Vec::from_iter(before.iter().map(|task| format!("n{task}"))).join(" ");
         format!("n{n},{seconds},{before},n{n}=1kB\n")
     });
     format!("id,run_time,{column},outputs\n") + &rows.rev().collect::<String>()
@@ -61,7 +61,7 @@ fn a_graph_takes_its_longest_chain_on_many_workers_and_its_sum_on_one() {
                 seconds
                     + before
                         .iter()
-                        .map(|it| ends[*it as usize])
+                        .map(|task| ends[*task as usize])
                         .max()
                         .unwrap_or(0),
             );
@@ -69,7 +69,7 @@ fn a_graph_takes_its_longest_chain_on_many_workers_and_its_sum_on_one() {
         }
         let (chain, sum) = (
             ends.into_iter().max().unwrap(),
-            steps.iter().map(|it| it.0).sum(),
+            steps.iter().map(|step| step.0).sum(),
         );
         let text = format!("{SITES}from = 'graph'\nsite_outputs = {}", seed % 2 == 0);
         for list in [
@@ -129,7 +129,7 @@ fn only_checkpoints_finish_tasks_that_outlast_their_workers() {
         let report = play_changed(SITES, &format!("{long} {saves}"));
         assert_eq!(report.received, 4, "{saves}");
         assert_near(report.done.p99_s, 5.2 * 3_600.0, 0.05);
-        sums(&report);
+        assert_attempts_add_up(&report);
     }
 }
 
@@ -144,8 +144,8 @@ fn received_at(report: &RunReport, site: &str) -> u64 {
     report
         .groups
         .iter()
-        .filter(|it| it.by == "site" && it.name == site)
-        .map(|it| it.received)
+        .filter(|group| group.by == "site" && group.name == site)
+        .map(|group| group.received)
         .sum()
 }
 

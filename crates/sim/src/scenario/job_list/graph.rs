@@ -11,78 +11,73 @@ use crate::chaos_task::path;
 /// The names of a task, its predecessors and its files.
 #[derive(Clone, Debug, Default)]
 pub struct TaskNames {
-    /// Its name.
     pub id: String,
-    /// The tasks that must succeed before it.
+    /// The tasks that must succeed before this task starts.
     pub after: Vec<String>,
-    /// The files that it reads.
     pub inputs: Vec<NamedFile>,
-    /// The files that it returns.
+    /// The outputs that are returned to the master.
     pub outputs: Vec<NamedFile>,
-    /// The files that it leaves at its site.
+    /// The outputs that stay at the task's site.
     pub site_outputs: Vec<NamedFile>,
 }
 
 /// A file as a list names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedFile {
-    /// Its name.
     pub name: String,
-    /// Its size, if this mention has one.
+    /// The size, if this mention of the file states one.
     pub bytes: Option<u64>,
 }
 
 /// The place of a task in the graph of its list.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TaskLinks {
-    /// Its position in the list.
+    /// The task's position in the list.
     pub number: usize,
     /// The task's position in the order of submission. That is the order of the rows, except that a
     /// task comes after its predecessors.
     pub order: usize,
-    /// All its predecessors, the writers of its inputs included.
+    /// All predecessors, including the writers of the task's inputs.
     pub after: BTreeSet<usize>,
-    /// The files that it reads.
     pub inputs: Vec<LinkedFile>,
-    /// The files that it writes.
     pub outputs: Vec<LinkedFile>,
 }
 
 /// A file of a graph.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LinkedFile {
-    /// Its number in the list.
+    /// The file's number, unique within its list.
     pub number: u64,
-    /// Its name in sandboxes.
+    /// The file's name in sandboxes.
     pub name: RelPath,
-    /// Its size, if the list has one.
+    /// The size, if the list states one.
     pub bytes: Option<u64>,
-    /// The task that writes it.
+    /// The position of the task that writes the file.
     pub writer: Option<usize>,
-    /// The number of tasks that read it.
+    /// The number of tasks that read the file.
     pub readers: usize,
-    /// Whether it stays at its site.
+    /// Whether the file stays at its site.
     pub stays: bool,
 }
 
 /// Resolves each job's dependencies, and ensures that no job is submitted before its predecessors.
 pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
-    if jobs.iter().all(|it| it.names.is_none()) {
+    if jobs.iter().all(|found| found.names.is_none()) {
         return Ok(());
     }
     let names = Vec::from_iter(
         jobs.iter_mut()
-            .map(|it| *it.names.take().unwrap_or_default()),
+            .map(|found| *found.names.take().unwrap_or_default()),
     );
     let mut links = resolve(&names)?;
     let mut successors = vec![Vec::new(); jobs.len()];
     for task in &links {
         task.after
             .iter()
-            .for_each(|it| successors[*it].push(task.number));
+            .for_each(|predecessor| successors[*predecessor].push(task.number));
     }
-    let mut awaited = Vec::from_iter(links.iter().map(|it| it.after.len()));
-    let mut ready = BTreeSet::from_iter((0..jobs.len()).filter(|it| awaited[*it] == 0));
+    let mut awaited = Vec::from_iter(links.iter().map(|task| task.after.len()));
+    let mut ready = BTreeSet::from_iter((0..jobs.len()).filter(|task| awaited[*task] == 0));
     let mut order = 0;
     while let Some(task) = ready.pop_first() {
         links[task].order = order;
@@ -93,7 +88,7 @@ pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
             ready.extend((awaited[next] == 0).then_some(next));
         }
     }
-    if let Some(stuck) = awaited.iter().position(|it| *it > 0) {
+    if let Some(stuck) = awaited.iter().position(|count| *count > 0) {
         let id = &names[stuck].id;
         return Err(InvalidJobs::Cycle(if id.is_empty() {
             (stuck + 1).to_string()
@@ -113,7 +108,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
     for (number, task) in tasks.iter().enumerate() {
         numbers
             .entry(&task.id)
-            .and_modify(|it| *it = None)
+            .and_modify(|known| *known = None)
             .or_insert(Some(number));
     }
     let number_of = |id: &String| {
@@ -124,7 +119,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
             .ok_or_else(|| InvalidJobs::Predecessor(id.clone()))
     };
     let linked = |named: &[NamedFile]| {
-        let named = BTreeMap::from_iter(named.iter().map(|it| (&*it.name, it.bytes)));
+        let named = BTreeMap::from_iter(named.iter().map(|file| (&*file.name, file.bytes)));
         Vec::from_iter(named.into_iter().map(|(name, bytes)| {
             let file = files[name].clone();
             // Several tasks may use the same name for outputs that no task reads.
@@ -137,10 +132,10 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
     let link = |(number, task): (usize, &TaskNames)| {
         let mut inputs = linked(&task.inputs);
         for input in &mut inputs {
-            // The task changes its input.
-            input.writer.take_if(|it| *it == number);
+            // A task that modifies its own input does not wait for itself.
+            input.writer.take_if(|writer| *writer == number);
         }
-        let writers = inputs.iter().filter_map(|it| it.writer.map(Ok));
+        let writers = inputs.iter().filter_map(|input| input.writer.map(Ok));
         Ok(TaskLinks {
             number,
             order: 0,
@@ -159,14 +154,19 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
 
 fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, InvalidJobs> {
     let mut files = BTreeMap::new();
-    for input in tasks.iter().flat_map(|it| &it.inputs) {
+    for input in tasks.iter().flat_map(|task| &task.inputs) {
         mention(&mut files, input).readers += 1;
     }
     for (number, task) in tasks.iter().enumerate() {
         for (at, output) in task.outputs.iter().chain(&task.site_outputs).enumerate() {
             let file = mention(&mut files, output);
             file.stays = at >= task.outputs.len();
-            if file.writer.replace(number).is_some_and(|it| it != number) && file.readers > 0 {
+            if file
+                .writer
+                .replace(number)
+                .is_some_and(|writer| writer != number)
+                && file.readers > 0
+            {
                 return Err(InvalidJobs::SeveralWriters(output.name.clone()));
             }
         }

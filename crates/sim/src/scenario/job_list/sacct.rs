@@ -150,7 +150,8 @@ impl SlurmColumns {
         }
     }
 
-    /// A job that has run for less than a second also has an elapsed time of zero.
+    /// Returns whether a row's job never started. An elapsed time of zero is not enough, because a
+    /// job that ran for less than a second also has that.
     fn has_not_started(&self, row: &Row) -> bool {
         let state = row.text(self.state);
         let has_no_time = parse_span(row.text(self.plain.run_time)) == Some(Span::ZERO);

@@ -70,7 +70,7 @@ fn describe_fields(usual: &JobKind) -> Vec<String> {
     header.describe()
 }
 
-/// Returns the job of a line; none if it did not run.
+/// Returns the job of a line, or `None` if the job did not run.
 fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
     let known = |field: usize| Some(fields[field - 1]).filter(|value| *value > 0.0);
     let run_time = span_of(known(4)?)?;

@@ -12,7 +12,7 @@ use super::{
 use crate::scenario::csv_reader;
 use crate::scenario::parse::{CORES_MAX, GPUS_MAX};
 
-/// The names of a column; the first is suggested.
+/// The accepted names of the run time column. Error messages suggest the first.
 const RUN_TIME: [&str; 9] = [
     "run_time",
     "run",
@@ -55,9 +55,11 @@ const UNTIMED: &str = "?";
 /// Writes jobs as a table. Names must have no spaces, commas or quotes.
 pub fn write_table(jobs: &[FoundJob]) -> String {
     let mut text = WRITTEN_HEADER.to_owned();
-    let file = |it: &NamedFile| {
-        it.bytes
-            .map_or_else(|| it.name.clone(), |bytes| format!("{}={bytes}", it.name))
+    let file = |file: &NamedFile| {
+        file.bytes.map_or_else(
+            || file.name.clone(),
+            |bytes| format!("{}={bytes}", file.name),
+        )
     };
     let files = |all: &[NamedFile]| Vec::from_iter(all.iter().map(file)).join(" ");
     for FoundJob { kind, job, names } in jobs {
@@ -114,7 +116,8 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs
     } else {
         read_plain(&header, &columns, rows, usual)?
     };
-    // The user has not chosen the columns of a table that Muster has made from a workflow or a log.
+    // Do not describe the columns of a table that Muster generated from a workflow or a log,
+    // because the user did not choose them.
     if !text.starts_with(WRITTEN_HEADER) {
         found.columns.splice(..0, header.describe());
     }

@@ -70,9 +70,9 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
             .specification
             .files
             .iter()
-            .map(|it| (&it.id, it.size_in_bytes)),
+            .map(|file| (&file.id, file.size_in_bytes)),
     );
-    let runs = BTreeMap::from_iter(workflow.execution.tasks.iter().map(|it| (&it.id, it)));
+    let runs = BTreeMap::from_iter(workflow.execution.tasks.iter().map(|run| (&run.id, run)));
     let job = |task: &Task, id: &String| {
         let run = runs.get(id).copied().unwrap_or(task);
         let files = |ids: &[String], link: &str| {
@@ -80,8 +80,8 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
             let own = task
                 .files
                 .iter()
-                .filter(|it| it.link == link)
-                .map(|it| (&it.id, Some(it.size_in_bytes)));
+                .filter(|file| file.link == link)
+                .map(|file| (&file.id, Some(file.size_in_bytes)));
             listed
                 .chain(own)
                 .map(|(name, bytes)| NamedFile {
@@ -94,9 +94,9 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
         FoundJob {
             kind: JobKind {
                 category: category_of(task).unwrap_or_else(|| usual.category.clone()),
-                cores: run
-                    .core_count
-                    .map_or(usual.cores, |it| it.ceil().clamp(1.0, 10_000.0) as u32),
+                cores: run.core_count.map_or(usual.cores, |cores| {
+                    cores.ceil().clamp(1.0, 10_000.0) as u32
+                }),
                 memory_bytes: run
                     .memory_in_bytes
                     .map_or(usual.memory_bytes, |bytes| bytes as u64),
@@ -117,19 +117,19 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
             })),
         }
     };
-    let earlier = workflow.tasks.iter().map(|it| job(it, &it.name));
+    let earlier = workflow.tasks.iter().map(|task| job(task, &task.name));
     Ok(workflow
         .specification
         .tasks
         .iter()
-        .map(|it| job(it, &it.id))
+        .map(|task| job(task, &task.id))
         .chain(earlier)
         .collect())
 }
 
-/// Returns a task's category, or else its name without an end such as `_ID000012`.
+/// Returns a task's category, or else its name without a suffix such as `_ID000012`.
 fn category_of(task: &Task) -> Option<String> {
     let stem = task.name.trim_end_matches(|c: char| c.is_ascii_digit());
     let stem = stem.trim_end_matches("ID").trim_end_matches(['_', '-']);
-    Some(category_name(task.category.as_deref().unwrap_or(stem))).filter(|it| !it.is_empty())
+    Some(category_name(task.category.as_deref().unwrap_or(stem))).filter(|name| !name.is_empty())
 }

@@ -10,7 +10,7 @@ use crate::scenario::{PoolSpec, Scenario, WorkSpec, shipped};
 use muster_proto::rng::{Rng, mix};
 
 #[test]
-fn the_talks_table_emerges() {
+fn model_reproduces_the_published_figures() {
     let scenario = Scenario::parse(shipped("folding-at-work").unwrap()).unwrap();
     for seed in 1..=2 {
         let month = Month::run(&scenario, seed);
@@ -50,7 +50,7 @@ struct Month<'s> {
     rng: Rng,
     machines: u64,
     pilots: Vec<Pilot>,
-    /// Tasks that were lost, the last first, as masters have them.
+    /// Tasks to run again. The most recently lost task is assigned first, as a master does.
     again: Vec<u64>,
     fresh: u64,
     assigned: u64,

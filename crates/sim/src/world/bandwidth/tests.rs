@@ -52,7 +52,8 @@ fn a_channel_is_shared_evenly_by_its_transfers() {
         ends(&[(0, 1_000_000), (0, 1_000_000)]),
         [2_000_000, 2_000_000]
     );
-    // The second comes when the first is half through: both need as long again, then the second has it alone.
+    // The second transfer starts when the first is half done. They share the channel for a second,
+    // and then the second transfer has it alone.
     assert_eq!(
         ends(&[(0, 1_000_000), (500_000, 1_000_000)]),
         [1_500_000, 2_000_000]
@@ -71,7 +72,7 @@ fn ten_fast_sites_share_the_link_of_their_master() {
 }
 
 #[test]
-fn what_a_slow_link_leaves_goes_to_the_others() {
+fn unused_bandwidth_goes_to_other_transfers() {
     let mut bandwidth = Bandwidth::default();
     let master = bandwidth.add_channel(1_000);
     let slow = bandwidth.add_channel(100);
@@ -88,7 +89,7 @@ fn what_a_slow_link_leaves_goes_to_the_others() {
 }
 
 #[test]
-fn a_cancelled_transfer_makes_room() {
+fn cancelled_transfer_frees_bandwidth() {
     let mut bandwidth = Bandwidth::default();
     let path = path(&[bandwidth.add_channel(1_000)]);
     let first = bandwidth.start_transfer(Time(0), path.clone(), 1, 1_000);
@@ -103,8 +104,8 @@ fn a_cancelled_transfer_makes_room() {
     assert_eq!(bandwidth.next_completion(), None);
 }
 
-/// In random networks no link carries more than it can, and each transfer is held back by one: a link that is used up, and
-/// on which no other transfer gets more; or its own limit.
+/// In random networks, no link exceeds its capacity, and each transfer is limited either by its own
+/// rate limit or by a saturated link on which no other transfer is faster.
 #[test]
 fn rates_are_max_min_fair() {
     let mut rng = Rng::new(5);
@@ -130,7 +131,7 @@ fn rates_are_max_min_fair() {
                 bandwidth.start_transfer(Time(0), path, transfer, bytes),
             ));
             if rng.below(3) == 0 {
-                // Changes between two computations, and after some.
+                // Recompute only sometimes, so that some computations handle several changes.
                 bandwidth.share(Time(0));
             }
             if rng.below(4) == 0 {

@@ -233,7 +233,7 @@ impl Submit {
     }
 }
 
-/// The people of each project.
+/// The number of people per project.
 pub(super) const PEOPLE: usize = 3;
 /// The longest run time.
 pub(super) const RUN_MAX_S: u64 = 800;
