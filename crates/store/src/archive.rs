@@ -8,11 +8,10 @@ use std::path::Path;
 use muster_proto::task::FileAttributes;
 use tar::{Builder, EntryType, Header};
 
-/// An archive that is being written. The same entries give the same bytes.
+/// A deterministic tar writer: the same entries produce the same bytes.
 pub struct ArchiveWriter<W: Write>(Builder<W>);
 
 impl<W: Write> ArchiveWriter<W> {
-    /// Begins an archive.
     pub fn new(out: W) -> Self {
         Self(Builder::new(out))
     }
@@ -61,7 +60,7 @@ impl<W: Write> ArchiveWriter<W> {
         self.0.append_link(&mut header, path(name), path(target))
     }
 
-    /// Ends the archive.
+    /// Writes the end-of-archive marker and returns the underlying writer.
     ///
     /// # Errors
     /// Fails if the archive cannot be written.
@@ -76,7 +75,7 @@ impl<W: Write> ArchiveWriter<W> {
             attributes.modified_ns.rem_euclid(NANOSECONDS),
         );
         if nanoseconds != 0 || seconds < 0 {
-            // A negative number with a fraction is written towards zero.
+            // PAX writes a time before 1970 as a sign and an absolute value.
             let time = match attributes.modified_ns {
                 0.. => format!("{seconds}.{nanoseconds:09}"),
                 before => format!(

@@ -95,7 +95,7 @@ pub struct ContentStore {
     slot_files: Mutex<slot_files::SlotFiles>,
     /// The contents for which an [`Upload`] is open.
     uploads: Mutex<BTreeSet<Digest>>,
-    /// Whether the file that keeps space for the journal is there.
+    /// Whether the file that reserves disk space for the journal exists.
     has_reserve: Mutex<bool>,
     full_disk: FullDiskTime,
     corrupt_found: AtomicU64,
@@ -103,7 +103,7 @@ pub struct ContentStore {
     reserved_bytes: Arc<AtomicU64>,
     /// Held while the hashes that prove an object are computed, so that concurrent callers compute them once.
     proof_lock: Mutex<()>,
-    /// Whether the file system keeps time stamps as exact as a seal's.
+    /// Whether the file system's timestamps are precise enough to hold a seal.
     can_seal: AtomicBool,
     /// Files without a seal that this process has verified, with their stamps.
     verified: Mutex<BTreeMap<(Digest, FileUse), Stamp>>,
@@ -149,18 +149,16 @@ impl ContentStore {
         Ok(store)
     }
 
-    /// Says whether the store holds the only copies of files.
+    /// Sets whether files are synced, which is necessary if the store holds their only copies.
     #[must_use]
     pub fn with_durability(self, durability: Durability) -> Self {
         Self { durability, ..self }
     }
 
-    /// The file system of the store.
     pub fn file_system(&self) -> FileSystem {
         self.file_system
     }
 
-    /// The directory of the store.
     pub fn root(&self) -> &Path {
         &self.root
     }
@@ -352,7 +350,7 @@ impl ContentStore {
                         FileUse::Program => continue,
                     }
                 }
-                // An entry that is no file holds no contents.
+                // Anything but a regular file counts as corrupt.
                 Err(ContentError::NotAFile { .. }) => None,
                 Err(error) => return Err(error),
             };
@@ -382,7 +380,8 @@ impl ContentStore {
 
     /// Copies a file into the store if its contents have this digest. Calls `on_progress` from time to time.
     ///
-    /// The digest proves the copy, so the file's time may change meanwhile: another process seals it, for example.
+    /// The digest verifies the copy, so the source's modification time may change meanwhile, for
+    /// example because another process seals the source.
     fn copy_source(
         &self,
         source: &mut SourceFile,
@@ -399,8 +398,8 @@ impl ContentStore {
         stored.map(drop)
     }
 
-    /// Publishes a hashed file that was moved to the temporary directory, unless it is another file than the one that
-    /// was hashed.
+    /// Publishes a hashed file that was moved to the temporary directory. Fails if the file was
+    /// modified or replaced after it was hashed.
     fn publish_moved(
         &self,
         source: SourceFile,
@@ -408,7 +407,7 @@ impl ContentStore {
         hashed: &TreeHash,
     ) -> Result<(Digest, u64), ContentError> {
         if let Err(changed) = source.check_unchanged(&fs::symlink_metadata(&temp)?) {
-            // Its writer may want it back; otherwise it is removed as a leftover.
+            // Move the file back for its writer. If that fails, it is removed as a leftover.
             let _ = fs::rename(&temp, &source.path);
             return Err(changed);
         }
@@ -479,7 +478,8 @@ fn object_path(root: &Path, usage: FileUse, digest: Digest) -> PathBuf {
     dir.join(&name[..1]).join(name)
 }
 
-/// Removes a file of the store, whose directories are no links. A missing file is no error.
+/// Removes a file from the store without following symbolic links in the store's directories. A
+/// missing file is not an error.
 fn remove(path: &Path) -> io::Result<Removed> {
     let [top, dir, name] = split_path(path)?;
     match DirFd::open(top.as_ref()).and_then(|top| top.open_dir(dir)) {
@@ -489,10 +489,10 @@ fn remove(path: &Path) -> io::Result<Removed> {
     }
 }
 
-/// Is called from time to time, from any thread, while something large is processed.
+/// A callback that is invoked periodically, from any thread, while a large file is processed.
 pub type OnProgress<'a> = &'a (dyn Fn() + Sync);
 
-/// A regular file that is being read, with its stamp from before.
+/// A regular file that is being read, with the stamp that it had when it was opened.
 struct SourceFile {
     path: PathBuf,
     file: File,
@@ -566,7 +566,7 @@ impl SourceFile {
         }
     }
 
-    /// Returns its digest and pairs, provided that it did not change meanwhile.
+    /// Returns the file's digest and hash pairs. Fails if the file has changed since it was opened.
     fn hash(&mut self) -> Result<TreeHash, ContentError> {
         let hashed = self.hash_without_check()?;
         self.check_unchanged(&self.file.metadata()?)?;
@@ -586,7 +586,7 @@ impl SourceFile {
         Ok(tree_hasher.finish())
     }
 
-    /// Reads it to its end.
+    /// Reads the file to its end and passes each piece to `each`.
     fn read(
         &mut self,
         mut each: impl FnMut(&[u8]) -> Result<(), ContentError>,
@@ -612,7 +612,7 @@ impl SourceFile {
         }
     }
 
-    /// Converts an error of a file of known length. A file that ends too early was truncated meanwhile.
+    /// Maps an unexpected end of file to `Changed`, because the file must have been truncated.
     fn read_error(&self, error: ContentError) -> ContentError {
         let is_end = |why: &io::Error| why.kind() == io::ErrorKind::UnexpectedEof;
         if matches!(&error, ContentError::Disk(why) if is_end(why)) {
@@ -628,15 +628,16 @@ impl SourceFile {
     }
 }
 
-/// The time after which partial contents are removed: there was a day to continue their transfer.
+/// How long an idle partial file is kept, so that its transfer can be resumed.
 const PARTIAL_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Bytes of one read of a large file: enough for BLAKE3 to run at full width and for system calls to cost nothing.
+/// Read size for large files: enough for BLAKE3 to use its full SIMD width and to amortize system
+/// calls.
 pub const READ_BYTES: usize = 1 << 20;
 /// Bytes of a buffer that is allocated for each file. A larger one would be mapped anew each time,
 /// and its page faults would cost more than the copy.
 pub const BUFFER_BYTES: usize = 64 << 10;
-/// Bytes of one read of a file that should be small.
+/// The minimum size of a read buffer.
 const SMALL_READ_BYTES: usize = 4 << 10;
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, fstat, mkdirat, openat, statat, unlinkat};
 use rustix::io::Errno;
 
-/// An open directory. It stays the same one if its path is renamed or replaced.
+/// An open directory, unaffected if its path is renamed or replaced.
 #[derive(Debug)]
 pub(crate) struct DirFd(OwnedFd);
 
@@ -18,7 +18,7 @@ impl DirFd {
     /// Opens the directory at `path`. The last component may not be a link; earlier ones may.
     ///
     /// # Errors
-    /// Returns `NotADirectory` if it is a link or not a directory.
+    /// Returns `NotADirectory` if `path` is a symbolic link or not a directory.
     pub fn open(path: &Path) -> io::Result<Self> {
         Ok(Self(openat(CWD, path, DIRECTORY, Mode::empty())?))
     }
@@ -73,7 +73,7 @@ impl DirFd {
         if is_private(&fstat(&file)?) {
             Ok(file.into())
         } else {
-            // Another process has replaced it since the check.
+            // Another process has replaced the file since the check.
             Err(Errno::STALE.into())
         }
     }
@@ -94,13 +94,11 @@ const DIRECTORY: OFlags = OFlags::PATH
 /// Whether there was an entry to remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Removed {
-    /// An entry was removed.
     Something,
-    /// There was no such entry.
     Nothing,
 }
 
-/// Returns whether it is a regular file with at most one name.
+/// Returns whether `found` describes a regular file without other hard links.
 fn is_private(found: &rustix::fs::Stat) -> bool {
     FileType::from_raw_mode(found.st_mode) == FileType::RegularFile && found.st_nlink <= 1
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// Whether what this process writes ends with the command that started it.
+/// Whether syncs are disabled; see `forgo_durability`.
 static IS_TEMPORARY: AtomicBool = AtomicBool::new(false);
 
 /// Disables all syncing in this process, for files that are only needed by the command that started
@@ -50,7 +50,7 @@ pub(crate) fn set_len(file: &File, bytes: u64) -> io::Result<()> {
     file.set_len(bytes)
 }
 
-/// Makes the contents durable, and the size as far as reading them needs it.
+/// Syncs a file's data and the metadata needed to read it (`fdatasync`).
 pub(crate) fn sync_data(file: &File) -> io::Result<()> {
     inject_fault()?;
     if IS_TEMPORARY.load(Ordering::Relaxed) {
@@ -78,7 +78,7 @@ pub(crate) fn start_writeback(file: &File) {
     }
 }
 
-/// Makes the names in a directory durable.
+/// Syncs a directory's entries.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     inject_fault()?;
     if IS_TEMPORARY.load(Ordering::Relaxed) {
@@ -116,7 +116,8 @@ pub(crate) fn make_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Reserves zeroed space behind `at`, which makes small commits a third faster. Without it, files just grow.
+/// Preallocates zeroed space from offset `at`, which makes small commits a third faster. If this
+/// fails, the file grows as it is written.
 pub(crate) fn reserve(file: &File, at: u64, bytes: u64) {
     let _ = fallocate(file, FallocateFlags::empty(), at, bytes);
 }
@@ -150,12 +151,12 @@ pub(crate) mod fault {
     use std::cell::Cell;
     use std::io;
 
-    /// The next calls that fail, counted from 0.
+    /// Which of the next calls fail, counted from 0.
     #[derive(Clone, Copy, Debug)]
     pub(crate) enum Plan {
-        /// Only this one.
+        /// Only the call with this index.
         Once(u32),
-        /// This one and all that follow, as if the process had died.
+        /// The call with this index and all later calls, as if the process had died.
         From(u32),
     }
 

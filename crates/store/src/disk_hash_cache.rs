@@ -79,7 +79,7 @@ impl DiskHashCache {
         let mut options = OpenOptions::new();
         options.append(true).create(true).mode(0o600);
         let mut file = options.custom_flags(FLAGS.bits() as i32).open(path)?;
-        // One call, so that records of concurrent commands do not mix.
+        // Use a single write, so that records of concurrent commands do not interleave.
         file.write_all(&encode(fingerprint, digest))
     }
 }
@@ -104,7 +104,7 @@ fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Returns the fingerprint of the file at `path`, if it is large and has not changed recently.
 fn read_fingerprint(path: &Path) -> io::Result<Option<Fingerprint>> {
     let found = fs::metadata(path)?;
-    if !found.is_file() || found.len() < REMEMBERED_BYTES_MIN {
+    if !found.is_file() || found.len() < CACHED_FILE_BYTES_MIN {
         return Ok(None);
     }
     // A network file system answers from its cache until the file is opened.
@@ -158,13 +158,13 @@ fn decode(record: &[u8]) -> Option<(Fingerprint, Digest)> {
 }
 
 const FLAGS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK);
-/// Bytes of a record: a fingerprint, a digest, and the beginning of the digest of both.
+/// The size of a record: a fingerprint, a digest, and a truncated hash of both as a checksum.
 const RECORD_BYTES: usize = 8 * 5 + 32 + CHECK_BYTES;
 const CHECK_BYTES: usize = 8;
-/// Greatest number of records: a few milliseconds of work.
+/// The maximum number of records. Loading this many takes a few milliseconds.
 const RECORDS_MAX: usize = 16_384;
 /// Smallest cached file; a smaller one is read in a millisecond.
-const REMEMBERED_BYTES_MIN: u64 = 4 << 20;
+const CACHED_FILE_BYTES_MIN: u64 = 4 << 20;
 /// The time that a file must be unchanged: several times as long as the kernel takes to write out its pages.
 const SETTLED: Duration = Duration::from_secs(120);
 /// File systems that never write pages out, by their magic numbers: tmpfs and ramfs.
@@ -192,9 +192,9 @@ mod tests {
     fn a_digest_is_cached_until_the_file_changes() {
         let dir = tempfile::tempdir().unwrap();
         let (path, memory) = (dir.path().join("file"), dir.path().join("digests"));
-        fs::write(&path, vec![7; REMEMBERED_BYTES_MIN as usize]).unwrap();
+        fs::write(&path, vec![7; CACHED_FILE_BYTES_MIN as usize]).unwrap();
         let (digest, bytes) = DiskHashCache::open(memory.clone()).hash(&path).unwrap();
-        assert_eq!(bytes, REMEMBERED_BYTES_MIN);
+        assert_eq!(bytes, CACHED_FILE_BYTES_MIN);
         assert!(!memory.exists(), "it was written just now");
         // As if the file had been hashed long after its last change.
         let now = || fingerprint(&fs::metadata(&path).unwrap()).unwrap();

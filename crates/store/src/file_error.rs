@@ -9,14 +9,12 @@ use muster_proto::diagnostic::Diagnostic;
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use {}: {source}", path.display())]
 pub struct FileError {
-    /// The file or directory.
     pub path: PathBuf,
-    /// The system's error.
     pub source: io::Error,
 }
 
 impl FileError {
-    /// Adds the path to an error of the system.
+    /// Attaches a path to an IO error.
     pub fn new(path: impl AsRef<Path>, source: io::Error) -> FileError {
         FileError {
             path: path.as_ref().to_owned(),

@@ -14,22 +14,21 @@ use crate::publish::{Durability, flush};
 /// The properties of a file system that do not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystem {
-    /// Where it keeps its files.
     pub kind: FileSystemKind,
-    /// Whether it may have a quota that `statvfs` does not show.
+    /// Whether the file system may have a quota that `statvfs` does not show.
     may_hide_quota: bool,
 }
 
 /// The place where a file system keeps its files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileSystemKind {
-    /// A disk of this host.
+    /// A local disk.
     Disk,
-    /// The memory of this host.
+    /// tmpfs or ramfs.
     Memory,
-    /// Servers, by the protocol of this name.
+    /// A network file system, with its name.
     Network(&'static str),
-    /// A program, by FUSE. It may use a network.
+    /// A FUSE file system, which may use the network.
     Fuse,
 }
 
@@ -64,7 +63,8 @@ impl FileSystem {
         Ok(found)
     }
 
-    /// Returns whether a write may fail after the call has returned.
+    /// Returns whether the files may be on another host, so that a write can fail after the call
+    /// has returned.
     pub fn is_remote(self) -> bool {
         matches!(self.kind, FileSystemKind::Network(_) | FileSystemKind::Fuse)
     }
@@ -74,7 +74,7 @@ impl FileSystem {
     pub fn find_lack_of_space(self, dir: impl AsFd) -> Option<io::Error> {
         let has_plenty = || {
             rustix::fs::fstatvfs(&dir).is_ok_and(|disk| {
-                // A file system without a limit of files reports none.
+                // A file system without an inode limit reports zero inodes.
                 disk.f_bavail.saturating_mul(disk.f_frsize) >= PLENTY_BYTES
                     && (disk.f_files == 0 || disk.f_favail >= PLENTY_FILES)
             })
@@ -103,7 +103,8 @@ pub fn measure_space(file: impl AsFd) -> io::Result<DiskSpace> {
     })
 }
 
-/// Creates a file in `dir` that has no name. Without `O_TMPFILE`, as on NFS, it has one for a moment.
+/// Creates an anonymous file in `dir`. Without `O_TMPFILE`, as on NFS, a named file is created and
+/// unlinked at once.
 ///
 /// # Errors
 /// Fails if no file can be created there.
@@ -125,7 +126,7 @@ pub fn create_probe_file(dir: impl AsFd) -> io::Result<File> {
     Ok(file.into())
 }
 
-/// Writes bytes that no file system can compress, and checks that they were taken.
+/// Writes incompressible bytes, and flushes them to detect a delayed write error.
 pub(crate) fn fill(mut file: &File, bytes: usize) -> io::Result<()> {
     let mut contents = vec![0; bytes];
     blake3::Hasher::new().finalize_xof().fill(&mut contents);
@@ -133,22 +134,22 @@ pub(crate) fn fill(mut file: &File, bytes: usize) -> io::Result<()> {
     flush(file, Durability::Unsynced)
 }
 
-/// Returns whether a device is mounted with a quota, by the lines of `mountinfo`.
+/// Returns whether `mounts`, the text of `mountinfo`, shows a quota option for `device`.
 fn has_quota_option(mounts: &str, device: &str) -> bool {
     let lines = mounts
         .lines()
         .filter(|line| line.split(' ').nth(2) == Some(device));
     let mut options = lines
         .filter_map(|line| line.rsplit(' ').next())
-        .flat_map(|it| it.split(','));
+        .flat_map(|list| list.split(','));
     options.any(|option| option.contains("quota") && option != "noquota")
 }
 
-/// The mounts of this process when it first asked.
+/// This process's mount table, read on first use.
 static MOUNTS: LazyLock<Option<String>> =
     LazyLock::new(|| fs::read_to_string("/proc/self/mountinfo").ok());
 
-/// The numbers of file systems, from the kernel's headers and their own.
+/// The `statfs` magic numbers, from the headers of the kernel and of each file system.
 const KINDS: [(u32, FileSystemKind); 12] = [
     (0x6969, FileSystemKind::Network("NFS")),
     (0x517b, FileSystemKind::Network("SMB")),
@@ -164,8 +165,8 @@ const KINDS: [(u32, FileSystemKind); 12] = [
     (0x6573_5546, FileSystemKind::Fuse),
 ];
 
-/// ext2 to ext4, XFS, Btrfs, ZFS, overlayfs, F2FS, bcachefs and JFS. Clusters keep getting new
-/// network file systems, so any other is treated as one.
+/// ext2 to ext4, XFS, Btrfs, ZFS, overlayfs, F2FS, bcachefs and JFS. An unknown type counts as a
+/// network file system, because clusters keep adopting new ones.
 const LOCAL_DISKS: [u32; 8] = [
     0xef53,
     0x5846_5342,
@@ -177,10 +178,10 @@ const LOCAL_DISKS: [u32; 8] = [
     0x3153_464a,
 ];
 
-/// ZFS and Btrfs, whose quotas are no mount options.
+/// ZFS and Btrfs, whose quotas do not appear in the mount options.
 const WITH_OWN_QUOTAS: [u32; 2] = [0x2fc1_2fc1, 0x9123_683e];
 
-/// Free bytes and files with which a write does not fail.
+/// With this many free bytes and inodes, no probe write is needed.
 const PLENTY_BYTES: u64 = 16 << 20;
 const PLENTY_FILES: u64 = 64;
 

@@ -5,7 +5,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
 
-/// One of the process's helper threads.
+/// Permission to run one helper thread. Returned to the budget on drop.
 struct Permit;
 
 /// Applies `work` to all items, and returns the results in order.
@@ -60,5 +60,6 @@ impl Drop for Permit {
     }
 }
 
-/// Login nodes often allow a user 100 threads, which five Muster processes have to share.
+/// The remaining thread budget. It is small because login nodes often allow a user 100 threads,
+/// which five Muster processes have to share.
 static FREE: AtomicUsize = AtomicUsize::new(4);

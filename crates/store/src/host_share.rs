@@ -31,11 +31,11 @@ pub struct HostShare {
     owner: StoreOwner,
     /// The device number of the store's file system.
     device: PathBuf,
-    /// Whether all stores here end with one command of the user.
+    /// Whether the stores in this directory last only as long as one user command.
     is_temporary: bool,
 }
 
-/// The role of the process that owns a store. It decides which files may be shared.
+/// The role of the process that owns a store, which determines the files that may be hard-linked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreOwner {
     /// A master: its contents may exist nowhere else.
@@ -49,7 +49,7 @@ pub enum StoreOwner {
 impl StoreOwner {
     const ALL: [Self; 3] = [Self::Master, Self::Foreman, Self::Worker];
 
-    /// The beginning of the names of its entries in the directory.
+    /// The prefix of this role's entry names in the host's directory.
     fn entry_prefix(self) -> &'static str {
         match self {
             Self::Master => "originals-",
@@ -58,13 +58,15 @@ impl StoreOwner {
         }
     }
 
-    /// Returns the owner of an entry, if the entry is a store's.
+    /// Parses the owner from an entry name. Returns `None` if the entry is not a store
+    /// registration.
     fn from_entry(entry: &str) -> Option<Self> {
         let mut all = Self::ALL.into_iter();
         all.find(|owner| entry.starts_with(owner.entry_prefix()))
     }
 
-    /// Returns which files it may link, instead of copying them, from the store of `other` in a lasting federation.
+    /// Returns which files this role may hard-link from the store of `other`, if the stores are not
+    /// temporary.
     fn link_policy(self, other: Self) -> LinkPolicy {
         match (self, other) {
             (Self::Master, _) | (_, Self::Master) => LinkPolicy::Never,
@@ -78,9 +80,10 @@ impl StoreOwner {
 /// The result of [`HostShare::copy_or_claim`].
 #[derive(Debug)]
 pub enum ShareResult {
-    /// Another store had the contents. They are in the own store now.
+    /// Another store had the file, which is now in the caller's store.
     Stored,
-    /// No store has the contents, and no other process fetches them. The caller fetches them for all.
+    /// No store has the file and no other process is fetching it, so the caller fetches it for the
+    /// whole host.
     Claimed(FetchClaim),
     /// Another process has claimed the contents. It renewed its claim at this wall time, in milliseconds since 1970.
     InProgress(u64),
@@ -122,9 +125,9 @@ impl HostShare {
             Ok(()) | Err(_) => {}
         }
         let device = PathBuf::from(target.metadata()?.dev().to_string());
-        fs::remove_file(server_note(&entry)).ok();
+        fs::remove_file(device_marker_path(&entry)).ok();
         if store.file_system().is_remote() {
-            std::os::unix::fs::symlink(&device, server_note(&entry))?;
+            std::os::unix::fs::symlink(&device, device_marker_path(&entry))?;
         }
         std::os::unix::fs::symlink(target, &entry)?;
         // A full disk must not keep a daemon from starting.
@@ -138,7 +141,8 @@ impl HostShare {
         })
     }
 
-    /// Creates a directory for stores that end with one command of the user. They have one file for the same contents.
+    /// Creates a directory for stores that last only as long as one user command. These stores
+    /// share all files through hard links.
     ///
     /// # Errors
     /// Fails if the directory cannot be created.
@@ -149,7 +153,7 @@ impl HostShare {
 
     /// Returns whether a store is on another file server, whose stall must not hold up this process.
     fn is_on_other_server(&self, entry: &Path) -> bool {
-        fs::read_link(server_note(entry)).is_ok_and(|device| device != self.device)
+        fs::read_link(device_marker_path(entry)).is_ok_and(|device| device != self.device)
     }
 
     fn link_policy(&self, other: StoreOwner) -> LinkPolicy {
@@ -234,7 +238,8 @@ impl HostShare {
         wanted: HashTree,
         scope: SearchScope<'_>,
     ) -> io::Result<bool> {
-        // Tells waiting workers that the copy makes progress. If that fails, they fetch for themselves.
+        // Renewing the claim tells waiting workers that the copy is making progress. If the renewal
+        // fails, they fetch the file themselves.
         let on_progress = || drop(scope.claim.map(FetchClaim::renew));
         let entries = fs::read_dir(dir.path())?.take(ENTRIES_MAX);
         let entries = entries.map(|entry| Ok(entry?.path()));
@@ -254,11 +259,12 @@ impl HostShare {
             match store.copy_from(&path, wanted, self.link_policy(other), &on_progress) {
                 Ok(()) => return Ok(true),
                 Err(ContentError::Absent { .. }) if fs::metadata(&path).is_err() => {
-                    // Its store is gone. Another process may have removed the entry already.
+                    // The entry's store is gone. Another process may have removed the entry
+                    // already.
                     let _ = fs::remove_file(&path);
                 }
-                // Corrupt or closed contents are for their owner to find. An error of the own disk shows again in the
-                // fetch that follows.
+                // A corrupt or unreadable file is left for its owner to detect. A local disk error
+                // recurs in the fetch that follows.
                 Err(_) => {}
             }
         }
@@ -267,7 +273,7 @@ impl HostShare {
 }
 
 /// Returns the path of the symbolic link that holds the device number of a store on a file server.
-fn server_note(entry: &Path) -> PathBuf {
+fn device_marker_path(entry: &Path) -> PathBuf {
     entry.with_file_name(format!(
         "server-{}",
         entry.file_name().unwrap_or_default().display()
@@ -291,8 +297,8 @@ impl Drop for HostShare {
     fn drop(&mut self) {
         // If that fails, the next search removes the entry.
         let _ = fs::remove_file(&self.entry);
-        let _ = fs::remove_file(server_note(&self.entry));
-        // Fails while other entries are in it.
+        let _ = fs::remove_file(device_marker_path(&self.entry));
+        // This fails as long as the directory has other entries.
         let _ = fs::remove_dir(&self.dir);
     }
 }
@@ -317,16 +323,16 @@ impl FetchClaim {
 
 impl Drop for FetchClaim {
     fn drop(&mut self) {
-        // A process that opened it in time may lock it once more and fetch the contents as well, which does no harm.
+        // A process that has already opened the claim file may still lock it and fetch the contents
+        // a second time, which is harmless.
         let _ = self.dir.remove(&self.name);
     }
 }
 
-/// The name of an empty file in directories whose stores end with one command.
+/// The name of the empty file that marks a directory of temporary stores.
 const TEMPORARY_MARK: &str = "temporary";
-/// The beginning of the names of claims.
 const CLAIM_PREFIX: &str = "claim-";
-/// Greatest number of entries searched: far more than a host has workers.
+/// The maximum number of entries searched, far above the number of workers on a host.
 const ENTRIES_MAX: usize = 4_096;
 
 #[cfg(test)]

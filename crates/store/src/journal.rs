@@ -38,10 +38,10 @@ use format::{FILE_HEADER_BYTES, FileHeader, FileName, encode_frame, list_files, 
 use replay::Replay;
 use segment::{SegmentWriter, activate_manifest, remove_leftovers, write_new_manifest};
 
-/// The limits of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// A batch that would make a segment longer goes to a new one. A single batch may be longer.
+    /// The maximum segment length. A batch that does not fit starts a new segment, and may exceed
+    /// the limit on its own.
     pub segment_bytes: u64,
 }
 
@@ -65,9 +65,9 @@ pub struct Journal {
     dir: PathBuf,
     limits: Limits,
     lock: DirLock,
-    /// The header of the last segment, whether or not that was created.
+    /// The header of the last segment, even if creating its file has failed.
     header: FileHeader,
-    /// `None` if no descriptor can be trusted.
+    /// `None` after a failed write or sync, so that the next commit starts a new segment.
     writer: Option<SegmentWriter>,
     /// Frames that are not durable.
     batch: Vec<u8>,
@@ -75,19 +75,20 @@ pub struct Journal {
     durable: Lsn,
     /// Bytes of frames in the current generation.
     bytes: u64,
-    /// The records appended since a compaction has begun, which it does not read.
+    /// The records appended during a running compaction, which the compaction does not read.
     appended: Option<Vec<Vec<u8>>>,
 }
 
 impl Journal {
     /// Opens the journal in `dir`, or creates one, and calls `each` with every record in order.
     ///
-    /// Removes interrupted files and truncates a torn tail. Memory is bounded by the longest record; time is that of
-    /// reading all segments. All replayed records are durable when it returns.
+    /// Removes unfinished files and truncates a torn tail. The call reads all segments, with memory
+    /// use bounded by the longest record. All replayed records are durable when it returns.
     ///
     /// # Errors
-    /// Returns [`JournalError::Locked`] if the journal is open already. The others are for damage:
-    /// `each` may have been called with the records before it, and nothing on disk has changed.
+    /// Returns [`JournalError::Locked`] if the journal is already open. If the journal is damaged,
+    /// `each` may have been called with the records before the damage, and nothing on disk has
+    /// changed.
     pub fn open(
         dir: &Path,
         limits: Limits,
@@ -166,7 +167,7 @@ impl Journal {
         }
         self.check_lock()?;
         let bytes = self.batch.len() as u64;
-        // Taken out, and put back only after success: an error drops the descriptor.
+        // The writer is put back only on success, so that an error drops its descriptor.
         let mut writer = match self
             .writer
             .take()
@@ -192,12 +193,11 @@ impl Journal {
         self.durable
     }
 
-    /// Bytes of the durable records, with their frames: decides when to compact.
+    /// The size of the durable records including their frames, used to decide when to compact.
     pub fn live_bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Returns the directory of the journal.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
@@ -212,7 +212,8 @@ impl Journal {
         checked.map_err(|error| JournalError::locked(self.dir.clone(), error))
     }
 
-    /// Creates a segment for the batch: the next one, or the last one again if nothing in it was acknowledged.
+    /// Creates a segment for the batch. Reuses the last segment's number if none of its records
+    /// were acknowledged.
     fn start_segment(&mut self) -> io::Result<SegmentWriter> {
         if self.header.lsn <= self.durable {
             self.header.number += 1;
@@ -278,7 +279,7 @@ fn create_if_missing(dir: &Path, limits: Limits) -> Result<(), JournalError> {
 
 /// Large enough to need few files, small enough to be read in 0.1 s.
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// Memory of the batch that is kept for the next one: ten thousand records of 100 bytes.
+/// The buffer capacity kept between batches: ten thousand records of 100 bytes.
 const BATCH_BYTES_KEPT: usize = 1 << 20;
 
 #[cfg(test)]

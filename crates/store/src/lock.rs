@@ -36,16 +36,17 @@ pub struct DirLock {
 #[derive(Clone, Debug)]
 pub struct LockWatch {
     path: PathBuf,
-    /// The text by which the file names this process, unless it could not be written.
+    /// The text that this process wrote to the lock file, or `None` if it could not be written.
     text: Option<String>,
 }
 
 impl LockWatch {
-    /// Reads the lock file. It is opened anew, so that a network file system asks its server.
+    /// Checks that this process still holds the lock. Reopens the lock file, so that a network file
+    /// system asks its server.
     ///
     /// # Errors
-    /// Returns [`LockError::Held`] if another process has written it. A file that cannot be read
-    /// says nothing.
+    /// Returns [`LockError::Held`] if another process has overwritten the lock file. An unreadable
+    /// file is not an error.
     pub fn check(&self) -> Result<(), LockError> {
         let Some(own) = &self.text else {
             return Ok(());
@@ -60,7 +61,7 @@ impl LockWatch {
             .and_then(|mut file| read_text(&mut file));
         match found {
             Some(text) if text != *own => Err(LockError::Held {
-                by: NamedHolder::parse(&text).map(|named| named.seen_from(&HostId::of_this())),
+                by: RecordedHolder::parse(&text).map(|named| named.seen_from(&HostId::of_this())),
             }),
             Some(_) | None => Ok(()),
         }
@@ -70,9 +71,8 @@ impl LockWatch {
 /// The process that holds a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LockHolder {
-    /// Its number.
     pub pid: u32,
-    /// Its host, if that is not this one.
+    /// The holder's host name, or `None` for this host.
     pub host: Option<String>,
 }
 
@@ -104,15 +104,12 @@ pub enum LockError {
     /// Another process, or another part of this one, holds the lock.
     #[error("the directory is in use by {}", LockHolder::describe(by.as_ref()))]
     Held {
-        /// The process, if it could be read.
+        /// The lock holder, if the lock file could be read.
         by: Option<LockHolder>,
     },
-    /// The lock file's name belongs to something else than a file.
+    /// The lock file's path refers to something other than a regular file.
     #[error("{} is not a regular file", path.display())]
-    NotAFile {
-        /// The name.
-        path: PathBuf,
-    },
+    NotAFile { path: PathBuf },
     /// The lock file could not be created or locked.
     #[error("the lock file cannot be used: {0}")]
     Disk(#[source] io::Error),
@@ -146,23 +143,24 @@ impl DirLock {
         let is_locked = match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => true,
             Err(Errno::WOULDBLOCK) => {
-                let named = NamedHolder::read(&mut file);
+                let named = RecordedHolder::read(&mut file);
                 let by = named.map(|named| named.seen_from(this));
                 return Err(LockError::Held { by });
             }
             Err(errno) if cannot_lock(errno) => false,
             Err(errno) => return Err(LockError::Disk(errno.into())),
         };
-        if let Some(named) = NamedHolder::read(&mut file)
+        if let Some(named) = RecordedHolder::read(&mut file)
             && named.may_be_alive(this, is_locked, &file)
         {
             let by = Some(named.seen_from(this));
             return Err(LockError::Held { by });
         }
-        // A full disk does no harm on one host. A file with other names must not be written to.
+        // Never write to a file with other hard links. A failed write, as on a full disk, is
+        // harmless on a single host.
         let has_one_name = file.metadata().is_ok_and(|found| found.nlink() == 1);
         let text = has_one_name
-            .then(|| NamedHolder::write(&mut file, this).ok())
+            .then(|| RecordedHolder::write(&mut file, this).ok())
             .flatten();
         let file = Arc::new(file);
         let renewal = text.is_some().then(|| Renewal::start(Arc::clone(&file)));
@@ -191,7 +189,7 @@ impl Drop for DirLock {
     fn drop(&mut self) {
         drop(self.renewal.take());
         if self.watch.text.is_some() && self.watch.check().is_ok() {
-            // Otherwise another host would wait until the file is old.
+            // Empty the file, so that another host need not wait until the lock is stale.
             let _ = self.file.set_len(0);
         }
     }
@@ -209,7 +207,7 @@ pub(crate) fn cannot_lock(errno: Errno) -> bool {
     .contains(&errno)
 }
 
-/// A host since its last start.
+/// Identifies one boot of a host.
 struct HostId {
     name: String,
     boot: String,
@@ -226,19 +224,19 @@ impl HostId {
     }
 }
 
-/// The process that a lock file names. Earlier releases wrote its number only.
-struct NamedHolder {
+/// The holder recorded in a lock file. Earlier releases wrote only the PID.
+struct RecordedHolder {
     pid: u32,
     host: Option<HostId>,
 }
 
-impl NamedHolder {
-    fn read(file: &mut File) -> Option<NamedHolder> {
+impl RecordedHolder {
+    fn read(file: &mut File) -> Option<RecordedHolder> {
         file.rewind().ok()?;
-        NamedHolder::parse(&read_text(file)?)
+        RecordedHolder::parse(&read_text(file)?)
     }
 
-    fn parse(text: &str) -> Option<NamedHolder> {
+    fn parse(text: &str) -> Option<RecordedHolder> {
         let mut lines = text.lines();
         let pid = lines.next()?.trim().parse().ok()?;
         let host = lines.next().zip(lines.next());
@@ -246,7 +244,7 @@ impl NamedHolder {
             name: name.to_owned(),
             boot: boot.to_owned(),
         });
-        Some(NamedHolder { pid, host })
+        Some(RecordedHolder { pid, host })
     }
 
     /// Writes that this process holds the lock, and returns the text.
@@ -258,11 +256,12 @@ impl NamedHolder {
         file.write_all(text.as_bytes()).map(|()| text)
     }
 
-    /// Whether the holder may hold the lock although this process could lock the file, or could not try.
+    /// Returns whether the recorded holder may still be running, although `flock` succeeded or is
+    /// unsupported.
     fn may_be_alive(&self, this: &HostId, is_locked: bool, file: &File) -> bool {
         match &self.host {
             Some(host) if host.name != this.name => is_recent(file),
-            // The host has started again since.
+            // The host has rebooted since the file was written.
             Some(host) if host.boot != this.boot => false,
             Some(_) | None => {
                 let is_other = self.pid != std::process::id();
@@ -297,7 +296,7 @@ fn is_recent(file: &File) -> bool {
     }
 }
 
-/// The thread that renews the time of a lock file.
+/// The thread that refreshes a lock file's timestamp.
 #[derive(Debug)]
 struct Renewal {
     is_over: Arc<AtomicBool>,
@@ -333,13 +332,11 @@ impl Drop for Renewal {
         self.is_over.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             thread.thread().unpark();
-            // It has nothing to report.
             let _ = thread.join();
         }
     }
 }
 
-/// The file that is locked.
 pub(crate) const LOCK_FILE: &str = "lock";
 const NOW: Timestamps = {
     let now = Timespec {
@@ -351,11 +348,11 @@ const NOW: Timestamps = {
         last_modification: now,
     }
 };
-/// Greatest length of the text that names a holder.
+/// The maximum number of bytes read from a lock file.
 const HOLDER_BYTES_MAX: u64 = 512;
 /// Time between two renewals of a lock file.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
-/// The age from which on another host takes a lock for abandoned.
+/// The age at which another host considers a lock abandoned.
 const STALE_AFTER: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -378,7 +375,7 @@ mod tests {
         DirLock::acquire(dir.path()).unwrap();
     }
 
-    /// Leaves a lock file of a process on another host, as if it had been killed after its last renewal `age` ago.
+    /// Writes a lock file as a killed process would leave it, last renewed `age` ago.
     fn plant(dir: &Path, text: &str, age: Duration) {
         let path = dir.join(LOCK_FILE);
         std::fs::write(&path, text).unwrap();
@@ -407,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_host_or_an_earlier_release_has_left_is_no_obstacle() {
+    fn leftover_lock_file_of_this_host_or_an_earlier_release_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let this = HostId::of_this();
         let restarted = format!("1\n{}\nan-earlier-boot\n", this.name);
@@ -426,7 +423,7 @@ mod tests {
         let text = format!("1\n{}\n{}\n", this.name, this.boot);
         plant(dir.path(), &text, Duration::ZERO);
         let mut file = File::open(dir.path().join(LOCK_FILE)).unwrap();
-        let named = NamedHolder::read(&mut file).unwrap();
+        let named = RecordedHolder::read(&mut file).unwrap();
         assert!(named.may_be_alive(&this, false, &file));
         assert!(!named.may_be_alive(&this, true, &file));
     }

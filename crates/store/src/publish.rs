@@ -19,19 +19,18 @@ use crate::disk;
 /// Whether files must outlast a power cut.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Durability {
-    /// They may be the only copies, and are synced.
+    /// The files may be the only copies, so they are synced.
     Synced,
-    /// They can be fetched or computed again. Only their `close` is checked.
+    /// The files can be fetched or computed again, so only `close` is checked for errors.
     #[default]
     Unsynced,
 }
 
 /// A complete file under a temporary name.
 pub trait Draft {
-    /// The file.
     fn file(&self) -> &File;
 
-    /// The directory in which it gets its name.
+    /// The directory in which the file is published.
     fn directory(&self) -> &File;
 
     /// Returns whether the caller has already called [`flush`] on the complete file.
@@ -46,7 +45,7 @@ pub trait Draft {
     fn rename(&self) -> io::Result<()>;
 }
 
-/// Publishes files in order, and returns a result for each. They share the time of their syncs.
+/// Publishes files in order, and returns a result for each. The files are synced concurrently.
 pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::Result<()>> {
     let flush_once = |draft: &dyn Draft| {
         if draft.is_flushed() {
@@ -58,14 +57,14 @@ pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::
     if durability == Durability::Unsynced {
         return drafts
             .iter()
-            .map(|it| flush_once(it).and_then(|()| it.rename()))
+            .map(|draft| flush_once(draft).and_then(|()| draft.rename()))
             .collect();
     }
-    // The disk writes all contents at once, so that each sync has little left to wait for.
+    // Start writeback for all files first, so that each sync has little left to wait for.
     drafts
         .iter()
-        .for_each(|it| disk::start_writeback(it.file()));
-    let flushed = in_parallel(drafts, |it| flush_once(it));
+        .for_each(|draft| disk::start_writeback(draft.file()));
+    let flushed = in_parallel(drafts, |draft| flush_once(draft));
     let rename =
         |(draft, flushed): (_, io::Result<()>)| flushed.and_then(|()| Draft::rename(draft));
     let renamed: Vec<_> = drafts.iter().zip(flushed).map(rename).collect();
@@ -106,7 +105,7 @@ pub fn write_file(
     written.inspect_err(|_| drop(fs::remove_file(temporary)))
 }
 
-/// Creates a directory and its parents, for files of this durability.
+/// Creates a directory and its parents, and syncs the new entries if `durability` requires.
 ///
 /// # Errors
 /// Fails if a directory cannot be created or synced.
@@ -129,7 +128,8 @@ pub fn flush(file: &File, durability: Durability) -> io::Result<()> {
     if durability == Durability::Synced {
         sync(file)?;
     }
-    // Closing any descriptor of a file makes the file system report. `File` ignores the answer.
+    // Closing any descriptor of a file reports deferred write errors. Dropping a `File` would
+    // ignore them.
     close(file.try_clone()?)
 }
 
@@ -194,7 +194,8 @@ impl Draft for PathDraft<'_> {
     }
 }
 
-/// Syncs that are worth the start of a thread. Each is short, because its contents are on their way.
+/// The number of syncs that justifies starting a thread. Each sync is short, because writeback has
+/// already started.
 const SYNCS_PER_THREAD_MIN: usize = 8;
 
 #[cfg(test)]

@@ -58,7 +58,8 @@ pub fn write_sparse_at(file: &File, mut bytes: &[u8], mut at: u64) -> io::Result
     let mut is_hole = false;
     while !bytes.is_empty() {
         is_hole = bytes.starts_with(&ZEROS);
-        let pieces = (bytes.chunks(HOLE_BYTES_MIN)).take_while(|it| (*it == ZEROS) == is_hole);
+        let pieces =
+            (bytes.chunks(HOLE_BYTES_MIN)).take_while(|piece| (*piece == ZEROS) == is_hole);
         let (run, rest) = bytes.split_at(pieces.map(<[u8]>::len).sum());
         if !is_hole {
             file.write_all_at(run, at)?;
@@ -73,7 +74,8 @@ pub fn is_zero(bytes: &[u8]) -> bool {
     (bytes.chunks(HOLE_BYTES_MIN)).all(|piece| *piece == ZEROS[..piece.len()])
 }
 
-/// The shortest hole. A writer should get at least as many bytes at once.
+/// The shortest run of zeros that is skipped. Callers should write at least this many bytes at
+/// once.
 pub const HOLE_BYTES_MIN: usize = 32 << 10;
 static ZEROS: [u8; HOLE_BYTES_MIN] = [0; HOLE_BYTES_MIN];
 

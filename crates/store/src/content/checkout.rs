@@ -33,12 +33,13 @@ pub enum CheckoutMode {
     Copy,
 }
 
-/// The use of a file. It belongs to the name, not to the contents.
+/// How a task uses a file. The same contents can be data under one name and a program under
+/// another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileUse {
-    /// It is read.
+    /// The file is only read.
     Data,
-    /// It is executed.
+    /// The file is executed.
     ///
     /// The first execution may fail with `ETXTBSY` while a child of another thread, forked during the copy, has not
     /// executed yet. Try again then.
@@ -50,7 +51,7 @@ pub enum FileUse {
 pub struct ExclusiveLink {
     file: File,
     before: Metadata,
-    /// Whether the file was written just before, so that another write might leave the same times.
+    /// Whether the file was written so recently that another write might not change its timestamps.
     is_fresh: bool,
 }
 
@@ -172,8 +173,8 @@ impl ContentStore {
         Err(ContentError::Absent { digest })
     }
 
-    /// Makes sure that a file is valid before it is linked. It is read once while processes of this host use it, and
-    /// again when its stamp or seal has changed.
+    /// Verifies a file before it is linked. The result is cached while processes on this host use
+    /// the file, until its stamp or seal changes.
     ///
     /// # Errors
     /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
@@ -200,7 +201,7 @@ impl ContentStore {
     }
 
     fn verified(&self) -> MutexGuard<'_, BTreeMap<(Digest, FileUse), Stamp>> {
-        // It is changed in one step, so a poisoned lock is still consistent.
+        // The map is updated in one step, so it is consistent even if the lock is poisoned.
         self.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -214,7 +215,7 @@ impl ContentStore {
         )
     }
 
-    /// Copies an object and verifies it on the way.
+    /// Copies an object and verifies it during the copy.
     fn copy_to(&self, digest: Digest, target: &Path, mode: u32) -> Result<(), ContentError> {
         let mut source = self.open_source(digest)?;
         self.create_copy(target, mode, |file| {
@@ -255,7 +256,7 @@ impl ContentStore {
         })
     }
 
-    /// Opens an object. An entry that is no file counts as absent.
+    /// Opens an object. Anything but a regular file counts as absent.
     pub(super) fn open_source(&self, digest: Digest) -> Result<SourceFile, ContentError> {
         self.open_source_for(digest, FileUse::Data)
     }
@@ -277,7 +278,7 @@ impl ContentStore {
 }
 
 impl FileUse {
-    /// The directory of its objects in a store.
+    /// The store's subdirectory for objects with this use.
     pub(super) fn directory(self) -> &'static str {
         match self {
             Self::Data => "objects",
@@ -328,7 +329,7 @@ pub fn cannot_link(error: &io::Error) -> bool {
 /// Added to the permissions of a private copy.
 const OWNER_MAY_WRITE: u32 = 0o200;
 
-/// Files that are remembered as verified. Beyond that, all are read once more.
+/// The capacity of the cache of verified files. A full cache is cleared.
 const VERIFIED_MAX: usize = 65_536;
-/// The greatest lag of file times behind the clock: several ticks of the kernel.
+/// How far file timestamps can lag behind the clock: several kernel ticks.
 const CLOCK_TICK: Duration = Duration::from_millis(50);

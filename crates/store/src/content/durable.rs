@@ -17,16 +17,16 @@ use super::{ContentError, ContentStore, FileUse, Stamp};
 use crate::disk;
 use crate::publish::{Durability, in_parallel, sync};
 
-/// What a process knows of the durability of its store.
+/// Tracks which files and directories this process has synced.
 #[derive(Debug, Default)]
 pub(super) struct SyncState {
-    /// The files that were synced lately. Many records name the same inputs.
+    /// Recently synced files, cached because many journal records refer to the same inputs.
     synced: BTreeMap<Digest, Stamp>,
-    /// The directories whose own names are durable.
+    /// Directories whose entries in their parents are synced.
     directories: BTreeSet<PathBuf>,
     /// Files whose sync has failed. A second sync would succeed without writing them.
     failed: BTreeSet<Digest>,
-    /// Files from before the start that a power cut may have damaged.
+    /// Files that predate this process and that a power cut may have damaged.
     distrusted: BTreeSet<Digest>,
 }
 
@@ -75,12 +75,12 @@ impl ContentStore {
     /// Syncs files and their directories.
     pub(super) fn sync_files(&self, files: Vec<(Digest, Stamp)>) -> Result<(), ContentError> {
         let mut paths: Vec<PathBuf> = files.iter().map(|(digest, _)| self.path(*digest)).collect();
-        // The disk writes all contents at once, so that each sync has little left to wait for.
+        // Start writeback for all files first, so that each sync has little left to wait for.
         let opened = paths.iter().filter_map(|path| File::open(path).ok());
         opened.for_each(|file| disk::start_writeback(&file));
         let directories: BTreeSet<PathBuf> = paths
             .iter()
-            .filter_map(|it| it.parent())
+            .filter_map(|path| path.parent())
             .map(Path::to_owned)
             .collect();
         paths.extend(directories.iter().cloned());
@@ -117,7 +117,7 @@ impl ContentStore {
         state.synced.extend(files);
     }
 
-    /// Makes [`ContentStore::has_intact`] read these files once.
+    /// Makes [`ContentStore::has_intact`] verify each of these files once.
     pub fn distrust(&self, digests: impl IntoIterator<Item = Digest>) {
         self.sync_state().distrusted.extend(
             digests
@@ -136,8 +136,8 @@ impl ContentStore {
         }
     }
 
-    /// Returns whether a new file is synced before it gets its name. A large one is, so that the
-    /// journal does not wait for it.
+    /// Decides whether to sync a new file before publishing it. A large file is synced now, so that
+    /// the journal does not have to wait for it later.
     pub(super) fn durability_of_new(&self, digest: Digest, file: &File) -> io::Result<Durability> {
         let is_large =
             self.durability == Durability::Synced && file.metadata()?.len() > LARGE_BYTES;
@@ -148,7 +148,7 @@ impl ContentStore {
         })
     }
 
-    /// Returns whether a file is synced because it replaces one that a record may name.
+    /// Requires a sync if the new file replaces a stored file that a journal record may refer to.
     pub(super) fn durability_of_replacement(&self, digest: Digest) -> Durability {
         let replaces = self.durability == Durability::Synced && self.contains(digest).is_some();
         if replaces {
@@ -158,7 +158,7 @@ impl ContentStore {
         }
     }
 
-    /// Copies the files whose sync has failed. One that is damaged by now is removed.
+    /// Rewrites the files whose sync has failed, or removes them if they are corrupt.
     fn rewrite_failed(&self) -> Result<(), ContentError> {
         let failed = self.sync_state().failed.clone();
         for digest in failed {
@@ -172,17 +172,17 @@ impl ContentStore {
     }
 
     fn sync_state(&self) -> MutexGuard<'_, SyncState> {
-        // What a panic leaves half done costs a second sync at most.
+        // An update interrupted by a panic costs at most a redundant sync.
         self.sync_state
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Synced files that are remembered.
+/// The cache of synced files is cleared when it exceeds this size.
 const SYNCED_MAX: usize = 16_384;
 
-/// The length from which the sync of a file takes longer than that of a batch of records.
+/// The file size above which syncing the file takes longer than syncing a batch of records.
 const LARGE_BYTES: u64 = 1 << 20;
 
 #[cfg(test)]

@@ -12,48 +12,25 @@ use crate::disk;
 pub enum ContentError {
     /// The bytes do not match the digest: fetch them elsewhere.
     #[error("the file has digest {found}, expected {wanted}")]
-    WrongDigest {
-        /// The requested digest.
-        wanted: Digest,
-        /// The digest of the bytes.
-        found: Digest,
-    },
+    WrongDigest { wanted: Digest, found: Digest },
     /// There are more bytes than announced or allowed.
     #[error("the file has more than {bytes_max} bytes")]
-    TooLong {
-        /// The limit.
-        bytes_max: u64,
-    },
+    TooLong { bytes_max: u64 },
     /// The file was written to or replaced while it was read: try again when its writer has finished.
     #[error("{} changed while it was read", path.display())]
-    Changed {
-        /// The file.
-        path: PathBuf,
-    },
-    /// Only regular files have contents. This is a directory, link, pipe, socket or device.
+    Changed { path: PathBuf },
+    /// The path is a directory, symbolic link, pipe, socket or device.
     #[error("{} is not a regular file", path.display())]
-    NotAFile {
-        /// The path.
-        path: PathBuf,
-    },
+    NotAFile { path: PathBuf },
     /// The store does not have these contents.
     #[error("the file {digest} is not in the store")]
-    Absent {
-        /// Their digest.
-        digest: Digest,
-    },
+    Absent { digest: Digest },
     /// A part does not belong to these contents, or is missing: fetch it elsewhere.
     #[error("a part of the file {digest} is missing or corrupt")]
-    NotProved {
-        /// Their digest.
-        digest: Digest,
-    },
+    NotProved { digest: Digest },
     /// Another process is receiving these contents.
     #[error("the file {digest} is being received by another process")]
-    Busy {
-        /// Their digest.
-        digest: Digest,
-    },
+    Busy { digest: Digest },
     /// The disk is full: remove something and try again.
     #[error("no space for the file: {0}")]
     Full(#[source] io::Error),
@@ -62,7 +39,7 @@ pub enum ContentError {
     Disk(#[source] io::Error),
 }
 
-/// Returns the system's error if there is one.
+/// Unwraps the underlying IO error, if there is one.
 impl From<ContentError> for io::Error {
     fn from(error: ContentError) -> Self {
         let (ContentError::Disk(said) | ContentError::Full(said)) = error else {

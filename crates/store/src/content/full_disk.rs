@@ -16,9 +16,10 @@ use rustix::fs::OFlags;
 use super::{ContentError, ContentStore};
 use crate::measure_space;
 
-/// The time at which the disk was last full, for all processes that use a store. It is the
-/// modification time of an empty file, which can be set on a full disk too. The access time is the
-/// same if a quota was exceeded.
+/// When the disk was last full, shared by all processes that use a store.
+///
+/// The time is stored as the modification time of an empty file, which can be set even on a full
+/// disk. An equal access time means that a quota was exceeded.
 #[derive(Debug)]
 pub(super) struct FullDiskTime {
     file: File,
@@ -49,26 +50,28 @@ impl FullDiskTime {
     }
 
     fn neighbours(&self) -> impl Iterator<Item = PathBuf> {
-        let device = self.dir.metadata().map(|it| it.dev()).ok();
+        let device = self.dir.metadata().map(|metadata| metadata.dev()).ok();
         let stores = fs::read_dir(&self.neighbours)
             .into_iter()
             .flatten()
             .flatten();
-        stores
-            .map(|it| it.path())
-            .filter(move |store| store.metadata().is_ok_and(|it| Some(it.dev()) == device))
+        stores.map(|entry| entry.path()).filter(move |store| {
+            store
+                .metadata()
+                .is_ok_and(|metadata| Some(metadata.dev()) == device)
+        })
     }
 
     fn set(&self, error: &io::Error) {
-        // By this host's clock, with which it is compared. A file server may have another time.
+        // Use this host's clock, as the readers do. A file server's clock may differ.
         let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default();
         let is_quota = error.kind() == io::ErrorKind::QuotaExceeded;
         let times = FileTimes::new()
             .set_modified(now)
             .set_accessed(if is_quota { now } else { UNIX_EPOCH });
-        // Without the note, only the probe at the end of each task remains.
+        // If this fails, only the probe at the end of each task can detect the full disk.
         let _ = self.file.set_times(times);
-        // A store that refuses an input by itself has not filled the disk.
+        // Without an OS error code, the store itself refused an input and the disk is not full.
         if error.raw_os_error().is_some() {
             let mut options = OpenOptions::new();
             options
@@ -85,13 +88,14 @@ impl FullDiskTime {
 }
 
 impl ContentStore {
-    /// Names the directory in which the stores of this host are registered, for all processes that use this one.
+    /// Sets the directory in which this host's stores are registered. The setting applies to all
+    /// processes that use this store.
     pub(crate) fn set_neighbours(&self, dir: &Path) -> io::Result<()> {
         fs::remove_file(&self.full_disk.neighbours).ok();
         std::os::unix::fs::symlink(std::path::absolute(dir)?, &self.full_disk.neighbours)
     }
 
-    /// Lists the directories of the stores that share this one's host and disk.
+    /// Lists the directories of the stores on the same host and disk.
     pub fn neighbours(&self) -> impl Iterator<Item = PathBuf> {
         self.full_disk.neighbours()
     }
@@ -110,7 +114,7 @@ impl ContentStore {
         lack.inspect(|error| self.full_disk.set(error)).is_some()
     }
 
-    /// Notes it if the system has refused a write for lack of space.
+    /// Records a full disk if `error` says that the OS refused a write for lack of space.
     pub fn note_error(&self, error: &ContentError) {
         if let ContentError::Full(error) = error
             && error.raw_os_error().is_some()
@@ -122,8 +126,8 @@ impl ContentStore {
     /// Returns whether a master may take an input of this length. A refusal counts as a full disk,
     /// so that the master deletes what it can.
     pub fn admits_input(&self, bytes: u64) -> bool {
-        let has_room =
-            measure_space(&self.full_disk.dir).map_or(true, |it| it.has_room_for_input(bytes));
+        let has_room = measure_space(&self.full_disk.dir)
+            .map_or(true, |space| space.has_room_for_input(bytes));
         if !has_room {
             self.full_disk.set(&io::ErrorKind::StorageFull.into());
         }
@@ -141,7 +145,8 @@ impl ContentStore {
         ))
     }
 
-    /// Measures the disk, with the writes that have failed since a time in milliseconds since 1970.
+    /// Measures free space and reports whether the disk has been full since the Unix time
+    /// `since_ms`.
     ///
     /// # Errors
     /// Fails if the file system cannot be queried.
@@ -161,8 +166,8 @@ impl ContentStore {
     }
 }
 
-/// Returns whether a note is from `wall_ms` or later. One from the future is from before the clock
-/// was set back.
+/// Returns whether `noted` is at or after `wall_ms`. A time in the future is ignored, because it
+/// was recorded before the clock was set back.
 fn is_since(noted: SystemTime, wall_ms: u64) -> bool {
     noted >= UNIX_EPOCH + Duration::from_millis(wall_ms.max(1)) && noted.elapsed().is_ok()
 }

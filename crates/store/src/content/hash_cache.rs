@@ -13,16 +13,13 @@ use muster_proto::Digest;
 pub struct Stamp {
     /// Length in bytes.
     pub size: u64,
-    /// The time of the last change of the contents in nanoseconds since 1970.
+    /// Modification time in nanoseconds since 1970.
     pub mtime_ns: i128,
-    /// Inode.
     pub inode: u64,
-    /// Device.
     pub device: u64,
 }
 
 impl Stamp {
-    /// The stamp of a file.
     pub fn of(metadata: &Metadata) -> Self {
         Self {
             size: metadata.len(),
@@ -101,7 +98,6 @@ impl HashCache {
         self.files.len()
     }
 
-    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.files.is_empty()
     }
@@ -168,14 +164,14 @@ mod tests {
     }
 
     #[test]
-    fn a_file_written_just_before_is_not_trusted_to_its_stamp() {
+    fn recently_written_file_is_not_cached() {
         let mut cache = HashCache::new(8);
         cache.remember(LATER - 1, Path::new("fresh"), STAMP, Digest([7; 32]));
         assert_eq!(cache.get(Path::new("fresh"), STAMP), None);
     }
 
     #[test]
-    fn the_least_recently_used_goes_first() {
+    fn least_recently_used_file_is_evicted() {
         let mut cache = HashCache::new(2);
         for name in ["a", "b"] {
             cache.remember(LATER, Path::new(name), STAMP, Digest([1; 32]));

@@ -21,7 +21,8 @@ pub struct ProofInterleaver {
 }
 
 impl ProofInterleaver {
-    /// Starts with the first of these groups. [`PartsReader::pairs`](super::PartsReader::pairs) reads their pairs.
+    /// Creates an interleaver for `groups`. [`PartsReader::pairs`](super::PartsReader::pairs)
+    /// provides `pairs`.
     pub fn new(tree: HashTree, groups: &Range<u64>, pairs: Vec<u8>) -> Self {
         let groups = std::slice::from_ref(groups);
         let mut items = ResponseIter::new(tree.bao_tree(), tree.chunks(groups));
@@ -50,7 +51,7 @@ impl ProofInterleaver {
                     let pair = self
                         .pairs
                         .get(self.pairs_used..self.pairs_used + PAIR_BYTES);
-                    // Missing pairs are replaced by zeros, which prove nothing.
+                    // Missing pairs are replaced by zeros, which fail verification.
                     stream.extend_from_slice(pair.unwrap_or(&[0; PAIR_BYTES]));
                     self.pairs_used += PAIR_BYTES;
                 }

@@ -10,14 +10,14 @@ use muster_proto::Digest;
 use super::segments::Segments;
 use super::{ContentStore, FileUse, Stamp};
 
-/// An object of a store, not verified.
+/// A listed object, whose contents have not been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredFile {
-    /// Its digest, by its name.
+    /// The digest under which the object is stored.
     pub digest: Digest,
-    /// Their length in bytes.
+    /// Length in bytes.
     pub size: u64,
-    /// The time of their last change in nanoseconds since 1970, or 0 for an entry of a segment.
+    /// Modification time in nanoseconds since 1970, or 0 for a segment entry.
     pub mtime_ns: i128,
 }
 

@@ -11,7 +11,7 @@ use muster_proto::wire::bulk::GROUP_BYTES;
 use rustix::fs::{SeekFrom, copy_file_range, ioctl_ficlone, seek};
 use rustix::io::Errno;
 
-use super::tree_hasher::{IN_GROUPS, TreeHash, TreeHasher};
+use super::tree_hasher::{GROUPED_FILE_SIZES, TreeHash, TreeHasher};
 use super::{ContentError, READ_BYTES};
 use crate::helper_threads::in_parallel;
 use crate::sparse::{HOLE_BYTES_MIN, write_sparse_at};
@@ -24,7 +24,7 @@ type EachInOrder<'a> = dyn FnMut(&[u8], u64) -> Result<(), ContentError> + 'a;
 
 /// Returns whether a file of this length is hashed in parallel.
 pub(super) fn is_worthwhile(bytes: u64) -> bool {
-    bytes >= SHARED_BYTES_MIN && IN_GROUPS.contains(&bytes)
+    bytes >= PARALLEL_BYTES_MIN && GROUPED_FILE_SIZES.contains(&bytes)
 }
 
 /// Hashes the first `bytes` of a file, and passes each piece to `each`, in any order and from several threads.
@@ -36,8 +36,8 @@ pub(super) fn hash(file: &File, bytes: u64, each: Each<'_>) -> Result<TreeHash, 
     Ok(TreeHash::from_groups(&groups.concat()))
 }
 
-/// Copies the first `bytes` of a file to an empty one. The two share their blocks where the file
-/// system has that. Holes stay.
+/// Copies the first `bytes` of a file to an empty file. Uses a reflink where the file system
+/// supports it, and keeps a sparse file sparse.
 ///
 /// # Errors
 /// Returns any IO error, including `UnexpectedEof`.
@@ -52,7 +52,7 @@ pub(crate) fn copy(from: &File, to: &File, bytes: u64) -> Result<(), ContentErro
         return Ok(to.set_len(bytes)?);
     }
     let copy_range = |range| copy_range(from, to, range);
-    if bytes < SHARED_BYTES_MIN {
+    if bytes < PARALLEL_BYTES_MIN {
         return copy_range(0..bytes);
     }
     for_each_range(bytes, &copy_range).map(drop)
@@ -68,7 +68,7 @@ fn copy_range(from: &File, to: &File, range: Range<u64>) -> Result<(), ContentEr
             Err(errno @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG | Errno::IO)) => {
                 return Err(io::Error::from(errno).into());
             }
-            // Between some file systems the kernel copies nothing.
+            // `copy_file_range` is not supported between some file systems.
             Err(_) => {
                 let write = |piece: &[u8], at| Ok(to.write_all_at(piece, at)?);
                 return read_pieces(from, read_at..range.end, &mut |piece, at| write(piece, at));
@@ -78,7 +78,8 @@ fn copy_range(from: &File, to: &File, range: Range<u64>) -> Result<(), ContentEr
     Ok(())
 }
 
-/// Cuts a file of this length into a range for each thread, and returns what `work` makes of each.
+/// Splits `0..bytes` into one range per thread, runs `work` on each range, and returns the results
+/// in order.
 fn for_each_range<T: Send>(
     bytes: u64,
     work: &(dyn Fn(Range<u64>) -> Result<T, ContentError> + Sync),
@@ -130,8 +131,9 @@ fn read_pieces(
     Ok(())
 }
 
-/// Hashing such a file takes a hundred times longer than starting the threads.
-const SHARED_BYTES_MIN: u64 = 16 << 20;
+/// The minimum file size for using several threads. Hashing this much takes a hundred times longer
+/// than starting the threads.
+const PARALLEL_BYTES_MIN: u64 = 16 << 20;
 /// Threads per file. More would exceed the bandwidth of memory, and other files need threads as well.
 const THREADS_MAX: usize = 4;
 
@@ -148,7 +150,7 @@ mod tests {
         let [shared, other] =
             ["a", "b"].map(|name| ContentStore::open(&dir.path().join(name)).unwrap());
         let path = dir.path().join("file");
-        let least = SHARED_BYTES_MIN as usize;
+        let least = PARALLEL_BYTES_MIN as usize;
         for bytes in [least, least + 1, least + 3 * GROUP_BYTES as usize + 7] {
             let contents: Vec<u8> = (0..bytes).map(|at| (at / 999) as u8).collect();
             fs::write(&path, &contents).unwrap();
@@ -166,19 +168,19 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_cut_while_it_is_read_has_changed() {
+    fn truncation_during_read_is_reported_as_a_change() {
         let dir = tempfile::tempdir().unwrap();
         let store = ContentStore::open(dir.path()).unwrap();
         let path = dir.path().join("file");
-        fs::write(&path, vec![7; SHARED_BYTES_MIN as usize]).unwrap();
+        fs::write(&path, vec![7; PARALLEL_BYTES_MIN as usize]).unwrap();
         let mut source = SourceFile::open(&path, rustix::fs::OFlags::empty()).unwrap();
         File::options()
             .write(true)
             .open(&path)
             .unwrap()
-            .set_len(SHARED_BYTES_MIN - 1)
+            .set_len(PARALLEL_BYTES_MIN - 1)
             .unwrap();
-        let mut writer = store.writer(SHARED_BYTES_MIN).unwrap();
+        let mut writer = store.writer(PARALLEL_BYTES_MIN).unwrap();
         for read in [
             source.copy_to(&mut writer, &|| ()),
             source.hash_without_check().map(drop),

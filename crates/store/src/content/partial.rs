@@ -40,10 +40,10 @@ pub struct Partial {
     contents: File,
     pairs: File,
     present: Mutex<ChunkRanges>,
-    /// The stamp after the last write, while no other process has written. Writers take turns by this
-    /// lock, because they would spin on the file's.
+    /// The stamp after our last write, unless another process has written to the file. The mutex
+    /// also serializes writers, which would otherwise spin on the kernel's inode lock.
     own_stamp: Mutex<Option<Stamp>>,
-    /// Without a watch, the complete file is hashed again.
+    /// Detects other writers. Without a watch, the complete file is hashed again.
     watch: Option<OpenWatch>,
     reservation: SpaceReservation,
 }
@@ -52,7 +52,7 @@ pub struct Partial {
 #[derive(Debug)]
 struct SpaceReservation {
     left: AtomicU64,
-    /// Sum over all partial contents of the store.
+    /// The total of all reservations in the store.
     all: Arc<AtomicU64>,
 }
 
@@ -73,7 +73,6 @@ impl Drop for SpaceReservation {
 }
 
 impl Partial {
-    /// Returns the file's hash tree.
     pub fn tree(&self) -> HashTree {
         self.tree
     }
@@ -95,7 +94,7 @@ impl Partial {
         VerifiedWriter::new(Arc::clone(self), items)
     }
 
-    /// Whether no earlier process has written to it, so that all that is missing reads as zeros.
+    /// Whether the file was newly created, so that all missing parts read as zeros.
     pub(super) fn is_new(&self) -> bool {
         self.is_new
     }
@@ -148,14 +147,14 @@ impl Partial {
         self.present().contains(&start)
     }
 
-    /// The pair at `place`, if it is present.
+    /// Reads the hash pair at byte offset `place`, if the pair is present.
     pub(super) fn pair(&self, place: u64) -> io::Result<Option<[u8; PAIR_BYTES]>> {
         let mut pair = [0; PAIR_BYTES];
         self.pairs.read_exact_at(&mut pair, place)?;
         Ok(pair.iter().any(|byte| *byte != 0).then_some(pair))
     }
 
-    /// Writes verified pairs from `place` on.
+    /// Writes verified hash pairs at byte offset `place`.
     pub(super) fn write_pairs(&self, place: u64, pairs: &[u8]) -> io::Result<()> {
         self.pairs.write_all_at(pairs, place)
     }
@@ -252,7 +251,7 @@ impl ContentStore {
             }
         }
         let reservation = self.reserve_space(&contents, tree.bytes)?;
-        // A file server would have to get all writes before each stamp.
+        // On a network file system, each stamp would flush all writes to the server.
         let is_watched =
             !is_old && !self.file_system().is_remote() && tree.bytes >= WATCHED_BYTES_MIN;
         let partial = Partial {
@@ -271,7 +270,8 @@ impl ContentStore {
         Ok(partial)
     }
 
-    /// Reserves space for a file to grow to `bytes`, against other partial contents of this process only.
+    /// Reserves space for a file to grow to `bytes`. Only this process's other partial files
+    /// respect the reservation.
     fn reserve_space(&self, file: &File, bytes: u64) -> io::Result<SpaceReservation> {
         let disk = rustix::fs::fstatvfs(file)?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
@@ -367,7 +367,7 @@ impl ContentStore {
             let is_old = written.elapsed().is_ok_and(|elapsed| elapsed > age);
             let is_free = || match SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK) {
                 Ok(source) => try_lock(&source.file),
-                // What is no file is not being received.
+                // Only a regular file can have a transfer in progress.
                 Err(ContentError::NotAFile { .. }) => Ok(true),
                 Err(ContentError::Disk(error)) if error.kind() == io::ErrorKind::NotFound => {
                     Ok(true)
@@ -421,9 +421,9 @@ pub(super) fn leaf_hash(start: ChunkNum, bytes: &[u8], is_root: bool) -> Hash {
 /// Smaller files are simply hashed again, because a user has few inotify instances and closing one
 /// takes milliseconds.
 const WATCHED_BYTES_MIN: u64 = 32 << 20;
-/// Space that arriving contents leave to others, such as the few lines that a task prints.
+/// Free space that transfers leave for other writes, such as the few lines that a task prints.
 const SPACE_LEFT_BYTES: u64 = 1 << 20;
-/// The unit in which the system counts the space of a file.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 /// File name extension of a file of pairs.
 const PAIRS: &str = "pairs";

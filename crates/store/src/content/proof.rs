@@ -31,7 +31,7 @@ use super::{ContentError, ContentStore, READ_BYTES, SourceFile};
 /// by a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashTree {
-    /// The root.
+    /// The root hash.
     pub digest: Digest,
     /// Length in bytes.
     pub bytes: u64,
@@ -58,8 +58,8 @@ impl HashTree {
         runs.fold(ChunkRanges::empty(), |chunks, run| chunks | run)
     }
 
-    /// Returns the chunks of consecutive groups. A range up to the end is open, which tells the tree that its last
-    /// group is complete, short as it may be.
+    /// Returns the chunks of consecutive groups. A range that reaches the end of the file is
+    /// open-ended, so that a short last group counts as complete.
     pub(super) fn run(&self, groups: &Range<u64>) -> ChunkRanges {
         let chunk = |group: u64| ChunkNum(group << GROUP_CHUNKS_LOG);
         if groups.end < self.groups() {
@@ -74,7 +74,7 @@ impl HashTree {
         Some(self.bao_tree().pre_order_offset(node)? * PAIR_BYTES as u64)
     }
 
-    /// Length of a file of all pairs.
+    /// The total length of the file's hash pairs.
     pub(super) fn pairs_bytes(&self) -> u64 {
         (self.groups() - 1) * PAIR_BYTES as u64
     }
@@ -89,7 +89,6 @@ pub struct PartsReader {
     source: PartsSource,
 }
 
-/// The source of the parts.
 #[derive(Debug)]
 enum PartsSource {
     Object { contents: File, pairs: PairCache },
@@ -113,7 +112,6 @@ impl PartsReader {
         }
     }
 
-    /// Returns the file's hash tree.
     pub fn tree(&self) -> HashTree {
         self.tree
     }
@@ -123,8 +121,8 @@ impl PartsReader {
         self.next.is_none()
     }
 
-    /// Reads until there are `least` bytes, a group more, or all. Returns nothing if the next part has not arrived
-    /// yet.
+    /// Reads at least `least` bytes and at most one group more. Returns fewer bytes, possibly none,
+    /// at the end of the stream or if the next part has not arrived yet.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
@@ -233,7 +231,7 @@ impl PairCache {
     }
 }
 
-/// Collects the places of consecutive groups, to be read with one call.
+/// Collects the buffer ranges of consecutive groups, to fill them with one `preadv`.
 #[derive(Default)]
 struct ReadBatch {
     begins: u64,
@@ -242,7 +240,8 @@ struct ReadBatch {
 }
 
 impl ReadBatch {
-    /// Adds the place of a group, and returns false if the group does not follow the last one.
+    /// Adds the buffer range for the group at file offset `offset`. Returns false if the batch is
+    /// full or the group does not follow the previous group.
     fn add(&mut self, offset: u64, place: Range<usize>) -> bool {
         if self.places.is_empty() {
             (self.begins, self.bytes) = (offset, 0);
@@ -295,7 +294,7 @@ impl ContentStore {
         let (mut contents, mut tree, mut pairs) = self.open_with_pairs(digest)?;
         if pairs.is_none() {
             let _alone = self.proof_lock.lock();
-            // Another thread may have computed them, or found the object corrupt.
+            // Another thread may have computed the pairs, or found the object corrupt.
             (contents, tree, pairs) = self.open_with_pairs(digest)?;
             if pairs.is_none() {
                 pairs = Some(self.compute_pairs(&contents, tree)?);
@@ -321,7 +320,7 @@ impl ContentStore {
         let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
         let pairs = match SourceFile::open(&self.proof_path(digest), flags) {
             Ok(pairs) => (pairs.stamp.size == tree.pairs_bytes()).then_some(pairs.file),
-            // Anything else there is replaced.
+            // Anything but a regular file is replaced.
             Err(ContentError::NotAFile { .. }) => None,
             Err(ContentError::Disk(error)) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
@@ -372,7 +371,7 @@ impl OutboardMut for PairsFile<'_> {
     }
 }
 
-/// Chunks of a group as a power of two; a chunk, the unit of BLAKE3, has 1 024 bytes.
+/// The base-2 logarithm of the number of chunks in a group. A BLAKE3 chunk has 1 024 bytes.
 pub(super) const GROUP_CHUNKS_LOG: u8 = 4;
 /// Bytes of a pair of hashes.
 pub(super) const PAIR_BYTES: usize = 64;

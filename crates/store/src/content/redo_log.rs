@@ -54,7 +54,7 @@ impl ContentStore {
     }
 }
 
-/// Reads the next entry; none at the end of the segment, or where it is cut.
+/// Reads the next entry. Returns `None` at the end of the segment or at a truncated entry.
 fn read_entry(segment: &mut impl Read) -> io::Result<Option<(Digest, Vec<u8>)>> {
     let mut read = || {
         let (mut digest, mut length) = ([0; 32], [0; 4]);
@@ -74,7 +74,7 @@ fn read_entry(segment: &mut impl Read) -> io::Result<Option<(Digest, Vec<u8>)>> 
     }
 }
 
-/// The start of the names of segments.
+/// The file name prefix of the log's segments.
 const PREFIX: &str = "redo-";
 /// The largest file in the log.
 const FILE_BYTES_MAX: u64 = 64 << 10;

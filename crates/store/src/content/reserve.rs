@@ -32,7 +32,8 @@ impl ContentStore {
         work()
     }
 
-    /// Takes that space, unless the store has it or has no durable journal beside it.
+    /// Creates the ballast file, unless it exists or the store is unsynced and so has no durable
+    /// journal.
     pub(super) fn restore_reserve(&self) -> io::Result<()> {
         let mut has_reserve = self
             .has_reserve
@@ -41,7 +42,7 @@ impl ContentStore {
         if self.durability == Durability::Synced && !*has_reserve {
             let path = self.root.join(FILE_NAME);
             match File::create_new(&path) {
-                // The next write creates a store again that was removed.
+                // The store's directory was removed. The next write recreates it.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 created => {

@@ -25,7 +25,8 @@ use super::{ContentError, ContentStore, FileUse, SourceFile, Stamp, StoredFile};
 impl ContentStore {
     /// Seals a file that has just been hashed.
     ///
-    /// A write in the microseconds between would go unnoticed, so no task may have the file open for writing.
+    /// A write between hashing and sealing would go unnoticed, so no task may have the file open
+    /// for writing.
     pub(super) fn seal(&self, file: &File, digest: Digest) {
         if self.can_seal.load(Relaxed) && !matches!(seal(file, digest), Ok(true)) {
             // More attempts would only change the stamp, and processes that remember it would read the file again.
@@ -46,11 +47,13 @@ impl ContentStore {
         for usage in [FileUse::Data, FileUse::Program] {
             let path = self.path_for(stored.digest, usage);
             if File::open(&path).is_ok_and(|file| matches!(unseal_attributes(&file), Ok(true))) {
-                // Its time belongs to its user, and tasks may see it.
+                // Keep the modification time, which is that of the user's original and visible to
+                // tasks.
                 continue;
             }
             match utimensat(CWD, path, &file_times(second, 0), AtFlags::SYMLINK_NOFOLLOW) {
-                // A process that does not own the file gets no link to it, but a copy that is verified on the way.
+                // `EPERM` is harmless: a process that does not own the file gets a verified copy
+                // instead of a hard link.
                 Ok(()) | Err(Errno::NOENT | Errno::PERM) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_cut_has_lost_its_seal_even_if_its_times_are_put_back() {
+    fn truncation_breaks_the_seal_even_if_mtime_is_restored() {
         let file = tempfile::tempfile().unwrap();
         file.set_len(8).unwrap();
         assert!(seal(&file, CONTENTS).unwrap());

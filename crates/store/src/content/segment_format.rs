@@ -128,7 +128,7 @@ pub(super) fn open_segment(root: &Path, number: u64, access: Access) -> io::Resu
     }
 }
 
-/// The length from which a segment gets no more entries. A compaction copies at most this much.
+/// A segment is closed when it reaches this length. A compaction copies at most this much.
 pub(super) const SEGMENT_BYTES: u64 = 8 << 20;
 pub(super) const HEADER_BYTES: usize = 40;
 const MAGIC: &[u8; 4] = b"MSe1";

@@ -33,7 +33,7 @@ pub use compact::CompactionNeed;
 pub(super) struct Segments {
     root: PathBuf,
     durability: Durability,
-    /// Never held during a call on a file, so an event loop may take this lock.
+    /// Never held during file IO, so an event loop may take this lock.
     index: Mutex<Index>,
     /// Held while segments are written or synced. The kernel reports a failed write only once, and
     /// the caller that made the write has to see it.
@@ -55,8 +55,8 @@ struct Segment {
     synced_bytes: u64,
     /// The digests that were appended, including removed contents.
     digests: Vec<Digest>,
-    /// Whether a sync has failed or the file was deleted. Its entries then have to be copied,
-    /// because a second sync would succeed without writing them.
+    /// Whether a sync has failed or the file was deleted. The segment's entries then have to be
+    /// copied, because a second sync would succeed without writing them.
     is_broken: bool,
 }
 
@@ -64,7 +64,7 @@ struct Segment {
 struct Appender {
     /// The number of the newest segment. Numbers are not reused while the process runs.
     number: u64,
-    /// That segment, while it accepts entries.
+    /// The newest segment's file, while it accepts entries.
     file: Option<Arc<File>>,
 }
 
@@ -192,7 +192,7 @@ impl Segments {
         Ok(())
     }
 
-    /// Writes the first of `files` that fit into one segment, and returns their locations.
+    /// Writes as many of `files` as fit into one segment, and returns their locations.
     fn write(
         &self,
         appender: &mut Appender,
@@ -227,7 +227,8 @@ impl Segments {
                 end = location.end();
             }
             disk::write_at(&file, &buffer, end - buffer.len() as u64)?;
-            // NFS reports an exceeded quota only now. The senders still have their copies.
+            // NFS reports an exceeded quota only on a flush, so flush while the senders still have
+            // their copies.
             flush(&file, Durability::Unsynced)
         };
         if let Err(error) = write() {
@@ -240,7 +241,7 @@ impl Segments {
         Ok(locations)
     }
 
-    /// Starts a new segment, whose name is durable.
+    /// Starts a new segment. A synced store also syncs the segment's directory entry.
     fn create_segment(&self, appender: &mut Appender) -> io::Result<Arc<File>> {
         appender.file = None;
         open_or_create(&self.root)?;
@@ -339,7 +340,7 @@ impl Index {
 }
 
 const OPEN_FILES_MAX: usize = 8;
-/// The longest write. The allocator would map a larger buffer anew for each batch.
+/// The maximum size of one write. The allocator would `mmap` a larger buffer for each batch.
 const WRITE_BYTES: usize = 128 << 10;
 
 #[cfg(test)]

@@ -91,5 +91,5 @@ impl SlotFiles {
     }
 }
 
-/// Bounds the search for a damaged entry. The worker fetches an input again that is not found.
+/// Bounds the search for a damaged entry. If an input is not found, the worker fetches it again.
 const SEARCHED_SEGMENTS_MAX: usize = 8;

@@ -51,8 +51,8 @@ impl ContentStore {
         })
     }
 
-    /// Stores contents from memory, with one write for all small contents. Returns for each whether
-    /// it matches its digest; the others are skipped.
+    /// Stores files from memory, with one write for all small files. Returns for each file whether
+    /// it matches its digest. Files that do not match are skipped.
     ///
     /// # Errors
     /// Fails if the disk is full or fails. Some contents may have been stored.

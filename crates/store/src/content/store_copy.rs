@@ -21,13 +21,15 @@ use super::{
 /// Which files may be hard-linked from another store instead of copied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkPolicy {
-    /// None.
+    /// All files are copied.
     Never,
     /// Files that are copied into sandboxes, so that no task can reach them.
     SmallFiles,
-    /// All files that tasks may not write to. Root's tasks may write to all they can reach.
+    /// All files that tasks cannot write to. Under root, this means only small files, because
+    /// root's tasks ignore permissions.
     AllFiles,
-    /// All files, because all contents are copies of the user's, and every writable file in a sandbox is a copy.
+    /// All files. For stores that hold only copies of the user's files, and whose sandboxes get a
+    /// copy of every writable file.
     Always,
 }
 
@@ -47,9 +49,9 @@ impl ContentStore {
     /// sealed and can be linked. During a copy, `on_progress` is called periodically.
     ///
     /// # Errors
-    /// Returns [`ContentError::Absent`] if that store has no readable file of this length;
-    /// [`ContentError::WrongDigest`] or [`ContentError::Changed`] if it is corrupt there; errors of
-    /// the own store.
+    /// Returns [`ContentError::Absent`] if the other store has no readable file of this length, and
+    /// [`ContentError::WrongDigest`] or [`ContentError::Changed`] if its file is corrupt. Also
+    /// fails if this store cannot be written.
     pub fn copy_from(
         &self,
         other: &Path,
@@ -60,7 +62,7 @@ impl ContentStore {
         let HashTree { digest, bytes } = wanted;
         let path = object_path(other, FileUse::Data, digest);
         let opened = SourceFile::open(&path, OFlags::NOFOLLOW | OFlags::NONBLOCK);
-        // A file of another length is not read, because it may have no end.
+        // Check the length first, to avoid reading an arbitrarily large file.
         let opened = opened.ok().filter(|source| source.stamp.size == bytes);
         let mut source = opened.ok_or(ContentError::Absent { digest })?;
         if policy.allows(bytes) && is_store_file(&source, digest)? {
@@ -92,7 +94,7 @@ impl ContentStore {
         if !source.is_sealed(digest) {
             self.verify_and_seal(source, digest)?;
         }
-        // By descriptor: links the file that was hashed, whatever has its name now.
+        // Link by descriptor, because the path may no longer refer to the file that was hashed.
         let file = format!("/proc/self/fd/{}", source.file.as_raw_fd());
         self.note_separate(digest);
         let target = self.path(digest);
@@ -106,14 +108,15 @@ impl ContentStore {
         let linked = linkat(CWD, file, CWD, &temp, AtFlags::SYMLINK_FOLLOW);
         linked.map_err(io::Error::from)?;
         let moved = move_into(&temp, &target);
-        // It is still there if it could not be moved, or if the store has this very file already.
+        // The temporary link remains if the rename failed, or if both names refer to the same
+        // inode.
         let _ = std::fs::remove_file(&temp);
         Ok(moved?)
     }
 }
 
-/// Returns whether a file has the owner and permissions of a store's file. Others with the same contents must not be
-/// linked.
+/// Returns whether a file has the owner and permissions of a stored file. Any other file must not
+/// be linked, even if its contents match.
 fn is_store_file(source: &SourceFile, digest: Digest) -> Result<bool, ContentError> {
     let found = source.file.metadata()?;
     let owner = rustix::process::geteuid().as_raw();

@@ -95,7 +95,7 @@ fn imports_copy_and_adoptions_move() {
 }
 
 #[test]
-fn a_file_with_another_name_is_adopted_as_a_copy() {
+fn hard_linked_file_is_adopted_as_a_copy() {
     let world = World::new();
     let file = world.file("output", b"shared");
     let other = world.dir.path().join("still writable elsewhere");
@@ -175,11 +175,11 @@ fn a_file_that_changes_while_it_is_read_is_not_stored() {
 }
 
 #[test]
-fn only_other_bytes_prevent_a_copy_by_digest() {
+fn import_by_digest_tolerates_new_mtime_but_not_new_contents() {
     let world = World::new();
     let file = world.file("input", b"before");
     let digest = of(b"before");
-    // As another process does when it seals the file.
+    // Simulates another process that seals the file.
     let set_time = || {
         let file = File::options().write(true).open(&file).unwrap();
         file.set_modified(std::time::UNIX_EPOCH).unwrap();
@@ -389,7 +389,7 @@ fn a_file_that_was_written_to_is_read_again_before_it_is_linked() {
 }
 
 #[test]
-fn a_program_is_a_variant_made_once_and_gone_with_its_contents() {
+fn executable_variant_is_created_once_and_removed_with_its_object() {
     let world = World::new();
     let (digest, _) = world.put(b"#!/bin/sh\nexit 7\n");
     let [first, second, own] = ["first", "second", "own"].map(|name| world.dir.path().join(name));
@@ -475,7 +475,7 @@ impl World {
     }
 }
 
-/// Writes a file next to `file` with the length and modification time of the one that says "before".
+/// Writes "before" to a new file next to `file`, with the same modification time as `file`.
 fn replacement(file: &Path) -> PathBuf {
     let path = file.with_extension("new");
     fs::write(&path, b"before").unwrap();

@@ -18,13 +18,13 @@ use super::writer::TempFile;
 /// Hashes contents, in groups if they are large.
 #[derive(Debug)]
 pub(super) struct TreeHasher {
-    /// Hashes the current group, or everything.
+    /// Hashes the current group, or the whole file if it is not hashed in groups.
     hasher: Hasher,
     /// Bytes until the current group is full.
     bytes_left: u64,
-    /// Hashes of the groups before it.
+    /// Hashes of the completed groups.
     groups: Vec<ChainingValue>,
-    /// Offset of the first of them.
+    /// The file offset of the first group.
     offset: u64,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct TreeHash {
 impl TreeHasher {
     /// Starts to hash contents of about this many bytes.
     pub(super) fn new(bytes: u64) -> Self {
-        let is_in_groups = IN_GROUPS.contains(&bytes);
+        let is_in_groups = GROUPED_FILE_SIZES.contains(&bytes);
         Self {
             hasher: Hasher::new(),
             bytes_left: if is_in_groups { GROUP_BYTES } else { u64::MAX },
@@ -48,7 +48,7 @@ impl TreeHasher {
         }
     }
 
-    /// Starts within contents that are hashed in groups, at the group with this offset.
+    /// Starts hashing in the middle of a file, at the group that begins at `offset`.
     pub(super) fn from_offset(offset: u64) -> Self {
         let mut hasher = Hasher::new();
         hasher.set_input_offset(offset);
@@ -109,7 +109,7 @@ impl TreeHash {
     }
 }
 
-/// Writes the pairs over two groups or more, the topmost first, and returns that one.
+/// Writes the hash pairs of two or more groups in pre-order, and returns the topmost pair.
 fn merge_groups(groups: &[ChainingValue], pairs: &mut [u8]) -> [ChainingValue; 2] {
     // The left subtree of a BLAKE3 tree is always full.
     let left = groups.len().next_power_of_two() / 2;
@@ -140,14 +140,14 @@ impl ContentStore {
             temp.file.write_all(&hashed.pairs)?;
             temp.publish_as(&self.proof_path(hashed.digest), PROOF_MODE)
         });
-        // If the disk is full, they are computed when they are needed.
+        // If the pairs cannot be stored, for example on a full disk, they are computed on demand.
         drop(kept);
     }
 }
 
 /// The file sizes that are hashed in groups. Smaller files are transferred whole, and larger files
 /// would need more than 64 MiB of hash pairs in memory.
-pub(super) const IN_GROUPS: RangeInclusive<u64> = 1 << 20..=16 << 30;
+pub(super) const GROUPED_FILE_SIZES: RangeInclusive<u64> = 1 << 20..=16 << 30;
 
 #[cfg(test)]
 mod tests {
@@ -177,10 +177,10 @@ mod tests {
     }
 
     #[test]
-    fn contents_that_are_shorter_than_was_said_have_their_digest_all_the_same() {
+    fn digest_is_correct_for_a_file_shorter_than_announced() {
         for bytes in [0, 1, GROUP_BYTES as usize, GROUP_BYTES as usize + 1] {
             let contents = vec![7; bytes];
-            let mut tree_hasher = TreeHasher::new(*IN_GROUPS.start());
+            let mut tree_hasher = TreeHasher::new(*GROUPED_FILE_SIZES.start());
             tree_hasher.update(&contents);
             assert_eq!(
                 tree_hasher.finish().digest.0,

@@ -92,7 +92,8 @@ impl Upload {
     /// Appends bytes.
     ///
     /// # Errors
-    /// Fails if they exceed the file's length, or if the disk fails. The upload is then removed.
+    /// Fails if the bytes exceed the file's length, or if the disk fails. The upload is then
+    /// removed.
     pub fn write_all(&mut self, bytes: &[u8]) -> Result<(), ContentError> {
         let (bytes_max, end) = (
             self.claim.wanted.bytes,

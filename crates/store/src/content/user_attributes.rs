@@ -23,9 +23,9 @@ use super::{ContentError, ContentStore, FileUse};
 pub(super) enum AttributeSeal {
     /// The object has the store's own attributes.
     None,
-    /// It proves the contents.
+    /// The object has not been modified since it was verified.
     Valid,
-    /// The object has to be read.
+    /// The object has to be verified again.
     Broken,
 }
 
@@ -78,7 +78,7 @@ impl ContentStore {
     }
 }
 
-/// Returns what the extended attribute of an object proves.
+/// Checks the seal in an object's extended attribute.
 pub(super) fn attribute_seal(file: &File, digest: Digest) -> Result<AttributeSeal, ContentError> {
     let Some(found) = read_value(file) else {
         return Ok(AttributeSeal::None);
@@ -94,18 +94,18 @@ pub(super) fn attribute_seal(file: &File, digest: Digest) -> Result<AttributeSea
     })
 }
 
-/// Seals an object that has a user's attributes, after it was read.
+/// Renews the seal of a just-verified object that has a user's attributes.
 pub(super) fn seal_attributes(file: &File, digest: Digest) -> Result<(), ContentError> {
     let metadata = file.metadata()?;
     let mode = metadata.mode() & 0o777;
     if let Some(value) = seal_value(digest, &metadata, mode, modified_ns(&metadata)) {
-        // Without it the object is read again.
+        // If this fails, the object is simply verified again.
         let _ = fsetxattr(file, SEAL_NAME, &value, XattrFlags::REPLACE);
     }
     Ok(())
 }
 
-/// Breaks the seal of an object that has a user's attributes. Returns whether it has.
+/// Breaks the seal in an object's extended attribute. Returns false if there is no such attribute.
 pub(super) fn unseal_attributes(file: &File) -> Result<bool, Errno> {
     match fsetxattr(file, SEAL_NAME, b"?", XattrFlags::REPLACE) {
         Ok(()) => Ok(true),
@@ -120,7 +120,8 @@ fn read_value(file: &File) -> Option<Vec<u8>> {
     Some(value[..bytes].to_vec())
 }
 
-/// The seal of contents in a file with these permissions and this time; none if the machine's boot identifier is unknown.
+/// Computes the seal for a file with this digest, mode and modification time. Returns `None` if the
+/// boot ID is unknown.
 fn seal_value(
     digest: Digest,
     metadata: &Metadata,
@@ -146,7 +147,8 @@ fn set_time(file: &File, modified_ns: i64) -> Result<(), ContentError> {
     Ok(futimens(file, &times_of(modified_ns))?)
 }
 
-/// Returns the times of a file that was last written at this time, in nanoseconds since 1970.
+/// Returns timestamps that set the modification time, in nanoseconds since 1970, and leave the
+/// access time unchanged.
 pub fn times_of(modified_ns: i64) -> Timestamps {
     Timestamps {
         last_access: Timespec {

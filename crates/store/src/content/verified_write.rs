@@ -18,7 +18,7 @@ pub struct VerifiedWriter {
     partial: Arc<Partial>,
     items: ResponseIter,
     next: Option<BaoChunk>,
-    /// Expected hashes of the items to come, the next one last.
+    /// A stack of the expected hashes, with the next item's hash on top.
     wanted: Vec<Hash>,
     /// The incomplete next item.
     incomplete: Vec<u8>,
@@ -27,9 +27,7 @@ pub struct VerifiedWriter {
 /// Whether a stream of parts is complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteProgress {
-    /// More is to come.
     Incomplete,
-    /// All parts are written.
     Complete,
 }
 
@@ -97,7 +95,6 @@ impl VerifiedWriter {
         Ok(WriteProgress::Complete)
     }
 
-    /// Verifies an item.
     fn verify_item(&mut self, item: &BaoChunk, bytes: &[u8]) -> Result<VerifiedItem, ContentError> {
         let wanted = self.wanted.pop();
         match item {
@@ -128,7 +125,6 @@ impl VerifiedWriter {
     }
 }
 
-/// A verified item.
 enum VerifiedItem {
     /// A pair of hashes, with its offset.
     Pair(u64),
@@ -163,7 +159,8 @@ impl<'a, 'p> WriteBatch<'a, 'p> {
 
     fn add(&mut self, start: ChunkNum, group: &'a [u8]) -> io::Result<()> {
         if self.partial.is_new() && is_zero(group) {
-            // The file has a hole there. A group counts only when its pairs are written.
+            // Leave the file sparse here. The group's pairs must be written before it is marked as
+            // present.
             self.write()?;
             self.partial.mark_written(start, 1);
             self.written += group.len() as u64;

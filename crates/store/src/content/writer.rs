@@ -157,8 +157,8 @@ impl<S: std::ops::Deref<Target = ContentStore>> Writer<S> {
 
 /// A temporary file, removed when dropped unless it was published.
 ///
-/// It is locked as long as its process lives. By this, [`remove_leftovers`] tells it from a leftover, whichever
-/// process created it.
+/// The file is locked as long as its process lives, which is how [`remove_leftovers`] in any
+/// process distinguishes it from a leftover.
 #[derive(Debug)]
 pub(super) struct TempFile {
     pub(super) file: File,
@@ -180,9 +180,9 @@ impl TempFile {
                         is_published: false,
                     });
                 }
-                // Another process removed it as a leftover between creation and locking.
+                // Another process removed the file as a leftover between creation and locking.
                 Ok(_) => {}
-                // A random name was used before.
+                // The random name is already taken.
                 Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -198,14 +198,16 @@ impl TempFile {
         }
     }
 
-    /// Publishes the file as an object, and replaces an existing one: that has the same bytes or is corrupt.
+    /// Publishes the file as an object. An existing object is replaced, because it is either
+    /// identical or corrupt.
     pub(super) fn publish(
         self,
         store: &ContentStore,
         digest: Digest,
         usage: FileUse,
     ) -> io::Result<()> {
-        // NFS sets the time of a file when the last bytes arrive, so the seal comes after this.
+        // Flush before sealing, because NFS updates the modification time when the last bytes reach
+        // the server.
         flush(&self.file, store.durability_of_new(digest, &self.file)?)?;
         store.seal(&self.file, digest);
         store.note_separate(digest);
@@ -243,7 +245,7 @@ pub(super) fn open_target_dir(target: &Path) -> io::Result<(DirFd, &OsStr)> {
     Ok((dir, name))
 }
 
-/// Opens a directory of the store. One that was removed is created again.
+/// Opens a directory of the store, and recreates it if it was removed.
 pub(super) fn open_or_create(path: &Path) -> io::Result<DirFd> {
     match DirFd::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -273,7 +275,7 @@ pub(super) fn split_path(path: &Path) -> io::Result<[&OsStr; 3]> {
 impl Drop for TempFile {
     fn drop(&mut self) {
         if !self.is_published {
-            // What cannot be removed now is removed as a leftover later.
+            // If this fails, the file is removed as a leftover later.
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -303,8 +305,8 @@ pub(super) fn remove_leftovers(temp_dir: &Path) -> io::Result<u64> {
     Ok(removed)
 }
 
-/// Returns an unused temporary path. It is random, because processes that share the store may have equal process
-/// numbers in different PID namespaces.
+/// Returns an unused temporary path. The name is random, because processes that share the store may
+/// have the same PID in different namespaces.
 pub(super) fn random_path(temp_dir: &Path) -> io::Result<PathBuf> {
     Ok(temp_dir.join(random_name()?))
 }
@@ -318,7 +320,8 @@ fn random_name() -> io::Result<String> {
     Ok(format!("{:032x}", u128::from_le_bytes(name)))
 }
 
-/// Whether the process that created a temporary file has ended. Without locks, it is taken to live for a day.
+/// Returns whether the process that created a temporary file has exited. On a file system without
+/// locks, a file counts as abandoned after a day.
 fn is_abandoned(file: &File) -> io::Result<bool> {
     match flock(file, FlockOperation::NonBlockingLockExclusive) {
         Err(errno) if cannot_lock(errno) => {
@@ -340,5 +343,5 @@ pub(super) fn try_lock(file: &File) -> io::Result<bool> {
     }
 }
 
-/// The age from which a temporary file is a leftover where the file system has no locks.
+/// The age at which a temporary file counts as a leftover on a file system without locks.
 const UNLOCKED_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);

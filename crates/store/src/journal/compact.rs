@@ -27,8 +27,8 @@ impl Journal {
     /// takes as long as writing all records.
     ///
     /// # Errors
-    /// After any error the journal holds either all the old records or all the new ones, goes on working, and may be
-    /// rewritten again.
+    /// After any error, the journal holds either all old or all new records. It remains usable and
+    /// may be rewritten again.
     ///
     /// # Panics
     /// If a record is longer than [`RECORD_BYTES_MAX`](super::RECORD_BYTES_MAX).
@@ -115,7 +115,7 @@ impl Journal {
         })
     }
 
-    /// Replaces all segments by a new generation, if that was written.
+    /// Switches to the new generation of segments, or removes it if `written` is an error.
     fn switch(
         &mut self,
         generation: u64,
@@ -126,7 +126,8 @@ impl Journal {
             write_new_manifest(&self.dir, replacement.manifest()).map(|()| replacement)
         });
         let replacement = staged.inspect_err(|_| {
-            // What cannot be removed is not named by the manifest, and is removed when the journal is opened next.
+            // If this fails, the manifest does not refer to the files, and the next `open` removes
+            // them.
             let _ = remove_generation(&self.dir, generation);
         })?;
         self.header = replacement.header;
@@ -139,7 +140,7 @@ impl Journal {
         activate_manifest(&self.dir)?;
         let manifest = replacement.manifest();
         self.writer = Some(replacement.writer);
-        // As above: leftovers only take space.
+        // A failure only wastes space until the next `open`.
         let _ = remove_leftovers(&self.dir, manifest);
         Ok(())
     }
@@ -156,11 +157,11 @@ pub struct Compaction {
     dir: PathBuf,
     segment_bytes: u64,
     header: FileHeader,
-    /// The last record that it reads.
+    /// The last record that the compaction replaces.
     last: Lsn,
 }
 
-/// The records of a [`Compaction`], durable and not yet valid.
+/// The records written by a [`Compaction`], durable but not yet referenced by the manifest.
 #[derive(Debug)]
 pub struct CompactedRecords(NewGeneration);
 
@@ -177,8 +178,8 @@ impl Compaction {
         Ok(())
     }
 
-    /// Writes the records that take their place. The last one gets the number of the last one that is replaced, so that later
-    /// records keep theirs.
+    /// Writes the replacement records. Their numbers end at the number of the last replaced record,
+    /// so that later records keep their numbers.
     ///
     /// # Errors
     /// Fails if there are more records than the journal has ever had. Also fails on an IO error.
@@ -199,7 +200,7 @@ impl Compaction {
 /// A new generation of segments, before a manifest names it.
 #[derive(Debug)]
 struct NewGeneration {
-    /// The header of its last segment.
+    /// The header of the generation's last segment.
     header: FileHeader,
     writer: SegmentWriter,
     next: Lsn,
@@ -259,5 +260,5 @@ fn write_generation(
     Ok(replacement)
 }
 
-/// Records written at a time.
+/// The size of the write buffer.
 const BUFFER_BYTES: usize = 1 << 20;

@@ -11,28 +11,26 @@ use crate::lock::{LockError, LockHolder};
 
 /// The reason why a journal could not be opened, read or written.
 ///
-/// A torn tail is no error. A crash leaves it; opening the journal truncates it and reports it in
-/// [`Recovery`](super::Recovery).
+/// A torn tail left by a crash is not an error. Opening the journal truncates the tail and reports
+/// it in [`Recovery`](super::Recovery).
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// Another process has the journal open: stop it, or wait for it.
     #[error("the journal {} is in use by {}", dir.display(), LockHolder::describe(by.as_ref()))]
     Locked {
-        /// The journal's directory.
         dir: PathBuf,
-        /// The process, if it could be read.
+        /// The lock holder, if the lock file could be read.
         by: Option<LockHolder>,
     },
     /// Durable bytes have changed: restore the file from a copy. Nothing was modified.
     #[error("{} is damaged at byte {at}, record {lsn}: checksum {found:08x}, wanted {wanted:08x}", file.display())]
     Corrupt {
-        /// The damaged file.
         file: PathBuf,
         /// Offset of the damaged frame or header.
         at: u64,
         /// The expected record; `Lsn(0)` for a header.
         lsn: Lsn,
-        /// The checksum of the bytes.
+        /// The computed checksum.
         found: u32,
         /// The checksum stored in the file.
         wanted: u32,
@@ -44,31 +42,20 @@ pub enum JournalError {
         file: PathBuf,
         /// Offset of the gap.
         at: u64,
-        /// The record found there.
+        /// The record found after the gap.
         found: Lsn,
         /// The expected record.
         wanted: Lsn,
     },
     /// A file of the journal is missing: restore it from a copy. Nothing was modified.
     #[error("{} is missing", file.display())]
-    Missing {
-        /// The file.
-        file: PathBuf,
-    },
+    Missing { file: PathBuf },
     /// A file with a journal's name has another format or belongs to another journal. Nothing was modified.
     #[error("{} does not belong to this journal", file.display())]
-    Foreign {
-        /// The file.
-        file: PathBuf,
-    },
+    Foreign { file: PathBuf },
     /// A later release wrote this file: use that release.
     #[error("{} has format version {version}, which this release does not know", file.display())]
-    Newer {
-        /// The file.
-        file: PathBuf,
-        /// Its format version.
-        version: u16,
-    },
+    Newer { file: PathBuf, version: u16 },
     /// The disk is full. Nothing was acknowledged: free space and commit again.
     #[error("no space for the journal: {0}")]
     Full(#[source] io::Error),

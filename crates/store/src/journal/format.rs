@@ -15,9 +15,11 @@ pub(super) struct FileHeader {
     pub(super) salt: u32,
     /// Counted from 1; every compaction increases it.
     pub(super) generation: u64,
-    /// In a segment its own number, counted from 1; in the manifest that of the last segment.
+    /// In a segment, the segment's number, counted from 1. In the manifest, the last segment's
+    /// number.
     pub(super) number: u64,
-    /// In a segment its first record; in the manifest the last record that was durable when it was written.
+    /// In a segment, the first record. In the manifest, the last record that was durable when the
+    /// manifest was written.
     pub(super) lsn: Lsn,
 }
 
@@ -97,7 +99,7 @@ impl FileKind {
 pub(super) struct Frame {
     /// Bytes of payload.
     pub(super) len: u32,
-    /// Checksum of the frame, computed with the salt in this place.
+    /// The frame's checksum, computed with this field set to the salt.
     pub(super) crc: u32,
     /// The record's number.
     pub(super) lsn: Lsn,
@@ -121,7 +123,7 @@ impl Frame {
         FRAME_HEADER_BYTES as u64 + u64::from(self.len)
     }
 
-    /// Starts the checksum of a frame. The payload is to follow.
+    /// Returns a hasher that has consumed the frame header. The caller adds the payload.
     pub(super) fn hasher(self, salt: u32) -> crc32fast::Hasher {
         let mut hasher = crc32fast::Hasher::new();
         hasher.update(&Self { crc: salt, ..self }.encode());
@@ -160,12 +162,10 @@ pub(super) fn encode_frame(out: &mut Vec<u8>, salt: u32, lsn: Lsn, durable: Lsn,
     out[start + 4..start + 8].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The path of a segment.
 pub(super) fn segment_path(dir: &Path, generation: u64, number: u64) -> PathBuf {
     dir.join(format!("{generation:020}-{number:020}.seg"))
 }
 
-/// The path of the manifest.
 pub(super) fn manifest_path(dir: &Path) -> PathBuf {
     dir.join("manifest")
 }
@@ -231,7 +231,7 @@ fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     std::array::from_fn(|i| bytes.get(at + i).copied().unwrap_or(0))
 }
 
-/// The format that this program writes, and the only one it reads.
+/// The base format version, used by all journal segments.
 pub(super) const VERSION: u16 = 1;
 /// The manifest's version if the daemon's store may have segments. The layout is the same, but
 /// releases that would miss the contents of those segments refuse the state.
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_those_of_the_contract() {
+    fn encoding_matches_the_documented_format() {
         let header = FileHeader {
             salt: 0x0403_0201,
             generation: 5,

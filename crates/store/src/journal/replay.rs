@@ -15,9 +15,9 @@ use super::scan::{Checksums, ReadStep, SegmentReader, TailState, open_file};
 pub struct Torn {
     /// The last segment.
     pub file: PathBuf,
-    /// The end of the complete records.
+    /// The offset just after the last complete record.
     pub at: u64,
-    /// Number of bytes behind them.
+    /// The length of the torn tail.
     pub bytes: u64,
 }
 
@@ -28,7 +28,7 @@ pub struct Report {
     pub segments: u64,
     /// Number of complete records.
     pub records: u64,
-    /// Bytes of these records, with their frames.
+    /// The size of the complete records, including their frames.
     pub bytes: u64,
     /// The last record; the number before the first one if there is none.
     pub last: Lsn,
@@ -86,13 +86,14 @@ pub(super) struct Replay {
     pub(super) manifest: FileHeader,
     /// The segment being read.
     pub(super) segment: SegmentReader,
-    /// The segment after it. Its first record is where the records of this one end, whatever follows there.
+    /// The following segment. Its first record number marks the end of the current segment, even if
+    /// the current file has more bytes.
     next_segment: Option<SegmentReader>,
     /// The record to be read next.
     pub(super) wanted: Lsn,
     /// The beginning of the last batch, if it is in the current segment.
     pub(super) batch_at: u64,
-    /// The last durable record before its batch, as the last record says.
+    /// The `durable` field of the last frame read. A change marks the start of a new batch.
     batch_after: Option<Lsn>,
     records: u64,
     bytes: u64,

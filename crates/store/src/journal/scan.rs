@@ -46,12 +46,12 @@ pub(super) struct Checksums {
     pub(super) wanted: u32,
 }
 
-/// The meaning of the bytes behind the last intact frame of the last segment.
+/// Classifies the bytes after the last intact frame of the last segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TailState {
-    /// Nothing was written there.
+    /// There are no bytes, or only zeros.
     Clean,
-    /// The last write is incomplete; this many bytes of it are there.
+    /// The last write is incomplete, and left this many bytes.
     Torn(u64),
     /// Acknowledged records are damaged.
     Corrupt,
@@ -145,7 +145,7 @@ impl SegmentReader {
         }
     }
 
-    /// Returns the offset of the last byte from `from` on that is not zero.
+    /// Returns the offset of the last non-zero byte at or after `from`.
     fn find_last_written(&self, from: u64) -> io::Result<Option<u64>> {
         let mut piece = vec![0; READ_BYTES];
         let (mut at, mut last) = (from, None);
@@ -232,7 +232,7 @@ impl SegmentReader {
         }
     }
 
-    /// Fills as much of `piece` as the file had at opening.
+    /// Reads into `piece` from offset `at`, up to the length that the file had when it was opened.
     fn read_available(&self, piece: &mut [u8], at: u64) -> io::Result<usize> {
         let there = piece.len().min(self.size.saturating_sub(at) as usize);
         let mut count = 0;

@@ -20,7 +20,7 @@ pub(super) struct SegmentWriter {
     file: File,
     /// The position of the next frame.
     at: u64,
-    /// The end of the reserved space, or of the space that cannot be reserved.
+    /// The offset up to which preallocation has been attempted.
     reserved: u64,
     /// Length at which the segment is full.
     segment_bytes: u64,
@@ -41,11 +41,11 @@ impl SegmentWriter {
         })
     }
 
-    /// Reopens the segment that `replay` has ended in, truncates it behind the last complete record, and makes it
-    /// durable.
+    /// Reopens the last segment of `replay`, truncates it after the last complete record, and syncs
+    /// it.
     ///
-    /// The last batch is written again: an earlier process may have seen its fsync fail, after which the kernel takes
-    /// pages for clean that never reached the disk.
+    /// The last batch is rewritten because an earlier process's fsync may have failed. The kernel
+    /// then marks pages as clean although they never reached the disk.
     pub(super) fn resume(replay: &Replay, segment_bytes: u64) -> io::Result<Self> {
         let SegmentReader { path, at, .. } = &replay.segment;
         let (mut from, at) = (replay.batch_at, *at);
@@ -69,8 +69,8 @@ impl SegmentWriter {
         })
     }
 
-    /// Returns whether `more` bytes fit behind `pending` ones that are not written yet. An empty segment takes any
-    /// number.
+    /// Returns whether `more` bytes fit after `pending` buffered bytes. An empty segment accepts
+    /// any length.
     pub(super) fn has_room(&self, pending: u64, more: u64) -> bool {
         let end = self.at + pending;
         end == FILE_HEADER_BYTES as u64 || end + more <= self.segment_bytes
@@ -131,14 +131,16 @@ fn manifest_version(dir: &Path) -> io::Result<u16> {
     Ok(u16::from_le_bytes(version))
 }
 
-/// Activates the next manifest. After an error it is unknown which one a crash would leave.
+/// Activates the new manifest. After an error, a crash may leave either the old or the new
+/// manifest.
 pub(super) fn activate_manifest(dir: &Path) -> io::Result<()> {
     let path = manifest_path(dir);
     disk::rename(&temporary_path(&path), &path)?;
     disk::sync_dir(dir)
 }
 
-/// Removes what `manifest` does not name: interrupted files, and segments of other generations or with later numbers.
+/// Removes the files that `manifest` does not refer to: unfinished files, and segments of other
+/// generations or with later numbers.
 pub(super) fn remove_leftovers(dir: &Path, manifest: FileHeader) -> io::Result<()> {
     remove_names(dir, |name| match name {
         FileName::Segment(generation, number) => {
@@ -149,7 +151,7 @@ pub(super) fn remove_leftovers(dir: &Path, manifest: FileHeader) -> io::Result<(
     })
 }
 
-/// Removes the segments of a generation, and interrupted files.
+/// Removes the segments of a generation, and unfinished files.
 pub(super) fn remove_generation(dir: &Path, gone: u64) -> io::Result<()> {
     remove_names(dir, |name| match name {
         FileName::Segment(generation, _) => generation == gone,

@@ -113,7 +113,7 @@ fn a_second_opener_is_refused_and_readers_are_not() {
 }
 
 #[test]
-fn a_record_has_a_greatest_length_and_that_one_works() {
+fn record_of_maximum_length_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let (mut journal, _) = open(dir.path());
     let longest = vec![b'x'; RECORD_BYTES_MAX as usize];

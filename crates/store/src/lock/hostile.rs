@@ -14,7 +14,7 @@ use crate::journal::{Journal, Limits};
 type Case = (&'static str, fn(&Path, &Path), bool);
 
 #[test]
-fn no_name_in_a_state_directory_leads_elsewhere() {
+fn hostile_state_entries_cannot_modify_other_files() {
     let locks: [Case; 6] = [
         (
             "state/lock-is-a-link",
@@ -71,7 +71,7 @@ fn no_name_in_a_state_directory_leads_elsewhere() {
     );
 }
 
-/// Creates a journal where links have the names of its files.
+/// Creates a journal in a directory with symbolic links at the paths of its temporary files.
 fn unfinished_journal(case: &str) {
     let dir = tempfile::tempdir().unwrap();
     let protected = ProtectedTree::create(&dir.path().join("protected"));

@@ -1,4 +1,4 @@
-//! Returns the space of removed entries.
+//! Reclaims the space of removed entries.
 //!
 //! A segment is emptied from its end: some live entries are copied and synced, and then the segment
 //! is truncated. With small steps, this needs very little free space.
@@ -15,7 +15,7 @@ use crate::content::segment_format::{EntryLocation, SEGMENT_BYTES, segment_path}
 use crate::disk;
 use crate::publish::Durability;
 
-/// How much copying the space of removed contents is worth.
+/// How urgently space is needed, which decides how much copying a compaction may cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CompactionNeed {
     /// After each removal: the compaction frees more than it copies, and at least half a segment.
@@ -72,7 +72,7 @@ impl Segments {
         self.evacuate(&mut lock(&self.appender), number, step_bytes)
     }
 
-    /// Moves a segment's live entries to the newest segment, and deletes it.
+    /// Moves a segment's live entries to the newest segment, and deletes the old segment.
     pub(super) fn evacuate(
         &self,
         appender: &mut Appender,
@@ -167,5 +167,5 @@ impl Segments {
 }
 
 const STEP_BYTES: u64 = 1 << 20;
-/// With one more entry, this fits into the space that a store reserves for its journal.
+/// A step of this size plus one entry fits into the space that a store reserves for its journal.
 pub(super) const SMALL_STEP_BYTES: u64 = 64 << 10;

@@ -54,7 +54,7 @@ fn objects() -> Vec<Case> {
         ("store/object-is-a-pipe", |world, _| no_object(world, pipe)),
         ("store/object-is-a-socket", |world, _| {
             no_object(world, |path| {
-                // Through a short path, because the path of a socket has a length limit.
+                // Bind through a short path, because socket paths have a length limit.
                 let dir = crate::dirfd::DirFd::open(path.parent().unwrap()).unwrap();
                 drop(UnixListener::bind(dir.path().join("s")).unwrap());
                 fs::rename(path.with_file_name("s"), path).unwrap();
@@ -129,23 +129,23 @@ fn placements() -> Vec<Case> {
 fn partials() -> Vec<Case> {
     vec![
         ("store/partial-is-a-link", |world, protected| {
-            partial_anew(world, |path| {
+            assert_partial_is_replaced(world, |path| {
                 symlink(protected.join("precious"), path).unwrap()
             });
         }),
         ("store/partial-is-a-dangling-link", |world, protected| {
-            partial_anew(world, |path| symlink(protected.join("new"), path).unwrap());
+            assert_partial_is_replaced(world, |path| symlink(protected.join("new"), path).unwrap());
         }),
         ("store/partial-has-another-name", |world, protected| {
-            partial_anew(world, |path| {
+            assert_partial_is_replaced(world, |path| {
                 fs::hard_link(protected.join("precious"), path).unwrap()
             });
         }),
         ("store/partial-is-a-pipe", |world, _| {
-            partial_anew(world, pipe)
+            assert_partial_is_replaced(world, pipe)
         }),
         ("store/partial-is-a-device", |world, _| {
-            partial_anew(world, device)
+            assert_partial_is_replaced(world, device)
         }),
         ("store/partial-is-a-directory", |world, protected| {
             let tree = tree();
@@ -345,7 +345,8 @@ fn adoptions() -> Vec<Case> {
     ]
 }
 
-/// Something that is no regular file has the name of an object. The object counts as absent and can be stored again.
+/// Plants something other than a regular file at an object's path. Checks that the object counts as
+/// absent and can be stored again.
 fn no_object(world: &World, plant: impl Fn(&Path)) {
     let (digest, path) = absent(world);
     plant(&path);
@@ -378,8 +379,8 @@ fn is_absent(world: &World, digest: Digest) {
     assert!(target.symlink_metadata().is_err(), "nothing is placed");
 }
 
-/// Something else has the names of partial contents. It is replaced, and the contents are received.
-fn partial_anew(world: &World, plant: impl Fn(&Path)) {
+/// Plants entries at a partial file's paths. Checks that the transfer replaces them and succeeds.
+fn assert_partial_is_replaced(world: &World, plant: impl Fn(&Path)) {
     let source = World::new();
     let tree = whole(&source);
     let path = world.store.partial_dir().join(tree.digest.to_string());
@@ -398,7 +399,7 @@ fn transfer(source: &World, target: &World, tree: HashTree) -> Result<(), Conten
     target.store.publish(&partial)
 }
 
-/// Something else has the name of an object's hash pairs. They are computed again.
+/// Plants an entry at the path of an object's hash pairs. Checks that the pairs are recomputed.
 fn proved(world: &World, plant: impl Fn(&Path)) {
     let tree = whole(world);
     let path = world.store.proof_path(tree.digest);
@@ -429,7 +430,7 @@ fn absent(world: &World) -> (Digest, PathBuf) {
     (digest, path)
 }
 
-/// Contents of several groups.
+/// Stores a file that spans several groups.
 fn whole(world: &World) -> HashTree {
     let (digest, bytes) = world.put(&vec![7; 100_000]);
     HashTree { digest, bytes }
@@ -446,7 +447,7 @@ fn pipe(path: &Path) {
     rustix::fs::mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR).unwrap();
 }
 
-/// Creates another name for `/dev/zero`.
+/// Creates a device node equivalent to `/dev/zero`.
 fn device(path: &Path) {
     let zero = rustix::fs::makedev(1, 5);
     rustix::fs::mknodat(CWD, path, FileType::CharacterDevice, Mode::RUSR, zero).unwrap();

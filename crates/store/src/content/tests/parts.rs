@@ -55,7 +55,7 @@ fn parts_of_any_length_arrive_in_any_order_and_make_the_whole() {
 }
 
 #[test]
-fn contents_and_proofs_that_come_apart_make_the_whole() {
+fn separately_received_data_and_proofs_complete_the_file() {
     for length in LENGTHS {
         let (source, target) = (World::new(), World::new());
         let bytes = pattern(length);
@@ -96,7 +96,7 @@ fn contents_whose_proofs_are_missing_are_refused() {
 }
 
 #[test]
-fn a_wrong_byte_is_found_in_its_group_and_what_came_before_stays() {
+fn corrupt_group_is_rejected_and_earlier_groups_are_kept() {
     let (source, target) = (World::new(), World::new());
     let tree = source.keep(&pattern(40 * GROUP_BYTES as usize));
     let partial = Arc::new(target.store.open_partial(tree).unwrap());
@@ -122,7 +122,7 @@ fn a_wrong_byte_is_found_in_its_group_and_what_came_before_stays() {
 }
 
 #[test]
-fn a_transfer_goes_on_where_another_process_was_killed() {
+fn interrupted_transfer_resumes_with_the_missing_groups() {
     let (source, target) = (World::new(), World::new());
     let bytes = pattern(100 * GROUP_BYTES as usize + 9);
     let tree = source.keep(&bytes);
@@ -260,7 +260,7 @@ impl World {
         sent
     }
 
-    /// Counts the files of contents in the store, of any kind.
+    /// Counts the files in all subdirectories of the store.
     fn files(&self) -> usize {
         let root = fs::read_dir(&self.store.root).unwrap();
         let parts = root.map(|entry| entry.unwrap().path());

@@ -5,7 +5,7 @@ use super::super::format::segment_path;
 use super::*;
 
 #[test]
-fn the_new_records_take_the_place_of_the_old_and_numbers_rise() {
+fn rewrite_replaces_records_and_continues_numbering() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = filled(dir.path(), &["old one", "old two", "old three"]);
     journal.append(b"pending, committed first");
@@ -166,7 +166,7 @@ fn a_compaction_in_the_background_that_fails_at_any_step_loses_nothing() {
 }
 
 #[test]
-fn leftovers_of_both_kinds_go_with_the_next_opening() {
+fn open_removes_stale_segments_and_temporary_files() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = filled(dir.path(), &OLD);
     journal.rewrite(owned(&NEW)).unwrap();

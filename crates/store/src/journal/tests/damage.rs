@@ -109,7 +109,7 @@ fn a_flipped_byte_anywhere_is_refused_or_is_the_torn_last_frame() {
 }
 
 #[test]
-fn sectors_that_the_last_write_lost_are_a_torn_tail_and_in_earlier_writes_damage() {
+fn zeroed_sector_is_a_torn_tail_only_in_the_last_batch() {
     let source = tempfile::tempdir().unwrap();
     let long = Limits {
         segment_bytes: 1 << 20,
@@ -342,7 +342,8 @@ fn refused(dir: &Path) -> JournalError {
     refusal
 }
 
-/// The number of of the first `kept` bytes from `at` on that are visible: zeros at the end do not count as written.
+/// Returns the length of `whole[at..at + kept]` without trailing zeros, which do not count as
+/// written.
 fn written(whole: &[u8], at: usize, kept: usize) -> u64 {
     whole[at..at + kept]
         .iter()
@@ -350,7 +351,7 @@ fn written(whole: &[u8], at: usize, kept: usize) -> u64 {
         .map_or(0, |i| i as u64 + 1)
 }
 
-/// Reads a segment without the space reserved behind its records. No record of these tests ends in zero.
+/// Reads a segment without its preallocated space. No record in these tests ends with a zero byte.
 fn trimmed(file: &Path) -> Vec<u8> {
     let mut bytes = fs::read(file).unwrap();
     bytes.truncate(bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1);
