@@ -18,7 +18,7 @@ use crate::stream::{self, ReadStatus, TransferError};
 
 /// A stream that a transfer reads.
 pub trait Source: Send {
-    /// Appends up to `most` bytes to `contents`. It has no timeout, and is cancel safe.
+    /// Appends up to `most` bytes to `contents`. The call has no timeout and is cancel safe.
     fn read_arrived(
         &mut self,
         most: u64,
@@ -28,7 +28,7 @@ pub trait Source: Send {
 
 /// A stream that a transfer writes.
 pub trait Sink: Send {
-    /// Writes and removes the beginning of `bytes`. It has no timeout.
+    /// Writes a prefix of `bytes` and advances past it. The call has no timeout.
     fn write_some(
         &mut self,
         bytes: &mut Bytes,
@@ -39,7 +39,6 @@ pub trait Sink: Send {
 /// that replaces it.
 #[derive(Debug)]
 pub struct Direction<S> {
-    /// The QUIC stream.
     pub quic: S,
     /// The TCP stream that carries the bytes instead.
     pub tcp: Option<TcpTransfer>,
@@ -48,9 +47,7 @@ pub struct Direction<S> {
 /// Both directions of a transfer.
 #[derive(Debug)]
 pub struct Streams {
-    /// The direction to the peer.
     pub sending: Direction<SendStream>,
-    /// The direction from the peer.
     pub receiving: Direction<RecvStream>,
 }
 

@@ -13,9 +13,11 @@ use muster_proto::SourceUrl;
 pub struct Curl(Child);
 
 impl Curl {
-    /// Downloads a URL that this process's own user has given. The output has to be read. `~/.curlrc` applies.
+    /// Downloads a URL supplied by this process's own user, so `~/.curlrc` applies. The caller must
+    /// read the output.
     ///
-    /// It follows redirects, takes braces and brackets literally, and gives up when nothing arrives for 30 seconds.
+    /// `curl` follows redirects, takes braces and brackets literally, and gives up when nothing
+    /// arrives for 30 seconds.
     ///
     /// # Errors
     /// Fails if `curl` is not installed, or cannot be started.
@@ -23,8 +25,9 @@ impl Curl {
         Curl::start(&["--config", "-"], &config(url, ""))
     }
 
-    /// Downloads a URL that another user has given, from byte `from` on, of at most `bytes` in all. It gets no secrets
-    /// of this process's user, and follows redirects to HTTP and HTTPS only.
+    /// Downloads a URL supplied by another user, starting at offset `from` of a file of at most
+    /// `bytes` bytes. `curl` gets none of the local user's secrets, and follows redirects only to
+    /// HTTP and HTTPS.
     ///
     /// # Errors
     /// See [`for_user`](Self::for_user).
@@ -32,7 +35,7 @@ impl Curl {
         let options = format!(
             "proto = \"=http,https\"\nproto-redir = \"=http,https\"\nmax-filesize = {bytes}\ncontinue-at = {from}"
         );
-        // This option must come first: `curl` reads no configuration file.
+        // `--disable` makes `curl` ignore `~/.curlrc`, but only as the first argument.
         let arguments = ["--disable", "--config", "-"];
         Curl::start(&arguments, &config(url.as_str(), &options))
     }
@@ -53,7 +56,7 @@ impl Curl {
         Ok((curl, output))
     }
 
-    /// Waits until the process has exited. Its output has been read completely.
+    /// Waits for `curl` to exit. The caller must have read all of the output.
     ///
     /// # Errors
     /// Returns the error message of `curl` if the download failed.
@@ -82,7 +85,8 @@ impl Drop for Curl {
     }
 }
 
-/// Whether an error of [`Curl::finish`] may pass: the server is busy, or the transfer was cut.
+/// Returns whether an error of [`Curl::finish`] is worth a retry: the server is busy, or the
+/// transfer was interrupted.
 pub fn is_transient(error: &io::Error) -> bool {
     let message = error.to_string();
     let is_cut = ["(18)", "(52)", "(56)"]
@@ -109,7 +113,7 @@ fn config(url: &str, options: &str) -> String {
 
 /// Options for every URL. The times are seconds without any progress.
 const OPTIONS: &str = "silent\nshow-error\nfail\nlocation\ngloboff\nconnect-timeout = 30\nspeed-limit = 1\nspeed-time = 30";
-/// Bytes of an error message: one line.
+/// The maximum length of the error message read from `curl`, which is one line.
 const MESSAGE_BYTES_MAX: u64 = 4 << 10;
 
 #[cfg(test)]

@@ -45,9 +45,9 @@ pub async fn fetch(
 /// whether it accepts them.
 pub type ReportStored<'a> = &'a mut (dyn FnMut(Vec<Digest>) -> bool + Send);
 
-/// A source of this process that is tried before a peer: the data that a site offers.
+/// A local source of files that is tried before a peer, namely the data that a site offers.
 pub trait OwnSource: std::fmt::Debug + Send + Sync {
-    /// Copies verified contents into the store, and returns whether it has.
+    /// Verifies a file and copies it into the store. Returns whether this succeeded.
     fn import(self: Arc<Self>, file: FileRef) -> BoxFuture<'static, bool>;
 }
 
@@ -58,7 +58,7 @@ async fn import_own(store: &StoreHandle, file: FileRef) -> bool {
     }
 }
 
-/// Returns the result of each file, or none if it was reported.
+/// Returns the result of each file, or `None` if `report` has already accepted the file.
 async fn fetch_all(
     connections: &ConnectionPool,
     store: &StoreHandle,
@@ -103,7 +103,7 @@ async fn fetch_all(
             pack: Pack::default(),
         };
         if let Err(error) = fetch
-            .run_patiently(&link, missing, connections.pushes(peer))
+            .run_with_retries(&link, missing, connections.pushes(peer))
             .await
         {
             tracing::warn!(%peer, why = %error, "a transfer was interrupted");
@@ -147,13 +147,10 @@ pub async fn receive(
 /// The reason why a received file was not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReceiveError {
-    /// The transfer failed.
     #[error(transparent)]
     Stream(#[from] TransferError),
-    /// The contents are wrong.
     #[error("the received bytes do not match the digest")]
     WrongContents,
-    /// The disk is full or failed.
     #[error("the disk is full or failed")]
     Disk,
 }
@@ -178,15 +175,16 @@ struct Pack {
 }
 
 impl SmallFileFetch<'_> {
-    /// Fetches and stores files within the budget, and asks again for as long as the peer is busy.
-    async fn run_patiently(
+    /// Fetches and stores files within the memory budget, and retries as long as the peer is busy.
+    async fn run_with_retries(
         &mut self,
         link: &Link,
         mut missing: Vec<usize>,
         pushes: Option<Arc<Pushes>>,
     ) -> Result<(), ReceiveError> {
         loop {
-            // Files from a distant peer are stored in small portions, and its window limits them.
+            // Files from a distant peer need no budget, because they are stored in small portions
+            // and limited by the link's window.
             let bytes = if link.is_distant() {
                 0
             } else {
@@ -199,7 +197,7 @@ impl SmallFileFetch<'_> {
                 .acquire_many(bytes as u32)
                 .await;
             let fetched = match &pushes {
-                Some(pushes) => self.run_beside_pushes(link, &missing, pushes).await,
+                Some(pushes) => self.run_with_pushes(link, &missing, pushes).await,
                 None => self.run(link, &missing).await.map(drop),
             };
             self.store_pack().await;
@@ -219,16 +217,16 @@ impl SmallFileFetch<'_> {
             .sum()
     }
 
-    /// Takes the files that the peer pushes, and requests all of them meanwhile: it is not known which
-    /// it does push.
-    async fn run_beside_pushes(
+    /// Accepts the files that the peer pushes. Also requests all files, because it is unknown which
+    /// files the peer will push.
+    async fn run_with_pushes(
         &mut self,
         link: &Link,
         missing: &[usize],
         pushes: &Pushes,
     ) -> Result<(), ReceiveError> {
         let digests = self.digests(missing);
-        // The peer has them, so they are not pushed to it.
+        // The peer has these files, so never push them back.
         pushes.note_transfers(&digests);
         let pushed = tokio::select! {
             biased;
@@ -317,7 +315,8 @@ impl SmallFileFetch<'_> {
         }
     }
 
-    /// Sets the result of a file, unless it was reported. It may come both as an answer and as a push.
+    /// Sets a file's result unless it was already reported. A file may arrive both as a response
+    /// and as a push.
     fn set_result(&mut self, at: usize, result: FetchResult) {
         if let Some(end) = &mut self.ends[at] {
             *end = result;
@@ -339,7 +338,8 @@ impl SmallFileFetch<'_> {
     }
 }
 
-/// Bytes from a distant peer after which the tasks that have their files go on: 20 ms at 100 Mbit/s.
+/// Files from a distant peer are stored and reported after this many bytes, so that their tasks can
+/// proceed. This takes 20 ms at 100 Mbit/s.
 const DISTANT_PACK_BYTES: u64 = 256 << 10;
 /// The time that a fetch waits for a bulk connection. Dialling again takes 2 seconds at most.
 pub(super) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -32,14 +32,14 @@ pub struct FetchQueue {
 struct LinkQueue {
     small: SizeClass,
     large: SizeClass,
-    /// The number of results that the machine expects for each digest.
+    /// The number of results that the state machine expects for each digest.
     open: BTreeMap<Digest, u32>,
 }
 
 /// Small or large contents that are wanted from one peer.
 #[derive(Debug, Default)]
 struct SizeClass {
-    /// In the order in which they are started: by urgency, then by request.
+    /// Queued files, ordered by urgency and then by request order.
     waiting: BTreeMap<(Reverse<Urgency>, u64), FileRef>,
     asked: u64,
     /// The urgency of the contents on each stream.
@@ -52,20 +52,19 @@ struct SizeClass {
 #[derive(Debug, Default)]
 struct InProgress {
     count: u32,
-    /// Whether it is removed after its arrival.
+    /// Whether to remove the file after it arrives.
     forget: bool,
 }
 
 /// Files to request on one stream.
 #[derive(Debug, PartialEq, Eq)]
 pub struct FetchBatch {
-    /// The link to the peer that is asked.
+    /// The link to the peer that serves the files.
     pub link: LinkId,
-    /// The contents.
     pub wanted: Vec<FileRef>,
     urgency: Urgency,
     is_large: bool,
-    /// The window of the link at its end.
+    /// The link's window when the batch finished.
     pub(crate) window_bytes: u64,
 }
 
@@ -130,7 +129,7 @@ impl FetchQueue {
             {
                 return Some(FetchBatch {
                     window_bytes: 0,
-                    is_large: wanted.iter().any(|it| it.bytes > SMALL_BYTES),
+                    is_large: wanted.iter().any(|file| file.bytes > SMALL_BYTES),
                     link,
                     wanted,
                     urgency,
@@ -176,7 +175,8 @@ impl FetchQueue {
         digests
     }
 
-    /// Removes a link. Returns each digest whose result the machine still expects, once per request.
+    /// Removes a link. Returns each digest whose result the state machine still expects, once per
+    /// request.
     pub fn remove_link(&mut self, link: LinkId) -> Vec<Digest> {
         let Some(queue) = self.queues.remove(&link) else {
             return Vec::new();
@@ -231,7 +231,7 @@ impl LinkQueue {
         }
     }
 
-    /// Takes the contents for one stream: a pack of small ones, or one large.
+    /// Dequeues the files for one stream: a pack of small files, or one large file.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let pack = self.small.take_batch();
         if pack.is_some() || self.large.is_postponed() {
@@ -256,7 +256,7 @@ impl SizeClass {
         self.waiting.insert((Reverse(urgency), self.asked), wanted);
     }
 
-    /// Changes the urgency of contents. Returns whether they are queued.
+    /// Changes a queued file's urgency. Returns false if the file is not queued.
     fn raise_urgency(&mut self, digest: Digest, urgency: Urgency) -> bool {
         let is_wanted = |(_, wanted): &(_, &FileRef)| wanted.digest == digest;
         let place = self.waiting.iter().find(is_wanted).map(|(place, _)| *place);
@@ -268,19 +268,21 @@ impl SizeClass {
         true
     }
 
-    /// The urgency of the next contents.
+    /// Returns the urgency of the first queued file.
     fn next(&self) -> Option<Urgency> {
         let ((Reverse(urgency), _), _) = self.waiting.first_key_value()?;
         Some(*urgency)
     }
 
-    /// Returns whether the next contents wait until nothing more urgent is in progress.
+    /// Returns whether the next file is a background fetch that must wait for more urgent
+    /// transfers.
     fn is_postponed(&self) -> bool {
         let is_urgent = |other: &Urgency| *other > Urgency::Background;
         self.next() == Some(Urgency::Background) && self.streams.iter().any(is_urgent)
     }
 
-    /// Takes the contents for one stream, unless too many are in progress. Less urgent ones hardly count.
+    /// Dequeues the files for one stream, unless too many streams are open. Less urgent streams
+    /// count only towards the total limit.
     fn take_batch(&mut self) -> Option<(Vec<FileRef>, Urgency)> {
         let urgency = self.next()?;
         let competing = self.streams.iter().filter(|other| **other >= urgency);
@@ -311,11 +313,13 @@ impl SizeClass {
     }
 }
 
-/// Streams of small packs to one peer, and as many large files, each of which uses several streams.
+/// Concurrent batches per peer and size class. A large file counts once, although it uses several
+/// streams.
 const STREAMS_MAX: usize = 4;
-/// The same on a path with a large window. Each large file takes two descriptors.
+/// The upper limit that replaces `STREAMS_MAX` on a path with a large window. Each large file takes
+/// two descriptors.
 const WIDE_STREAMS_MAX: usize = 48;
-/// Additional ones for more urgent contents.
+/// Extra streams for files that are more urgent than some transfers in progress.
 const URGENT_STREAMS_MAX: usize = 2;
 
 #[cfg(test)]
@@ -377,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn the_urgent_go_first_and_the_background_last() {
+    fn fetches_start_in_order_of_urgency() {
         let mut queue = FetchQueue::default();
         let large = |n| file(n, SMALL_BYTES + 1);
         let numbers = |batches: &[FetchBatch]| -> Vec<u8> {
@@ -435,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_that_have_left_their_batch_end_once() {
+    fn file_finished_ahead_of_its_batch_is_reported_once() {
         let mut queue = FetchQueue::default();
         let [early, late] = [file(1, 10), file(2, 10)];
         queue.push(LINK, early, Urgency::Staging);
@@ -471,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_from_the_asking_peer_itself_are_not_promised_to_it() {
+    fn fetch_from_the_requesting_peer_does_not_count_as_under_way() {
         let (mut queue, digest) = (FetchQueue::default(), file(1, 10).digest);
         assert!(!queue.is_under_way(digest, None));
         queue.push(LINK, file(1, 10), Urgency::Staging);

@@ -12,10 +12,10 @@ use muster_transport::identity::Credentials;
 /// The directory in which the stores of one host are registered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShareDir {
-    /// This directory.
+    /// An explicitly configured directory.
     Path(PathBuf),
-    /// A directory of the user, the federation and the site, in the directory for temporary files. Masters are
-    /// registered in a separate one that only users search, because there may be a network between a master and its
+    /// A temporary directory per user, federation and site. Masters register in a separate
+    /// directory that only users search, because there may be a network between a master and its
     /// children even on one host.
     PerUser,
 }
@@ -60,8 +60,8 @@ impl ShareDir {
             .ok()
     }
 
-    /// Opens the store of the master `peer`, if it is registered here with the very `port` at which it was reached. If
-    /// there is a proxy in between, files have to go through it.
+    /// Opens the store of the master `peer`, if the master is registered on this host with the
+    /// `port` at which it was reached. A different port means a proxy, which files must not bypass.
     pub fn open_master_store(
         &self,
         credentials: &Credentials,
@@ -72,7 +72,7 @@ impl ShareDir {
         HostShare::open_master_store(&dir, &self.master_entry_name(peer, port)).ok()
     }
 
-    /// Returns the name of a master's entry. In an explicitly given directory it needs no port.
+    /// Returns the name of a master's entry. An explicitly configured directory omits the port.
     fn master_entry_name(&self, peer: &Peer, port: u16) -> String {
         match self {
             ShareDir::Path(_) => entry_name(peer),

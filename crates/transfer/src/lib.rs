@@ -66,7 +66,7 @@ pub struct ConnectionPool {
 #[derive(Debug, Default)]
 struct PoolState {
     by_peer: BTreeMap<Peer, (u64, Link)>,
-    /// The pushes of the connections to masters and foremen.
+    /// The push state of each connection to a master or foreman.
     pushes: BTreeMap<Peer, Arc<Pushes>>,
     /// Number of the last connection that was added. Distinguishes a connection from its successor.
     last_number: u64,
@@ -119,7 +119,7 @@ impl ConnectionPool {
     pub async fn wait_for(&self, peer: &Peer, limit: Duration) -> Option<Link> {
         let found = async {
             loop {
-                // Registers before it looks, so that no connection is missed in between.
+                // Register for notifications before checking, so that no new connection is missed.
                 let mut inserted = std::pin::pin!(self.inserted.notified());
                 inserted.as_mut().enable();
                 if let Some(link) = self.get(peer) {
@@ -131,7 +131,7 @@ impl ConnectionPool {
         timeout(limit, found).await.ok()
     }
 
-    /// Returns the pushes of the connection to a master or foreman, if there is one.
+    /// Returns the push state of the connection to a master or foreman, if connected.
     pub fn pushes(&self, peer: &Peer) -> Option<Arc<Pushes>> {
         self.with(|state| state.pushes.get(peer).cloned())
     }
@@ -142,7 +142,7 @@ impl ConnectionPool {
             let parallel = link
                 .parallel_links()
                 .into_iter()
-                .map(|it| it.window().bytes());
+                .map(|parallel_link| parallel_link.window().bytes());
             link.window().bytes().max(parallel.sum())
         })
     }
@@ -152,8 +152,8 @@ impl ConnectionPool {
         self.get(peer).map(|link| link.statistics())
     }
 
-    /// Returns the workers that may have contents for the worker at the other end of `link`, which serves others at
-    /// `port`.
+    /// Returns the workers from which the worker on `link` may fetch a file. `port` is where the
+    /// asking worker itself serves files.
     fn site_peers(&self, link: &Link, digest: Digest, port: u16) -> Vec<SitePeer> {
         let address = SocketAddr::new(link.remote_address().ip(), port);
         self.with(|state| {
@@ -192,13 +192,14 @@ impl ConnectionPool {
 
 /// Contents up to this length are sent in packs, held in memory, and written at once.
 pub const SMALL_BYTES: u64 = 1 << 20;
-/// Bytes of one pack: half of a stream's window holds as many.
+/// The maximum size of a pack, which is half of a stream's window.
 pub const PACK_BYTES: u64 = 4 << 20;
-/// Files of one pack.
+/// The maximum number of files in a pack.
 pub const PACK_FILES: usize = 256;
 /// Bytes read from or written to the disk at once.
 pub const CHUNK_BYTES: usize = 256 << 10;
-/// Bytes of one request for large contents. With their proofs they fit the window of a stream.
+/// The size of one request for part of a large file. The data and its proofs fit into a stream's
+/// window.
 pub const SEGMENT_BYTES: u64 = 2_016 << 10;
 /// Timeout of a transfer without progress. Its total time is not limited.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);

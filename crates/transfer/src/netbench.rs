@@ -40,11 +40,11 @@ pub struct Measurement {
     pub seconds: f64,
     /// CPU time of both sides and the proxy, in seconds.
     pub cpu_seconds: f64,
-    /// The time of the second half of the bytes, when the windows have grown.
+    /// The time taken by the second half of the bytes, after the windows have grown.
     pub second_half_seconds: f64,
     /// The share of the sent bytes that the proxy's queue has dropped.
     pub dropped: f64,
-    /// The size of the largest packets that pass.
+    /// The largest packet size that the path carries.
     pub packet_bytes: u16,
 }
 
@@ -60,7 +60,6 @@ pub enum BenchError {
     /// No connection could be established.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// The connection broke.
     #[error("the connection broke: {0}")]
     ReceiveError(#[from] CloseReason),
     /// A content store failed.
@@ -74,10 +73,7 @@ pub enum BenchError {
     Tls(#[from] rustls::Error),
     /// Some contents did not arrive.
     #[error("{missing} files did not arrive")]
-    Missing {
-        /// Number of missing files.
-        missing: usize,
-    },
+    Missing { missing: usize },
 }
 
 /// Transfers new files of these lengths from one store to another, as a foreman does for its site.
@@ -119,8 +115,8 @@ pub fn measure_host_share(dir: &Path, lengths: &[u64]) -> Result<Measurement, Be
     transfer(None, StoreHandle::start(source)?, near, &wanted)
 }
 
-/// Measures the least cost of copying files between stores: each is read, hashed and written once, on one thread and
-/// without a connection.
+/// Measures the minimum cost of copying files between stores: each file is read, hashed and written
+/// once, on one thread and without a connection.
 ///
 /// # Errors
 /// See [`BenchError`].
@@ -146,7 +142,7 @@ pub fn measure_copy(dir: &Path, lengths: &[u64]) -> Result<Measurement, BenchErr
     Ok(stopwatch.elapsed())
 }
 
-/// Measures from its creation.
+/// Measures elapsed time and CPU time.
 struct Stopwatch {
     clock: Clock,
     cpu_seconds: f64,
@@ -193,7 +189,7 @@ impl TestFiles {
     }
 }
 
-/// Transfers the `wanted` files from the far store to the near one.
+/// Transfers the `wanted` files from the store `far` to the store `near`.
 fn transfer(
     conditions: Option<NetworkConditions>,
     far: StoreHandle,
@@ -241,7 +237,7 @@ fn write_test_file(store: &ContentStore, number: u64, bytes: u64) -> Result<File
         left -= length as u64;
     }
     let (digest, bytes) = writer.finish(None)?;
-    // Creates the hashes that prove its parts, as after the first use.
+    // Precompute the hash pairs, as if the file had been served before.
     store.open_parts(digest, &[])?;
     Ok(FileRef { digest, bytes })
 }
@@ -282,7 +278,7 @@ async fn fetch_all(
     missing
 }
 
-/// Runs the two ends of a bulk connection on separate threads, and measures the near one.
+/// Runs the two ends of a bulk connection on separate threads, and times `near`.
 fn measure_between<F: Future<Output = ()> + Send + 'static>(
     conditions: Option<NetworkConditions>,
     bytes: u64,
@@ -327,7 +323,7 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
         link.finish(muster_proto::wire::CloseCode::Done).await;
         measured
     })?;
-    if let Some(TrafficBytes { down, dropped, .. }) = proxy.map(|it| it.passed()) {
+    if let Some(TrafficBytes { down, dropped, .. }) = proxy.map(|proxy| proxy.passed()) {
         measured.dropped = dropped as f64 / (down + dropped).max(1) as f64;
     }
     drop(stop);
@@ -335,7 +331,7 @@ fn measure_between<F: Future<Output = ()> + Send + 'static>(
     Ok(measured)
 }
 
-/// Measures a transfer of so many bytes from the peer of a link.
+/// Times `transfer`, which receives `bytes` bytes over `link`.
 async fn time_transfer(
     link: &Link,
     bytes: u64,

@@ -24,7 +24,7 @@ pub struct IncomingFile {
     writer: Result<DropOn<Upload>, ContentError>,
 }
 
-/// The disk is full or failed. [`IncomingFile::publish`] returns the same.
+/// The disk is full or has failed. [`IncomingFile::publish`] then also reports the failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskFailed;
 
@@ -177,7 +177,7 @@ impl FileReader {
         self.remaining
     }
 
-    /// Limits a new reader to the part of a range that the file has.
+    /// Restricts an unused reader to a byte range, clamped to the file's length.
     pub fn limit_to(&mut self, offset: u64, bytes: u64) {
         self.offset = offset.min(self.remaining);
         self.remaining = bytes.min(self.remaining - self.offset);

@@ -40,8 +40,8 @@ pub fn maintain<'a>(
 /// Serves a parallel connection that a peer has dialled, as long as that peer's bulk connection lasts.
 pub async fn accept(link: Link, connections: &ConnectionPool, store: StoreHandle) {
     let first = connections.get(link.peer());
-    match first.filter(|it| it.parallel_links().len() < ACCEPTED_MAX) {
-        Some(first) => serve_beside(&first, link, store).await,
+    match first.filter(|first| first.parallel_links().len() < ACCEPTED_MAX) {
+        Some(first) => serve_parallel(&first, link, store).await,
         None => link.close(CloseCode::Full),
     }
 }
@@ -55,7 +55,7 @@ async fn follow_rate(link: &Link, credentials: &Credentials, store: &StoreHandle
             .parallel_links()
             .iter()
             .chain([link])
-            .any(|it| it.window().is_used())
+            .any(|connection| connection.window().is_used())
         {
             used_at = Instant::now();
         } else if dialled == 0 || used_at.elapsed() > IDLE_TIME {
@@ -68,7 +68,7 @@ async fn follow_rate(link: &Link, credentials: &Credentials, store: &StoreHandle
                 Ok(added) if added.peer() == link.peer() => {
                     let (first, store) = (link.clone(), store.clone());
                     served.spawn("parallel connection", async move {
-                        serve_beside(&first, added, store).await
+                        serve_parallel(&first, added, store).await
                     });
                 }
                 Ok(other) => other.close(CloseCode::Done),
@@ -92,7 +92,7 @@ fn connections_for(bytes_per_s: u64) -> usize {
     usize::from(bytes_per_s >= FAST_BYTES_PER_S) + (bytes_per_s / CORE_BYTES_PER_S) as usize
 }
 
-async fn serve_beside(first: &Link, link: Link, store: StoreHandle) {
+async fn serve_parallel(first: &Link, link: Link, store: StoreHandle) {
     let added = AddedLink {
         first,
         link: first.add_parallel(link),
@@ -122,18 +122,19 @@ impl Drop for AddedLink<'_> {
         if !self.link.is_closed() {
             self.link.close(CloseCode::Done);
         }
-        // This frees its socket and buffers.
+        // Listing the links prunes the closed link, which frees its socket and buffers.
         self.first.parallel_links();
     }
 }
 
-/// The rate for which one more connection is dialled: half of what a slow core carries.
+/// One more connection is dialled for each multiple of this rate, which is half of what a slow core
+/// can carry.
 const CORE_BYTES_PER_S: u64 = 200_000_000;
 /// The shortest measurement. A transfer that ends within it is not worth a handshake.
 const MEASURED_TIME_MIN: Duration = Duration::from_millis(50);
 /// The time after which unused parallel connections are closed.
 const IDLE_TIME: Duration = Duration::from_secs(10);
-/// Parallel connections of one peer.
+/// The maximum number of parallel connections accepted from one peer.
 const ACCEPTED_MAX: usize = 16;
 
 #[cfg(test)]
@@ -182,10 +183,9 @@ mod tests {
                 .await
                 .unwrap();
             let (first, source) = (dialled.clone(), source.clone());
-            tasks.spawn(
-                "test",
-                async move { serve_beside(&first, added, source).await },
-            );
+            tasks.spawn("test", async move {
+                serve_parallel(&first, added, source).await
+            });
             assert!(
                 accepted
                     .add_parallel(listener.accept().await.unwrap())
@@ -210,7 +210,7 @@ mod tests {
         assert!(
             links
                 .iter()
-                .all(|it| it.statistics().received_bytes > 2 << 20 && !it.window().is_used())
+                .all(|link| link.statistics().received_bytes > 2 << 20 && !link.window().is_used())
         );
         dialled.close(CloseCode::Done);
         for link in links {

@@ -33,7 +33,7 @@ use super::{ConnectionPool, STALL_TIMEOUT, url_source};
 use crate::fetch::BUSY_PAUSE;
 use crate::store_threads::BUSY_TIMEOUT;
 
-/// Contents that are arriving, shared by the streams that bring them and the streams that serve them.
+/// A file that is arriving, shared by the streams that receive it and the streams that serve it.
 #[derive(Debug)]
 pub struct IncomingParts {
     partial: DropOn<Arc<Partial>>,
@@ -67,9 +67,10 @@ impl IncomingParts {
     }
 }
 
-/// Fetches large contents from `peer`, or the parts that an earlier transfer did not bring.
+/// Fetches a large file from `peer`, skipping the parts that an earlier transfer has stored.
 ///
-/// If the connection breaks, it waits for the next one, as long as some of them bring anything.
+/// If the connection breaks, the fetch resumes on the next connection. It gives up after
+/// `FRUITLESS_ATTEMPTS_MAX` consecutive attempts without progress.
 pub(super) fn fetch<'a>(
     connections: &'a ConnectionPool,
     store: &'a StoreHandle,
@@ -195,7 +196,8 @@ pub(super) async fn fetch_missing(
     if segments::fetch_all(link, store, incoming).await? == FetchResult::Absent {
         return Ok(FetchResult::Absent);
     }
-    // A master keeps its own copy. Other peers drop theirs after the acknowledgement.
+    // Sync unless the sender is a master. A master keeps its copy, but other peers delete their
+    // copies after the acknowledgement.
     if link.peer().role != Role::Master {
         let (contents, whole) = (Arc::clone(store.contents()), Arc::clone(incoming));
         let sync = move || {
@@ -224,7 +226,7 @@ fn log_disk_error(error: &ContentError) -> ReceiveError {
     ReceiveError::Disk
 }
 
-/// Converts a range to group numbers of the protocol. Every file is short enough for these.
+/// Converts a range of groups to its wire form. The group numbers of any file fit into a `u32`.
 pub(super) fn groups(range: &Range<u64>) -> Groups {
     let number = |group| u32::try_from(group).unwrap_or(u32::MAX);
     Groups {
@@ -238,7 +240,8 @@ fn range(groups: &Groups) -> Range<u64> {
     first..first + u64::from(groups.count)
 }
 
-/// Returns the hashes that prove groups of stored contents, or nothing if the contents are not here.
+/// Returns the hash pairs that verify `groups` of a file, or an empty vector if they are
+/// unavailable.
 pub(super) async fn proof(
     digest: Digest,
     groups: &Groups,
@@ -276,7 +279,7 @@ pub(super) async fn send(
                 let permit = growth.is_none().then_some(permit);
                 break (reader, growth, permit);
             }
-            // They may be requested from another peer right now.
+            // This process may be fetching the file from another peer right now.
             None if store.is_being_fetched(digest, link.peer()).await => {
                 drop(permit);
                 sleep(POLL_INTERVAL).await;
@@ -301,7 +304,7 @@ pub(super) async fn send(
         if !read.is_empty() {
             stream::write_owned(sending, read, link.rate_limiter()).await?;
         } else if let Some(growth) = &mut growth {
-            // The next part has not arrived here. If nothing arrives, it cannot be served.
+            // Wait for the next part to arrive, and fail if the incoming transfer stalls.
             with_timeout(STALL_TIMEOUT, growth.changed())
                 .await?
                 .map_err(|_| TransferError::ConnectionLost)?;
@@ -338,7 +341,7 @@ impl PartsSource {
     }
 }
 
-/// The interval at which to check whether contents have arrived that another process, or another task, fetches.
+/// How often to check for a file that another process or task is fetching.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval at which a claim is renewed while a transfer makes progress.
 const CLAIM_RENEW_INTERVAL: Duration = Duration::from_secs(3);

@@ -35,7 +35,7 @@ use muster_transport::tasks::Tasks;
 #[derive(Debug)]
 pub struct SitePeers {
     credentials: Arc<Credentials>,
-    /// The store that is served to them.
+    /// The store from which the other workers are served.
     store: StoreHandle,
     clock: Clock,
     state: Mutex<State>,
@@ -126,8 +126,8 @@ impl SitePeers {
         link
     }
 
-    /// Returns the port at which this worker listens, and starts to listen if necessary. It is 0 if that fails.
-    /// Returns `None` during a pause.
+    /// Starts listening if necessary, and returns the port, or 0 if listening has failed. Returns
+    /// `None` while peer transfers are paused.
     fn open_listener(&self, parent: IpAddr) -> Option<u16> {
         self.with(|state| {
             if self.clock.now() < state.paused_until {
@@ -158,7 +158,7 @@ impl SitePeers {
     }
 }
 
-/// Asks a parent which other workers have some contents.
+/// Asks the parent which other workers have the file `digest`.
 async fn ask_parent(
     parent: &Link,
     digest: Digest,
@@ -200,11 +200,11 @@ fn local_address_for(parent: IpAddr) -> IpAddr {
     }
 }
 
-/// Timeout of a connection to another worker, which is a campus away at most.
+/// The timeout for dialling another worker, short because both are at the same site.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Consecutive failures before a pause.
 const FAILURES_MAX: u32 = 3;
-/// Length of the pause: networks are repaired, but not every minute.
+/// How long peer transfers pause after repeated failures. Network problems are rarely fixed sooner.
 const PAUSE: Span = Span::secs(600);
 /// The maximum number of workers served at once. It covers workers that the parent directs here,
 /// and workers whose source has gone.

@@ -48,7 +48,8 @@ struct Outgoing {
 #[derive(Debug, Default)]
 struct Incoming {
     files: BTreeMap<Digest, Vec<u8>>,
-    /// The latest pushes, with the memory that each may take. Some have been taken.
+    /// Recent pushes and their memory use, oldest first. Includes files that were already taken
+    /// from `files`.
     by_age: VecDeque<(Digest, u64)>,
     bytes: u64,
     count: u64,
@@ -60,7 +61,10 @@ impl Pushes {
     /// full.
     pub fn push(&self, files: impl IntoIterator<Item = FileRef>) {
         let mut outgoing = lock(&self.outgoing);
-        for file in files.into_iter().filter(|it| it.bytes <= PUSHED_BYTES_MAX) {
+        for file in files
+            .into_iter()
+            .filter(|file| file.bytes <= PUSHED_BYTES_MAX)
+        {
             if outgoing.is_over || outgoing.queued_bytes >= PACK_BYTES {
                 break;
             }
@@ -75,12 +79,14 @@ impl Pushes {
         }
     }
 
-    /// Notes that the peer has, or gets, these files. Returns the number of the push of each that it
-    /// asks for the first time since.
+    /// Records that the peer has or is receiving these files. Returns each file's push number if
+    /// the file was pushed and this is the first request since.
     pub(super) fn note_transfers(&self, digests: &[Digest]) -> Vec<Option<u64>> {
         let mut outgoing = lock(&self.outgoing);
         let is_open = !outgoing.is_over;
-        let numbers = digests.iter().map(|it| outgoing.remember(*it, None));
+        let numbers = digests
+            .iter()
+            .map(|digest| outgoing.remember(*digest, None));
         numbers.map(|number| number.filter(|_| is_open)).collect()
     }
 
@@ -88,7 +94,8 @@ impl Pushes {
     pub(super) async fn send(&self, link: &Link, store: &StoreHandle) {
         self.queued.notified().await;
         if let Ok((mut sending, _receiving)) = link.open().await {
-            // Before all answers, which are for later tasks. This fails only for a stream that has ended.
+            // Pushes take priority over responses, which serve later tasks. This fails only if the
+            // stream has ended.
             sending.set_priority(2).ok();
             let Err(error) = self.send_queued(&mut sending, link, store).await;
             tracing::debug!(peer = %link.peer(), why = %error, "files are pushed no longer");
@@ -160,7 +167,7 @@ impl Pushes {
         }
     }
 
-    /// Takes the contents of a file, if they have arrived. They are not verified.
+    /// Takes the unverified contents of a pushed file, if it has arrived.
     pub(super) fn take(&self, digest: Digest) -> Option<Vec<u8>> {
         lock(&self.incoming).files.remove(&digest)
     }
@@ -181,7 +188,7 @@ impl Pushes {
         }
     }
 
-    /// Waits until the push with this number has arrived, or cannot any more.
+    /// Waits until the push with this number has arrived or the push stream has ended.
     ///
     /// # Errors
     /// Fails if no push arrives before the timeout.
@@ -197,7 +204,7 @@ impl Pushes {
 }
 
 impl Outgoing {
-    /// Notes that a file crosses the connection. Returns the number that it had.
+    /// Records that a file is transferred on this connection. Returns its previous push number.
     fn remember(&mut self, digest: Digest, number: Option<u64>) -> Option<u64> {
         let before = self.known.insert(digest, number);
         if before.is_none() {
@@ -212,16 +219,19 @@ impl Outgoing {
     }
 
     fn take_pack(&mut self) -> Vec<Digest> {
-        // A short pack is on its way sooner.
+        // Keep packs small, so that sending starts sooner.
         let count = self.queue.len().min(PACK_FILES / 8);
         let files: Vec<FileRef> = self.queue.drain(..count).collect();
-        self.queued_bytes -= files.iter().map(|it| it.bytes + ENTRY_BYTES).sum::<u64>();
+        self.queued_bytes -= files
+            .iter()
+            .map(|file| file.bytes + ENTRY_BYTES)
+            .sum::<u64>();
         files.into_iter().map(|file| file.digest).collect()
     }
 }
 
 impl Incoming {
-    /// Counts a push, and keeps its contents in the place of the oldest.
+    /// Counts a push and caches its contents, evicting the oldest files if necessary.
     fn add(&mut self, digest: Digest, contents: Option<Vec<u8>>) {
         self.count += 1;
         let Some(contents) = contents else { return };
@@ -243,16 +253,17 @@ impl Incoming {
 }
 
 fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    // What a panic leaves half done costs a second transfer at most.
+    // An update interrupted by a panic costs at most a redundant transfer.
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Files that a connection remembers, so that it pushes none twice. A site downloads the inputs of
-/// its reserve long before their tasks are assigned.
+/// The number of files that a connection remembers, to avoid pushing a file twice. The limit is
+/// high because a site downloads the inputs of its reserve long before their tasks are assigned.
 const KNOWN_FILES_MAX: usize = 65_536;
-/// Memory for pushed files that are not requested yet: what may be queued, and as much on its way.
+/// The memory limit for pushed files that have not been requested: one full send queue, and as much
+/// again in flight.
 const KEPT_BYTES_MAX: u64 = 2 * PACK_BYTES;
-/// The memory of an entry beside its contents.
+/// The memory overhead of an entry.
 const ENTRY_BYTES: u64 = 128;
 
 #[cfg(test)]

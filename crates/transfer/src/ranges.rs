@@ -15,7 +15,8 @@ use tokio::time::timeout;
 use crate::stream::{self, TransferError};
 use crate::{CHUNK_BYTES, PACK_BYTES, SEGMENT_BYTES, STALL_TIMEOUT};
 
-/// Whether a file of this length goes as ranges. Near peers are as fast with one stream.
+/// Returns whether a file of this length is transferred in ranges. For a nearby peer, a single
+/// stream is just as fast.
 pub fn is_sent_in_ranges(link: &Link, bytes: u64) -> bool {
     bytes > PACK_BYTES && link.is_distant() && link.has_current_bulk_protocol()
 }
@@ -39,7 +40,6 @@ struct RequestedRange {
 }
 
 impl RangeReader {
-    /// Prepares to read a file.
     pub fn new(link: &Link, file: FileRef) -> RangeReader {
         RangeReader {
             link: link.clone(),
@@ -49,13 +49,14 @@ impl RangeReader {
         }
     }
 
-    /// Skips the bytes that an interrupted transfer has brought.
+    /// Resumes an interrupted transfer at `offset`.
     #[must_use]
     pub fn starting_at(self, offset: u64) -> RangeReader {
         RangeReader { offset, ..self }
     }
 
-    /// Returns the next bytes, which are empty at the end; none if the peer lacks the file.
+    /// Returns the next chunk, which is empty at the end of the file, or `None` if the peer lacks
+    /// the file.
     ///
     /// # Errors
     /// Fails if the transfer fails, or the peer's file has another length.
@@ -85,7 +86,8 @@ impl RangeReader {
         while self.offset < self.file.bytes
             && (self.requested.is_empty() || self.link.window().room() > 0)
         {
-            // The peer may allow another stream only when one of these has been read.
+            // Do not block while ranges are pending, because the peer may allow another stream only
+            // after one of them has been read.
             let patience = if self.requested.is_empty() {
                 STALL_TIMEOUT
             } else {
@@ -122,7 +124,8 @@ impl RangeReader {
     }
 }
 
-/// Waits for the request for an offered file's range at `offset`. Returns its stream and its length.
+/// Waits for the peer to request an offered file's range at `offset`. Returns the response stream
+/// and the range's length.
 ///
 /// # Errors
 /// Fails if the connection has ended.

@@ -80,7 +80,11 @@ struct Sender {
 impl Sender {
     /// Rejects an input that does not fit on the disk. Before the first rejection, waits briefly
     /// for the master to free space.
-    async fn await_room(&self, store: &StoreHandle, bytes: u64) -> Result<(), RequestError> {
+    async fn wait_for_free_space(
+        &self,
+        store: &StoreHandle,
+        bytes: u64,
+    ) -> Result<(), RequestError> {
         for _ in 0..FREE_SPACE_POLLS_MAX {
             let contents = Arc::clone(store.contents());
             if store
@@ -132,7 +136,7 @@ impl RequestHandler {
         .await;
     }
 
-    /// Answers a request. A peer that violates the protocol costs one line of log and its stream.
+    /// Answers a request. A protocol violation is logged and aborts only this stream.
     async fn answer(&self, request: Result<BulkRequest, TransferError>, mut streams: Streams) {
         let answered = match request {
             Ok(request) => {
@@ -148,11 +152,12 @@ impl RequestHandler {
         };
         match answered {
             Ok(()) => streams.sending.finish(),
-            // This is no refusal, so the peer requests the rest again.
+            // No refusal is sent, so the peer requests the rest again.
             Err(RequestError::Peer(error)) if streams.fall_back_after(error) => {}
             Err(RequestError::Peer(error)) => {
                 if error == TransferError::Stalled {
-                    // The peer's disk may have stalled. It asks again when it reads this.
+                    // The peer's disk may have stalled. `Busy` makes the peer retry once it reads
+                    // again.
                     return streams.refuse(RefusalReason::Busy);
                 }
                 if error == TransferError::Protocol {
@@ -253,7 +258,7 @@ impl RequestHandler {
     ) -> Result<(), RequestError> {
         let bytes = groups
             .iter()
-            .map(|it| u64::from(it.count) * GROUP_BYTES)
+            .map(|range| u64::from(range.count) * GROUP_BYTES)
             .sum();
         let _credit = sending
             .tcp
@@ -262,7 +267,8 @@ impl RequestHandler {
         let mut sent = parts::send(digest, groups, &self.store, &self.link, sending).await;
         if sent.is_ok() {
             sending.finish();
-            // The parts may be on a slow path for long, so only the connection's timeout applies.
+            // The parts may take a long time on a slow path, so only the connection's timeout
+            // applies.
             let answer = receiving.read_arrived(1, &mut Vec::new()).await;
             sent = answer.map(drop).map_err(Into::into);
         }
@@ -295,7 +301,9 @@ impl RequestHandler {
     }
 
     async fn receive_offered(&self, offered: FileRef) -> Result<(), RequestError> {
-        self.sender.await_room(&self.store, offered.bytes).await?;
+        self.sender
+            .wait_for_free_space(&self.store, offered.bytes)
+            .await?;
         let file = IncomingFile::create(&self.store, offered)
             .await
             .map_err(RequestError::Local)?;
@@ -318,7 +326,7 @@ impl RequestHandler {
                 .map_err(RequestError::Local)?;
             if let offset @ 1.. = file.received_bytes() {
                 self.sender
-                    .await_room(&self.store, offered.bytes - offset)
+                    .wait_for_free_space(&self.store, offered.bytes - offset)
                     .await?;
                 stream::write(sending, &offset.to_le_bytes()).await?;
                 self.receive_ranges(file, offered).await?;
@@ -356,7 +364,7 @@ impl RequestHandler {
         Ok(stream::write(sending, &answer).await?)
     }
 
-    /// Sends contents, or the numbers of the pushes that have them.
+    /// Sends the requested files, or the push number for each file that was already pushed.
     async fn answer_get(
         &self,
         digests: &[Digest],
@@ -368,7 +376,8 @@ impl RequestHandler {
         let mut unsent = 0;
         let numbers = pushes.note_transfers(digests);
         if numbers.iter().all(Option::is_some) {
-            // The numbers are a few bytes, and the peer uses the first pushes when it has them.
+            // Send the push numbers first: they are only a few bytes, and the peer needs them to
+            // start using the pushed files.
             sending.quic.set_priority(3).ok();
         }
         for (at, number) in numbers.into_iter().enumerate() {
@@ -387,7 +396,7 @@ impl RequestHandler {
 pub(super) enum RequestError {
     /// The peer violated the protocol or has gone.
     Peer(TransferError),
-    /// This process cannot answer, for this reason, which the peer is told.
+    /// This process cannot answer. The reason is sent to the peer.
     Local(RefusalReason),
 }
 
@@ -438,7 +447,7 @@ async fn send_large(
     Ok(())
 }
 
-/// Ends an answer, and keeps its credit until the peer has all of it.
+/// Finishes a response, and holds the send credit until the peer has received all of the response.
 async fn finish_answer(sending: &mut Direction<SendStream>, credit: Option<SendCredit>) {
     sending.finish();
     if credit.is_some() {
@@ -446,7 +455,8 @@ async fn finish_answer(sending: &mut Direction<SendStream>, credit: Option<SendC
     }
 }
 
-/// Opens the first of `digests`, and waits for missing ones that are being fetched.
+/// Opens one pack of files from the start of `digests`, and waits for missing files that are being
+/// fetched.
 async fn read(
     store: &StoreHandle,
     digests: Vec<Digest>,
@@ -486,7 +496,7 @@ async fn receive_files(
             return Err(TransferError::Protocol.into());
         }
         if bytes > SMALL_BYTES {
-            sender.await_room(store, bytes).await?;
+            sender.wait_for_free_space(store, bytes).await?;
             let mut file = IncomingFile::create(store, FileRef { digest, bytes })
                 .await
                 .map_err(RequestError::Local)?;
@@ -521,7 +531,7 @@ async fn store_pack(
     sender: &Sender,
 ) -> Result<(), RequestError> {
     sender
-        .await_room(
+        .wait_for_free_space(
             store,
             pack.iter().map(|(_, contents)| contents.len() as u64).sum(),
         )

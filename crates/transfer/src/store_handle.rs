@@ -38,17 +38,16 @@ pub struct StoreHandle {
     store: Arc<ContentStore>,
     jobs: mpsc::Sender<Job>,
     threads: Arc<StoreThreads>,
-    /// Large contents that are arriving, as long as a task uses them.
+    /// Large files that are arriving. An entry is live as long as a transfer uses it.
     incoming_parts: Arc<Mutex<BTreeMap<Digest, Weak<IncomingParts>>>>,
     events: Arc<StoreEvents>,
     /// Shares files with other stores of the same host and site, if there may be any.
     host_share: Option<Arc<HostShare>>,
-    /// Whether the store belongs to a worker. Tasks of workers get links to its files, and workers wait for files that
-    /// another one fetches.
+    /// Whether the store belongs to a worker. A worker hard-links stored files into sandboxes, and
+    /// waits for files that another worker is fetching.
     is_worker: bool,
     /// The other workers of the site, if the store belongs to a worker.
     site_peers: Option<Arc<SitePeers>>,
-    /// URLs of its contents.
     url_sources: Arc<UrlSources>,
     /// Whether large contents are downloaded from URLs.
     uses_url_sources: bool,
@@ -58,14 +57,14 @@ pub struct StoreHandle {
 /// Events for the state machine.
 #[derive(Debug, Default)]
 struct StoreEvents {
-    /// Contents that peers requested and that are missing here, with the peers that wait to hear whether they are
-    /// coming.
+    /// Requested files that the store lacks, with the peers that are waiting to hear whether each
+    /// file will arrive.
     missing: Mutex<BTreeMap<Digest, Vec<WaitingPeer>>>,
     /// Contents that have started to arrive.
     started: Mutex<BTreeSet<Digest>>,
     /// Contents that users have asked about before a submit, with the numbers of their connections.
     announced: Mutex<BTreeSet<(Digest, u64)>>,
-    /// Events that go to the state machine as they are.
+    /// Events that are passed to the state machine unchanged.
     others: Mutex<Vec<StoreEvent>>,
     changed: Notify,
 }
@@ -73,36 +72,35 @@ struct StoreEvents {
 /// A peer that has requested a file that the store does not have.
 #[derive(Debug)]
 pub struct WaitingPeer {
-    /// The peer.
     pub peer: Peer,
-    /// Receives whether the contents are coming.
+    /// Tells the request handler whether the file is being fetched.
     pub answer: oneshot::Sender<bool>,
 }
 
 /// The result of a search for contents in other stores of this host.
 #[derive(Debug)]
 pub(super) enum HostLookup {
-    /// They are in the own store now.
+    /// The file was found, and is now in this process's store.
     Stored,
-    /// Another process of this host fetches them.
+    /// Another process on this host is fetching the file.
     Wait,
-    /// They have to be fetched; with a claim, for all stores of the host.
+    /// The caller must fetch the file. If it holds a claim, it does so for all stores on the host.
     Fetch(Option<DropOn<FetchClaim>>),
 }
 
 /// The result of storing a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StoreResult {
-    /// They are verified and stored.
+    /// The file was verified and stored.
     Stored,
-    /// They do not match their digest.
+    /// The file does not match its digest.
     WrongContents,
     /// The disk is full or failed.
     DiskFailed,
 }
 
 impl StoreHandle {
-    /// Starts the thread of `store`. A process starts one.
+    /// Starts the store's thread. Call this once per process.
     ///
     /// # Errors
     /// Fails if a thread cannot be started.
@@ -130,8 +128,8 @@ impl StoreHandle {
 
     /// Shares files with other stores of this host.
     ///
-    /// A worker waits for files that other workers are fetching. A master or foreman does not, because they might be
-    /// fetching from it.
+    /// A worker waits for files that other workers are fetching. A master or foreman does not wait,
+    /// because those workers might be fetching from it.
     #[must_use]
     pub fn with_host_share(self, host_share: Option<HostShare>, is_worker: bool) -> StoreHandle {
         StoreHandle {
@@ -172,17 +170,15 @@ impl StoreHandle {
         self.uses_url_sources
     }
 
-    /// The URLs of its contents.
     pub(super) fn url_sources(&self) -> &UrlSources {
         &self.url_sources
     }
 
-    /// The other workers of the site.
     pub(super) fn site_peers(&self) -> Option<&SitePeers> {
         self.site_peers.as_deref()
     }
 
-    /// Looks for large contents in the other stores of this host. Without any, they have to be fetched.
+    /// Looks for a large file in the other stores on this host, if sharing is enabled.
     pub(super) async fn look_up_on_host(&self, wanted: HashTree) -> HostLookup {
         let Some(host_share) = self.host_share.clone() else {
             return HostLookup::Fetch(None);
@@ -258,7 +254,7 @@ impl StoreHandle {
         Ok(incoming)
     }
 
-    /// Returns how many bytes of arriving contents there are.
+    /// Returns how many bytes of an incoming file have arrived.
     pub(super) fn received_bytes(&self, digest: Digest) -> u64 {
         self.find_incoming(digest)
             .map_or(0, |incoming| incoming.received_bytes())
@@ -278,14 +274,15 @@ impl StoreHandle {
         published.await??;
         lock(&self.incoming_parts).remove(&digest);
         if self.is_worker {
-            // Unless they are sealed, this reads them once, so that neither tasks nor other stores of the
-            // host have to.
+            // Verify an unsealed file once now, so that tasks and other stores on the host do not
+            // have to.
             let store = Arc::clone(&self.store);
             let vouched = self.threads.run_long(move || {
                 store
                     .ensure_verified(digest, FileUse::Data)
                     .inspect_err(|_| {
-                        // They were modified while they arrived. What is not removed now is found at the next use.
+                        // The file was modified while it arrived, so `verify` removes it. If that
+                        // fails, the next use detects the damage.
                         let _ = store.verify(digest);
                     })
             });
@@ -308,7 +305,8 @@ impl StoreHandle {
         }
     }
 
-    /// Starts to read parts of large contents that are stored or arriving; `None` if they are neither.
+    /// Starts reading parts of a large file. Returns `None` if the file is neither stored nor
+    /// arriving.
     ///
     /// # Errors
     /// Fails if a file cannot be opened or read.
@@ -331,7 +329,7 @@ impl StoreHandle {
                 if let Some(incoming) = self.find_incoming(digest) {
                     return Ok(Some(PartsSource::incoming(self, &incoming, &ranges)));
                 }
-                // Contents that were completed since the store was asked are there now.
+                // The file may have been published between the two lookups.
                 let held = self.contains(vec![digest]).await?;
                 if held == [true] {
                     return Box::pin(self.open_parts(digest, ranges)).await;
@@ -346,7 +344,7 @@ impl StoreHandle {
         }
     }
 
-    /// Verifies contents that a peer reports as wrong. Corrupt ones are removed.
+    /// Verifies a file that a peer has reported as corrupt, and removes it if the peer is right.
     pub(super) async fn verify(&self, digest: Digest) {
         let store = Arc::clone(&self.store);
         let verified = self.threads.run_long(move || store.verify(digest)).await;
@@ -362,8 +360,9 @@ impl StoreHandle {
         self.events.changed.notify_one();
     }
 
-    /// Reports that `peer` requests missing contents. Returns whether they are being fetched from another peer; if two
-    /// peers fetched them from each other, both would wait for ever.
+    /// Reports that `peer` has requested a missing file. Returns whether the file is being fetched
+    /// from a different peer. Fetches from `peer` are excluded, because two peers that wait for
+    /// each other would deadlock.
     pub(super) async fn is_being_fetched(&self, digest: Digest, peer: &Peer) -> bool {
         let (answer, answered) = oneshot::channel();
         let peer = peer.clone();
@@ -500,7 +499,7 @@ fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Greatest age of another process's claim, since its last renewal.
+/// Another process's claim is ignored if it has not been renewed for this long.
 const CLAIM_AGE_MS_MAX: u64 = 15_000;
-/// Jobs that wait for the thread. A job is one pack of files at most.
+/// The capacity of the thread's job queue. A job holds at most one pack of files.
 const JOBS_MAX: usize = 64;

@@ -1,7 +1,7 @@
 //! The threads on which transfers read and write a store, and the budget of concurrent transfers.
 //!
-//! Neither depends on the number of peers. When hundreds of results arrive together, most of them
-//! wait at their workers.
+//! Neither limit depends on the number of peers. When hundreds of results are ready together, most
+//! of them wait at their workers.
 
 use std::io;
 use std::path::Path;
@@ -114,8 +114,8 @@ pub(crate) fn with_descriptors<T>(
     }
 }
 
-/// How long a request waits for the disk or the budget. Its peer is then told to ask again, well
-/// before it would take the transfer for broken.
+/// How long a request waits for the disk or a permit. The peer is then told to retry, well before
+/// it would consider the transfer stalled.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 
 const THREADS: usize = 6;

@@ -47,7 +47,7 @@ pub enum RefusalReason {
 }
 
 impl TransferError {
-    /// The answer of a peer that is alive, and will serve the request later. It is not a failure.
+    /// The response of a peer that is alive but busy. The caller should retry instead of failing.
     pub const BUSY: TransferError = TransferError::Refused(RefusalReason::Busy);
 
     /// Returns the error for the code with which the peer has reset or stopped a stream.
@@ -79,7 +79,7 @@ pub async fn read_request(stream: &mut impl Source) -> Result<BulkRequest, Trans
     BulkRequest::decode(&bytes).ok_or(TransferError::Protocol)
 }
 
-/// Reads bytes that follow their length, which is `bytes_max` at most.
+/// Reads a message with a four-byte length prefix. Fails if the length exceeds `bytes_max`.
 pub async fn read_framed(
     stream: &mut impl Source,
     bytes_max: usize,
@@ -93,7 +93,7 @@ pub async fn read_framed(
     read_small(stream, length as u64, &RateLimiter::default()).await
 }
 
-/// Reads a length.
+/// Reads a little-endian `u64`.
 pub async fn read_length(stream: &mut impl Source) -> Result<u64, TransferError> {
     let mut bytes = [0; 8];
     read_exact(stream, &mut bytes).await?;
@@ -130,12 +130,12 @@ pub async fn read_some(
     }
 }
 
-/// Whether a stream has brought data.
+/// The result of a successful read from a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadStatus {
-    /// It has.
+    /// At least one byte was read.
     Data,
-    /// It has ended.
+    /// The stream has ended.
     Finished,
 }
 
@@ -176,10 +176,10 @@ pub async fn write(stream: &mut impl Sink, bytes: &[u8]) -> Result<(), TransferE
     write_owned(stream, bytes.to_vec(), &RateLimiter::default()).await
 }
 
-/// Waits for `work`, for `limit` at most.
+/// Waits up to `limit` for `work`.
 ///
 /// # Errors
-/// Fails if `work` failed, or timed out.
+/// Returns `TransferError::Stalled` on a timeout.
 pub async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = T>,
@@ -189,7 +189,7 @@ pub async fn with_timeout<T>(
         .map_err(|_| TransferError::Stalled)
 }
 
-/// Memory that is allocated because of a length that a peer has sent.
+/// The most memory that is preallocated for a length sent by a peer.
 const PREALLOCATED_BYTES_MAX: u64 = super::CHUNK_BYTES as u64;
-/// The priority of requests. They are short, and must not wait for contents that go the same way.
+/// The stream priority of requests, which are short and must not queue behind file data.
 pub(crate) const REQUEST_PRIORITY: i32 = 1;

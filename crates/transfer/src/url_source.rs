@@ -42,9 +42,8 @@ pub(super) struct UrlSources {
 /// The state of a download.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DownloadState {
-    /// It is in progress.
     Running,
-    /// It failed, and is not tried again.
+    /// The download has failed and is not retried.
     Failed,
 }
 
@@ -57,7 +56,8 @@ impl UrlSources {
         lock(&self.known).get(&digest).cloned()
     }
 
-    /// Starts a download. Returns the state of an earlier one if it failed or is in progress.
+    /// Registers a download. Returns the existing state as an error if a download of this file is
+    /// running or has failed.
     fn begin(&self, digest: Digest) -> Result<DownloadGuard<'_>, DownloadState> {
         let mut states = lock(&self.states);
         match states.get(&digest) {
@@ -117,7 +117,7 @@ pub(super) fn download<'a>(
             match store.url_sources().begin(digest) {
                 Ok(guard) => break guard,
                 Err(DownloadState::Failed) => return None,
-                // Another link started it. Its result is as good.
+                // A fetch on another link is already downloading the file, so wait for its result.
                 Err(DownloadState::Running) => sleep(POLL_INTERVAL).await,
             }
             if store.contains(vec![digest]).await.ok()? == [true] {
@@ -183,7 +183,7 @@ async fn ask_source_url(master: &Link, digest: Digest) -> Result<Option<SourceUr
     Ok(decode_source_url(&bytes))
 }
 
-/// Downloads some contents.
+/// The download of one file from its URL.
 struct Download<'a> {
     source_url: SourceUrl,
     connections: &'a ConnectionPool,
@@ -210,8 +210,8 @@ enum DownloadError {
 }
 
 impl Download<'_> {
-    /// Downloads the missing parts, at least as fast as they might come from the master. After an interruption, `curl`
-    /// is started again for the rest.
+    /// Downloads the missing parts, and gives up if the master would probably be faster. After an
+    /// interruption, `curl` is restarted for the rest.
     async fn run(&mut self) -> Result<(), DownloadError> {
         let mut left = RESTARTS_MAX;
         while let Some(gap) = self.incoming.partial().missing().into_iter().next() {
@@ -274,16 +274,16 @@ impl Download<'_> {
         Ok(())
     }
 
-    /// Starts `curl` for the contents from this group on.
+    /// Starts `curl` at the byte offset of `group`.
     async fn start_curl(&self, group: u64) -> Result<(Curl, ChildStdout), DownloadError> {
         let bytes = self.incoming.partial().tree().bytes;
         let (url, from) = (self.source_url.clone(), group * GROUP_BYTES);
-        // Dropping it kills `curl`, which also ends the read of its output.
+        // Dropping the `Curl` kills the process, which also ends any read of its output.
         let curl = blocking(move || Curl::restricted(&url, from, bytes)).await;
         curl.map_err(DownloadError::Curl)
     }
 
-    /// Reads the next bytes; none at the end.
+    /// Reads the next bytes into `chunk`, which is empty at the end of the output.
     async fn read(
         &mut self,
         mut output: ChildStdout,
@@ -310,8 +310,8 @@ impl Download<'_> {
         Ok(output)
     }
 
-    /// Requests the proof of some groups. The master may have to read all of the contents first, and its connection
-    /// may break.
+    /// Requests the proof for the groups in `section`. Retries because the master may have to hash
+    /// the whole file first, or the connection may break.
     async fn proof(&mut self, section: &Range<u64>) -> Option<Vec<u8>> {
         let request = BulkRequest::Proof {
             digest: self.incoming.partial().tree().digest,
@@ -336,13 +336,14 @@ impl Download<'_> {
     }
 }
 
-/// Entries that are remembered, of each kind.
+/// The capacity of each map in `UrlSources`. A full map is cleared.
 const URLS_MAX: usize = 10_000;
 /// Bytes written at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// The least useful rate: a campus has a link of at least 100 Mbit/s.
+/// Slower downloads are abandoned, because a campus has a link of at least 100 Mbit/s.
 const BYTES_PER_S_MIN: u64 = 4 << 20;
-/// The time that a download may be slower, because connections take a while to reach full speed.
+/// The grace period before the minimum rate applies, because connections take a while to reach full
+/// speed.
 const SLOW_START: Duration = Duration::from_secs(10);
 /// The number of times that `curl` is started again after an interruption.
 const RESTARTS_MAX: u32 = 10;

@@ -15,7 +15,8 @@ use muster_transport::endpoint::{CloseReason, Link, LinkKind, tls};
 use muster_transport::identity::{Authority, SERVER_NAME};
 use muster_transport::tasks::Tasks;
 
-/// Sends `bytes` from memory to memory over one QUIC connection, in segments as a large file goes.
+/// Sends `bytes` from memory to memory over one QUIC connection, split into segments like a large
+/// file.
 ///
 /// # Errors
 /// See [`BenchError`].

@@ -26,26 +26,25 @@ pub struct UdpProxy {
 pub struct NetworkConditions {
     /// Delay of each datagram.
     pub delay: Span,
-    /// Greatest additional delay. With it, some datagrams overtake others.
+    /// The maximum random extra delay, which reorders datagrams.
     pub jitter: Span,
     /// Datagrams lost out of a thousand.
     pub lost_permille: u32,
-    /// Bytes per second.
+    /// The bandwidth limit, if any.
     pub bytes_per_s: Option<u64>,
-    /// Datagrams that would wait longer for that rate are dropped.
+    /// The maximum queueing delay under the bandwidth limit. Datagrams that would wait longer are
+    /// dropped.
     pub queue_time: Span,
-    /// The largest IP packet that passes. Without it the ends send the packets of one host.
+    /// The largest IP packet that is forwarded. With `None`, the endpoints use loopback packet
+    /// sizes.
     pub mtu: Option<u16>,
-    /// Whether the network is up.
     pub connectivity: Connectivity,
 }
 
 /// Whether the network is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Connectivity {
-    /// Datagrams pass.
     Up,
-    /// No datagram passes.
     Down,
 }
 
@@ -173,14 +172,14 @@ impl Drop for UdpProxy {
     fn drop(&mut self) {
         lock(&self.shared).is_closed = true;
         if let Some(thread) = self.thread.take() {
-            // A proxy that panicked has been noticed by its silence.
+            // A panic in the proxy has already shown up as lost traffic.
             thread.join().ok();
         }
     }
 }
 
 fn lock(shared: &Mutex<ProxyState>) -> MutexGuard<'_, ProxyState> {
-    // It changes in one step, so a poisoned lock is still consistent.
+    // The state is updated in one step, so it is consistent even if the lock is poisoned.
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -253,7 +252,7 @@ impl ProxyThread {
             tv_sec: 0,
             tv_nsec: (timeout.0 * 1_000) as i64,
         };
-        // It fails only when interrupted, and is called again at once.
+        // `poll` fails only when interrupted, and the caller's loop retries at once.
         poll(&mut polled, Some(&limit)).ok();
     }
 
@@ -277,7 +276,8 @@ impl ProxyThread {
         }
     }
 
-    /// Returns the flow of a dialer. A new one gets a socket; without one, its datagram is lost.
+    /// Returns the index of a dialer's flow, creating the flow if necessary. Returns `None` if no
+    /// socket is available, which drops the datagram.
     fn flow_of(&mut self, dialer: SocketAddr) -> Option<usize> {
         if let Some(known) = self.flows.iter().position(|flow| flow.dialer == dialer) {
             return Some(known);

@@ -120,7 +120,7 @@ fn choose_link(link: &Link, kind: StreamKind, open: usize) -> Option<Link> {
     let parallel = link
         .parallel_links()
         .into_iter()
-        .max_by_key(|it| it.window().room());
+        .max_by_key(|candidate| candidate.window().room());
     let chosen = parallel.unwrap_or_else(|| link.clone());
     (open < SEGMENTS_MIN || chosen.window().room() > 0).then_some(chosen)
 }
@@ -139,7 +139,7 @@ struct Destination {
 struct Segment {
     groups: Vec<Range<u64>>,
     link: Link,
-    /// Its share of the QUIC connection's window.
+    /// The segment's share of the QUIC connection's window.
     credit: Option<ReceiveCredit>,
     target: Arc<Destination>,
 }
@@ -154,7 +154,7 @@ impl Segment {
         let bytes_max = match kind {
             StreamKind::Tcp => TCP_SEGMENT_BYTES,
             StreamKind::Quic if link.is_distant() => SEGMENT_BYTES,
-            // A near stream does not wait for its window, and fewer requests cost less.
+            // The stream window is no bottleneck for a nearby peer, so make fewer, larger requests.
             StreamKind::Quic => 2 * SEGMENT_BYTES,
         };
         let most = bytes_max / GROUP_BYTES;
@@ -210,7 +210,8 @@ impl Segment {
             ABSENT => return Ok(SegmentEnd::Absent),
             bytes if bytes == tree.bytes => {}
             bytes => {
-                // The peer's file was truncated or overwritten. It is told, and checks the file.
+                // The peer's file was truncated or overwritten. The refusal makes the peer verify
+                // its copy.
                 tracing::warn!(digest = %tree.digest, bytes, "the peer reports a different size for the file");
                 return Err(ReceiveError::WrongContents);
             }
@@ -277,7 +278,8 @@ impl Segment {
         }
     }
 
-    /// Reads a chunk: a small one that is soon written on a slow path, and a large one on a fast path.
+    /// Reads the bytes that arrive within `GATHER_TIME`, so that chunks are small and prompt on a
+    /// slow path and large on a fast path.
     async fn read_chunk(
         &self,
         stream: &mut impl Source,
@@ -286,7 +288,7 @@ impl Segment {
         let status = loop {
             let received = self.target.incoming.received_bytes();
             match stream::read_more(stream, 1, chunk).await {
-                // The sender may be receiving the contents itself, and lack this segment still.
+                // The sender may still be receiving the file itself, and not have this segment yet.
                 Err(TransferError::Stalled) if self.target.incoming.received_bytes() > received => {
                 }
                 status => break status?,
@@ -358,13 +360,13 @@ impl Destination {
     }
 }
 
-/// The length of a segment over TCP. Its handshake and slow start are then a small part of its time.
+/// The length of a segment over TCP, large enough to amortize the handshake and slow start.
 const TCP_SEGMENT_BYTES: u64 = 256 << 20;
-/// Segments that a file may have open whatever other files take of the window.
+/// The number of segments that a file may have in flight even if other files fill the window.
 const SEGMENTS_MIN: usize = 2;
-/// The interval at which the window is looked at while no segment ends.
+/// How often to check the window for spare capacity while no segment completes.
 const REFILL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time for which bytes wait for the rest of their chunk.
+/// How long to wait for more bytes before writing a partial chunk.
 const GATHER_TIME: Duration = Duration::from_millis(20);
 /// The size to which a chunk grows while the disk is busy.
 const SLOW_DISK_CHUNK_BYTES: usize = 2 << 20;

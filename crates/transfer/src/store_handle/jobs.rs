@@ -55,7 +55,7 @@ pub(super) fn run_jobs(store: &ContentStore, disk: &Disk, mut jobs: mpsc::Receiv
                         )
                         .ok();
                 }
-                // Packs that have gathered while the disk was busy share one write.
+                // Packs that queued up while the disk was busy share one write.
                 Job::Store(files, answer) => packs.push(Pack { files, answer }),
                 Job::Publish(incoming, answer) => {
                     let published = with_descriptors(|| store.publish(incoming.partial()));
