@@ -35,7 +35,7 @@ impl Backoff {
     ) -> Result<Link, DialError> {
         let patience = Patience {
             answer: ANSWER_TIMEOUT,
-            // Somebody waits for a command.
+            // Fall back to TCP early if a person is waiting for the command.
             before_tcp: { credentials.peer().role.is_person() }.then_some(TCP_DELAY),
         };
         dial_within(address, credentials, kind, roles, patience).await
@@ -53,5 +53,5 @@ impl Backoff {
 
 /// The first wait: longer than a process takes to restart.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// The longest wait, so that a parent that is back has its children within two seconds.
+/// The longest wait, so that children reconnect within two seconds of their parent's return.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(2);

@@ -16,8 +16,9 @@ use crate::identity::requests::{Applicant, issued_ms, trusted_by_token};
 use crate::identity::{Credentials, IdentityError, Token};
 use crate::tasks::BoxFuture;
 
-/// Joins a federation by an invitation: makes a key, and asks at `addresses` in turn for a certificate. `role` is the expected one,
-/// and `name` is used if the invitation has none.
+/// Joins a federation with an invitation: generates a key and requests a certificate from
+/// `addresses` in turn. `role` is the expected role, and `name` is used if the invitation specifies
+/// no name.
 ///
 /// # Errors
 /// Fails if no process answers, or the authority refuses the request.
@@ -108,7 +109,8 @@ pub async fn renew(
     renew_by(credentials, credentials, addresses).await
 }
 
-/// Asks for the same by the credentials `signer`. A process may do so for its host.
+/// Renews `credentials`, authenticating with `signer`. This lets a process renew its host's
+/// certificate.
 pub(crate) async fn renew_by(
     credentials: &Credentials,
     signer: &Credentials,
@@ -121,7 +123,8 @@ pub(crate) async fn renew_by(
             credentials.trusted().learn(&trust);
             credentials.replace(leaf.into())
         }
-        // A worker keeps its own certificate while that is better.
+        // A worker adopts the shared credentials only if its own are unusable, or urgently need
+        // renewal and expire sooner.
         Answer::Reserve(shared) if is_worse(credentials, &shared) => {
             credentials.adopt(&shared_for(credentials, &shared, credentials.peer())?)
         }
@@ -157,8 +160,8 @@ fn shared_for(
     }
 }
 
-/// Returns by how many milliseconds this host's clock is ahead of the authority's, to the second: a new certificate says when it was
-/// issued.
+/// Returns how far this host's clock is ahead of the authority's, in milliseconds. The result comes
+/// from a new certificate's issue time, so it is accurate to a second.
 ///
 /// # Errors
 /// Fails if no process answers, or the authority refuses the request.
@@ -174,13 +177,13 @@ pub async fn clock_ahead_ms(host: &Credentials, address: SocketAddr) -> Result<i
     }
 }
 
-/// An answer that helps.
+/// A successful reply to a certificate request.
 enum Answer {
     Issued(Vec<u8>, Trust),
     Reserve(Credentials),
 }
 
-/// Asks at the addresses until one answers otherwise than that it reaches no authority.
+/// Tries `addresses` until a process sends a reply other than `NoAuthority`.
 fn ask_all<'a>(
     applicant: &'a Applicant,
     addresses: &'a [SocketAddr],

@@ -35,7 +35,7 @@ impl Clock {
         Time(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// Returns the wall time now.
+    /// Returns the current wall time, paired with the monotonic time.
     pub fn wall_start(&self) -> WallStart {
         WallStart {
             at: self.now(),
@@ -43,7 +43,8 @@ impl Clock {
         }
     }
 
-    /// Returns the time until `at`, zero if that is past. A driver sleeps this long for a machine's deadline.
+    /// Returns the time until `at`, or zero if `at` has passed. A driver sleeps this long for a
+    /// state machine's deadline.
     pub fn until(&self, at: Time) -> Duration {
         Duration::from_micros(at.since(self.now()).0)
     }

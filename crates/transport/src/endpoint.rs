@@ -2,11 +2,13 @@
 //!
 //! A child dials with [`dial()`], and its parent listens with [`listen()`]. Each accepts only
 //! certificates of its own federation. After the handshake each side checks the other's role. A
-//! peer with the wrong role is disconnected with a [`CloseCode`] and costs one line of log. A pair
-//! has two kinds of connection, distinguished by their ALPN names: *control*, one stream of frames
-//! opened by the dialer, and *bulk*, one stream per transfer, opened by either side. They share
-//! nothing, so a broken transfer does not affect frames. Where UDP is blocked, packets go through
-//! TCP. Large files may use a [`TcpTransfer`] beside the bulk connection.
+//! peer with the wrong role is logged and disconnected with a [`CloseCode`].
+//!
+//! A parent and child have two kinds of connection, distinguished by their ALPN names. The
+//! *control* connection has one stream of frames, opened by the dialer. The *bulk* connection has
+//! one stream per transfer, opened by either side. The connections are independent, so a broken
+//! transfer does not affect frames. Where UDP is blocked, packets are tunnelled through TCP. Large
+//! files may use a [`TcpTransfer`] beside the bulk connection.
 //!
 //! The code that uses a [`Link`] checks frames, versions and role permissions.
 
@@ -65,7 +67,7 @@ pub enum LinkKind {
     Bulk,
     /// A request for a certificate and its reply. Listeners answer it themselves.
     Certificates,
-    /// One request about copies of a master's state, with up to two streams of the dialer.
+    /// One request about copies of a master's state, on up to two streams opened by the dialer.
     Copies,
 }
 
@@ -90,9 +92,10 @@ impl LinkKind {
 }
 
 const CERTIFICATES_ALPN: &[u8] = b"muster-certificates/1";
-/// The name of bulk connections since wire version 11, which adds TCP streams.
+/// The ALPN name of bulk connections since wire version 11, which adds TCP streams.
 const BULK_ALPN: &[u8] = b"muster-bulk/4";
-/// Their name in wire version 10, which adds ranges and parallel connections.
+/// The ALPN name of bulk connections in wire version 10, which adds ranges and parallel
+/// connections.
 const RANGES_ALPN: &[u8] = b"muster-bulk/3";
 
 /// The reason why an endpoint cannot be created, independent of any peer.
@@ -101,22 +104,18 @@ pub enum EndpointError {
     /// The address cannot be used.
     #[error("cannot open a UDP socket at {address}{}", socket_advice(source))]
     Socket {
-        /// The address.
         address: SocketAddr,
-        /// The system's error.
         #[source]
         source: io::Error,
     },
     /// The address cannot be used for TCP.
     #[error("cannot listen on TCP at {address}")]
     Tcp {
-        /// The address.
         address: SocketAddr,
-        /// The system's error.
         #[source]
         source: io::Error,
     },
-    /// Certificate and key do not belong together, or the library cannot use them.
+    /// The certificate does not match the key, or the TLS library cannot use them.
     #[error("this process's certificate cannot be used")]
     Credentials(#[from] rustls::Error),
     /// The cryptography provider lacks the cipher of QUIC's first packets.
@@ -137,21 +136,18 @@ fn socket_advice(error: &io::Error) -> &'static str {
 /// The reason why a peer was rejected after its handshake.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRejection {
-    /// It has no certificate, or the connection has no ALPN name of ours.
     #[error("the peer presented no certificate or no known protocol")]
     NoCertificate,
-    /// Its certificate does not identify a peer of this federation.
+    /// The peer's certificate does not identify a member of this federation.
     #[error(transparent)]
     InvalidCertificate(#[from] CertificateError),
-    /// Its role is not accepted here.
+    /// The peer's role is not accepted by this endpoint.
     #[error("{0} may not connect here")]
     WrongRole(Peer),
-    /// Its key is revoked.
     #[error("the key of {peer} is revoked: {reason}")]
     Revoked {
-        /// The peer.
         peer: Peer,
-        /// The reason that was given.
+        /// The reason recorded with the revocation.
         reason: String,
     },
 }
@@ -179,14 +175,15 @@ struct PeerPolicy {
 struct Admitted {
     peer: Peer,
     kind: LinkKind,
-    /// The digests of its keys; see [`Credentials::keys`](crate::identity::Credentials::keys).
+    /// The digests of the peer's keys; see
+    /// [`Credentials::keys`](crate::identity::Credentials::keys).
     keys: Vec<Digest>,
     certificate: CertificateDer<'static>,
     trusted: Arc<TrustedKeys>,
 }
 
 impl PeerPolicy {
-    /// Checks a peer after its handshake. A rejected one is disconnected and logged.
+    /// Checks a peer after its handshake. A rejected peer is disconnected and logged.
     fn admit(&self, connection: &quinn::Connection) -> Result<Admitted, PeerRejection> {
         self.check(connection).inspect_err(|denial| {
             let code = denial.code();
@@ -220,7 +217,7 @@ impl PeerPolicy {
     }
 }
 
-/// The certificates that a peer has shown, its own first.
+/// Returns the peer's certificate chain, leaf first.
 fn chain_of(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     let chain = connection
         .peer_identity()
@@ -243,9 +240,10 @@ fn kind_of(connection: &quinn::Connection) -> Option<LinkKind> {
         .find(|kind| kind.alpn().contains(&protocol))
 }
 
-/// Logs a rejected peer in one line, without its port: a peer that tries again has another one, and lines that repeat are counted.
+/// Logs a rejected peer. The port is omitted because it changes with each retry, and the log can
+/// only collapse identical lines.
 fn log_refusal(peer: IpAddr, reason: &dyn std::fmt::Display) {
-    // The reason may repeat text of the peer. Control characters must not reach a terminal.
+    // The reason may quote the peer, and control characters must not reach a terminal.
     let reason = reason.to_string().replace(char::is_control, "?");
     tracing::warn!(%peer, %reason, "refused a peer");
 }

@@ -22,7 +22,7 @@ pub struct FrameReader {
     buffer: Vec<u8>,
     /// Offset of the next frame in `buffer`.
     start: usize,
-    /// Learns the peer's list of revoked keys.
+    /// Receives the trust lists that the peer sends.
     trusted: Option<Arc<TrustedKeys>>,
 }
 
@@ -37,16 +37,10 @@ pub enum FrameError {
     Wire(#[from] WireError),
     /// The peer's role may not send this kind of frame.
     #[error("a {role} may not send {kind:?}")]
-    Denied {
-        /// The peer's role.
-        role: Role,
-        /// The kind of frame.
-        kind: FrameKind,
-    },
+    Denied { role: Role, kind: FrameKind },
 }
 
 impl FrameReader {
-    /// Creates a reader for `stream`.
     pub fn new(stream: RecvStream) -> FrameReader {
         FrameReader {
             stream,
@@ -123,12 +117,12 @@ impl FrameReader {
     }
 }
 
-/// The side of a control connection that this process is.
+/// This process's side of a control connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkSide {
-    /// It dialled, and opens the stream.
+    /// The side that dialled, which opens the stream.
     Dialer,
-    /// It accepted the connection.
+    /// The side that accepted the connection.
     Listener,
 }
 
@@ -138,10 +132,10 @@ pub enum HelloError {
     /// The peer sent no `Hello` within `HELLO_TIMEOUT`.
     #[error("timed out waiting for the peer's Hello message")]
     TimedOut,
-    /// The connection ended first.
+    /// The connection closed during the exchange.
     #[error(transparent)]
     Ended(#[from] CloseReason),
-    /// The peer sent something else.
+    /// The peer's first frame was invalid or not a `Hello`.
     #[error("the peer's first message is not a Hello: {0}")]
     NotHello(String),
     /// There is no protocol version that both sides speak.
@@ -194,7 +188,7 @@ async fn try_exchange(
     }
     match frames.next(link.peer().role).await {
         Ok(Frame::Hello(theirs)) if theirs.newest < VERSIONS.0 || theirs.oldest > VERSIONS.1 => {
-            // The peer finds the same by our `Hello`, which it should read before the connection closes.
+            // Give the peer time to read our `Hello` and detect the mismatch itself.
             timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
             Err(HelloError::Version {
                 oldest: theirs.oldest,

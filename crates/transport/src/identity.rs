@@ -65,13 +65,13 @@ pub struct Authority {
     certificate_pem: String,
     issuer: Issuer<'static, KeyPair>,
     key: PrivateKeyDer<'static>,
-    /// Its directory; none if it ends with the process.
+    /// The key directory, or `None` for an ephemeral authority.
     dir: Option<PathBuf>,
     trusted: Arc<TrustedKeys>,
 }
 
 impl Authority {
-    /// Opens the authority in `dir`, or creates one. Processes that do so at the same time get the same one.
+    /// Opens the authority in `dir`, or creates one. Concurrent callers get the same authority.
     ///
     /// `authority.key` holds the private key and the certificate; the authority exists as soon as this file does.
     /// `authority.pem` is a copy of the certificate for people, and is created again when missing.
@@ -87,7 +87,8 @@ impl Authority {
             let _lock = key_files::lock(dir)?;
             Authority::finish_replacement(dir)?;
         }
-        // Read first: if the certificate exists, there has been a key.
+        // Read the certificate before the key: if the certificate exists, the key was already
+        // written.
         let has_certificate = key_files::read(&dir.join(CERTIFICATE_FILE))?.is_some();
         if let Some(text) = key_files::read(&key_path)? {
             return Authority::open_existing(dir, &text);
@@ -116,8 +117,9 @@ impl Authority {
             .transpose()
     }
 
-    /// Opens the authority in `dir`, or creates the one derived from `secret`. A process that knows the secret controls
-    /// the authority, so it must be as hard to guess as a key. For launchers that pass a password to every host.
+    /// Opens the authority in `dir`, or creates one derived from `secret`. This is for launchers
+    /// that pass a password to every host. Anyone who knows the secret controls the authority, so
+    /// the secret must be as hard to guess as a key.
     ///
     /// # Errors
     /// Returns the same errors as [`Authority::open_or_create`].
@@ -132,8 +134,8 @@ impl Authority {
         }
     }
 
-    /// Writes a generated authority into `dir` and opens what is there then, because another process may have been
-    /// faster.
+    /// Writes a generated authority into `dir` and reads the file back, because another process may
+    /// have written it first.
     fn create(dir: &Path, text: String) -> Result<Authority, IdentityError> {
         let key_path = dir.join(KEY_FILE);
         key_files::write_atomically(&key_path, &text, WriteMode::KeepExisting)?;
@@ -193,7 +195,7 @@ impl Authority {
         })
     }
 
-    /// Issues a later certificate for the key of an earlier one.
+    /// Issues a new certificate for the key in `leaf`.
     fn renew(
         &self,
         leaf: &CertificateDer<'_>,
@@ -203,7 +205,8 @@ impl Authority {
         self.certify(&key, who, None, Duration::from_millis(CERTIFICATE_LIFE_MS))
     }
 
-    /// Issues a certificate for a key. `holder` is the key by which it was asked for, if that is another.
+    /// Issues a certificate for `key`. `holder` is the key that authenticated the request, if that
+    /// is a different key.
     fn certify(
         &self,
         key: &impl PublicKeyData,
@@ -238,7 +241,7 @@ impl Authority {
         Ok(params.signed_by(key, &self.issuer)?.der().clone())
     }
 
-    /// Its directory.
+    /// Returns the key directory. Fails for an ephemeral authority.
     pub(crate) fn dir(&self) -> Result<&Path, IdentityError> {
         self.dir.as_deref().ok_or(IdentityError::NoDirectory)
     }
@@ -259,12 +262,12 @@ impl Authority {
         let public = dir.join(CERTIFICATE_FILE);
         match key_files::read(&public)? {
             Some(text) if text == authority.certificate_pem => {}
-            // A rotation has overtaken the process that wrote it.
+            // The file is stale, because the process that wrote it raced with a key rotation.
             Some(_)
                 if authority
                     .trusted
                     .signed()
-                    .is_some_and(|it| !it.successors.is_empty()) =>
+                    .is_some_and(|trust| !trust.successors.is_empty()) =>
             {
                 key_files::write_atomically(
                     &public,
@@ -357,9 +360,7 @@ pub enum IdentityError {
     /// The disk or the file system failed.
     #[error("cannot use {}", path.display())]
     Disk {
-        /// The file or directory.
         path: PathBuf,
-        /// The system's error.
         #[source]
         source: io::Error,
     },
@@ -370,34 +371,22 @@ pub enum IdentityError {
         path.display(), path.display()
     )]
     Exposed {
-        /// The directory or file.
         path: PathBuf,
-        /// Its permission bits.
+        /// The file's permission bits.
         mode: u32,
     },
     /// A directory or file that holds a key belongs to another user.
     #[error("{} belongs to another user; choose a directory of your own", path.display())]
-    NotYours {
-        /// The directory or file.
-        path: PathBuf,
-    },
+    NotYours { path: PathBuf },
     /// A file is damaged.
     #[error("{} is damaged: {error}; restore it from a copy or move it away", path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// The error.
-        error: PemError,
-    },
+    Damaged { path: PathBuf, error: PemError },
     /// A site or process name is not valid.
     #[error(
         "{name:?} is not a valid name: use 1 to 64 characters of A-Z a-z 0-9 . _ -, and do not \
          start with - or ."
     )]
-    BadName {
-        /// The name.
-        name: String,
-    },
+    BadName { name: String },
     /// An issued identity cannot be read back: the authority follows other rules.
     #[error("the authority issued an invalid identity: {0}")]
     Unusable(PemError),
@@ -413,19 +402,20 @@ pub enum IdentityError {
          owner of the federation for another invitation, or choose other keys with --keys"
     )]
     Joined {
-        /// The peer that its certificate identifies.
+        /// The identity in this host's certificate.
         as_whom: Peer,
     },
     /// The authority is held in memory only.
     #[error("this authority has no directory")]
     NoDirectory,
-    /// A certificate was asked for in vain.
+    /// A certificate request was refused.
     #[error("the request for a certificate was refused: {0}")]
     Refused(CertificateRefusal),
-    /// No process answers that could pass a request for a certificate on.
+    /// No process that could answer or forward a certificate request is reachable.
     #[error("cannot ask for a certificate: {0}")]
     Unreachable(String),
-    /// Another authority answers than the one that has invited.
+    /// The reply comes from a different authority than expected, such as the issuer of the
+    /// invitation.
     #[error(
         "the host at that address belongs to another federation than the token; check the \
          address, or ask for a new invitation"
@@ -450,7 +440,7 @@ impl Diagnostic for IdentityError {
     }
 }
 
-/// Makes a certificate that a process signs itself to ask for one of the federation.
+/// Creates the self-signed certificate that a process presents when it requests a real certificate.
 fn applicant_certificate(
     key: &PrivateKeyDer<'_>,
 ) -> Result<CertificateDer<'static>, IdentityError> {
@@ -471,7 +461,8 @@ fn self_signed(
     Ok(params.self_signed(&key)?.der().clone())
 }
 
-/// Common parameters of a certificate: `subject`, and a validity of `life` from a day ago.
+/// Returns the common parameters of a certificate for `subject`, valid from `CLOCK_SLACK` ago until
+/// `life` from now.
 fn certificate_params(subject: &str, life: Duration) -> CertificateParams {
     let begin = rcgen::date_time_ymd(1970, 1, 1) + Duration::from_millis(crate::clock::wall_ms());
     let mut params = CertificateParams::default();
@@ -487,14 +478,14 @@ const CERTIFICATE_FILE: &str = "authority.pem";
 const CERTIFICATE_BEGINS: &str = "-----BEGIN CERTIFICATE-----";
 /// Length of a secret for [`Authority::from_secret`].
 pub const SECRET_BYTES: usize = 32;
-/// The bytes before the 32 of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
+/// The PKCS #8 prefix of a 32-byte Ed25519 key (RFC 8410, section 7).
 const ED25519_PREFIX: &[u8] = &[
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 /// Precedes the federation in the subject of the authority's certificate.
 const SUBJECT_PREFIX: &str = "muster ";
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The greatest difference of clocks that is accepted: a day is enough wherever clocks have been set at all.
+/// The tolerated clock skew. A day is enough wherever clocks have been set at all.
 const CLOCK_SLACK: Duration = Duration::from_millis(CLOCK_SLACK_MS);
 /// Longer than a research project, so that a federation never has to change its authority.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(DAY.as_secs() * 365 * 40);

@@ -26,12 +26,12 @@ pub use renewal::{keep_renewed, recover};
 pub enum Keys {
     /// An authority, which issues certificates itself.
     Authority(Box<Authority>),
-    /// The certificate by which this host asks for others.
+    /// A joined host, which uses its own certificate to request certificates for its processes.
     Joined(JoinedHost),
 }
 
 impl Keys {
-    /// Opens the keys in `dir`; makes an authority if there are none.
+    /// Opens the keys in `dir`, or creates an authority if there are no keys.
     ///
     /// # Errors
     /// Fails if the directory or a key is accessible to others, belongs to another user or is
@@ -88,7 +88,8 @@ impl Keys {
         }
     }
 
-    /// Returns credentials for a command. `name` is that of the command; on a host that has joined, all have one name.
+    /// Returns credentials for a command. A joined host ignores `name`, because all its commands
+    /// share one identity.
     ///
     /// # Errors
     /// Returns the same errors as [`Keys::issue`].

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Whether the settings are Muster's. A library must not change the allocator of its host program.
+/// Whether Muster controls the allocator's settings. A library must not change the allocator of its
+/// host program.
 static IS_TUNED: AtomicBool = AtomicBool::new(false);
 
 /// Limits the allocator to `most` arenas. Call this before threads start.
@@ -26,8 +27,9 @@ pub fn limit_arenas(most: i32) {
 
 /// Makes the allocator return every large buffer to the system as soon as it is freed.
 ///
-/// By itself it keeps buffers of sizes that were freed before. A connection's socket has buffers of 13 MB that are hardly used,
-/// so a process that dials a parent that is away would come to hold some 30 MB.
+/// By default, glibc raises its `mmap` threshold to the size of freed buffers. Each socket has 13
+/// MB of rarely used buffers, so a process that keeps dialling an unreachable parent would retain
+/// about 30 MB.
 pub fn return_large_buffers() {
     IS_TUNED.store(true, Relaxed);
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -43,9 +45,10 @@ pub fn release_freed() {
     }
 }
 
-/// Makes the allocator use the chunks of transfers again: a new page costs more than its contents' encryption.
+/// Makes the allocator reuse transfer buffers, because faulting in a new page costs more than
+/// encrypting it.
 ///
-/// The process then holds some megabytes more, so only one with fast transfers does this.
+/// This retains a few more megabytes, so only a process with fast transfers calls it.
 pub fn keep_chunks() {
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     if IS_TUNED.load(Relaxed) {
@@ -56,6 +59,6 @@ pub fn keep_chunks() {
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn set_parameter(parameter: i32, value: i32) {
-    // SAFETY: the function changes a number of the allocator, which has its own lock.
+    // SAFETY: the function only sets a parameter of the allocator, which has its own lock.
     unsafe { libc::mallopt(parameter, value) };
 }

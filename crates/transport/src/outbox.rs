@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use crate::endpoint::{CloseReason, Link};
 use crate::frames::trust_for;
 
-/// The bytes that wait on one link. The event loop appends; the link's writer takes them all at once.
+/// The send queue of one link. The event loop appends frames, and the link's writer takes all
+/// queued bytes at once.
 #[derive(Debug)]
 pub struct LinkOutbox {
     state: Mutex<State>,
@@ -171,7 +172,7 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
     loop {
         match outbox.next_step(&mut bytes) {
             WriterStep::Send => {
-                // A new list precedes all frames that were made after it.
+                // Send a new trust list before any frames that were queued after it arrived.
                 if trust_changes.has_changed().unwrap_or(false) {
                     trust_changes.mark_unchanged();
                     bytes.splice(
@@ -203,9 +204,11 @@ async fn write_frames(outbox: &LinkOutbox, mut stream: SendStream, link: &Link) 
     }
 }
 
-/// How long a closing link waits for a peer that receives nothing. File transfers wait as long.
+/// How long a closing link waits for a peer that receives nothing. File transfers have the same
+/// timeout.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The same limit for a process that is about to exit, because a user or a batch system waits.
+/// Replaces `STALL_TIMEOUT` in a process that is about to exit, because a user or a batch system is
+/// waiting.
 pub const EXIT_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a peer that has ended its stream gets to close the link with its own code.
 const PEER_CLOSE_TIMEOUT: Duration = Duration::from_millis(600);

@@ -33,7 +33,7 @@ pub enum Destination {
     Catalog,
     /// One replica of the catalog.
     Replica(Peer),
-    /// Any daemon that passes on requests for certificates.
+    /// Any daemon that answers or forwards certificate requests.
     Authority,
     /// The daemon at this position of [`RouteLogin::invitation`].
     Invited(usize),
@@ -77,7 +77,6 @@ pub struct RouteLogin {
 #[derive(Clone, Debug)]
 pub struct SshRoute {
     keys: PathBuf,
-    /// The stored settings.
     pub settings: RouteSettings,
 }
 
@@ -122,7 +121,8 @@ impl SshRoute {
         address_at(index)
     }
 
-    /// Returns a text that can stand wherever `HOST:PORT` can. [`resolve`] resolves it.
+    /// Returns a name for `destination` that can be used in place of `HOST:PORT`. [`resolve`] maps
+    /// the name to a placeholder address.
     pub fn text(&self, destination: Destination) -> String {
         describe(self.address(destination))
     }
@@ -159,7 +159,8 @@ pub fn read_settings(keys: &Path) -> Option<RouteSettings> {
     serde_json::from_str(&key_files::read(&settings_file(keys))?).ok()
 }
 
-/// Returns the file with the port of the entrance. Hosts that share a home directory each have one.
+/// Returns the path of the file that holds the tunnel's local port. The name includes the host,
+/// because hosts may share a home directory.
 pub fn port_file(keys: &Path) -> PathBuf {
     keys.join(format!(
         "route-port-{}",

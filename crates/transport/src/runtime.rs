@@ -1,6 +1,6 @@
 //! The runtime that every daemon and command uses: one event loop, and a few threads that may block.
 //!
-//! Any file system may stall for minutes, so a daemon's event loop makes no call on a file.
+//! Any file system may stall for minutes, so a daemon's event loop does no file IO.
 //!
 //! | work | runs on |
 //! |---|---|
@@ -124,7 +124,7 @@ pub fn spawn_blocking<T: Send + 'static>(
     current_pool().spawn(work)
 }
 
-/// Runs `work` on a thread of its own, because it lasts as long as a connection or a pipe.
+/// Runs `work` on a dedicated thread, for jobs that last as long as a connection or a pipe.
 pub fn spawn_long<T: Send + 'static>(
     name: &'static str,
     work: impl FnOnce() -> T + Send + 'static,

@@ -1,5 +1,4 @@
-//! Accepts connections by TCP: tunnels from networks that block UDP, and the streams of large
-//! files.
+//! Accepts TCP connections: tunnels from networks that block UDP, and streams for large files.
 
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::net::SocketAddr;
@@ -22,7 +21,7 @@ use super::tuning::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
 use super::{EndpointError, log_refusal, stateless_reset, tcp_streams, tls, tunnel};
 use crate::tasks::Tasks;
 
-/// Listens by TCP at the address that UDP has.
+/// Opens a TCP listener at the address of the UDP socket.
 pub(super) fn tcp_listener(address: SocketAddr) -> std::io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
     if address.is_ipv6() {
@@ -36,17 +35,17 @@ pub(super) fn tcp_listener(address: SocketAddr) -> std::io::Result<TcpListener> 
     TcpListener::from_std(listener)
 }
 
-/// What the tunnels of one listener need.
+/// The TCP accept loop of one listener.
 pub(super) struct AcceptTunnels {
     context: Arc<HandshakeContext>,
     listener: TcpListener,
     acceptor: TlsAcceptor,
     config: EndpointConfig,
-    /// Gets the code with which tunnels close.
+    /// Receives the close code when the listener shuts down.
     stop: watch::Receiver<Option<CloseCode>>,
 }
 
-/// The wait after an error of the system, such as too many open files.
+/// The pause after `accept` fails, for example with too many open files.
 const ERROR_WAIT: Duration = Duration::from_millis(200);
 
 impl AcceptTunnels {
@@ -81,7 +80,8 @@ impl AcceptTunnels {
                 sleep(ERROR_WAIT).await;
                 continue;
             };
-            // Peers that get no answer by UDP try TCP as well, which would double the work. They dial again.
+            // Under overload, peers that get no UDP answer also try TCP, which would double the
+            // work. Drop the connection; the peer dials again.
             if self.context.is_crowded.load(Ordering::Relaxed) {
                 continue;
             }
@@ -93,14 +93,16 @@ impl AcceptTunnels {
                 remote,
             };
             tunnels.spawn("tunnel", tunnel.serve(stream, permit));
-            // One task reads the packets of all UDP links. It must not wait behind hundreds of tunnels.
+            // Yield, so that the single task that reads all UDP packets does not wait behind
+            // hundreds of tunnels.
             tokio::task::yield_now().await;
         }
         tunnels.join().await;
     }
 }
 
-/// Waits until tunnels are to close, and returns the code; `None` if the listener is gone.
+/// Waits for the listener to shut down. Returns the close code, or `None` if the listener was
+/// dropped.
 async fn stopped(stop: &mut watch::Receiver<Option<CloseCode>>) -> Option<CloseCode> {
     *stop.wait_for(Option::is_some).await.ok()?
 }
@@ -115,7 +117,7 @@ struct Tunnel {
 }
 
 impl Tunnel {
-    /// Accepts its link, and waits until that has ended.
+    /// Accepts the link inside the tunnel, and waits until the link closes.
     async fn serve(mut self, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let secured = async {
             let mut stream = self.acceptor.accept(tls::prepare_socket(stream)).await?;
@@ -130,7 +132,7 @@ impl Tunnel {
         let stream = match secured {
             Ok(Ok(Some(stream))) => stream,
             Ok(Ok(None)) => return,
-            // The peer has only checked that the port is open, or has got an answer by UDP meanwhile.
+            // The peer only probed the port, or has meanwhile received an answer over UDP.
             Ok(Err(error))
                 if matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe) =>
             {

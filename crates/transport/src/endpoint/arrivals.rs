@@ -11,7 +11,7 @@ use muster_proto::{Span, Time};
 /// Peers that wait for the first answer.
 #[derive(Debug)]
 pub(super) struct Arrivals<P> {
-    /// The oldest first.
+    /// Peers with their arrival times, oldest first.
     waiting: Vec<(Time, P)>,
 }
 
@@ -26,9 +26,10 @@ impl<P> Arrivals<P> {
         self.waiting.is_empty()
     }
 
-    /// Whether so many wait that this process is the cause of their silence.
+    /// Returns whether the backlog is long enough that peers get no answer because this process is
+    /// overloaded.
     pub(super) fn is_crowded(&self) -> bool {
-        self.waiting.len() > CROWD_MIN
+        self.waiting.len() > BACKLOG_MIN
     }
 
     /// Adds a peer that has arrived now.
@@ -50,11 +51,12 @@ impl<P> Arrivals<P> {
 }
 
 /// About a tenth of a second of handshakes.
-const CROWD_MIN: usize = 32;
+const BACKLOG_MIN: usize = 32;
 /// A little less than the time after which a daemon dials again.
 const WAIT_MAX: Span = Span::millis(1_500);
 
-/// The time after which a daemon that has got no answer dials again: enough for the first packet and three repetitions.
+/// How long a daemon waits for an answer before it dials again: enough for the first packet and
+/// three retransmissions.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

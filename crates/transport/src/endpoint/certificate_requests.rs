@@ -77,7 +77,7 @@ async fn ask(
     } else {
         CloseReason::TimedOut
     };
-    // Otherwise the peer would wait for this process, which may exit now.
+    // Close the link cleanly, or the peer would keep waiting after this process has exited.
     link.finish(CloseCode::Done).await;
     reply.ok_or(DialError::Handshake { address, reason })
 }
@@ -121,7 +121,7 @@ pub(super) async fn read(receiving: &mut RecvStream, bytes_max: usize) -> Option
     receiving.read_to_end(bytes_max).await.ok()
 }
 
-/// The time that a process has for its reply.
+/// The timeout for one request and its reply.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(8);
 /// The time in which a process must answer the first packet.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);

@@ -24,13 +24,14 @@ use crate::identity::requests::{self, Applicant};
 use crate::identity::{Credentials, is_applicant, worker_tokens};
 use crate::runtime::ThreadPool;
 
-/// The requests that a listener is answering.
+/// Answers or forwards the certificate requests that reach one listener.
 pub(super) struct CertificateService {
     credentials: Credentials,
     connections: Semaphore,
-    /// Requests wait for their turn in order, so a peer that repeats one gets no more than the others.
+    /// Limits concurrent requests. The queue is FIFO, so a peer gains nothing by repeating a
+    /// request.
     turns: Semaphore,
-    /// Limits the lists of trusted keys that are being received.
+    /// Limits how many trust lists are received concurrently.
     lists: Semaphore,
     threads: ThreadPool,
     clock: Clock,
@@ -39,10 +40,10 @@ pub(super) struct CertificateService {
 
 #[derive(Default)]
 struct Relayed {
-    /// The signatures of the requests that are being passed on. One that comes again has gone in a circle.
+    /// The signatures of the requests being forwarded. A duplicate indicates a forwarding loop.
     open: BTreeSet<Vec<u8>>,
-    /// Until then the authority counts as not reached.
-    unreached_until: Time,
+    /// The authority is assumed to be unreachable until this time.
+    unreachable_until: Time,
 }
 
 /// A guard that marks a request as being forwarded.
@@ -67,7 +68,7 @@ impl CertificateService {
         }
     }
 
-    /// Answers the message that comes on a connection, and closes it.
+    /// Answers the single message on a connection, and closes the connection.
     pub async fn serve(&self, connection: Connection) {
         let code = match self.connections.try_acquire() {
             Ok(_permit) => self
@@ -76,7 +77,7 @@ impl CertificateService {
                 .map_or(CloseCode::Protocol, |()| CloseCode::Done),
             Err(_) => CloseCode::Full,
         };
-        // A peer that has closed the connection only looked whether it is answered.
+        // A peer that closed the connection itself was only probing for reachability.
         if code == CloseCode::Protocol && connection.close_reason().is_none() {
             log_refusal(
                 connection.remote_address().ip(),
@@ -99,7 +100,8 @@ impl CertificateService {
             let Ok(Some(hold)) = timeout(TRANSFER_TIMEOUT, answered).await else {
                 return Some(());
             };
-            // Closing the connection tells the peer to ask again. The reply needs time to leave first.
+            // Closing the connection tells the peer to ask again, so first allow time to deliver
+            // the reply.
             if timeout(REFUSAL_TIMEOUT, connection.closed()).await.is_err() {
                 tokio::select! {
                     _ = connection.closed() => {}
@@ -141,9 +143,10 @@ impl CertificateService {
         let shared = chain_of(connection)
             .first()
             .and_then(|shown| requests::shared_for(own, &request, shown));
-        let is_unreached = self.with_relayed(|relayed| self.clock.now() < relayed.unreached_until);
+        let is_unreachable =
+            self.with_relayed(|relayed| self.clock.now() < relayed.unreachable_until);
         let limit = match shared {
-            Some(shared) if is_unreached => return shared,
+            Some(shared) if is_unreachable => return shared,
             Some(_) => WORKER_TIMEOUT,
             None => RELAY_TIMEOUT,
         };
@@ -158,14 +161,16 @@ impl CertificateService {
             own.note_refusal(who, refusal);
         }
         if reply.is_none() && shared.is_some() {
-            self.with_relayed(|relayed| relayed.unreached_until = self.clock.now() + UNREACHED_FOR);
+            self.with_relayed(|relayed| {
+                relayed.unreachable_until = self.clock.now() + UNREACHABLE_FOR
+            });
         }
         reply
             .or(shared)
             .unwrap_or(CertificateReply::Refused(CertificateRefusal::NoAuthority))
     }
 
-    /// Answers a request that the token of a pool's worker has signed.
+    /// Answers a request signed with a pool worker's one-time token.
     async fn redeem_token(
         &self,
         connection: &Connection,
@@ -180,7 +185,8 @@ impl CertificateService {
             .ok()?
     }
 
-    /// Returns the reply of the authority, if it is reached.
+    /// Answers as the authority or forwards the request. Returns `None` if the authority is
+    /// unreachable.
     async fn reach_authority(&self, mut request: CertificateRequest) -> Option<CertificateReply> {
         if let Some(dir) = self.credentials.authority_dir() {
             let _turn = self.turns.acquire().await;
@@ -200,7 +206,7 @@ impl CertificateService {
         let _turn = self.turns.acquire().await;
         // This process's own certificate may have expired.
         let anonymous = Applicant::of(&self.credentials)
-            .and_then(|it| it.credentials())
+            .and_then(|applicant| applicant.credentials())
             .ok()?;
         let reply = ask_any(&self.credentials.parents(), &anonymous, &request)
             .await
@@ -216,20 +222,21 @@ impl CertificateService {
     }
 }
 
-/// Connections that are open at the same time.
+/// The maximum number of open connections.
 const CONNECTIONS_MAX: usize = 2_048;
-/// Requests that are answered or passed on at the same time.
+/// The maximum number of requests being answered or forwarded.
 const REQUESTS_MAX: usize = 32;
 const LISTS_MAX: usize = 4;
-/// The longest request: some certificates.
+/// The maximum request size, enough for a few certificates.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// The time for a request to arrive, and for its reply to leave.
+/// The timeout for receiving a request, and for sending its reply.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for a refusal.
+/// The timeout for sending a refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time that the parents have to answer: less than the peer waits.
+/// The timeout for a forwarded request, shorter than the requester's own timeout.
 const RELAY_TIMEOUT: Duration = ASK_TIMEOUT.saturating_sub(Duration::from_secs(1));
-/// The same for a worker, which then gets the shared credentials.
+/// The timeout for a worker's forwarded request, after which the worker gets the shared
+/// credentials.
 const WORKER_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// The time in which further workers get them at once.
-const UNREACHED_FOR: Span = Span::secs(30);
+/// How long workers get the shared credentials immediately after the authority was unreachable.
+const UNREACHABLE_FOR: Span = Span::secs(30);

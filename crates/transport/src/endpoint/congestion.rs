@@ -19,10 +19,10 @@ use quinn_proto::RttEstimator;
 
 use rate_model::{Ack, RateModel};
 
-/// Creates the controllers of connections.
+/// Creates the congestion controller for each connection.
 #[derive(Debug, Default)]
 pub(super) struct AdaptiveCongestion {
-    /// The rate that their paths are known to carry.
+    /// The rate that the path is known to sustain, or 0 if unknown.
     pub known_bytes_per_s: u64,
 }
 
@@ -40,7 +40,8 @@ impl ControllerFactory for AdaptiveCongestion {
 struct AdaptiveController {
     began: Instant,
     cubic: Cubic,
-    /// The controller until a round trip shows that the peer is near.
+    /// The controller for a distant peer. Dropped in favour of Cubic once a round trip shows that
+    /// the peer is near.
     far: Option<RateModel>,
 }
 
@@ -115,6 +116,6 @@ impl Controller for AdaptiveController {
     }
 }
 
-/// The shortest round trip of a distant peer.
+/// The minimum round-trip time at which a peer counts as distant.
 pub(super) const LONG_RTT_MIN: Duration =
     Duration::from_micros(muster_proto::limits::DISTANT_RTT_MIN.0);

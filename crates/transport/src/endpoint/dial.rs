@@ -36,32 +36,23 @@ pub enum DialError {
     /// The address cannot be dialled.
     #[error("cannot dial {address}")]
     Address {
-        /// The address.
         address: SocketAddr,
-        /// The transport's error.
         #[source]
         source: ConnectError,
     },
     /// The handshake timed out: no process listens there, or the network is down.
     #[error("no answer from {}", route::describe(*address))]
-    NoAnswer {
-        /// The address.
-        address: SocketAddr,
-    },
+    NoAnswer { address: SocketAddr },
     /// The handshake failed. If this side refused it, that has been logged.
     #[error("the handshake with {address} failed: {reason}")]
     Handshake {
-        /// The address.
         address: SocketAddr,
-        /// The reason for the end of the connection.
         reason: CloseReason,
     },
     /// An unexpected peer answered. It has been disconnected and logged.
     #[error("the wrong peer answered at {address}: {rejection}")]
     Denied {
-        /// The address.
         address: SocketAddr,
-        /// The reason for the rejection.
         rejection: PeerRejection,
     },
 }
@@ -94,8 +85,8 @@ pub fn dial<'a>(
     })
 }
 
-/// Dials a parallel connection: a bulk connection for large files over a fast path. It goes by UDP,
-/// and a transfer thread drives it at each end.
+/// Dials a parallel connection: an extra bulk connection for large files on a fast path. The
+/// connection always uses UDP, and a transfer thread drives it at each end.
 ///
 /// # Errors
 /// Returns the same errors as [`dial`].
@@ -116,21 +107,21 @@ pub fn dial_parallel(
     })
 }
 
-/// How long to wait for an answer.
+/// The timeouts of one dial attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Patience {
     /// The time after which to give up if the peer has sent nothing.
     pub answer: Duration,
-    /// The time after which to try TCP as well, if the address has answered by UDP before. By default
-    /// TCP is then tried only when UDP has failed several times.
+    /// The delay before also trying TCP, for an address that has answered over UDP before. With
+    /// `None`, TCP is tried only after UDP has failed several times.
     pub before_tcp: Option<Duration>,
 }
 
-/// Dials like [`dial`], with other limits. A busy peer that has begun to answer gets the full time: its work would be lost, and another
-/// attempt would only add to it.
+/// Dials like [`dial`], with custom timeouts. A busy peer that has begun to answer gets the full
+/// handshake timeout, because a retry would waste its work and add to its load.
 ///
-/// A peer may have its certificate of a newer authority than this process knows. Then this one asks for a certificate of that, and
-/// dials again.
+/// The peer's certificate may come from a newer authority than this process knows. In that case,
+/// this process renews its own certificate and dials again.
 pub(crate) async fn dial_within(
     address: SocketAddr,
     credentials: &Credentials,
@@ -211,7 +202,7 @@ pub(super) async fn dial_once(
             .await
     };
     tokio::pin!(udp, tcp);
-    // An answer by either is final, be it a refusal.
+    // Any answer over UDP or TCP is final, even a refusal.
     let is_final =
         |dialled: &Result<Link, DialError>| !matches!(dialled, Err(DialError::NoAnswer { .. }));
     let dialled = tokio::select! {
@@ -229,7 +220,8 @@ pub(super) async fn dial_once(
     dialled
 }
 
-/// Whether a process that is linked by TCP can be reached by UDP by now. If so, the next link goes by UDP.
+/// Probes whether a peer that is connected over TCP is now reachable over UDP. If so, the next link
+/// uses UDP.
 pub async fn answers_by_udp(address: SocketAddr, credentials: &Credentials) -> bool {
     let target = Target {
         address,
@@ -272,7 +264,7 @@ pub(super) async fn connect_tcp(
     }
 }
 
-/// Whom to dial.
+/// The parameters of one dial attempt.
 struct Target<'a> {
     address: SocketAddr,
     credentials: &'a Credentials,
@@ -324,7 +316,7 @@ impl Target<'_> {
         let secured = tls::connect(self.credentials, self.kind, tunnel::ALPN, socket)?;
         let secured = async {
             let mut stream = secured.await?;
-            // The first byte comes when the peer has accepted this process.
+            // The peer sends the version byte once it has accepted this process's certificate.
             let version = stream.read_u8().await?;
             Ok((version == tunnel::VERSION).then_some(stream))
         };
@@ -343,7 +335,7 @@ impl Target<'_> {
         Ok(endpoint)
     }
 
-    /// The reason for which a tunnel could not be made.
+    /// Converts the error of a tunnel's TLS handshake.
     fn explain(&self, error: &io::Error) -> DialError {
         let address = self.address;
         let inner = error.get_ref().and_then(|error| error.downcast_ref());
@@ -362,7 +354,7 @@ impl Target<'_> {
                 log_refusal(address.ip(), &reason);
                 reason
             }
-            // Another program may listen there.
+            // The port may belong to another program.
             Some(_) | None => return DialError::NoAnswer { address },
         };
         DialError::Handshake { address, reason }

@@ -30,7 +30,7 @@ pub struct Link {
     rate_limiter: Arc<RateLimiter>,
     /// The digests of the peer's keys.
     pub(super) keys: Arc<[Digest]>,
-    /// The certificate that it has shown.
+    /// The certificate that the peer presented.
     certificate: Arc<CertificateDer<'static>>,
     trusted: Arc<TrustedKeys>,
     heard: Arc<Mutex<Heard>>,
@@ -48,7 +48,7 @@ struct ParallelLinks {
     ended: LinkStatistics,
 }
 
-/// What [`Link::silence`] saw when the peer had last been heard.
+/// The time and datagram counts at which [`Link::silence`] last saw traffic from the peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Heard {
     at: Time,
@@ -59,7 +59,6 @@ struct Heard {
 /// The transport that carries a link's packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Carrier {
-    /// UDP.
     Udp,
     /// A TLS stream over TCP, where UDP is blocked.
     Tcp,
@@ -99,7 +98,7 @@ impl Link {
         }
     }
 
-    /// Lets the peer act as another, with that one's rights.
+    /// Replaces the peer's identity, so that the peer acts with the permissions of `peer`.
     pub fn with_peer(self, peer: Peer) -> Link {
         Link { peer, ..self }
     }
@@ -110,7 +109,8 @@ impl Link {
         self.keys.last().copied()
     }
 
-    /// The key of the host by which the peer got its certificate; none if the authority gave it directly.
+    /// Returns the host key that was used to request the peer's certificate, or `None` if the
+    /// authority issued the certificate directly.
     pub fn host_key(&self) -> Option<Digest> {
         self.keys.get(1).copied()
     }
@@ -120,7 +120,6 @@ impl Link {
         &self.rate_limiter
     }
 
-    /// The peer.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }
@@ -130,7 +129,6 @@ impl Link {
         self.carrier
     }
 
-    /// The purpose of the connection.
     pub fn kind(&self) -> LinkKind {
         self.kind
     }
@@ -140,7 +138,8 @@ impl Link {
         self.connection.remote_address()
     }
 
-    /// Opens a stream, and waits while the peer allows no more. The peer sees it when something is written.
+    /// Opens a stream, waiting if the peer's stream limit is reached. The peer sees the stream
+    /// after the first write.
     ///
     /// # Errors
     /// Fails if the connection has ended.
@@ -156,7 +155,7 @@ impl Link {
         Ok(self.connection.accept_bi().await?)
     }
 
-    /// Whether the peer is further away than a campus is wide.
+    /// Returns whether the minimum round-trip time is too long for a peer on the same campus.
     pub fn is_distant(&self) -> bool {
         self.connection.min_rtt() >= super::congestion::LONG_RTT_MIN
             && self.remote_address().ip() != tuning::NEARBY_HOST
@@ -167,7 +166,7 @@ impl Link {
         &self.window
     }
 
-    /// Whether the peer of a bulk connection knows ranges and parallel connections.
+    /// Returns whether the peer of a bulk connection supports ranges and parallel connections.
     pub fn has_current_bulk_protocol(&self) -> bool {
         alpn_of(&self.connection).is_some_and(|name| name == BULK_ALPN || name == RANGES_ALPN)
     }
@@ -182,7 +181,8 @@ impl Link {
         self.thread.clone().unwrap_or_else(Handle::current)
     }
 
-    /// Adds a parallel connection to the same peer. Returns it with the rate limit that both share.
+    /// Adds a parallel connection to the same peer. The returned link shares this link's rate
+    /// limiter.
     pub fn add_parallel(&self, mut link: Link) -> Link {
         link.rate_limiter = Arc::clone(&self.rate_limiter);
         self.lock_parallel().open.push(link.clone());
@@ -202,7 +202,7 @@ impl Link {
         self.parallel.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Traffic over the connection and its parallel ones so far.
+    /// Returns the total traffic of this connection and its parallel connections.
     pub fn statistics(&self) -> LinkStatistics {
         let parallel = self.lock_parallel();
         let others = parallel.open.iter().map(Link::own_statistics);
@@ -224,7 +224,8 @@ impl Link {
         }
     }
 
-    /// Returns whether the peer acknowledges the next keep-alive. Waits no longer than that takes.
+    /// Returns whether the peer acknowledges the next keep-alive. Waits slightly longer than one
+    /// keep-alive interval at most.
     pub async fn is_alive(&self) -> bool {
         let received = || self.connection.stats().udp_rx.datagrams;
         let before = received();
@@ -253,7 +254,7 @@ impl Link {
                 sent: stats.udp_tx.datagrams,
             };
         }
-        // The window stays as it is, but the peer has to acknowledge that it grew.
+        // Shrinking and restoring the window triggers an update that the peer must acknowledge.
         for bytes in [tuning::WINDOW_BYTES - 1, tuning::WINDOW_BYTES] {
             self.connection.set_receive_window(VarInt::from_u32(bytes));
         }
@@ -293,7 +294,8 @@ impl Link {
         &self.trusted
     }
 
-    /// Whether the peer has the key of these credentials: it is a copy of this process, or this process itself.
+    /// Returns whether the peer has the same key as `credentials`, which means that it is this
+    /// process or a copy of it.
     pub fn has_key_of(&self, credentials: &Credentials) -> bool {
         self.keys.first() == credentials.keys().first()
     }
@@ -327,9 +329,11 @@ impl Link {
         self.connection.closed().await.into()
     }
 
-    /// Closes the connection and waits until the peer has probably been told, for a process that is about to exit.
-    /// Waiting until that is certain would take three times the timeout for lost packets, two thirds of a second on a
-    /// young connection. A peer that was not told finds out by itself.
+    /// Closes the connection and waits until the peer has probably been notified. Call this before
+    /// the process exits.
+    ///
+    /// Waiting for certainty would take three probe timeouts, which is two thirds of a second on a
+    /// new connection. A peer that misses the notification times out.
     pub async fn finish(self, code: CloseCode) {
         if self.is_closed() {
             return;
@@ -346,12 +350,12 @@ impl Link {
         };
         // A timeout makes no difference here.
         tokio::time::timeout(CLOSE_TIMEOUT, told).await.ok();
-        // Answers once more what the peer sends before it knows.
+        // Linger to answer the packets that the peer sent before it saw the close.
         tokio::time::sleep(2 * self.connection.rtt()).await;
     }
 }
 
-/// A busy peer may take that long to answer.
+/// Shorter silences are ignored, because a busy peer may take this long to answer.
 const SILENCE_MIN: Duration = Duration::from_millis(750);
 /// Long enough for a packet to leave this process on a busy machine.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
@@ -363,15 +367,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 pub struct LinkStatistics {
     /// Bytes sent: UDP payload with QUIC's overhead and retransmissions, and the contents of TCP streams.
     pub sent_bytes: u64,
-    /// Bytes received, counted in the same way.
+    /// Bytes received, counted like `sent_bytes`.
     pub received_bytes: u64,
     /// The smoothed round trip time.
     pub rtt: Duration,
-    /// Packets sent.
     pub sent_packets: u64,
     /// The number of sent packets that were lost.
     pub lost_packets: u64,
-    /// The size of the largest packets that pass.
+    /// The path's current MTU.
     pub packet_bytes: u16,
 }
 
@@ -391,16 +394,16 @@ impl LinkStatistics {
 /// The reason why a connection closed, grouped by what the caller can do about it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
-    /// The peer closed it with this code.
+    /// The peer closed the connection with this code.
     #[error("closed by the peer: {0:?}")]
     Closed(CloseCode),
     /// The peer says that this process's key is revoked.
     #[error("the peer refuses this process: {0}")]
     Revoked(String),
-    /// The peer closed it with a code of a later release.
+    /// The peer closed the connection with a code from a later release.
     #[error("closed by the peer with code {0}, which this release does not know")]
     ClosedUnknown(u64),
-    /// This process closed it, or lost the TCP connection below it.
+    /// This process closed the connection, or lost the underlying TCP connection.
     #[error("closed at this end")]
     Local,
     /// No packet arrived within the idle timeout: the network or the peer is down.
@@ -412,7 +415,7 @@ pub enum CloseReason {
         /// The TLS alert, RFC 8446 section 6.
         alert: u64,
     },
-    /// A certificate is not valid yet or no longer, as one side's clock says.
+    /// A certificate has expired or is not yet valid, according to one side's clock.
     #[error("{0}: compare the clocks of both hosts")]
     NotValidToday(String),
     /// The peer does not know the connection: it has restarted.
@@ -427,7 +430,7 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
-    /// The reason for which the peer's TLS sent an alert.
+    /// Converts a TLS alert received from the peer.
     pub(super) fn of_alert(alert: u8) -> CloseReason {
         CloseReason::of_transport_code(ALERT_CODES + u64::from(alert))
     }
@@ -460,7 +463,7 @@ impl From<ConnectionError> for CloseReason {
                 CloseReason::of_transport_code(close.error_code.into())
             }
             ConnectionError::LocallyClosed => CloseReason::Local,
-            // quinn reports the end of its socket so, such as that of a tunnel.
+            // quinn reports a failed socket, such as a closed tunnel, as an internal error.
             ConnectionError::TransportError(error)
                 if error.code == quinn::TransportErrorCode::INTERNAL_ERROR =>
             {
@@ -490,11 +493,12 @@ fn describe_alert(alert: u64) -> String {
     }
 }
 
-/// Says that both ends have keys of different authorities.
+/// The message for two ends whose keys come from different authorities.
 pub(super) const OTHER_FEDERATION: &str = "one of the two hosts has keys of another federation, \
     or keys from before `muster key rotate`; run `muster join` on that host to get new keys";
-/// QUIC's codes for the TLS alerts `unknown_ca` and `decrypt_error`. All keys of a federation have
-/// one name, so a certificate of an earlier one seems to have a wrong signature.
+/// QUIC's codes for the TLS alerts `unknown_ca` and `decrypt_error`. Successive authorities of a
+/// federation share one name, so a certificate from an earlier authority appears to have a bad
+/// signature.
 const FOREIGN_CODES: [u64; 2] = [ALERT_CODES + 48, ALERT_CODES + 51];
 /// QUIC's code for the TLS alert `certificate_expired`, which also stands for a certificate that is not valid yet.
 const EXPIRED_CODE: u64 = ALERT_CODES + 45;

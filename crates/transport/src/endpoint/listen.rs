@@ -27,13 +27,14 @@ use crate::tasks::Tasks;
 
 /// Accepts connections at an address until it is closed or dropped. Accepted links stay open.
 ///
-/// No peer can block it: every handshake has its own task and timeout, and a failed one costs a line of log.
+/// No peer can block the listener, because every handshake has its own task and timeout. A failed
+/// handshake is only logged.
 #[derive(Debug)]
 pub struct Listener {
     endpoint: Endpoint,
     address: SocketAddr,
     links: mpsc::Receiver<Link>,
-    /// Tells tunnels to close. Each of them has a receiver.
+    /// Tells all tunnels to close.
     tunnels: watch::Sender<Option<CloseCode>>,
     accept_task: Tasks,
     context: Weak<HandshakeContext>,
@@ -121,7 +122,8 @@ impl Listener {
         self.address
     }
 
-    /// Accepts peers by TCP at another address as well, such as port 443, which most proxies let through.
+    /// Also accepts TCP connections at `address`, for example on port 443, which most proxies
+    /// allow.
     ///
     /// # Errors
     /// Fails if the address cannot be used.
@@ -151,13 +153,14 @@ impl Listener {
 }
 
 impl Drop for Listener {
-    /// The socket lives as long as its links. It must not keep new handshakes that would never be accepted.
+    /// Refuses new handshakes, which would never be accepted. The socket itself stays open as long
+    /// as its links.
     fn drop(&mut self) {
         self.endpoint.set_server_config(None);
     }
 }
 
-/// The common environment of handshake tasks.
+/// The state shared by all handshake tasks.
 pub(super) struct HandshakeContext {
     pub(super) general: Arc<ServerConfig>,
     /// The parameters for each route and profile.
@@ -166,15 +169,15 @@ pub(super) struct HandshakeContext {
     pub(super) links: mpsc::Sender<Link>,
     pub(super) credentials: Credentials,
     certificates: CertificateService,
-    /// Whether many peers wait for their handshake by UDP.
+    /// Whether there is a long backlog of UDP handshakes.
     pub(super) is_crowded: AtomicBool,
 }
 
-/// What a handshake has led to.
+/// The result of a successful handshake.
 pub(super) enum Arrived {
-    /// A link of a peer.
+    /// A link to an admitted peer.
     Link(Link),
-    /// Somebody asks for a certificate.
+    /// A connection for a certificate request.
     Applicant(Connection),
 }
 
@@ -216,7 +219,8 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
                 None => {}
             }
         });
-        // An answer takes a millisecond. More packets are read between two.
+        // Each handshake takes a millisecond of CPU time, so let the endpoint read packets in
+        // between.
         yield_now().await;
     }
 }
@@ -248,7 +252,8 @@ impl HandshakeContext {
                 connection.set_max_concurrent_bi_streams(limits.bidirectional);
                 connection.set_max_concurrent_uni_streams(limits.unidirectional);
                 let link = Link::new(connection, admitted, carrier, thread, None);
-                // Commands of the owner have a new key each, and workers are on other hosts.
+                // Record contacts only for members: each of the owner's commands has a new key, and
+                // workers run on other hosts than the member's.
                 let is_member = link.host_key().is_some() || link.peer().site == PEOPLE;
                 if let Some(key) = link
                     .member_key()

@@ -29,29 +29,28 @@ impl std::fmt::Debug for Proxy {
     }
 }
 
-/// The reason why a proxy does not lead to a peer.
+/// The reason why a connection through a proxy failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// The proxy cannot be reached.
     #[error("the proxy {proxy} cannot be reached: {source}")]
     Unreachable {
-        /// Its address.
+        /// The proxy's `HOST:PORT`.
         proxy: String,
-        /// The system's error.
         source: io::Error,
     },
-    /// The proxy refuses.
+    /// The proxy rejected the `CONNECT` request.
     #[error("the proxy {proxy} refuses: {answer}")]
     Refused {
-        /// Its address.
+        /// The proxy's `HOST:PORT`.
         proxy: String,
-        /// The first line of its answer.
+        /// The status line of the response.
         answer: String,
     },
 }
 
 impl ProxyError {
-    /// Logs it, unless it is what was logged last. A peer may be unreachable for days.
+    /// Logs the error unless it equals the last error logged, because a peer may be unreachable for
+    /// days.
     pub(super) fn log_once(&self, address: SocketAddr) {
         static LAST: Mutex<String> = Mutex::new(String::new());
         let why = self.to_string();
@@ -67,17 +66,18 @@ impl ProxyError {
 
 /// The time that a proxy has to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest answer of a proxy.
+/// The maximum size of a proxy's response header.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
-/// The port of a proxy that is given without one, as curl has it.
+/// The default proxy port, the same as curl's.
 const DEFAULT_PORT: &str = "1080";
 
-/// The names under which this process has looked addresses up. Proxies allow hosts by name.
+/// The host name from which each address was resolved. Proxies allow hosts by name.
 static HOST_NAMES: Mutex<BTreeMap<IpAddr, String>> = Mutex::new(BTreeMap::new());
-/// More names than a process has parents.
+/// The capacity of `HOST_NAMES`, far above the number of parents that a process has.
 const HOST_NAMES_MAX: usize = 4_096;
 
-/// Remembers that `HOST:PORT` has led to an address, for requests to a proxy and for `no_proxy`.
+/// Records that `text` (`HOST:PORT`) resolved to `address`, so that proxy requests and `no_proxy`
+/// can use the host name.
 pub fn remember_host_name(text: &str, address: SocketAddr) {
     let host = text.rsplit_once(':').map_or(text, |(host, _)| host);
     let is_name = host.parse::<IpAddr>().is_err()
@@ -119,7 +119,8 @@ impl Proxy {
         })
     }
 
-    /// Returns the proxy for connections to `far`, by `https_proxy`, `all_proxy` and `no_proxy`.
+    /// Returns the proxy for connections to `far`, according to `https_proxy`, `all_proxy` and
+    /// `no_proxy`.
     pub fn for_peer(far: SocketAddr) -> Option<Proxy> {
         let variable = |names: [&str; 2]| {
             let mut values = names.iter().filter_map(|name| env::var(name).ok());
@@ -173,7 +174,7 @@ impl Proxy {
             return self.connect_to(&far.to_string()).await;
         };
         match self.connect_to(&format!("{name}:{}", far.port())).await {
-            // The name may be one that only this host knows.
+            // Retry with the IP address, because the proxy may be unable to resolve the name.
             Err(refusal @ ProxyError::Refused { .. }) => {
                 self.connect_to(&far.to_string()).await.map_err(|_| refusal)
             }
@@ -205,13 +206,13 @@ impl Proxy {
         let addresses = spawn_blocking(move || name.to_socket_addrs()).await??;
         let mut stream = TcpStream::connect(addresses.as_slice()).await?;
         let login = self.login.as_ref().map_or_else(String::new, |login| {
-            let login = data_encoding::BASE64.encode(&without_percents(login));
+            let login = data_encoding::BASE64.encode(&percent_decode(login));
             format!("Proxy-Authorization: Basic {login}\r\n")
         });
         let request = format!("CONNECT {far} HTTP/1.1\r\nHost: {far}\r\n{login}\r\n");
         stream.write_all(request.as_bytes()).await?;
         let mut answer = Vec::new();
-        // What follows the empty line is the peer's.
+        // Read byte by byte, because everything after the empty line comes from the peer.
         while !answer.ends_with(b"\r\n\r\n") && answer.len() < ANSWER_BYTES_MAX {
             answer.push(stream.read_u8().await?);
         }
@@ -219,8 +220,8 @@ impl Proxy {
     }
 }
 
-/// Decodes the `%40` and the like of a URL.
-fn without_percents(text: &str) -> Vec<u8> {
+/// Decodes percent-escapes such as `%40`.
+fn percent_decode(text: &str) -> Vec<u8> {
     let mut parts = text.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
@@ -241,7 +242,8 @@ fn without_percents(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Whether an entry of `no_proxy` means an address: `*`, the address itself, or a network such as 10.0.0.0/8.
+/// Returns whether a `no_proxy` entry matches `ip`: `*`, the address itself, or a network such as
+/// 10.0.0.0/8.
 fn is_in(entry: &str, ip: IpAddr) -> bool {
     let (network, bits) = match entry.split_once('/') {
         Some((network, bits)) => (network, bits.parse().ok()),
@@ -260,7 +262,7 @@ fn is_in(entry: &str, ip: IpAddr) -> bool {
     network.is_ipv4() == ip.is_ipv4() && differing == 0
 }
 
-/// Whether an entry of `no_proxy` is the name of a host, or of a domain above it.
+/// Returns whether a `no_proxy` entry matches the host `name` or one of its parent domains.
 fn is_in_domain(entry: &str, name: &str) -> bool {
     let domain = entry.trim_start_matches(['*', '.']).to_lowercase();
     !domain.is_empty()
@@ -289,11 +291,11 @@ mod tests {
             Some(("proxy:8080".to_owned(), login))
         );
         assert_eq!(parse("socks5://proxy:1080"), None);
-        assert_eq!(without_percents("me:p%40s%s%"), b"me:p@s%s%");
+        assert_eq!(percent_decode("me:p%40s%s%"), b"me:p@s%s%");
     }
 
     #[test]
-    fn hosts_without_a_proxy_are_named_singly_or_by_their_domains() {
+    fn no_proxy_matches_hosts_and_parent_domains() {
         let is_meant = |entry| is_in_domain(entry, "head.campus.example");
         assert!(
             is_meant("head.campus.example") && is_meant(".Campus.example") && is_meant("example")
@@ -302,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_without_a_proxy_are_named_singly_or_as_networks() {
+    fn no_proxy_matches_addresses_and_networks() {
         let is_in = |entry, ip: &str| is_in(entry, ip.parse().expect("an address"));
         assert!(is_in("*", "10.1.2.3") && is_in("10.1.2.3", "10.1.2.3"));
         assert!(is_in("10.0.0.0/8", "10.1.2.3") && !is_in("10.0.0.0/8", "11.1.2.3"));

@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep_until};
 pub struct LinkRate(NonZeroU64);
 
 impl LinkRate {
-    /// The lowest rate. Below it, concurrent transfers would take each other for stalled.
+    /// The lowest allowed rate. Below it, concurrent transfers would wait so long that they count
+    /// as stalled.
     pub const MIN: u64 = 16 << 10;
 
     /// Creates a rate; `None` below [`LinkRate::MIN`].
@@ -62,7 +63,8 @@ impl RateLimiter {
             .is_some_and(|directions| directions.rate.0.get() < bytes_per_s)
     }
 
-    /// Returns how many of `bytes` may be sent at once: so few that all transfers of a link get their turns.
+    /// Returns how many of `bytes` to send at once. Chunks are small enough for all transfers on
+    /// the link to take turns.
     pub fn chunk_bytes(&self, bytes: usize) -> usize {
         self.0.as_ref().map_or(bytes, |directions| {
             let share = usize::try_from(directions.rate.0.get() / CHUNKS_PER_S);
@@ -81,7 +83,7 @@ impl RateLimiter {
         }
     }
 
-    /// Waits until more may be received, after `bytes` have been.
+    /// Accounts for `bytes` received bytes, and waits until more may be read.
     pub async fn wait_after_receive(&self, bytes: usize) {
         if let Some(directions) = &self.0 {
             directions.wait(&directions.incoming, bytes).await;
@@ -103,9 +105,9 @@ impl Directions {
 
 /// The time by which a link may send ahead of its schedule.
 const BURST: Duration = Duration::from_millis(50);
-/// Chunks per second, within the limits below.
+/// The target number of chunks per second, subject to `CHUNK_BYTES_MIN` and `CHUNK_BYTES_MAX`.
 const CHUNKS_PER_S: u64 = 50;
-/// A smaller chunk is not worth a turn.
+/// Smaller chunks are not worth the scheduling overhead.
 const CHUNK_BYTES_MIN: usize = 4 << 10;
 /// A larger chunk would be a burst of its own.
 const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_queued_crosses_at_the_rate_and_no_faster() {
+    fn queued_chunks_are_scheduled_at_the_configured_rate() {
         let (rate, mut free_at, now) = idle_limiter();
         let turns: Vec<Duration> = (0..64)
             .map(|_| {
@@ -152,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_small_where_the_rate_is() {
+    fn chunk_size_scales_with_the_rate() {
         let chunk_bytes = |rate| {
             RateLimiter::new(LinkRate::new(rate).expect("it is enough")).chunk_bytes(1 << 20)
         };

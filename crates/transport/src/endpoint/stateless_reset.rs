@@ -1,10 +1,9 @@
 //! Stateless resets that work across a restart, so that peers detect the restart quickly.
 //!
-//! The peers of a killed process would send packets in vain until their idle timeout. If its
-//! successor at the same port recognises that a packet belongs to an unknown connection, it answers
-//! with a stateless reset (RFC 9000, section 10.3), and the peer dials again after its next
-//! keep-alive. For that both must use the same reset key, so it is derived from the private key
-//! that the process keeps.
+//! The peers of a killed process keep sending packets until their idle timeout. If a successor on
+//! the same port receives a packet for an unknown connection, it answers with a stateless reset
+//! (RFC 9000, section 10.3), so the peer reconnects after its next keep-alive. Both processes must
+//! use the same reset key, which is therefore derived from the persistent private key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +15,13 @@ use crate::identity::Credentials;
 
 /// Configures an endpoint whose resets are valid for the peers of an earlier process with the same credentials.
 pub(super) fn endpoint_config(credentials: &Credentials) -> EndpointConfig {
-    // The certificate changes, the key stays.
+    // Use the private key, which survives certificate renewals.
     let certificate = credentials.certificate();
     let secret = certificate.key().secret_der();
     let resets = blake3::derive_key("muster 2026 quic stateless reset", secret);
     let mut config = EndpointConfig::new(Arc::new(ResetKey(resets)));
-    // All peers of a restarted parent wait for their resets. With the usual 20 ms between two, 500 peers need 10 s, and any interval
-    // above zero leaves out all but one of the packets that are read together.
+    // All peers of a restarted parent need a reset. At the default interval of 20 ms, 500 peers
+    // would take 10 s, and any non-zero interval answers only one packet of each received batch.
     config
         .cid_generator(|| Box::new(RandomIds))
         .min_reset_interval(Duration::ZERO);
@@ -48,15 +47,15 @@ impl HmacKey for ResetKey {
     }
 
     fn verify(&self, data: &[u8], signature: &[u8]) -> Result<(), CryptoError> {
-        // Comparing values of the hash type takes constant time.
+        // `blake3::Hash` compares in constant time.
         let given = <[u8; 32]>::try_from(signature).map_err(|_| CryptoError)?;
         let is_ours = blake3::Hash::from_bytes(given) == blake3::keyed_hash(&self.0, data);
         is_ours.then_some(()).ok_or(CryptoError)
     }
 }
 
-/// Generates random connection identifiers and treats none as foreign. Otherwise a process would not answer the
-/// identifiers of its predecessor.
+/// Generates random connection IDs and accepts any ID as valid. Otherwise a process would ignore
+/// packets with its predecessor's IDs.
 struct RandomIds;
 
 /// Bytes of an identifier, as in quinn's own generator.

@@ -44,7 +44,7 @@ pub struct TcpTransfer {
     _permit: SemaphorePermit<'static>,
 }
 
-/// The deadline by which a stream has to bring its next [`PACE_BYTES`].
+/// The deadline by which a stream must deliver its next [`PACE_BYTES`].
 #[derive(Debug)]
 struct Pace {
     deadline: Pin<Box<Sleep>>,
@@ -339,11 +339,12 @@ const GREETING_BYTES: usize = 12 << 10;
 const NEAR_BYTES_MIN: u64 = 4 << 20;
 /// The smallest transfer that is worth the five round trips of the set-up on a long path.
 const DISTANT_BYTES_MIN: u64 = 32 << 20;
-/// The time that a firewall costs if it drops packets. The peer's kernel answers even under load.
+/// The time lost if a firewall drops TCP packets. A short timeout is safe because the peer's kernel
+/// answers even under load.
 const NEAR_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
 const NEAR_TLS_TIMEOUT: Duration = Duration::from_secs(2);
-/// A stream has to bring this much in each [`PACE_INTERVAL`]. TCP only saves CPU time, which does
-/// not matter at lower rates, so nothing is lost if the slow part turns out to be a disk.
+/// A stream must deliver this much in each [`PACE_INTERVAL`]. TCP only saves CPU time, which does
+/// not matter at lower rates, so falling back to QUIC is harmless even if the bottleneck is a disk.
 const PACE_BYTES: usize = 16 << 20;
 const PACE_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which a link does not try TCP after a failure.

@@ -106,18 +106,19 @@ pub(super) fn prepare_socket(socket: TcpStream) -> BufReader<TcpStream> {
     BufReader::with_capacity(1, socket)
 }
 
-/// Given explicitly, because any library could change the process-wide default.
+/// Returns the cryptography provider. It is passed explicitly, because any library could change the
+/// process-wide default.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     let mut provider = ring::default_provider();
     // AES-128 is as strong as the keys of the handshake, and a quarter faster than AES-256.
     let preferred = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider
         .cipher_suites
-        .index_sort_by_key(|it| it.suite() != preferred);
+        .index_sort_by_key(|suite| suite.suite() != preferred);
     Arc::new(provider)
 }
 
-/// Shows the present certificate of this process.
+/// Presents this process's current certificate.
 #[derive(Debug)]
 struct OwnCertificate(Credentials);
 
@@ -150,7 +151,7 @@ impl ResolvesClientCert for OwnCertificate {
     }
 }
 
-/// Accepts clients of the authorities that are trusted now.
+/// Accepts clients certified by a currently trusted authority.
 #[derive(Debug)]
 struct ClientVerifier(Arc<TrustedKeys>);
 
@@ -165,7 +166,7 @@ impl ClientCertVerifier for ClientVerifier {
         _intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        // It identifies no peer, and so can open no link: `PeerPolicy` sees to that.
+        // An applicant's certificate identifies no peer, so `PeerPolicy` never admits it to a link.
         if is_applicant(end_entity) {
             return Ok(ClientCertVerified::assertion());
         }
@@ -196,7 +197,6 @@ impl ClientCertVerifier for ClientVerifier {
     }
 }
 
-/// Accepts servers.
 #[derive(Debug)]
 enum ServerVerifier {
     /// Accepts servers certified by a currently trusted authority.

@@ -30,7 +30,8 @@ pub async fn on_transfer_thread<T: Send + 'static>(work: BoxFuture<'static, T>) 
     result.await.expect("a transfer thread outlives its tasks")
 }
 
-/// Returns the runtime for a new connection; the caller's if the system provides no thread.
+/// Returns the runtime for a new connection. Falls back to the caller's runtime if no thread can be
+/// started.
 pub fn next_runtime() -> Handle {
     static RUNTIMES: PerProcess<Vec<Handle>> = PerProcess::new(Vec::new);
     RUNTIMES.with(|runtimes| {

@@ -55,10 +55,12 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
     let mut changes = credentials.trusted().changes();
     loop {
         changes.mark_unchanged();
-        let Ok(anonymous) = Applicant::of(&credentials).and_then(|it| it.credentials()) else {
+        let Ok(anonymous) =
+            Applicant::of(&credentials).and_then(|applicant| applicant.credentials())
+        else {
             return;
         };
-        // A foreman learns the list by its links, and only confirms it.
+        // A foreman receives the list over its links, and queries only to confirm receipt.
         let is_foreman = credentials.peer().role == Role::Foreman;
         let mut next = Instant::now() + if is_foreman { LONG_INTERVAL } else { INTERVAL };
         if let Ok(link) = connect(address, &anonymous).await {
@@ -75,19 +77,19 @@ async fn exchange_with(credentials: Credentials, address: SocketAddr) {
             }
             link.finish(CloseCode::Done).await;
         }
-        // A new list is passed on, and confirmed, at once.
+        // Wake early to forward and confirm a new list.
         timeout_at(next, changes.changed()).await.ok();
     }
 }
 
-/// Sends the list to the process at `address`. Returns that process and the key of its host, if it
-/// says that it has the list then.
+/// Sends the trust list to the process at `address`. Returns that process's identity and member key
+/// if it confirms that it has the list.
 pub async fn tell(
     credentials: &Credentials,
     address: SocketAddr,
 ) -> Option<(Peer, Option<Digest>)> {
     let anonymous = Applicant::of(credentials)
-        .and_then(|it| it.credentials())
+        .and_then(|applicant| applicant.credentials())
         .ok()?;
     for _ in 0..2 {
         let link = connect(address, &anonymous).await.ok()?;
@@ -101,7 +103,8 @@ pub async fn tell(
     None
 }
 
-/// Learns the peer's list, or sends it this one. Returns the number that the peer had.
+/// Fetches the peer's trust list or sends the local list, whichever is newer. Returns the peer's
+/// list number from before the exchange.
 async fn compare(link: &Link, credentials: &Credentials) -> Option<u64> {
     let trusted = credentials.trusted();
     let query = TrustQuery {
@@ -137,7 +140,8 @@ pub(super) async fn answer(
         .filter(|_| has_key);
     let number = trusted.number();
     if let Some((_, keys)) = &member {
-        // Requests for certificates find the authority's host also after it has moved.
+        // Remember the authority's address, so that certificate requests reach it even after a
+        // move.
         if let (Some(port), 1) = (query.authority_port, keys.len()) {
             own.add_parent(SocketAddr::new(
                 connection.remote_address().ip().to_canonical(),
@@ -173,7 +177,7 @@ pub(super) async fn answer(
     Some(if member.is_some() { HOLD_MAX } else { INTERVAL })
 }
 
-/// The least time between two queries. A list passes three processes within ten seconds.
+/// The minimum time between two queries. A list propagates over three hops within ten seconds.
 const INTERVAL: Duration = Duration::from_secs(3);
 const LONG_INTERVAL: Duration = Duration::from_secs(600);
 

@@ -28,32 +28,37 @@ pub(super) const HANDSHAKES_MAX: usize = 1_024;
 /// The time after which a silent peer counts as lost. The timeout begins with the first keep-alive that is not answered, so with
 /// `limits::WORKER_GRACE` a silent worker's tasks are leased again after 18 to 20 s.
 const IDLE_TIMEOUT_MS: u32 = 12_000;
-/// Keep-alives on an idle connection within its idle timeout. The first one after a parent's restart tells its children that
-/// it does not know them, so they are back after two seconds.
+/// The number of keep-alives per idle timeout. A restarted parent answers the first keep-alive with
+/// a stateless reset, so its children reconnect within two seconds.
 const KEEP_ALIVES: u32 = 6;
-/// The interval of a command's keep-alives: somebody waits for it to notice a restarted master.
+/// The keep-alive interval of commands, short because a user is waiting for the command to notice a
+/// restarted master.
 const COMMAND_KEEP_ALIVE: Duration = Duration::from_millis(300);
-/// The round trip that is assumed before any is measured. A lost first packet is sent again after three of these; the usual
-/// third of a second would make everybody wait who dials a parent while it restarts.
+/// The round-trip time assumed before the first measurement. A lost first packet is resent after
+/// three round trips, so the default of a third of a second would delay every peer that dials a
+/// restarting parent.
 const INITIAL_RTT: Duration = Duration::from_millis(50);
-/// The time that a peer may delay an acknowledgement. A short command waits for several, so this is less than the usual 25
-/// ms.
+/// How long a peer may delay an acknowledgement. This is below the default of 25 ms, because a
+/// short command waits for several acknowledgements.
 const ACK_DELAY: Duration = Duration::from_millis(2);
-/// Unread bytes of one stream. The transport closes a connection when one stream has too many gaps, which cannot
-/// happen with a window of at most 2 048 packets.
+/// The receive window of one stream. quinn closes a connection when a stream has too many gaps,
+/// which cannot happen with a window of at most 2 048 packets.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// Unread bytes of one connection: eight full streams.
+/// The receive window of one connection: eight full streams.
 pub(super) const WINDOW_BYTES: u32 = 8 * STREAM_WINDOW_BYTES;
-/// The rate from which a path gets parallel connections. Below it a transfer takes a twentieth of a core.
+/// The rate at which a path gets parallel connections. A slower transfer uses less than a twentieth
+/// of a core.
 pub const FAST_BYTES_PER_S: u64 = 16_000_000;
-/// Packets of a parallel connection that share an acknowledgement, which costs as much as ten of them.
+/// Packets per acknowledgement on a parallel connection. One acknowledgement costs as much as ten
+/// data packets.
 const PARALLEL_ACK_PACKETS: u32 = 32;
-/// An address of this host whose packets have the sizes of a network, for benchmarks and tests.
+/// A loopback address that uses the packet sizes of a real network, for benchmarks and tests.
 pub const SIMULATED_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 1);
 /// An address of this host that never counts as distant, for tests. On a busy host, the measured
 /// round-trip time of a new connection can be as long as between two campuses.
 pub const NEARBY_HOST: Ipv4Addr = Ipv4Addr::new(127, 77, 0, 2);
-/// Requested socket buffers. The usual 208 KiB lose packets even on one host. The system may grant less.
+/// The requested socket buffer size. The default of 208 KiB drops packets even on loopback. The
+/// kernel may grant less.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// The number of streams per direction on a bulk connection while its window is small.
 ///
@@ -64,7 +69,7 @@ pub(super) const BULK_STREAMS: u32 = 32;
 const GENERAL_MTU_BYTES: u16 = 1_452;
 /// Largest UDP payload within one host, and on networks with jumbo frames. A transfer costs time per packet, so larger packets are faster.
 const LOOPBACK_MTU_BYTES: u16 = 6_500;
-/// Largest UDP payload to receive where [`LOOPBACK_MTU_BYTES`] may arrive: a little more.
+/// The largest UDP payload accepted, slightly above [`LOOPBACK_MTU_BYTES`].
 const LOOPBACK_RECEIVE_BYTES: u16 = 6_600;
 
 /// The transport passes up to ten packets to the system at once, which together must fit a UDP datagram.
@@ -187,7 +192,7 @@ pub(super) fn transport(role: Role, route: Route, streams: Streams) -> Transport
             mtu.upper_bound(GENERAL_MTU_BYTES);
             config.mtu_discovery_config(Some(mtu));
         }
-        // The size is known, and probes for it would be a quarter of the cost of a connection.
+        // The MTU is known, and discovery would account for a quarter of a connection's cost.
         Route::Loopback => {
             config
                 .initial_mtu(LOOPBACK_MTU_BYTES)
@@ -206,7 +211,7 @@ fn parallel_transport(role: Role, route: Route, streams: Streams) -> TransportCo
     let known_bytes_per_s = FAST_BYTES_PER_S / 2;
     config
         .ack_frequency_config(Some(acks))
-        // One segment after the other: each wakes its reader less often.
+        // Send one segment after another, so that each reader is woken less often.
         .send_fairness(false)
         .congestion_controller_factory(Arc::new(AdaptiveCongestion { known_bytes_per_s }));
     if route == Route::General {
@@ -217,8 +222,8 @@ fn parallel_transport(role: Role, route: Route, streams: Streams) -> TransportCo
     config
 }
 
-/// The parameters that a dialer chooses for both ends. It names them in the first connection ID,
-/// because a listener has to choose its own before the handshake.
+/// The parameter set that a dialer chooses for both ends. The profile is encoded in the initial
+/// connection ID, because the listener must choose its parameters before the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Profile {
     Usual,

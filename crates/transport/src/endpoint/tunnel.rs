@@ -27,14 +27,14 @@ use super::tuning::allow_large_packets;
 /// The ALPN name of the outer TLS stream.
 pub(super) const ALPN: &[u8] = b"muster-tcp/1";
 
-/// The first byte that the listener sends: the version of what follows.
+/// The tunnel's protocol version, which the listener sends as the first byte.
 pub(super) const VERSION: u8 = 1;
 
-/// Unsent bytes of a tunnel. More would only wait here, and delay what is urgent.
+/// The size of a tunnel's send buffer. A larger buffer would only delay urgent packets.
 const UNSENT_BYTES_MAX: usize = 128 << 10;
-/// Bytes read at once: a TLS record has no more.
+/// The read size, which is the maximum size of a TLS record.
 const READ_BYTES: usize = 16 << 10;
-/// Bytes of a packet's length.
+/// The size of a packet's length prefix.
 const LENGTH_BYTES: usize = 2;
 
 /// Creates an endpoint for the one connection that a stream carries. `remote` is the peer's address, also behind a proxy.
@@ -76,12 +76,12 @@ struct TunnelSocket {
 #[derive(Debug)]
 struct Tunnel {
     stream: TlsOverTcp,
-    /// Begins with the first packet that was not taken.
+    /// Received bytes, starting at the first packet that has not been passed to quinn.
     received: Vec<u8>,
     unsent: Vec<u8>,
-    /// Wakes the task that receives packets. It also sends what could not be sent at once.
+    /// Wakes the task that receives packets, which also flushes `unsent`.
     driver: Waker,
-    /// Wake tasks that have something to send.
+    /// The tasks that are waiting for space in `unsent`.
     senders: Vec<Waker>,
 }
 
@@ -92,7 +92,7 @@ impl TunnelSocket {
 }
 
 impl Tunnel {
-    /// Sends as much as the network takes. The driver is woken when it takes more.
+    /// Writes as much as the stream accepts. The driver is woken when the stream is writable again.
     fn flush(&mut self) -> io::Result<()> {
         let driver = self.driver.clone();
         let mut context = Context::from_waker(&driver);
@@ -131,7 +131,7 @@ impl Tunnel {
                 break;
             };
             taken += LENGTH_BYTES + length;
-            // A longer packet than QUIC accepts is cut, so it is ignored.
+            // An oversized packet is truncated, so QUIC discards it.
             let kept = length.min(buffer.len());
             buffer[..kept].copy_from_slice(&packet[..kept]);
             *meta = RecvMeta {
@@ -147,7 +147,7 @@ impl Tunnel {
         count
     }
 
-    /// Reads more of the stream. Its end is an error.
+    /// Reads more bytes into `received`. The end of the stream is an error.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut bytes = [0; READ_BYTES];
         let mut buffer = ReadBuf::new(&mut bytes);
@@ -160,14 +160,15 @@ impl Tunnel {
     }
 }
 
-/// The transport ignores resets of its socket, which for UDP mean nothing. Here they are the end.
-fn as_end(error: io::Error) -> io::Error {
+/// Wraps an error so that quinn treats it as fatal. quinn ignores connection resets, which mean
+/// nothing for UDP but end a tunnel.
+fn into_fatal_error(error: io::Error) -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, error)
 }
 
 impl AsyncUdpSocket for TunnelSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(RoomPoller(self))
+        Box::pin(WritablePoller(self))
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -179,7 +180,7 @@ impl AsyncUdpSocket for TunnelSocket {
         tunnel.unsent.extend_from_slice(&length.to_be_bytes());
         tunnel.unsent.extend_from_slice(transmit.contents);
         if tunnel.flush().is_err() {
-            // The driver meets the same error, and ends the connection.
+            // The driver gets the same error, and closes the connection.
             tunnel.driver.wake_by_ref();
         }
         Ok(())
@@ -193,13 +194,13 @@ impl AsyncUdpSocket for TunnelSocket {
     ) -> Poll<io::Result<usize>> {
         let mut tunnel = self.tunnel();
         tunnel.driver.clone_from(context.waker());
-        tunnel.flush().map_err(as_end)?;
+        tunnel.flush().map_err(into_fatal_error)?;
         loop {
             let count = tunnel.take_packets(self.remote, buffers, meta);
             if count > 0 {
                 return Poll::Ready(Ok(count));
             }
-            ready!(tunnel.poll_read(context)).map_err(as_end)?;
+            ready!(tunnel.poll_read(context)).map_err(into_fatal_error)?;
         }
     }
 
@@ -212,11 +213,11 @@ impl AsyncUdpSocket for TunnelSocket {
     }
 }
 
-/// Waits until a tunnel takes more packets.
+/// Waits until a tunnel's send buffer has space.
 #[derive(Debug)]
-struct RoomPoller(Arc<TunnelSocket>);
+struct WritablePoller(Arc<TunnelSocket>);
 
-impl UdpPoller for RoomPoller {
+impl UdpPoller for WritablePoller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut tunnel = self.0.tunnel();
         if tunnel.unsent.len() < UNSENT_BYTES_MAX {
@@ -230,7 +231,8 @@ impl UdpPoller for RoomPoller {
     }
 }
 
-/// Tokio, without the error that quinn logs when a socket ends. For a tunnel this is the usual end.
+/// Tokio with logging disabled, because quinn logs an error when its socket closes, which is normal
+/// for a tunnel.
 #[derive(Debug)]
 struct QuietRuntime;
 

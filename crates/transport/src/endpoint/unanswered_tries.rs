@@ -9,19 +9,23 @@ use muster_proto::{Peer, Role};
 
 /// The time after which TCP is tried as well, for an address that has never answered.
 const FIRST_TCP_DELAY: Duration = Duration::from_millis(200);
-/// The time for which an open tunnel waits for a last answer by UDP, beyond its own set-up time.
+/// How long an open tunnel waits for the answer to a final UDP probe, in addition to the tunnel's
+/// set-up time.
 pub(super) const UDP_PROBE_TIME: Duration = Duration::from_millis(100);
-/// Failed tries after which TCP is tried for an address that has answered by UDP before. Until then,
-/// a restart is more likely than a new firewall, and thousands of workers would all dial twice.
+/// The number of failed attempts before TCP is tried for an address that has answered over UDP
+/// before. Until then, a restart is more likely than a new firewall, and thousands of workers would
+/// all dial twice.
 const UDP_TRIES: u32 = 3;
-/// The time after which TCP is tried as well in that case.
+/// The delay before also trying TCP, for an address that has answered over UDP before.
 pub(crate) const TCP_DELAY: Duration = Duration::from_secs(1);
-/// The same time for an address that was last reached by TCP.
+/// The delay before also trying TCP, for an address that was last reached over TCP.
 pub(super) const KNOWN_TCP_DELAY: Duration = Duration::from_millis(50);
-/// Addresses to remember. Beyond it all are forgotten: the next tries take longer.
+/// The number of addresses remembered. A full map is cleared, which only slows down the next
+/// attempts.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// Returns what this process has found out. Workers that share a process, as in a benchmark, each count their own tries.
+/// Returns this process's dial history. Workers that share a process, as in a benchmark, each have
+/// their own history.
 pub(super) fn tries_of(peer: &Peer) -> Arc<UnansweredTries> {
     static ALL: Mutex<BTreeMap<Option<String>, Arc<UnansweredTries>>> = Mutex::new(BTreeMap::new());
     let worker = (peer.role == Role::Worker).then(|| peer.name.clone());
@@ -33,11 +37,12 @@ pub(super) fn tries_of(peer: &Peer) -> Arc<UnansweredTries> {
     )
 }
 
-/// For each address that has answered, the failed tries since then. A link by TCP counts as [`u32::MAX`] tries.
+/// The number of failed attempts since each address last answered. An address that was last reached
+/// over TCP has the count [`u32::MAX`].
 #[derive(Debug, Default)]
 pub(super) struct UnansweredTries(Mutex<BTreeMap<SocketAddr, u32>>);
 
-/// What came of a try.
+/// The result of a dial attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reached {
     ByUdp,
@@ -46,7 +51,7 @@ pub(super) enum Reached {
 }
 
 impl UnansweredTries {
-    /// The time after which to try TCP as well; `None` if it is too early.
+    /// Returns the delay before also trying TCP, or `None` if UDP has not failed often enough.
     pub(super) fn tcp_delay(&self, address: SocketAddr) -> Option<Duration> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match known.get(&address) {
@@ -56,7 +61,7 @@ impl UnansweredTries {
         }
     }
 
-    /// Remembers what came of a try.
+    /// Records the result of a dial attempt.
     pub(super) fn note(&self, address: SocketAddr, reached: Reached) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= ADDRESSES_MAX {

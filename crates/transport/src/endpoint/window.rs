@@ -30,16 +30,16 @@ struct WindowState {
     /// The bytes that may be requested at once.
     target: u64,
     measured_at: Instant,
-    /// All bytes that had arrived by then.
+    /// The total bytes received at `measured_at`.
     measured_bytes: u64,
     /// Bytes that are requested and have not arrived.
     awaited: u64,
-    /// Bytes of the requests that have not ended.
+    /// The total size of the responses still being received.
     requested: u64,
-    /// Bytes of the answers that have not ended.
+    /// The total size of the responses still being sent.
     answered: u64,
     send_window: u64,
-    /// Its part of the budget.
+    /// The bytes that this connection has charged to the process-wide budget.
     charged: u64,
 }
 
@@ -129,25 +129,27 @@ impl PathWindow {
         }
     }
 
-    /// Whether a transfer has a credit.
+    /// Returns whether any transfer holds a credit.
     pub fn is_used(&self) -> bool {
         let state = self.state();
         state.requested + state.answered > 0
     }
 
-    /// Waits until a transfer has got a credit since the last call.
+    /// Waits until a transfer has taken a credit since the last call.
     pub async fn wait_for_use(&self) {
         self.used.notified().await;
     }
 
-    /// Changes the counts, and brings the connection and the budget into line with them.
+    /// Applies `change` to the counters, and updates the connection's windows and the budget to
+    /// match.
     fn change(&self, change: impl FnOnce(&mut WindowState)) {
         let mut state = self.state();
         let excess = |bytes: u64| bytes.saturating_sub(WINDOW_BYTES_MIN);
         let former_excess = excess(state.requested);
         change(&mut state);
         if excess(state.requested) != former_excess {
-            // All answers fit, so one that is read later cannot block one that is read now.
+            // Make all responses fit, so that unread responses cannot block the response being
+            // read.
             let bytes = u64::from(WINDOW_BYTES) + excess(state.requested);
             self.connection
                 .set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
@@ -170,7 +172,7 @@ impl PathWindow {
         if answered <= WINDOW_BYTES_MIN || self.connection.min_rtt() < LONG_RTT_MIN {
             return WINDOW_BYTES_MIN;
         }
-        // On a slow path no stream may wait for the buffer: it would seem to have stalled.
+        // On a slow path, a stream that had to wait for buffer space would appear to have stalled.
         let needed = (2 * self.connection.stats().path.cwnd).max(4 * WINDOW_BYTES_MIN);
         needed
             .min(answered + WINDOW_BYTES_MIN)
@@ -183,7 +185,7 @@ impl PathWindow {
 }
 
 impl ReceiveCredit {
-    /// Notes that bytes of the answer have left the memory.
+    /// Records that `bytes` bytes of the response have been consumed and no longer use memory.
     pub fn consume(&mut self, bytes: u64) {
         let bytes = bytes.min(self.awaited);
         self.awaited -= bytes;

@@ -16,11 +16,11 @@ struct Backup {
     schema: String,
     /// The text of `authority.key`.
     key: String,
-    /// The signed list in hexadecimal, if there is one.
+    /// The signed trust list in hexadecimal, if any.
     trust: Option<String>,
     /// The certificates of the members, by their keys.
     members: BTreeMap<String, String>,
-    /// The hash of the three.
+    /// The hash of `key`, `trust` and `members`.
     check: String,
     /// The caller's description of the sites, and its hash. Earlier releases ignore this field.
     #[serde(default)]
@@ -30,11 +30,10 @@ struct Backup {
 /// A summary of an authority backup's contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSummary {
-    /// The name of the federation.
     pub federation: String,
-    /// The hosts and people that have joined.
+    /// The number of hosts and people that have joined.
     pub members: usize,
-    /// The revoked keys.
+    /// The number of revoked keys.
     pub revocations: usize,
     /// The description of the sites, unless an earlier release wrote the backup.
     pub deployment: Option<String>,
@@ -44,7 +43,7 @@ impl Authority {
     /// Writes a backup that only this user can read. It replaces an earlier backup, and no other file.
     ///
     /// # Errors
-    /// Fails if another file has the name. Also fails on an IO error.
+    /// Fails if `path` is a non-empty file that is not a backup. Also fails on an IO error.
     pub fn write_backup(
         &self,
         path: &Path,
@@ -93,8 +92,8 @@ impl Authority {
     }
 }
 
-/// Restores the backup `text` into `dir`. What the directory has of the same federation stays, if it is
-/// newer. If it has other keys, `set_aside` is called first.
+/// Restores the backup `text` into `dir`, keeping any newer state of the same federation. If `dir`
+/// holds other keys, `set_aside` is called first.
 ///
 /// # Errors
 /// Fails if the text is not a backup, is damaged, or predates a key rotation that `dir` knows. Also
@@ -110,7 +109,7 @@ pub fn restore_backup<E: From<IdentityError>>(
     signed.map(|signed| restored.trusted.learn(&signed));
     let present = key_files::read(&dir.join(KEY_FILE)).ok().flatten();
     let present = present.and_then(|text| Authority::parse(&text).ok());
-    if present.is_some_and(|it| it.federation != restored.federation)
+    if present.is_some_and(|authority| authority.federation != restored.federation)
         || dir.join("identity.pem").exists()
     {
         trusted_keys::load(dir).map(|signed| restored.trusted.learn(&signed));

@@ -15,14 +15,14 @@ use crate::clock::wall_ms;
 /// The last connection of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contact {
-    /// The address from which it came.
+    /// The member's IP address.
     pub host: IpAddr,
-    /// Its time, in milliseconds since 1970.
+    /// The time of the connection, in milliseconds since 1970.
     pub at_ms: u64,
 }
 
-/// Records a connection of the member with this key, if `own` has the authority. It is written in
-/// the background, and at most once a minute.
+/// Records a connection from the member with this key, if `own` has access to the authority. The
+/// record is written in the background, at most once a minute per member.
 pub(crate) fn note(own: &Credentials, key: Digest, host: IpAddr) {
     static NOTED: Mutex<BTreeMap<Digest, Contact>> = Mutex::new(BTreeMap::new());
     let Some(dir) = own.authority_dir() else {
@@ -38,7 +38,7 @@ pub(crate) fn note(own: &Credentials, key: Digest, host: IpAddr) {
     }
     noted.insert(key, Contact { host, at_ms });
     crate::runtime::key_files::pool().try_spawn(move || {
-        // Without the record, the list shows an earlier contact.
+        // If this fails, the member list shows an earlier contact.
         if dir.join(format!("members/{key}.pem")).exists()
             && key_files::private_dir(&dir.join(DIR)).is_ok()
         {

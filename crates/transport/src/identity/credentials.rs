@@ -22,10 +22,10 @@ use crate::clock::wall_ms;
 use crate::endpoint::tls;
 use crate::runtime;
 
-/// The identity of a process, kept in its state directory over restarts. Clones share it.
+/// The identity of a process, persisted in its state directory. Clones share the same state.
 ///
-/// The certificate defines the identity. It is checked when a value is created. It is replaced by a newer one before it
-/// expires; peer and federation stay.
+/// The certificate defines the identity, and is checked on construction. Renewal replaces the
+/// certificate before it expires, but never changes the peer or the federation.
 #[derive(Clone)]
 pub struct Credentials {
     peer: Peer,
@@ -44,16 +44,17 @@ pub(crate) struct Certificate {
     leaf: CertificateDer<'static>,
     authority: CertificateDer<'static>,
     key: PrivateKeyDer<'static>,
-    /// For handshakes.
+    /// The chain and key presented in handshakes.
     pub(crate) certified: Arc<CertifiedKey>,
-    /// The same with the authority's certificate, for peers that do not know it yet.
+    /// Like `certified`, but including the authority's certificate, for peers that do not know the
+    /// authority yet.
     pub(crate) introduced: Arc<CertifiedKey>,
     begins_ms: u64,
     ends_ms: u64,
     keys: Vec<Digest>,
-    /// Whether the workers of a site share it.
+    /// Whether the workers of a site share this certificate.
     is_shared: bool,
-    /// States the name of such a worker.
+    /// A self-signed certificate with the name of the worker that uses a shared certificate.
     name: Option<CertificateDer<'static>>,
     pem: String,
 }
@@ -77,8 +78,8 @@ impl Credentials {
         Ok(Some(credentials))
     }
 
-    /// Writes `identity.pem` into `dir`, readable by its owner only, and replaces an earlier one. Later certificates are written
-    /// there, too.
+    /// Writes or replaces `identity.pem` in `dir`, readable only by its owner. Renewed certificates
+    /// are saved there too.
     ///
     /// # Errors
     /// Fails if the directory is accessible to others or belongs to another user. Also fails on an
@@ -92,7 +93,8 @@ impl Credentials {
         Ok(())
     }
 
-    /// Parses a text of certificate, private key and authority's certificate, in that order.
+    /// Parses PEM text with the certificate, the private key and the authority's certificate, in
+    /// that order.
     ///
     /// # Errors
     /// Returns the part that is missing or invalid. Peers check whether the authority signed the
@@ -134,7 +136,7 @@ impl Credentials {
         &self.peer
     }
 
-    /// The federation of that peer.
+    /// Returns the name of the federation.
     pub fn federation(&self) -> &str {
         &self.federation
     }
@@ -144,7 +146,8 @@ impl Credentials {
         &self.inner.trusted
     }
 
-    /// The digests of the key, and of the key by which the certificate was asked for, if that was another.
+    /// Returns the digest of the certificate's key, followed by the digest of the host key that
+    /// requested the certificate, if any.
     pub fn keys(&self) -> Vec<Digest> {
         self.certificate().keys.clone()
     }
@@ -154,7 +157,7 @@ impl Credentials {
         self.certificate().ends_ms
     }
 
-    /// Uses the authority in `dir` for later certificates.
+    /// Makes these credentials renew themselves with the authority in `dir`.
     pub fn renewed_by(self, dir: &Path) -> Credentials {
         self.inner.trusted.follow(dir);
         self.with_sources(|sources| sources.authority = Some(dir.to_owned()));
@@ -190,7 +193,7 @@ impl Credentials {
         self.certificate_now().is_shared
     }
 
-    /// Returns the shared credentials of a site's workers for the one with this name.
+    /// Returns a copy of a site's shared worker credentials that identifies the worker `name`.
     pub(crate) fn named(&self, name: &str) -> Result<Credentials, IdentityError> {
         let held = self.certificate_now();
         let peer = Peer {
@@ -218,7 +221,7 @@ impl Credentials {
         }
     }
 
-    /// Replaces the certificate by a newer one for the same key and peer, and keeps it.
+    /// Installs and saves a renewed certificate for the same key and peer.
     pub(crate) fn replace(&self, leaf: CertificateDer<'static>) -> Result<(), IdentityError> {
         let old = self.certificate_now();
         let authority = self
@@ -232,7 +235,7 @@ impl Credentials {
         self.install(Arc::new(old.with_leaf(leaf, authority, &self.peer)?))
     }
 
-    /// Takes the key and the certificate of other credentials for the same peer, and keeps them.
+    /// Installs and saves the key and certificate of `other`, which must identify the same peer.
     pub(crate) fn adopt(&self, other: &Credentials) -> Result<(), IdentityError> {
         if other.peer != self.peer || other.federation != self.federation {
             return Err(IdentityError::Unusable(PemError::OtherKey));
@@ -268,8 +271,9 @@ impl Credentials {
         })
     }
 
-    /// The certificate, renewed or replaced if that is due and this process can use the authority.
-    /// A daemon's event loop does not wait for the authority's files while peers accept the certificate.
+    /// Returns the certificate, after renewing or replacing it if that is due and this process has
+    /// access to the authority. A daemon's event loop skips this blocking step as long as the
+    /// certificate is usable.
     pub(crate) fn certificate(&self) -> Arc<Certificate> {
         if let Some(dir) = self.authority_dir()
             && !(runtime::is_daemon_loop() && self.need().is_usable())
@@ -326,7 +330,7 @@ impl Certificate {
             CertifiedKey::from_der(chain, key.clone_key(), &tls::provider())
                 .map_err(|_| PemError::OtherKey)
         };
-        let (begins_ms, ends_ms) = begins_and_ends_ms(&leaf)?;
+        let (begins_ms, ends_ms) = validity_ms(&leaf)?;
         let peer = federation_of(&authority)
             .ok()
             .and_then(|federation| peer_of(&leaf, &federation).ok());
@@ -345,7 +349,7 @@ impl Certificate {
         })
     }
 
-    /// Returns another certificate for its key, which `peer` uses.
+    /// Combines this private key with the certificate `leaf`, for use by `peer`.
     fn with_leaf(
         &self,
         leaf: CertificateDer<'static>,
@@ -376,10 +380,9 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// A fault in a text of keys and certificates.
+/// The reason why PEM text with keys and certificates is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
-    /// It is not PEM.
     #[error("the file is not in PEM format")]
     NotPem,
     /// A certificate or the key is missing.
@@ -388,10 +391,9 @@ pub enum PemError {
     /// A certificate cannot be parsed.
     #[error("a certificate in the file cannot be read")]
     NotACertificate,
-    /// The key in it cannot be used.
     #[error("the private key in the file cannot be used")]
     Key,
-    /// Certificate and key do not belong together.
+    /// The certificate does not match the key.
     #[error("certificate and key do not belong together")]
     OtherKey,
     /// The certificate exists but the key does not. A new key would invalidate what the old one has signed.
@@ -439,8 +441,8 @@ pub(super) fn public_key_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>,
     Ok(certificate.public_key().subject_public_key.data.to_vec())
 }
 
-/// Returns when a certificate begins and ends to be valid, in milliseconds since 1970.
-pub(super) fn begins_and_ends_ms(leaf: &CertificateDer<'_>) -> Result<(u64, u64), PemError> {
+/// Returns the start and end of a certificate's validity, in milliseconds since 1970.
+pub(super) fn validity_ms(leaf: &CertificateDer<'_>) -> Result<(u64, u64), PemError> {
     let (_, parsed) = X509Certificate::from_der(leaf).map_err(|_| PemError::NotACertificate)?;
     let validity = parsed.validity();
     let to_ms =
@@ -448,14 +450,15 @@ pub(super) fn begins_and_ends_ms(leaf: &CertificateDer<'_>) -> Result<(u64, u64)
     Ok((to_ms(validity.not_before), to_ms(validity.not_after)))
 }
 
-/// Returns the key of a certificate in the form that names its algorithm.
+/// Returns a certificate's DER-encoded `SubjectPublicKeyInfo`.
 pub(super) fn spki_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, IdentityError> {
     let (_, certificate) = X509Certificate::from_der(certificate)
         .map_err(|_| IdentityError::Unusable(PemError::NotACertificate))?;
     Ok(certificate.public_key().raw.to_vec())
 }
 
-/// Writes a certificate, its key, its authority's certificate, and the name of a worker that shares them.
+/// Encodes a certificate, its key, the authority's certificate and a worker's optional name
+/// certificate as PEM.
 fn pem_of(
     leaf: &CertificateDer<'_>,
     key: &PrivateKeyDer<'_>,

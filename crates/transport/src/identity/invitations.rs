@@ -28,11 +28,11 @@ pub struct Token {
     secret: [u8; SECRET_BYTES],
     /// The federation's name, which is a number in hexadecimal.
     federation: u64,
-    /// The beginning of the digest of the authority's key.
+    /// A prefix of the digest of the authority's key.
     authority: [u8; AUTHORITY_BYTES],
-    /// Addresses of processes that pass on requests for certificates.
+    /// Addresses of processes that answer or forward certificate requests.
     pub addresses: Vec<String>,
-    /// The number of the first of these that are replicas of the catalog.
+    /// How many entries at the start of `addresses` are catalog replicas.
     pub replicas: usize,
 }
 
@@ -44,29 +44,29 @@ impl std::fmt::Debug for Token {
     }
 }
 
-/// The reason why a text is no token.
+/// The reason why a token could not be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
-    /// It is no token at all, or a part is missing.
+    /// The text does not start with the token prefix and a version.
     #[error(
         "this is not an invitation token: `muster key invite` prints one, which begins with `muster1`"
     )]
     NoToken,
-    /// A character has changed.
+    /// The token was altered or truncated.
     #[error("this token is damaged: copy the whole token again")]
     Damaged,
-    /// It is of a later release.
+    /// The token's format version is unknown to this release.
     #[error("this token was made by a later release of Muster: upgrade Muster on this host")]
     Later,
 }
 
-/// Precedes the text of a token, with the version of its form.
+/// A token starts with this prefix, followed by the format version.
 const PREFIX: &str = "muster";
 const VERSION: &str = "1";
 /// 128 bits cannot be guessed.
 const SECRET_BYTES: usize = 16;
 const AUTHORITY_BYTES: usize = 16;
-/// Bytes that tell a token from one with a typing error.
+/// The length of the checksum that detects typing errors.
 const CHECK_BYTES: usize = 4;
 
 impl std::fmt::Display for Token {
@@ -77,7 +77,8 @@ impl std::fmt::Display for Token {
             &self.authority,
         ]
         .concat();
-        // The first address is repeated behind the replicas. Earlier releases only ask there twice.
+        // Repeating the first address marks the end of the replicas. Earlier releases merely try
+        // that address twice.
         let (replicas, others) = self.addresses.split_at(self.replicas);
         let addresses = [replicas, &replicas[..self.replicas.min(1)], others].concat();
         bytes.extend(addresses.join(",").as_bytes());
@@ -92,7 +93,7 @@ impl FromStr for Token {
     type Err = InvalidToken;
 
     fn from_str(text: &str) -> Result<Token, InvalidToken> {
-        // Programs for mail break long lines.
+        // Email programs wrap long lines.
         let text: String = text.split_whitespace().collect::<String>().to_lowercase();
         let rest = text.strip_prefix(PREFIX).ok_or(InvalidToken::NoToken)?;
         let rest = match rest.strip_prefix(VERSION) {
@@ -127,7 +128,7 @@ impl FromStr for Token {
 }
 
 impl Token {
-    /// Returns a new token that vouches for a text instead of an authority.
+    /// Creates a token that pins the digest of `text` instead of an authority's key.
     pub(super) fn for_text(federation: &str, text: &str) -> Result<Token, IdentityError> {
         let mut secret = [0; SECRET_BYTES];
         key_files::random(&mut secret)?;
@@ -144,7 +145,7 @@ impl Token {
         })
     }
 
-    /// Whether it was made for this text.
+    /// Returns whether this token was created for `text`.
     pub(crate) fn is_for_text(&self, text: &str) -> bool {
         blake3::hash(text.as_bytes()).as_bytes()[..AUTHORITY_BYTES] == self.authority
     }
@@ -154,12 +155,12 @@ impl Token {
         format!("{:016x}", self.federation)
     }
 
-    /// Whether this is the authority that has invited.
+    /// Returns whether `authority` issued this token.
     pub(crate) fn is_of(&self, authority: &CertificateDer<'_>) -> bool {
         key_digest(authority).is_some_and(|key| key.0[..AUTHORITY_BYTES] == self.authority)
     }
 
-    /// The one-time key, and a certificate that it has signed itself.
+    /// Derives the one-time key and its self-signed certificate.
     pub(crate) fn key(
         &self,
     ) -> Result<(PrivateKeyDer<'static>, CertificateDer<'static>), IdentityError> {
@@ -186,17 +187,17 @@ pub(super) fn key_digest(certificate: &CertificateDer<'_>) -> Option<Digest> {
 /// The permissions that an invitation grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitation {
-    /// The role of the certificate.
+    /// The new member's role.
     pub role: Role,
-    /// Its site.
+    /// The new member's site.
     pub site: String,
-    /// Its name, if it is not free to choose.
+    /// The new member's name, or `None` if the member may choose a name.
     pub name: Option<String>,
-    /// When it expires, in milliseconds since 1970.
+    /// When the invitation expires, in milliseconds since 1970.
     pub expires_ms: u64,
 }
 
-/// An invitation as its file holds it.
+/// The on-disk form of an invitation.
 #[derive(Debug, Serialize, Deserialize)]
 struct InvitationFile {
     role: String,
@@ -207,8 +208,8 @@ struct InvitationFile {
 }
 
 impl Authority {
-    /// Makes an invitation that can be used `uses` times. The other host asks at the `replicas` of the
-    /// catalog and at the `others`.
+    /// Creates an invitation that can be used `uses` times. The invited host sends its request to
+    /// the catalog `replicas` and to the addresses in `others`.
     ///
     /// # Errors
     /// Fails if a name is not valid. Also fails on an IO error.
@@ -249,7 +250,10 @@ impl Authority {
         }
         self.remember_addresses(&addresses)?;
         Ok(Token {
-            replicas: addresses.iter().filter(|it| replicas.contains(it)).count(),
+            replicas: addresses
+                .iter()
+                .filter(|address| replicas.contains(address))
+                .count(),
             secret,
             federation: u64::from_str_radix(&self.federation, 16).unwrap_or(0),
             authority,
@@ -268,17 +272,20 @@ impl Authority {
 
     fn remember_addresses(&self, addresses: &[String]) -> Result<(), IdentityError> {
         let earlier = self.invited_addresses();
-        let all = addresses
-            .iter()
-            .chain(earlier.iter().filter(|it| !addresses.contains(it)));
+        let all = addresses.iter().chain(
+            earlier
+                .iter()
+                .filter(|address| !addresses.contains(address)),
+        );
         let text: String = all
             .take(ADDRESSES_KEPT_MAX)
-            .map(|it| format!("{it}\n"))
+            .map(|address| format!("{address}\n"))
             .collect();
         key_files::write_atomically(&self.dir()?.join(ADDRESSES_FILE), &text, WriteMode::Replace)
     }
 
-    /// Uses an invitation up for the key of an applicant. The same applicant may ask again if the reply was lost.
+    /// Consumes one use of an invitation for an applicant's key. The same applicant may repeat the
+    /// request if the reply was lost.
     pub(super) fn redeem(
         &self,
         invited: &CertificateDer<'_>,
@@ -313,7 +320,7 @@ impl Authority {
         Ok(Err(CertificateRefusal::UnknownInvitation))
     }
 
-    /// Voids the uses that a token has left.
+    /// Cancels a token's remaining uses.
     ///
     /// # Errors
     /// Fails if the authority's directory cannot be updated.
@@ -322,14 +329,16 @@ impl Authority {
         let id = key_digest(&certificate)
             .ok_or(IdentityError::NoRandom)?
             .to_string();
-        let is_open = |path: &Path| !is_used(path) && path.file_stem().is_some_and(|it| *it == *id);
+        let is_open =
+            |path: &Path| !is_used(path) && path.file_stem().is_some_and(|stem| *stem == *id);
         for path in files(&self.invitations_dir()?).filter(|path| is_open(path)) {
             fs::remove_file(&path).map_err(|source| IdentityError::Disk { path, source })?;
         }
         Ok(())
     }
 
-    /// Voids the tokens by which a key has joined, since its holder may have kept them.
+    /// Cancels the remaining uses of the tokens with which `key` joined, because its holder may
+    /// have kept the tokens.
     pub(super) fn close_invitations_of(&self, key: &Digest) -> Result<(), IdentityError> {
         let (dir, suffix) = (self.invitations_dir()?, format!(".for-{key}"));
         let name = |path: &Path| {
@@ -339,17 +348,17 @@ impl Authority {
                 .into_owned()
         };
         let ids = Vec::from_iter(
-            files(&dir).filter_map(|it| name(&it).strip_suffix(&suffix).map(str::to_owned)),
+            files(&dir).filter_map(|path| name(&path).strip_suffix(&suffix).map(str::to_owned)),
         );
-        for path in
-            files(&dir).filter(|it| !is_used(it) && ids.iter().any(|id| name(it).starts_with(id)))
+        for path in files(&dir)
+            .filter(|path| !is_used(path) && ids.iter().any(|id| name(path).starts_with(id)))
         {
             fs::remove_file(&path).map_err(|source| IdentityError::Disk { path, source })?;
         }
         Ok(())
     }
 
-    /// The invitations that can still be used, and how often.
+    /// Returns the invitations that have uses left, each with its number of remaining uses.
     ///
     /// # Errors
     /// Fails if the authority's directory cannot be read.
@@ -392,7 +401,7 @@ fn is_unused(path: &Path, id: &Digest) -> bool {
     !is_used(path) && name.starts_with(&id.to_string())
 }
 
-/// Reads the file of an invitation; none if it is gone or not one.
+/// Reads an invitation file. Returns `None` if the file is missing or malformed.
 fn read(path: &Path) -> Result<Option<Invitation>, IdentityError> {
     let text = key_files::read(path)?;
     let file = text.and_then(|text| serde_json::from_str::<InvitationFile>(&text).ok());
@@ -412,7 +421,7 @@ fn remove_expired(dir: &Path) {
     for path in files(dir) {
         let expires_ms = read(&path).ok().flatten().map(|known| known.expires_ms);
         if expires_ms.is_some_and(|expires_ms| expires_ms + KEPT_MS < wall_ms()) {
-            // It is tried again later.
+            // If this fails, the next call tries again.
             fs::remove_file(&path).ok();
         }
     }

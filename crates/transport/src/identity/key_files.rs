@@ -7,12 +7,11 @@ use std::path::Path;
 
 use super::IdentityError;
 
-/// The treatment of an existing file.
+/// What to do if the file already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteMode {
-    /// It stays, and the new text is discarded.
+    /// Keep the existing file and discard the new text.
     KeepExisting,
-    /// It is replaced.
     Replace,
 }
 
@@ -27,7 +26,7 @@ pub(super) fn private_dir(dir: &Path) -> Result<(), IdentityError> {
     check_private(dir, &metadata)
 }
 
-/// Reads a private file; `None` if there is none. A link in its place is refused.
+/// Reads a private file, or returns `None` if it does not exist. A symbolic link is refused.
 pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     let file = match OpenOptions::new()
         .read(true)
@@ -61,8 +60,8 @@ pub(super) fn write_atomically(
             fs::hard_link(&temp, path)
                 .or_else(ignore_existing)
                 .or_else(|_| {
-                    // Some file systems have no hard links. File systems that lack this flag, such
-                    // as NFS, do support hard links.
+                    // Fall back to `RENAME_NOREPLACE` on a file system without hard links. File
+                    // systems without that flag, such as NFS, do support hard links.
                     let (cwd, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::NOREPLACE);
                     rustix::fs::renameat_with(cwd, &temp, cwd, path, flags)
                         .map_err(io::Error::from)
@@ -83,8 +82,8 @@ pub(super) fn write_atomically(
         .map_err(disk(dir))
 }
 
-/// Waits until no other process changes the members or the list of the authority in `dir`. The lock
-/// ends with the file. A file system without locks gives no such guarantee.
+/// Locks the members and the trust list of the authority in `dir`, waiting for other processes.
+/// Dropping the file releases the lock. On a file system without locks, this has no effect.
 pub(super) fn lock(dir: &Path) -> Result<File, IdentityError> {
     let path = dir.join("lock");
     let file = OpenOptions::new()
@@ -146,5 +145,5 @@ fn disk(path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
     }
 }
 
-/// The longest list of revoked keys, in hexadecimal.
+/// The read limit, enough for the longest list of revoked keys in hexadecimal.
 const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -10,7 +10,7 @@ use muster_proto::{Digest, Peer, Role};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
-use super::credentials::begins_and_ends_ms;
+use super::credentials::validity_ms;
 use super::invitations::key_digest;
 use super::key_files::{self, WriteMode};
 use super::{Authority, IdentityError, peer_of};
@@ -18,17 +18,16 @@ use super::{Authority, IdentityError, peer_of};
 /// A host or person that has joined by an invitation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinedMember {
-    /// Who it is.
     pub peer: Peer,
-    /// The digest of its key.
+    /// The digest of the member's key.
     pub key: Digest,
-    /// When its certificate expires, in milliseconds since 1970.
+    /// When the member's certificate expires, in milliseconds since 1970.
     pub expires_ms: u64,
-    /// Whether an authority has issued it that has been replaced since.
+    /// Whether the certificate was issued before the latest key rotation.
     pub is_of_earlier: bool,
-    /// Whether that authority is trusted no more.
+    /// Whether the certificate's issuer is no longer trusted.
     pub is_shut_out: bool,
-    /// The reason why its key is revoked, if it is.
+    /// The revocation reason, if the member's key is revoked.
     pub revoked: Option<String>,
 }
 
@@ -44,7 +43,7 @@ impl Authority {
         key_files::write_atomically(&dir.join(format!("{key}.pem")), &text, WriteMode::Replace)
     }
 
-    /// The hosts and people that have joined by invitations, by their names.
+    /// Returns the hosts and people that have joined by invitation, sorted by identity.
     ///
     /// # Errors
     /// Fails if the authority's directory cannot be read.
@@ -73,7 +72,7 @@ impl Authority {
         Some(JoinedMember {
             peer: peer_of(leaf, &self.federation).ok()?,
             key,
-            expires_ms: begins_and_ends_ms(leaf).ok()?.1,
+            expires_ms: validity_ms(leaf).ok()?.1,
             is_of_earlier: self.trusted.issuer_of(leaf).as_ref() != Some(&self.certificate),
             is_shut_out: self.trusted.issuer_of(leaf).is_none(),
             revoked: self.trusted.revocation(&[key]),
@@ -86,8 +85,9 @@ impl Authority {
         Ok(leaf.and_then(|leaf| self.member_of(&leaf)))
     }
 
-    /// Returns the certificate by which a member's request is judged. A member counts as having the
-    /// last one that was issued for its key, even if the reply was lost and a rotation has ended since.
+    /// Returns the certificate against which to check a member's request. If the issuer of `shown`
+    /// is no longer trusted, this is the last certificate issued for the same key, because the
+    /// member may have missed that reply before a rotation finished.
     pub(super) fn current_certificate(
         &self,
         shown: CertificateDer<'static>,
@@ -122,13 +122,18 @@ impl Authority {
                 .or((member.peer.role == Role::Observer).then_some(&*member.peer.name));
             member.key != *key && name.is_some_and(is_same)
         };
-        let mut invitations = self.invitations()?.into_iter().map(|(it, _)| it);
+        let mut invitations = self
+            .invitations()?
+            .into_iter()
+            .map(|(invitation, _)| invitation);
         Ok(is_same(OWNER)
             || self.members()?.iter().any(has_name)
-            || invitations.any(|it| is_person(it.role) && it.name.as_deref().is_some_and(is_same)))
+            || invitations.any(|invitation| {
+                is_person(invitation.role) && invitation.name.as_deref().is_some_and(is_same)
+            }))
     }
 
-    /// Whether a process of a member has said that it has the newest list of trusted keys.
+    /// Returns whether one of the member's processes has confirmed the newest trust list.
     pub fn has_confirmed(&self, member: &JoinedMember) -> bool {
         let path = self.dir().map(|dir| confirmation_path(dir, &member.key));
         let text = path.and_then(|path| key_files::read(&path)).ok().flatten();

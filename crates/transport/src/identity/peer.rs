@@ -6,37 +6,31 @@ use muster_proto::{Digest, Peer, Role};
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// The URI in a certificate that a process has signed itself to ask for another.
+/// The URI in the self-signed certificate that a process uses to request a real certificate.
 pub(super) const APPLICANT: &str = "muster-applicant:";
 
-/// Precedes the name in the URI of a certificate by which a worker with a shared key states its name.
+/// The URI prefix in the certificate with which a worker that uses a shared key states its name.
 pub(super) const WORKER_NAME: &str = "muster-worker:";
 
-/// The reason why a certificate does not identify a peer. The certificate's own text is never repeated, because it may be made to
-/// mislead.
+/// The reason why a certificate does not identify a peer. Messages never quote the certificate,
+/// because its text may be crafted to mislead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// It cannot be parsed, has trailing bytes, or has malformed alternative names.
+    /// The certificate cannot be parsed, has trailing bytes, or has malformed alternative names.
     #[error("the peer's certificate cannot be read")]
     Unreadable,
-    /// It has no URI.
     #[error("the peer's certificate carries no muster:// URI")]
     NoUri,
-    /// It has more than one URI, so that two readers might take different ones.
+    /// The certificate has several URIs, so its identity would be ambiguous.
     #[error("the peer's certificate carries {found} URIs where one is allowed")]
-    ManyUris {
-        /// Number of URIs.
-        found: usize,
-    },
+    ManyUris { found: usize },
     /// The URI is not `muster://<federation>/<site>/<role>/<name>`.
     #[error(
         "the URI in the peer's certificate is not of the form muster://federation/site/role/name"
     )]
     BadUri,
-    /// It belongs to another federation.
     #[error("the peer's certificate belongs to another federation")]
     OtherFederation,
-    /// The role is unknown.
     #[error("the peer's certificate has an unknown role")]
     UnknownRole,
     /// The site or the name is not a valid name.
@@ -57,8 +51,8 @@ pub fn peer_of(
     parse_uri(&uri_of(certificate)?, federation)
 }
 
-/// Returns the peer that has shown `leaf` and then `others`. A worker with the shared certificate of
-/// its site states its name in the last of them.
+/// Returns the peer identified by the chain of `leaf` and `others`. A worker that uses its site's
+/// shared certificate states its name in the chain's last certificate.
 pub(crate) fn peer_of_chain(
     leaf: &CertificateDer<'_>,
     others: &[CertificateDer<'_>],
@@ -77,12 +71,12 @@ pub(crate) fn peer_of_chain(
     Ok(peer)
 }
 
-/// Whether this is the peer in the certificate that the workers of a site share.
+/// Returns whether `peer` is the placeholder identity in a site's shared worker certificate.
 pub(crate) fn is_shared(peer: &Peer) -> bool {
     peer.role == Role::Worker && peer.name == SHARED_WORKER
 }
 
-/// Whether a process has signed this certificate itself to ask for another. It identifies no peer.
+/// Returns whether this is an applicant's self-signed certificate, which identifies no peer.
 pub(crate) fn is_applicant(certificate: &CertificateDer<'_>) -> bool {
     uri_of(certificate).is_ok_and(|uri| uri == APPLICANT)
 }
@@ -111,7 +105,8 @@ fn uri_of(certificate: &CertificateDer<'_>) -> Result<String, CertificateError> 
     }
 }
 
-/// Returns the digests of a certificate's key and of the key by which it was asked for, if that was another.
+/// Returns the digest of a certificate's key, followed by the digest of the host key that requested
+/// the certificate, if any.
 pub(crate) fn keys_of(certificate: &CertificateDer<'_>) -> Vec<Digest> {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
         return Vec::new();

@@ -12,7 +12,7 @@ use muster_proto::{Digest, Peer, Role};
 use rcgen::{KeyPair, SubjectPublicKeyInfo};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::credentials::{Certificate, begins_and_ends_ms, spki_of};
+use super::credentials::{Certificate, spki_of, validity_ms};
 use super::invitations::key_digest;
 use super::signatures::{Purpose, is_signed, sign};
 use super::{
@@ -21,16 +21,16 @@ use super::{
 };
 use crate::clock::wall_ms;
 
-/// A process that has made its key and has no certificate of the federation yet.
+/// A process that is requesting a certificate for its key.
 pub(crate) struct Applicant {
     federation: String,
     key: PrivateKeyDer<'static>,
-    /// Signed with this key.
+    /// A certificate self-signed with `key`.
     certificate: CertificateDer<'static>,
 }
 
 impl Applicant {
-    /// Makes a key for a process of a federation.
+    /// Creates an applicant with a new key.
     pub(crate) fn new(federation: String) -> Result<Applicant, IdentityError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let key =
@@ -38,7 +38,6 @@ impl Applicant {
         Applicant::with_key(federation, key)
     }
 
-    /// Uses a key that the process has.
     fn with_key(
         federation: String,
         key: PrivateKeyDer<'static>,
@@ -51,13 +50,13 @@ impl Applicant {
         })
     }
 
-    /// The applicant for a later certificate of the same key.
+    /// Creates an applicant with the key of `credentials`, for a renewal.
     pub(crate) fn of(credentials: &Credentials) -> Result<Applicant, IdentityError> {
         let key = credentials.certificate().key().clone_key();
         Applicant::with_key(credentials.federation().to_owned(), key)
     }
 
-    /// Credentials to connect with. They are good for a request only.
+    /// Returns anonymous credentials, which are accepted only on certificate connections.
     pub(crate) fn credentials(&self) -> Result<Credentials, IdentityError> {
         let own = self.certificate.clone();
         let certificate = Certificate::new(own.clone(), self.key.clone_key(), own.clone(), None);
@@ -75,7 +74,7 @@ impl Applicant {
         ))
     }
 
-    /// Asks by an invitation.
+    /// Builds a request signed with an invitation's one-time key.
     pub(crate) fn ask_by_token(
         &self,
         token: &Token,
@@ -86,7 +85,8 @@ impl Applicant {
         self.ask(role, None, name, &key, &certificate)
     }
 
-    /// Asks for a certificate for `wanted` by the credentials of its host, or its own earlier ones.
+    /// Builds a request for `wanted`, signed by `holder`: either the host's credentials or the
+    /// credentials being renewed.
     pub(crate) fn ask_by_credentials(
         &self,
         holder: &Credentials,
@@ -125,7 +125,8 @@ impl Applicant {
         })
     }
 
-    /// Makes credentials of an issued certificate. `trusted` has issued it.
+    /// Builds credentials from the certificate `leaf`. Fails unless an authority in `trusted`
+    /// issued it.
     pub(crate) fn accept(
         self,
         leaf: Vec<u8>,
@@ -150,11 +151,12 @@ impl Applicant {
 
 /// Returns when a certificate was issued, in milliseconds since 1970.
 pub(crate) fn issued_ms(leaf: &CertificateDer<'_>) -> Result<u64, IdentityError> {
-    let (begins_ms, _) = begins_and_ends_ms(leaf).map_err(IdentityError::Unusable)?;
+    let (begins_ms, _) = validity_ms(leaf).map_err(IdentityError::Unusable)?;
     Ok(begins_ms + CLOCK_SLACK.as_millis() as u64)
 }
 
-/// Returns what a federation trusts, if the authority of the token has signed it or one of its successors.
+/// Returns the federation's trusted keys, if the token's authority or one of its successors has
+/// signed `trust`.
 pub(crate) fn trusted_by_token(
     token: &Token,
     trust: &Trust,
@@ -173,7 +175,7 @@ pub(crate) fn trusted_by_token(
     }
 }
 
-/// Answers a request with the authority in `dir`. One line is logged.
+/// Answers a request using the authority in `dir`, and logs the result.
 pub(crate) fn answer(dir: &Path, request: &CertificateRequest) -> CertificateReply {
     let answered = Authority::open_or_create(dir).and_then(|authority| authority.answer(request));
     match answered {
@@ -189,13 +191,13 @@ pub(crate) fn answer(dir: &Path, request: &CertificateRequest) -> CertificateRep
     }
 }
 
-/// Returns the peer and the keys of a certificate that may ask for others.
+/// Checks that `signer` may sign certificate requests, and returns its identity and keys.
 pub(crate) fn check_signer(
     trusted: &TrustedKeys,
     federation: &str,
     signer: &CertificateDer<'_>,
 ) -> Result<(Peer, Vec<Digest>), CertificateRefusal> {
-    let (_, ends_ms) = begins_and_ends_ms(signer).map_err(|_| CertificateRefusal::Malformed)?;
+    let (_, ends_ms) = validity_ms(signer).map_err(|_| CertificateRefusal::Malformed)?;
     let holder =
         member_of(trusted, federation, signer).ok_or(CertificateRefusal::OtherFederation)?;
     let keys = keys_of(signer);
@@ -206,7 +208,7 @@ pub(crate) fn check_signer(
     }
 }
 
-/// Returns the peer of a certificate that a trusted authority has issued at any time.
+/// Returns the identity in a certificate from a trusted authority, ignoring the validity period.
 pub(crate) fn member_of(
     trusted: &TrustedKeys,
     federation: &str,
@@ -247,12 +249,12 @@ pub(crate) fn shared_for(
 
 type Answer = Result<(CertificateDer<'static>, Trust), CertificateRefusal>;
 
-/// What is to be certified.
+/// The contents of a certificate that is about to be issued.
 struct Certified {
     who: Peer,
     holder: Option<Digest>,
     life_ms: u64,
-    /// Whether it is listed: processes of a member are not.
+    /// Whether to record the certificate in the member list, which excludes a member's processes.
     is_member: bool,
 }
 
@@ -277,7 +279,8 @@ impl Authority {
         if let Some(reason) = self.trusted().revocation(&[digest]) {
             return Ok(Err(CertificateRefusal::Revoked(reason)));
         }
-        // One request may arrive by several ways, and two people may choose one name.
+        // Lock, because one request may arrive over several routes, and two people may choose the
+        // same name.
         let is_invited = super::is_applicant(&signer);
         let _lock = is_invited.then(|| self.begin_change()).transpose()?;
         let certified = if is_invited {
@@ -338,8 +341,8 @@ impl Authority {
         }))
     }
 
-    /// Renews the certificate of a host for which one of its processes asks. That process has stayed
-    /// in the federation, however old the host's certificate is.
+    /// Approves a host's renewal that one of its processes has requested. The process's certificate
+    /// proves continued membership, however old the host's certificate is.
     fn check_host(&self, key: &Digest) -> Result<Certified, CertificateRefusal> {
         let member = self.member(key).map_err(|_| CertificateRefusal::Failed)?;
         Ok(Certified {
@@ -367,7 +370,8 @@ impl Authority {
         let life_ms = match (is_renewal, derived_by) {
             (true, Some(_)) if holder == who && holder.role == Role::Worker => Some(WORKER_LIFE_MS),
             (true, _) => (holder == who).then_some(CERTIFICATE_LIFE_MS),
-            // Only hosts and people ask for others. They could renew an expired certificate first.
+            // Only hosts and people may request certificates for other keys. An expired signer is
+            // accepted, because it could simply renew first.
             (false, None) => life_of_derived(&holder, &who),
             (false, Some(host)) if host == *applicant => return self.check_host(applicant),
             (false, Some(_)) => None,

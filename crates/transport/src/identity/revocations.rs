@@ -8,7 +8,7 @@ use muster_proto::certificates::{
     REASON_BYTES_MAX, REVOCATIONS_MAX, RevokedKey, Successor, Trust, TrustList,
 };
 
-use super::credentials::begins_and_ends_ms;
+use super::credentials::validity_ms;
 use super::key_files::{self, WriteMode};
 use super::signatures::{Purpose, sign};
 use super::trusted_keys::TrustedKeys;
@@ -18,7 +18,8 @@ use super::{
 use crate::clock::wall_ms;
 
 impl Authority {
-    /// Revokes keys of members. Peers that hear of it end their links and refuse new ones.
+    /// Revokes the keys of `members`. Peers that receive the new list close their links to these
+    /// members and refuse new links.
     ///
     /// # Errors
     /// Fails if there are too many revocations. Also fails on an IO error.
@@ -51,8 +52,8 @@ impl Authority {
         self.publish(list, self.successors())
     }
 
-    /// Makes the next authority of the federation. The old one is trusted until [`Authority::finish_rotation`]; its key is
-    /// deleted.
+    /// Creates the federation's next authority and deletes the old key. The old authority stays
+    /// trusted until [`Authority::finish_rotation`].
     ///
     /// # Errors
     /// Fails if the system provides no random numbers. Also fails on an IO error.
@@ -69,7 +70,8 @@ impl Authority {
         });
         let mut list = self.trusted.list();
         list.authorities.insert(0, next.certificate.to_vec());
-        // The copy for people is written again with the next key. A key whose list is missing is still the authority's.
+        // Stage the new key first. It replaces the old key only after its trust list is written,
+        // and `authority.pem` is then recreated from the new key.
         let next_key = dir.join(NEXT_KEY_FILE);
         key_files::write_atomically(&next_key, &text, WriteMode::Replace)?;
         let trust = next.publish_in(dir, list, successors, &self.trusted)?;
@@ -77,7 +79,8 @@ impl Authority {
         Ok(trust)
     }
 
-    /// Puts the key of the next authority in the place of the old one, if its list is written.
+    /// Installs the staged key of the next authority if its trust list has been written, and
+    /// otherwise removes the staged key.
     pub(super) fn finish_replacement(dir: &std::path::Path) -> Result<(), IdentityError> {
         let next_key = dir.join(NEXT_KEY_FILE);
         let Some(text) = key_files::read(&next_key)? else {
@@ -106,9 +109,9 @@ impl Authority {
         let _lock = self.begin_change()?;
         let mut list = self.trusted.list();
         list.authorities.truncate(1);
-        // Keys that were revoked before have certificates of the old authority only.
-        let (begins_ms, _) =
-            begins_and_ends_ms(&self.certificate).map_err(IdentityError::Unusable)?;
+        // Drop revocations from before the rotation, because only the old authority certified those
+        // keys.
+        let (begins_ms, _) = validity_ms(&self.certificate).map_err(IdentityError::Unusable)?;
         let made_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;
         list.revoked.retain(|revoked| revoked.revoked_ms >= made_ms);
         self.publish(list, self.successors())
@@ -130,7 +133,7 @@ impl Authority {
         self.trusted.list().authorities.len() > 1
     }
 
-    /// The list as others need it; a new one if there was none.
+    /// Returns the signed trust list, publishing the first list if there is none yet.
     pub(super) fn trust(&self) -> Result<Trust, IdentityError> {
         match self.trusted.signed() {
             Some(trust) => Ok(trust),
@@ -143,7 +146,7 @@ impl Authority {
         signed.map_or_else(Vec::new, |signed| signed.successors)
     }
 
-    /// Signs a list, and replaces the one before.
+    /// Signs and saves `list`, replacing the previous trust list.
     fn publish(&self, list: TrustList, successors: Vec<Successor>) -> Result<Trust, IdentityError> {
         self.publish_in(self.dir()?, list, successors, &self.trusted)
     }
@@ -168,5 +171,5 @@ impl Authority {
     }
 }
 
-/// The key of the next authority, until it replaces the old one.
+/// The file in which the next authority's key is staged during a rotation.
 pub(super) const NEXT_KEY_FILE: &str = "authority.next";

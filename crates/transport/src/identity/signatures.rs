@@ -7,7 +7,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use super::IdentityError;
 use super::credentials::public_key_of;
 
-/// What is signed. A signature over one thing is worth nothing for another.
+/// Domain separation: a signature made for one purpose is invalid for any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Purpose {
     /// A request for a certificate.
@@ -50,7 +50,7 @@ pub(super) fn is_signed(
     };
     let signed = [purpose.text(), bytes].concat();
     let algorithms = ring::default_provider().signature_verification_algorithms;
-    // A key of another algorithm fits none of the others.
+    // Try all algorithms, because a key can only verify with its own algorithm.
     let mut algorithms = algorithms.all.iter();
     algorithms.any(|algorithm| algorithm.verify_signature(&key, &signed, signature).is_ok())
 }

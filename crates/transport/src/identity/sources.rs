@@ -12,44 +12,44 @@ use muster_proto::{Digest, Peer, Span};
 use super::{Credentials, IdentityError};
 use crate::clock::wall_ms;
 
-/// The changing part of [`Credentials`] beside the certificate.
+/// The mutable state of [`Credentials`] other than the certificate.
 #[derive(Default)]
 pub(super) struct Sources {
     /// The directory of the authority, if this process can read its key.
     pub authority: Option<PathBuf>,
     /// The directory with `identity.pem`.
     pub saved_in: Option<PathBuf>,
-    /// The directory and the key of its host, if that has joined.
+    /// The key directory and key digest of this process's host, if it is a joined host.
     host: Option<(PathBuf, Digest)>,
-    /// The processes that pass on requests for certificates, latest first.
+    /// The processes that forward certificate requests, most recent first.
     parents: Vec<SocketAddr>,
-    /// The directory of the pools whose tokens it redeems.
+    /// The directory of the pools whose tokens this process redeems.
     pools: Option<PathBuf>,
-    /// The port at which it listens.
+    /// The port on which this process listens.
     port: Option<u16>,
     attempts: RenewalAttempts,
-    /// The reason why the last attempt has failed.
+    /// The error of the last renewal attempt.
     failure: Option<String>,
-    /// The first end of the certificates of its host.
+    /// The earliest expiry among the host's certificates.
     host_expires_ms: Option<u64>,
-    /// The credentials for workers that ask while the authority is not reached.
+    /// The shared credentials given to workers while the authority is unreachable.
     shared: Option<Credentials>,
-    /// The members whose requests were refused here lately, with the time.
+    /// Members' recently refused requests, with their times in milliseconds since 1970.
     refusals: VecDeque<(Peer, CertificateRefusal, u64)>,
 }
 
-/// The state of the certificates that a process looks after.
+/// The state of the certificates that a process is responsible for renewing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RenewalReport {
-    /// The first of their ends, in milliseconds since 1970.
+    /// The earliest expiry among the certificates, in milliseconds since 1970.
     pub expires_ms: u64,
-    /// Warnings for the status.
+    /// Warnings to show in the status output.
     pub notes: Vec<NoteKind>,
 }
 
 impl Sources {
-    /// Returns the key that has to be the holder in the certificate, if that is known. On the
-    /// authority's host there is none.
+    /// Returns the host key that the certificate must name as its holder: `Some(None)` on the
+    /// authority's host, and `None` if the host is unknown.
     pub fn host_key(&self) -> Option<Option<Digest>> {
         let joined = self.host.as_ref().map(|(_, key)| Some(*key));
         joined.or(self.authority.as_ref().map(|_| None))
@@ -77,29 +77,29 @@ impl Credentials {
         self.with_sources(|sources| sources.pools.clone())
     }
 
-    /// Notes the host that has joined with the credentials `host` in `dir`.
+    /// Records that this process runs on the joined host whose credentials `host` are in `dir`.
     pub(crate) fn set_host(&self, dir: &Path, host: &Credentials) {
         self.trusted().follow(dir);
         let key = host.keys().first().copied();
         self.with_sources(|sources| sources.host = key.map(|key| (dir.to_owned(), key)));
     }
 
-    /// The directory in which they are stored.
+    /// Returns the directory in which these credentials are saved.
     pub(crate) fn saved_in(&self) -> Option<PathBuf> {
         self.with_sources(|sources| sources.saved_in.clone())
     }
 
-    /// The directory of that host's keys.
+    /// Returns the key directory of this process's host, if it is a joined host.
     pub(crate) fn host_dir(&self) -> Option<PathBuf> {
         self.with_sources(|sources| sources.host.as_ref().map(|(dir, _)| dir.clone()))
     }
 
-    /// The processes that pass on requests for certificates.
+    /// Returns the processes that forward certificate requests, most recent first.
     pub fn parents(&self) -> Vec<SocketAddr> {
         self.with_sources(|sources| sources.parents.clone())
     }
 
-    /// Remembers a process that passes on requests for certificates.
+    /// Remembers a process that forwards certificate requests.
     pub fn add_parent(&self, address: SocketAddr) {
         self.with_sources(|sources| {
             sources.parents.retain(|known| *known != address);
@@ -113,39 +113,40 @@ impl Credentials {
         self.with_sources(|sources| sources.port = Some(port));
     }
 
-    /// That port, if this process can read the authority's key.
+    /// Returns this process's listening port, if the process can read the authority's key.
     pub(crate) fn authority_port(&self) -> Option<u16> {
         self.with_sources(|sources| sources.port.filter(|_| sources.authority.is_some()))
     }
 
-    /// Keeps credentials for the workers that ask while the authority is not reached.
+    /// Sets the shared credentials given to workers while the authority is unreachable.
     pub fn set_shared(&self, shared: Option<Credentials>) {
         self.with_sources(|sources| sources.shared = shared);
     }
 
-    /// Returns them, while peers accept them.
+    /// Returns the shared worker credentials, if they are still usable.
     pub(crate) fn shared(&self) -> Option<Credentials> {
         self.with_sources(|sources| sources.shared.clone())
-            .filter(|it| it.need().is_usable())
+            .filter(|shared| shared.need().is_usable())
     }
 
-    /// Notes the first end of the certificates of this process's host.
+    /// Records the earliest expiry among the host's certificates.
     pub(crate) fn set_host_expiry(&self, expires_ms: Option<u64>) {
         self.with_sources(|sources| sources.host_expires_ms = expires_ms);
     }
 
-    /// Whether this certificate has a need, and the back-off is over.
+    /// Returns whether the certificate needs renewal or replacement, and the back-off has elapsed.
     pub(crate) fn is_attempt_due(&self) -> bool {
         self.is_due_for(self.need())
     }
 
-    /// Whether the back-off for this need is over.
+    /// Returns whether the back-off allows another attempt to meet `need`.
     pub(crate) fn is_due_for(&self, need: Need) -> bool {
         let trust = self.trusted().number();
         self.with_sources(|sources| sources.attempts.is_due(wall_ms(), need, trust))
     }
 
-    /// Notes an attempt, the need that it has left, and its error. Logs each new error once.
+    /// Records a renewal attempt, with the need that remains and any error. Logs each new error
+    /// once.
     pub(crate) fn note_attempt(&self, left: Need, error: Option<&IdentityError>) {
         let (trust, failure) = (self.trusted().number(), error.map(ToString::to_string));
         self.with_sources(|sources| {
@@ -168,13 +169,13 @@ impl Credentials {
         });
     }
 
-    /// Returns the state of the certificates that this process looks after.
+    /// Returns the state of the certificates that this process is responsible for renewing.
     pub fn report(&self) -> RenewalReport {
         let (own_ms, now_ms) = (self.expires_ms(), wall_ms());
         self.with_sources(|sources| {
             let expires_ms = own_ms.min(sources.host_expires_ms.unwrap_or(u64::MAX));
             let failure = sources.failure.as_ref();
-            let mut notes = Vec::from_iter(note_of_end(expires_ms, now_ms, failure));
+            let mut notes = Vec::from_iter(expiry_warning(expires_ms, now_ms, failure));
             let recent = sources
                 .refusals
                 .iter()
@@ -190,8 +191,8 @@ impl Credentials {
     }
 }
 
-/// Says when a certificate ends, if that is soon or it cannot be renewed.
-fn note_of_end(expires_ms: u64, now_ms: u64, failure: Option<&String>) -> Option<NoteKind> {
+/// Returns a warning if a certificate expires soon or its renewal has failed.
+fn expiry_warning(expires_ms: u64, now_ms: u64, failure: Option<&String>) -> Option<NoteKind> {
     let left_ms = expires_ms.saturating_sub(now_ms);
     let (left, failure) = (Span(left_ms.saturating_mul(1_000)), failure.cloned());
     if left_ms <= WARNING_MS {
@@ -201,9 +202,9 @@ fn note_of_end(expires_ms: u64, now_ms: u64, failure: Option<&String>) -> Option
     }
 }
 
-/// Processes to remember that pass on requests.
+/// The maximum number of remembered parents.
 const PARENTS_MAX: usize = 16;
-/// Refusals that the status shows.
+/// The maximum number of refusals in the status output.
 const REFUSALS_MAX: usize = 4;
-/// The time for which it shows one. A daemon asks again sooner.
+/// How long a refusal stays in the status output. A refused daemon retries within this time.
 const REFUSAL_SHOWN_MS: u64 = 600_000;

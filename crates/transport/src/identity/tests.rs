@@ -47,7 +47,7 @@ fn keys_are_for_their_owner_alone() {
 }
 
 #[test]
-fn a_secret_has_one_authority_wherever_it_is_made() {
+fn same_secret_derives_the_same_authority() {
     let home = TempDir::new().unwrap();
     let made = |name: &str, secret: u8| {
         Authority::from_secret(&home.path().join(name), &[secret; 32]).unwrap()
@@ -70,7 +70,7 @@ fn a_secret_has_one_authority_wherever_it_is_made() {
 }
 
 #[test]
-fn keys_that_others_can_reach_are_refused_with_a_sentence() {
+fn exposed_keys_are_refused_with_a_chmod_hint() {
     for (path, mode) in [
         ("", 0o755),
         ("", 0o710),
@@ -198,7 +198,7 @@ fn a_damaged_authority_is_refused_and_a_missing_copy_made_again() {
 }
 
 #[test]
-fn only_names_are_issued_as_names() {
+fn invalid_names_get_no_certificate() {
     let authority = Authority::ephemeral().unwrap();
     for bad in [
         "",

@@ -17,14 +17,14 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::watch;
 
-use super::credentials::{begins_and_ends_ms, federation_of};
+use super::credentials::{federation_of, validity_ms};
 use super::key_files::{self, WriteMode};
 use super::signatures::{Purpose, is_signed};
 use super::{IdentityError, PemError, SERVER_NAME};
 use crate::endpoint::tls;
 use crate::runtime;
 
-/// The file with the newest list.
+/// The name of the file that holds the newest trust list.
 pub(super) const FILE: &str = "trust";
 
 /// The authorities and revoked keys that a process knows.
@@ -35,7 +35,7 @@ pub struct TrustedKeys {
     dirs: Mutex<Vec<PathBuf>>,
 }
 
-/// The newest list, and how certificates are verified by it.
+/// The newest trust list, and the certificate verifiers built from it.
 pub(crate) struct Known {
     number: u64,
     /// The list as it was signed, if there is one.
@@ -66,7 +66,7 @@ impl TrustedKeys {
         self.known().number
     }
 
-    /// The newest list, for others.
+    /// Returns the newest list in its signed form, for sending to peers.
     pub fn signed(&self) -> Option<Trust> {
         self.known().signed.clone()
     }
@@ -105,9 +105,9 @@ impl TrustedKeys {
             .any(|known| known == authority)
     }
 
-    /// Returns the trusted authority that has issued a certificate, whatever its dates are.
+    /// Returns the trusted authority that issued a certificate, ignoring the validity period.
     pub(crate) fn issuer_of(&self, leaf: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
-        let (_, ends_ms) = begins_and_ends_ms(leaf).ok()?;
+        let (_, ends_ms) = validity_ms(leaf).ok()?;
         let (known, at_ms) = (self.known(), ends_ms.saturating_sub(1_000));
         let has_issued = |authority: &&CertificateDer<'static>| match known.authorities.len() {
             1 => known.has_issued(leaf, at_ms),
@@ -124,9 +124,10 @@ impl TrustedKeys {
         keys.iter().find_map(|key| known.revoked.get(key).cloned())
     }
 
-    /// Takes over a list that is newer and signed by an authority that is trusted. Returns whether it was.
+    /// Adopts a list if it is newer and signed by a trusted authority. Returns whether the list was
+    /// adopted.
     pub fn learn(&self, signed: &Trust) -> bool {
-        // Handshakes read what is known, so it is not locked while signatures are verified.
+        // Verify the signatures before taking the write lock, which would block handshakes.
         let Some(newer) = self.known().followed_by(signed) else {
             return false;
         };
@@ -168,7 +169,8 @@ impl TrustedKeys {
         };
         if is_new {
             self.reread();
-            // The directory may be a backup, or that of a host whose daemon has learnt more.
+            // The list in `dir` may be outdated, if it comes from a backup or the daemon has since
+            // learned more.
             self.signed().map(|signed| save_if_newer(dir, &signed));
         }
     }
@@ -198,7 +200,7 @@ pub(super) fn load(dir: &Path) -> Option<Trust> {
     parse(&key_files::read(&dir.join(FILE)).ok()??)
 }
 
-/// Parses the text of such a file.
+/// Parses the contents of a trust list file.
 pub(super) fn parse(text: &str) -> Option<Trust> {
     let hex = text.trim().as_bytes();
     data_encoding::HEXLOWER
@@ -207,7 +209,7 @@ pub(super) fn parse(text: &str) -> Option<Trust> {
         .and_then(|bytes| postcard::from_bytes(&bytes).ok())
 }
 
-/// Writes the list into a directory, unless that has it or a later one.
+/// Writes the list into `dir`, unless `dir` already has the same or a newer list.
 fn save_if_newer(dir: &Path, signed: &Trust) -> Result<(), IdentityError> {
     let number = |signed: &Trust| TrustList::decode(&signed.list).map(|list| list.number);
     if load(dir).and_then(|there| number(&there)) < number(signed) {
@@ -225,7 +227,7 @@ pub(super) fn save(dir: &Path, signed: &Trust) -> Result<(), IdentityError> {
 }
 
 impl Known {
-    /// Whether a trusted authority has issued a certificate that was valid at a time, in milliseconds since 1970.
+    /// Returns whether `leaf` was issued by a trusted authority and valid at the Unix time `at_ms`.
     pub(super) fn has_issued(&self, leaf: &CertificateDer<'_>, at_ms: u64) -> bool {
         let name = ServerName::try_from(SERVER_NAME);
         let at = UnixTime::since_unix_epoch(Duration::from_millis(at_ms));
@@ -256,7 +258,8 @@ impl Known {
         })
     }
 
-    /// Returns what is known after `signed`; `None` if it is not newer, or no trusted authority has signed it.
+    /// Returns the state after applying `signed`, or `None` if the list is not newer or no trusted
+    /// authority has signed it.
     fn followed_by(&self, signed: &Trust) -> Option<Known> {
         let list = TrustList::decode(&signed.list)?;
         if list.number <= self.number {
@@ -272,7 +275,8 @@ impl Known {
                 trusted.push(certificate);
             }
         }
-        // Only the newest authority signs lists. Before the first change there is no successor.
+        // The last successor must have signed the list. A list from before the first rotation has
+        // no successors.
         let newest = signed.successors.last();
         let newest = newest.map(|next| CertificateDer::from(next.certificate.clone()));
         let mut signers = trusted

@@ -21,11 +21,11 @@ use super::signatures::{Purpose, is_signed};
 use super::{Credentials, IdentityError, Token, is_applicant};
 use crate::clock::wall_ms;
 
-/// The time for which a token can be used: longer than the start of an instance.
+/// A token's lifetime, longer than an instance takes to start.
 const TOKEN_LIFE: Duration = Duration::from_secs(3_600);
 const TOKENS: &str = "tokens";
 
-/// Keeps the identity of a worker in the directory of its pool, and returns the token for it.
+/// Stores a worker's identity in its pool's directory, and returns the token that redeems it.
 ///
 /// # Errors
 /// Fails if the token's file cannot be written.
@@ -40,7 +40,7 @@ pub fn issue_worker_token(pool: &Path, identity: &Credentials) -> Result<Token, 
         .flatten()
         .flatten()
         .map(|entry| entry.path());
-    // A file that stays is refused all the same.
+    // If a removal fails, the expired token is still refused.
     files
         .filter(|path| is_expired(path))
         .for_each(|path| drop(fs::remove_file(path)));
@@ -75,7 +75,7 @@ pub(crate) fn redeem(
     let unused = find_file(pools, &key_digest(&signer)?.to_string())?;
     let used = unused.with_extension(key_digest(shown)?.to_string());
     if wanted.applicant == shown.to_vec() {
-        // It fails if the token was used before.
+        // The rename fails if the token was already used.
         fs::rename(unused.with_extension(""), &used).ok();
     }
     Some(match fs::read_to_string(&used) {

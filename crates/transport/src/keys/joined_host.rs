@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::block_on;
-use super::renewal::meet_need;
+use super::renewal::renew_or_replace;
 use super::roles::{self, root_of};
 use crate::certificates::{derive, join, peer_at, renew, renew_by};
 use crate::clock::wall_ms;
@@ -37,12 +37,12 @@ use crate::tasks::Tasks;
 /// A host that has joined a federation.
 #[derive(Clone, Debug)]
 pub struct JoinedHost {
-    /// Its own credentials.
+    /// The host's own credentials.
     pub credentials: Credentials,
     pub(super) dir: PathBuf,
 }
 
-/// Credentials that a host keeps beside its own.
+/// Additional credentials that a host stores for its commands or workers.
 #[derive(Clone, Debug)]
 pub(super) struct Kept {
     who: Peer,
@@ -90,9 +90,9 @@ impl JoinedHost {
     /// role.
     #[must_use]
     pub fn role_for(&self, who: &Peer) -> JoinedHost {
-        let may_ask = |it: &JoinedHost| life_of_derived(it.credentials.peer(), who).is_some();
+        let may_ask = |host: &JoinedHost| life_of_derived(host.credentials.peer(), who).is_some();
         let able = self.roles().into_iter().filter(may_ask);
-        let best = able.min_by_key(|it| it.credentials.peer().role != who.role);
+        let best = able.min_by_key(|host| host.credentials.peer().role != who.role);
         best.unwrap_or_else(|| self.clone())
     }
 
@@ -106,7 +106,7 @@ impl JoinedHost {
         let mut texts = self.address_texts();
         let later = read_lines(&root_of(&self.dir).join(CATALOG)).unwrap_or_default();
         texts.extend(Vec::from_iter(
-            later.into_iter().filter(|it| !texts.contains(it)),
+            later.into_iter().filter(|address| !texts.contains(address)),
         ));
         if let Some(route) = self.route() {
             route.prepend(Destination::Authority, &mut texts);
@@ -144,7 +144,7 @@ impl JoinedHost {
             let peers = self.peers_at(self.address_texts());
             let replicas = replicas_of(&peers);
             if !replicas.is_empty() || peers.iter().all(|(_, peer)| peer.is_some()) {
-                // Otherwise the next command asks again.
+                // If the write fails, the next command queries again.
                 write_lines(&root_of(&self.dir).join(CATALOG), &replicas).ok();
             }
             replicas
@@ -166,7 +166,8 @@ impl JoinedHost {
             .collect()
     }
 
-    /// Returns each address with the process that answers there, if one does. Blocks.
+    /// Probes each address, and returns it with the peer that answers there, if any. This call
+    /// blocks.
     pub fn peers_at(&self, texts: Vec<String>) -> Vec<(String, Option<Peer>)> {
         let mut peers: Vec<(String, Option<Peer>)> =
             texts.into_iter().map(|text| (text, None)).collect();
@@ -203,7 +204,8 @@ impl JoinedHost {
         }
     }
 
-    /// Asks for the credentials of a process. A worker gets the shared ones if the authority is not reached.
+    /// Requests credentials for a process. A worker gets the shared credentials if the authority is
+    /// unreachable.
     pub(super) async fn derive(
         &self,
         who: &Peer,
@@ -213,7 +215,8 @@ impl JoinedHost {
         let shared = self
             .shared_workers(&who.site)
             .and_then(|kept| kept.credentials);
-        let Some(shared) = shared.filter(|it| who.role == Role::Worker && it.need().is_usable())
+        let Some(shared) =
+            shared.filter(|shared| who.role == Role::Worker && shared.need().is_usable())
         else {
             return self.ask_for(who, &parents).await;
         };
@@ -243,7 +246,8 @@ impl JoinedHost {
         derived
     }
 
-    /// Renews the host's own certificate if that is due. If it is too old, `process` asks for it.
+    /// Renews the host's own certificate if that is due. If the certificate is too old to
+    /// authenticate the request, `process` signs the request instead.
     pub(super) async fn renew_own(
         &self,
         process: Option<&Credentials>,
@@ -266,14 +270,14 @@ impl JoinedHost {
         }
     }
 
-    /// Creates, renews or replaces kept credentials if that is due.
+    /// Creates, renews or replaces the credentials in `kept` if that is due.
     pub(super) async fn renew_kept(
         &self,
         kept: &mut Kept,
         parents: &[SocketAddr],
     ) -> Result<(), IdentityError> {
         if let Some(credentials) = &kept.credentials {
-            return meet_need(credentials, Some(self), parents).await;
+            return renew_or_replace(credentials, Some(self), parents).await;
         }
         let issued = self.ask_for(&kept.who, parents).await?;
         issued.save(&kept.dir)?;
@@ -282,7 +286,8 @@ impl JoinedHost {
         Ok(())
     }
 
-    /// Returns the credentials of its commands, unless these use the host's or it may run none.
+    /// Returns the separate credentials for this host's commands. Returns `None` if commands use
+    /// the host's own credentials or are not allowed.
     pub(super) fn commands(&self) -> Option<Kept> {
         let host = self.credentials.peer();
         let role = match host.role {
@@ -317,9 +322,12 @@ impl JoinedHost {
             .exists()
             .then(|| Credentials::load(&dir).ok().flatten())
             .flatten();
-        let credentials = known
-            .filter(|it| *it.peer() == who && it.keys().last() == self.credentials.keys().first());
-        credentials.iter().for_each(|it| self.look_after(it));
+        let credentials = known.filter(|loaded| {
+            *loaded.peer() == who && loaded.keys().last() == self.credentials.keys().first()
+        });
+        credentials
+            .iter()
+            .for_each(|loaded| self.look_after(loaded));
         Kept {
             who,
             dir,
@@ -327,8 +335,8 @@ impl JoinedHost {
         }
     }
 
-    /// Returns the credentials of a command, and renews what is due. While they are usable, a command
-    /// waits for that only briefly and seldom.
+    /// Returns the credentials for a command, after any renewal that is due. While the credentials
+    /// are usable, renewal has a short timeout and backs off.
     pub(super) fn command_credentials(&self) -> Result<Credentials, IdentityError> {
         let host = &self.credentials;
         let mut kept = self.commands();
@@ -351,7 +359,7 @@ impl JoinedHost {
                     self.renew_kept(kept, &parents).await?;
                 }
                 self.renew_own(
-                    kept.as_ref().and_then(|it| it.credentials.as_ref()),
+                    kept.as_ref().and_then(|kept| kept.credentials.as_ref()),
                     &parents,
                 )
                 .await
@@ -370,7 +378,7 @@ impl JoinedHost {
             }
         }
         let credentials = kept
-            .and_then(|it| it.credentials)
+            .and_then(|kept| kept.credentials)
             .unwrap_or_else(|| host.clone());
         parents
             .iter()
@@ -380,7 +388,7 @@ impl JoinedHost {
     }
 }
 
-/// The replicas of the catalog that a host which has joined remembers.
+/// The catalog replicas that a joined host remembers.
 #[derive(Debug)]
 pub struct KnownReplicas {
     dir: PathBuf,
@@ -394,7 +402,7 @@ impl KnownReplicas {
         let known = read_lines(&dir.join(CATALOG))?;
         given
             .iter()
-            .any(|it| known.contains(it))
+            .any(|address| known.contains(address))
             .then_some(KnownReplicas { dir })
     }
 
@@ -407,7 +415,8 @@ impl KnownReplicas {
         let mut told = told.to_vec();
         let extend = move || {
             let known = KnownReplicas::read(&dir);
-            // Clients of the catalog keep a list current in which one replica is right.
+            // One correct replica is enough, because catalog clients then update the list
+            // themselves.
             if !dir.join(ADDRESSES).exists()
                 || told
                     .iter()
@@ -419,7 +428,7 @@ impl KnownReplicas {
             told.truncate(muster_proto::limits::ADDRESSES_MAX);
             KnownReplicas::write(&dir, &told)
         };
-        // After a failure, the next link tells them again.
+        // If this fails, the parent announces the replicas again on the next link.
         key_files::save(extend).ok();
     }
 
@@ -446,13 +455,18 @@ impl KnownReplicas {
     pub fn update(&self, members: impl Iterator<Item = String>) -> Vec<String> {
         let read = |name| read_lines(&self.dir.join(name)).unwrap_or_default();
         let (known, of_token) = (read(CATALOG), read(ADDRESSES));
-        let mut replicas = Vec::from_iter(known.iter().filter(|it| of_token.contains(it)).cloned());
-        for address in members.filter(|it| !it.contains(char::is_whitespace)) {
+        let mut replicas = Vec::from_iter(
+            known
+                .iter()
+                .filter(|address| of_token.contains(address))
+                .cloned(),
+        );
+        for address in members.filter(|address| !address.contains(char::is_whitespace)) {
             replicas.extend((!replicas.contains(&address)).then_some(address));
         }
         if replicas != known && !replicas.is_empty() {
             let (dir, replicas) = (self.dir.clone(), replicas.clone());
-            // After a failure, the next process learns them again.
+            // If this fails, the next process learns the replicas again.
             key_files::save(move || KnownReplicas::write(&dir, &replicas)).ok();
         }
         replicas
@@ -473,14 +487,15 @@ pub(super) fn preload_addresses(credentials: &Credentials) {
     }
 }
 
-/// Returns the directory of the keys of the account that a process belongs to.
+/// Returns the key directory of the account that a process belongs to.
 pub(crate) fn account_dir(credentials: &Credentials) -> Option<PathBuf> {
     let dir = credentials.host_dir().or_else(|| credentials.saved_in())?;
     Some(root_of(&dir).to_owned())
 }
 
-/// Joins a federation, and writes what the host needs into `dir`. Its other roles in that federation
-/// stay. `prepare` is called before anything is written, when the authority has agreed. Blocks.
+/// Joins a federation and saves the host's credentials and addresses in `dir`, keeping its other
+/// roles in that federation. `prepare` is called after the authority has agreed and before anything
+/// is written. This call blocks.
 ///
 /// # Errors
 /// Fails if no process answers, or the authority refuses the request. Also fails on an IO error.
@@ -493,7 +508,7 @@ pub fn join_host<E: From<IdentityError>>(
     let addresses = addresses_to_redeem(dir, token);
     let credentials = block_on(join(token, &addresses, None, name))??;
     prepare()?;
-    let place = roles::make_place(dir, &credentials)?;
+    let place = roles::prepare_role_dir(dir, &credentials)?;
     credentials.save(&place)?;
     let host = JoinedHost {
         credentials,
@@ -539,17 +554,17 @@ fn addresses_to_redeem(dir: &Path, token: &Token) -> Vec<SocketAddr> {
 pub fn joined_by(dir: &Path, token: &Token) -> Option<JoinedHost> {
     let wanted = Some(vec![digest_of(token)]);
     let mut roles = roles::open_all(dir).ok()?.into_iter();
-    roles.find(|it| {
-        read_lines(&it.dir.join(INVITATION)) == wanted && it.credentials.need().is_usable()
+    roles.find(|host| {
+        read_lines(&host.dir.join(INVITATION)) == wanted && host.credentials.need().is_usable()
     })
 }
 
-/// Returns the account's role `SITE/ROLE`, if the authority of this token still renews it. The
-/// account then also knows the token's addresses. Blocks.
+/// Returns the account's role `SITE/ROLE` if the token's authority still renews its certificate,
+/// and then saves the token's addresses. This call blocks.
 pub fn confirm_role(dir: &Path, token: &Token, site_and_role: &str) -> Option<JoinedHost> {
     let mut roles = roles::open_all(dir).ok()?.into_iter();
     let is_meant = |peer: &Peer| format!("{}/{}", peer.site, peer.role.as_str()) == site_and_role;
-    let host = roles.find(|it| is_meant(it.credentials.peer()))?;
+    let host = roles.find(|host| is_meant(host.credentials.peer()))?;
     block_on(renew(&host.credentials, &addresses_to_redeem(dir, token)))
         .ok()?
         .ok()?;
@@ -564,7 +579,7 @@ fn digest_of(token: &Token) -> String {
 fn replicas_of(peers: &[(String, Option<Peer>)]) -> Vec<String> {
     let replicas = peers
         .iter()
-        .filter(|(_, peer)| peer.as_ref().is_some_and(|it| it.role == Role::Catalog));
+        .filter(|(_, peer)| peer.as_ref().is_some_and(|peer| peer.role == Role::Catalog));
     replicas.map(|(text, _)| text.clone()).collect()
 }
 
@@ -577,7 +592,7 @@ fn write_lines(path: &Path, lines: &[String]) -> Result<(), IdentityError> {
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
     let draft = path.with_extension(std::process::id().to_string());
     let written = fs::write(&draft, text).and_then(|()| fs::rename(&draft, path));
-    // An event loop of this process sees the new lines at its next read.
+    // Refresh the cache, so that this process's event loops see the new lines.
     key_files::read(path);
     written.map_err(|source| IdentityError::Disk {
         path: path.to_owned(),
@@ -600,7 +615,7 @@ const INVITATION: &str = "invitation";
 const ATTEMPTS: &str = "attempts";
 /// The time that a command with usable credentials waits for their renewal.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time that a worker waits for credentials of its own, if there are shared ones.
+/// How long a worker waits for its own credentials before it falls back to the shared credentials.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time that a process has to say who it is. It allows for a connection by TCP.
+/// The timeout for probing which peer is at an address, long enough for a fallback to TCP.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);

@@ -20,7 +20,7 @@ use crate::tasks::{BoxFuture, Tasks};
 /// Renews and replaces a process's credentials for as long as it runs. On a joined host, a daemon
 /// also renews the credentials of the host, its commands and its site's workers.
 pub fn keep_renewed(credentials: Credentials) -> BoxFuture<'static, ()> {
-    // These reads belong to the start-up. The returned future makes no call on a file.
+    // Read the files now, during start-up, so that the returned future does no file IO.
     let mut host = HostUpkeep::load(&credentials);
     preload_addresses(&credentials);
     let dirs = Vec::from_iter(
@@ -70,7 +70,8 @@ fn renew_now(credentials: &Credentials) -> Option<HostUpkeep> {
         credentials.certificate();
         return None;
     }
-    // Another process may have renewed them, or the host may have joined again.
+    // Reload, because another process may have renewed the host's credentials, or the host may have
+    // joined again.
     let mut host = HostUpkeep::load(credentials);
     let renewed = Runtime::new()
         .ok()?
@@ -93,7 +94,7 @@ pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
         .map(|dir| JoinedHost::open_role(&dir))
         .transpose()?
         .flatten();
-    let recovered = block_on(meet_need(
+    let recovered = block_on(renew_or_replace(
         credentials,
         host.as_ref(),
         &credentials.parents(),
@@ -101,8 +102,8 @@ pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
     recovered.or_else(|error| credentials.need().is_usable().then_some(()).ok_or(error))
 }
 
-/// Renews credentials, or lets their host ask for others, as they need it.
-pub(super) async fn meet_need(
+/// Renews `credentials` if necessary, or has `host` request a replacement.
+pub(super) async fn renew_or_replace(
     credentials: &Credentials,
     host: Option<&JoinedHost>,
     parents: &[SocketAddr],
@@ -127,10 +128,11 @@ pub(super) async fn meet_need(
     credentials.adopt(&host.derive(credentials.peer(), parents).await?)
 }
 
-/// The credentials of its host that a process looks after.
+/// The host's credentials that a process maintains besides its own.
 struct HostUpkeep {
     host: JoinedHost,
-    /// Whether it renews them. Thousands of workers may share one home directory.
+    /// Whether this process renews the host's credentials. Most workers do not, because thousands
+    /// of them may share one home directory.
     is_renewed: bool,
     commands: Option<Kept>,
     shared: Option<Kept>,
@@ -163,14 +165,18 @@ impl HostUpkeep {
             .commands
             .iter()
             .chain(&self.shared)
-            .filter_map(|it| it.credentials.as_ref());
+            .filter_map(|kept| kept.credentials.as_ref());
         kept.chain(self.is_renewed.then_some(&self.host.credentials))
     }
 
     fn publish(&self, process: &Credentials) {
         process.set_host_expiry(self.all().map(Credentials::expires_ms).min());
         if process.peer().role != Role::Worker {
-            process.set_shared(self.shared.as_ref().and_then(|it| it.credentials.clone()));
+            process.set_shared(
+                self.shared
+                    .as_ref()
+                    .and_then(|kept| kept.credentials.clone()),
+            );
         }
     }
 }
@@ -182,7 +188,7 @@ fn need_of(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
     let trust = process.trusted().signed();
     for credentials in host
         .all()
-        .filter(|it| it.trusted().number() < process.trusted().number())
+        .filter(|credentials| credentials.trusted().number() < process.trusted().number())
     {
         trust
             .as_ref()
@@ -198,8 +204,13 @@ async fn renew_all(
     upkeep: Option<&mut HostUpkeep>,
 ) -> Result<(), IdentityError> {
     let parents = process.parents();
-    let own = meet_need(process, upkeep.as_ref().map(|it| &it.host), &parents).await;
-    let is_unreached = matches!(
+    let own = renew_or_replace(
+        process,
+        upkeep.as_ref().map(|upkeep| &upkeep.host),
+        &parents,
+    )
+    .await;
+    let is_unreachable = matches!(
         own,
         Err(IdentityError::Unreachable(_) | IdentityError::Refused(CertificateRefusal::NoAuthority))
     );
@@ -208,7 +219,7 @@ async fn renew_all(
         commands,
         shared,
         ..
-    }) = upkeep.filter(|it| it.is_renewed && !is_unreached)
+    }) = upkeep.filter(|upkeep| upkeep.is_renewed && !is_unreachable)
     else {
         return own;
     };
@@ -219,7 +230,7 @@ async fn renew_all(
     own
 }
 
-/// The interval at which a process looks at a certificate that needs renewal.
+/// How often to check a certificate that needs renewal.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The time in which a new list reaches the authority's own processes.
+/// The delay after a new trust list, which lets the list reach the authority's own processes.
 const SETTLE: Duration = Duration::from_millis(100);

@@ -27,7 +27,7 @@ pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
     {
         roles.extend(JoinedHost::open_role(&entry.path())?);
     }
-    roles.index_sort_by_key(|it| match it.credentials.peer().role {
+    roles.index_sort_by_key(|host| match host.credentials.peer().role {
         Role::User | Role::Submitter => 0,
         Role::Master => 1,
         Role::Observer => 2,
@@ -38,11 +38,12 @@ pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
     Ok(roles)
 }
 
-/// Returns the directory for a new certificate. The roles in another federation are removed.
-pub(super) fn make_place(root: &Path, new: &Credentials) -> Result<PathBuf, IdentityError> {
-    let first = JoinedHost::open_role(root)?.map(|it| it.credentials);
+/// Returns the directory for a new certificate, and removes any roles from another federation.
+pub(super) fn prepare_role_dir(root: &Path, new: &Credentials) -> Result<PathBuf, IdentityError> {
+    let first = JoinedHost::open_role(root)?.map(|host| host.credentials);
     let name = name_of(new.peer().role);
-    let Some(first) = first.filter(|it| it.federation() == new.federation()) else {
+    let Some(first) = first.filter(|credentials| credentials.federation() == new.federation())
+    else {
         let path = root.join(ROLES);
         if path.exists() {
             fs::remove_dir_all(&path).map_err(|source| IdentityError::Disk { path, source })?;
@@ -56,11 +57,11 @@ pub(super) fn make_place(root: &Path, new: &Credentials) -> Result<PathBuf, Iden
     })
 }
 
-/// Returns the directory of an account's keys, for that of one of its roles.
+/// Returns the account's key directory, given the directory of one of its roles.
 pub(super) fn root_of(dir: &Path) -> &Path {
-    let roles = dir.parent().filter(|it| it.ends_with(ROLES));
+    let roles = dir.parent().filter(|parent| parent.ends_with(ROLES));
     let root = roles.and_then(Path::parent);
-    // Event loops call this whenever they dial.
+    // Use a cached read, because event loops call this whenever they dial.
     root.filter(|root| key_files::read(&root.join("identity.pem")).is_some())
         .unwrap_or(dir)
 }

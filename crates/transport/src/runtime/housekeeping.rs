@@ -20,7 +20,7 @@ pub const INTERVAL: Span = Span::secs(2);
 /// A function that polls files, and returns the time until its next call.
 type PollFunction = Mutex<dyn FnMut() -> Span + Send>;
 
-/// Ends its thread when the last poll of the file system has ended.
+/// Owns a file system's polling thread, and stops the thread when the last poll is dropped.
 struct Poller(Arc<Schedule>);
 
 #[derive(Default)]
@@ -41,7 +41,8 @@ struct ScheduledPoll {
     due: Time,
 }
 
-/// Calls `poll` now, and then after each time that it returns, until this future is dropped.
+/// Calls `poll` now and then repeatedly, until this future is dropped. Each call returns the
+/// polling interval.
 pub async fn repeat(disk: Disk, poll: impl FnMut() -> Span + Send + 'static) {
     let function: Arc<PollFunction> = Arc::new(Mutex::new(poll));
     let poller = loop {
@@ -111,7 +112,7 @@ impl Schedule {
 }
 
 impl ScheduledPoll {
-    /// Calls the function, and returns false if it is no longer wanted.
+    /// Runs and reschedules the poll. Returns false if its future has been dropped.
     fn call(&mut self, clock: &Clock) -> bool {
         let Some(function) = self.function.upgrade() else {
             return false;

@@ -25,7 +25,8 @@ pub fn pool() -> ThreadPool {
     POOL.with(|pool| pool.clone())
 }
 
-/// Saves something that the process could learn again. A daemon logs a failure instead of returning it.
+/// Saves data that the process can recover if the write is lost. A daemon writes in the background,
+/// and logs a failure instead of returning it.
 ///
 /// # Errors
 /// Outside a daemon's event loop, returns the error of `write`.
@@ -86,7 +87,7 @@ fn load(path: &Path) -> Option<String> {
     text
 }
 
-/// Has a few entries for each key directory that the process uses.
+/// The last known contents of each file. There are only a few files per key directory.
 static CACHE: Mutex<BTreeMap<PathBuf, CachedFile>> = Mutex::new(BTreeMap::new());
 
 const PATIENCE: Duration = Duration::from_millis(200);

@@ -1,4 +1,5 @@
-//! Waits out and names the per-user limits on threads and descriptors.
+//! Handles the per-user limits on threads and descriptors: retries when a limit is reached, and
+//! names the limit in messages.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,7 +62,8 @@ pub fn note_refusal(error: &io::Error) {
     }
 }
 
-/// Notes a refusal, and blocks until the next try. The system does not announce a free thread or descriptor.
+/// Logs that a limit was reached, and blocks until the next attempt. Polling is necessary because
+/// the system does not signal a free thread or descriptor.
 pub fn pause_after(error: &io::Error) {
     note_refusal(error);
     thread::park_timeout(RETRY_PAUSE);

@@ -36,7 +36,8 @@ impl Disk {
         }
     }
 
-    /// Makes calls on this file system that normally return within a second or two.
+    /// Runs `calls` and tracks them for stall detection. The calls should normally return within a
+    /// second or two.
     pub fn watch<T>(&self, calls: impl FnOnce() -> T) -> T {
         let _guard = self.begin_call();
         calls()

@@ -170,7 +170,8 @@ impl Shared {
             .spawn(move || pool.work());
         state.threads += usize::from(started.is_ok());
         let has_thread = state.threads > 0;
-        // The warning is itself a job of the log's pool.
+        // Unlock first, because logging the warning queues a job in the log's pool, which may be
+        // this pool.
         drop(state);
         if let Err(error) = started {
             limits::note_refusal(&error);
@@ -285,7 +286,7 @@ impl<T: Send> Drop for DropOn<T> {
     }
 }
 
-/// Jobs that may wait for a thread.
+/// The capacity of the job queue.
 const QUEUED_MAX: usize = 4_096;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);

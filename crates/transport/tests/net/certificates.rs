@@ -175,7 +175,7 @@ async fn a_foreman_gets_certificates_for_its_site_alone() {
 }
 
 #[tokio::test]
-async fn requests_travel_up_the_links() {
+async fn certificate_requests_are_forwarded_to_parents() {
     let home = Home::new();
     let foreman = home.foreman().await;
     foreman.add_parent(home.address());
@@ -206,7 +206,7 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
     let far = home.master.accept().await.unwrap();
     let members: Vec<JoinedMember> = home.authority.members().unwrap();
     home.authority.revoke(&members, "laptop stolen").unwrap();
-    // The process of the master looks for this itself every few seconds.
+    // A real master rereads the trust list by itself every few seconds.
     far.trusted().reread();
     far.close_when_revoked().await;
     assert_eq!(
@@ -246,7 +246,7 @@ async fn a_revoked_key_is_refused_with_the_reason_and_its_links_end() {
 }
 
 #[tokio::test]
-async fn the_authority_is_replaced_while_links_go_on() {
+async fn old_certificates_work_until_the_rotation_finishes() {
     let mut home = Home::new();
     let foreman = home.foreman().await;
     let late = home.foreman().await;
@@ -273,7 +273,7 @@ async fn the_authority_is_replaced_while_links_go_on() {
     home.master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
     assert_eq!(home.refusal(&foreman).await, None);
     assert!(home.refusal(&late).await.is_some());
-    // It learns of the new authority by its next request, which is refused all the same.
+    // The foreman that missed the rotation can no longer renew its certificate.
     let renewal = renew(&late, &[home.address()])
         .await
         .expect_err("it needs an invitation");

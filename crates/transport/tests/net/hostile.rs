@@ -9,7 +9,7 @@ pub(super) struct Case {
     pub(super) what: &'static str,
     certificate: Option<Shown>,
     protocols: Vec<Vec<u8>>,
-    /// The way in which the connection of the hostile peer ends.
+    /// The close reason that the hostile peer must see.
     pub(super) reason: CloseReason,
     /// The line that the log must contain.
     pub(super) line: &'static str,
@@ -94,7 +94,7 @@ fn bad_signatures(world: &World, alien: &World) -> Vec<Case> {
     ]
 }
 
-/// What a process shows that has no certificate of the federation yet.
+/// Returns the self-signed certificate of a process that has not joined the federation yet.
 fn applicant() -> Shown {
     let mut params = CertificateParams::default();
     params.subject_alt_names = sans(&["muster-applicant:".to_owned()]);
@@ -170,7 +170,7 @@ fn bad_protocols(world: &World) -> Vec<Case> {
     .into()
 }
 
-/// Dials with another TLS configuration than Muster's, and returns how the connection ended.
+/// Dials with the case's custom TLS configuration, and returns how the connection ended.
 pub(super) async fn knock(address: SocketAddr, world: &World, case: &Case) -> CloseReason {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(world.authority_certificate()).unwrap();

@@ -89,7 +89,7 @@ fn a_certificate_names_at_most_one_peer() {
 // Endpoints.
 
 #[test]
-fn no_version_of_tls_but_1_3_is_in_the_program() {
+fn only_tls_1_3_is_compiled_in() {
     let versions: Vec<_> = rustls::ALL_VERSIONS
         .iter()
         .map(|version| version.version)
@@ -242,7 +242,7 @@ async fn a_refused_dialer_learns_why() {
 }
 
 #[tokio::test]
-async fn bytes_go_round_over_control_and_only_the_dialer_opens_its_one_stream() {
+async fn control_link_carries_one_stream_opened_by_the_dialer() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (near, far) = world.connect_worker(&mut listener, LinkKind::Control).await;
@@ -264,7 +264,7 @@ async fn bytes_go_round_over_control_and_only_the_dialer_opens_its_one_stream() 
 }
 
 #[tokio::test]
-async fn bytes_go_round_over_bulk_and_either_side_opens_streams() {
+async fn bulk_link_carries_streams_opened_by_either_side() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (near, far) = world.connect_worker(&mut listener, LinkKind::Bulk).await;

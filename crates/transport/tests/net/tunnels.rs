@@ -12,7 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::{World, echo, foreman, worker};
 
-/// Passes TCP connections on, and no UDP.
+/// Starts a proxy that forwards TCP but not UDP.
 async fn firewall(to: SocketAddr) -> (SocketAddr, Tasks) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -70,7 +70,7 @@ async fn strangers_at_the_tcp_port_delay_no_other_peer() {
     let mut loud = TcpStream::connect(address).await.unwrap();
     loud.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     let mut answer = Vec::new();
-    // It gets a TLS alert at most.
+    // The HTTP client gets at most a TLS alert.
     loud.read_to_end(&mut answer).await.ok();
     assert!(answer.len() < 16, "{answer:?}");
     let (address, _firewall) = firewall(address).await;
@@ -78,7 +78,7 @@ async fn strangers_at_the_tcp_port_delay_no_other_peer() {
 }
 
 #[tokio::test]
-async fn a_tunnel_tells_why_it_ends() {
+async fn tunnel_reports_its_close_reason() {
     let world = World::new();
     let mut listener = world.listen(&foreman(), &[Role::Worker]);
     let (address, _firewall) = firewall(listener.local_address()).await;

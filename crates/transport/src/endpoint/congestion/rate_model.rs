@@ -20,11 +20,11 @@ pub(super) struct RateModel {
     phase: Phase,
     packet_bytes: u64,
     window: u64,
-    /// Bytes per second of the latest rounds.
+    /// The delivery rates of recent rounds, in bytes per second.
     rates: [u64; RATE_ROUNDS],
     rtt_min: Duration,
-    /// The largest rise of the round trip from one packet to the next, in each of the latest rounds.
-    /// A queue grows slowly, so this is a pause of a busy host or a radio link.
+    /// The largest RTT increase between consecutive packets, for each recent round. Queues grow
+    /// slowly, so a jump indicates that a busy host or a radio link has paused.
     pauses: [Duration; RATE_ROUNDS],
     /// The round trip of the last acknowledged packet.
     last_rtt: Duration,
@@ -32,7 +32,7 @@ pub(super) struct RateModel {
     last_round: Round,
     /// The lost bytes beyond the tolerated share.
     excess_loss: u64,
-    /// When the window was last reduced. The loss of earlier packets says nothing about it.
+    /// When the window was last reduced. Losses of packets sent before then are ignored.
     reduced_at: Duration,
     ceiling: u64,
     /// What the next probe adds to the ceiling.
@@ -72,7 +72,7 @@ pub(super) struct Ack {
 }
 
 impl RateModel {
-    /// Begins with the rate that the path is known to carry, which may be 0.
+    /// Creates a model seeded with the path's known rate, which may be 0.
     pub fn new(packet_bytes: u16, known_bytes_per_s: u64) -> RateModel {
         let mut rates = [0; RATE_ROUNDS];
         rates[0] = known_bytes_per_s;
@@ -107,7 +107,7 @@ impl RateModel {
         self.rtt_min = self.rtt_min.min(rtt);
         self.pauses[0] = self.pauses[0].max(rtt.saturating_sub(self.last_rtt));
         self.last_rtt = rtt;
-        self.round.rtt_min = Some(self.round.rtt_min.map_or(rtt, |it| it.min(rtt)));
+        self.round.rtt_min = Some(self.round.rtt_min.map_or(rtt, |rtt_min| rtt_min.min(rtt)));
         self.round.acked_bytes += ack.bytes;
         self.round.app_limited_bytes += ack.bytes * u64::from(ack.is_app_limited);
         self.excess_loss = self.excess_loss.saturating_sub(ack.bytes / LOSS_DIVISOR);
@@ -142,7 +142,7 @@ impl RateModel {
         }
     }
 
-    /// Forgets a path that has lost all packets for several round trips.
+    /// Resets the model after the path has lost all packets for several round trips.
     pub fn on_outage(&mut self, now: Duration) {
         *self = RateModel {
             packet_bytes: self.packet_bytes,
@@ -198,7 +198,8 @@ impl RateModel {
         self.window = bytes_in(self.rate(), self.target_rtt()) + self.window_min();
     }
 
-    /// A probe allows for the queues of other senders, so that they do not starve this one.
+    /// Starts probing for a higher rate. The window allows for the queueing delay caused by other
+    /// senders, so that they do not starve this sender.
     fn probe(&mut self) {
         let (former_rate, is_second) = (self.rate(), false);
         self.phase = Phase::Probe {
@@ -223,7 +224,8 @@ impl RateModel {
         self.rtt_min.saturating_add(self.queue_time())
     }
 
-    /// The queue that keeps the bottleneck busy although acknowledgements come in batches.
+    /// Returns the queueing delay needed to keep the bottleneck busy when acknowledgements arrive
+    /// in batches.
     fn queue_time(&self) -> Duration {
         let pause = self.pauses.into_iter().max().unwrap_or_default();
         (self.rtt_min / 4).max(pause.clamp(QUEUE_TIME_MIN, PAUSE_MAX))
@@ -244,13 +246,14 @@ const STARTUP: Phase = Phase::Startup {
 };
 const INITIAL_PACKETS: u64 = 32;
 const CRUISE_ROUNDS: u8 = 6;
-/// Rounds for which a rate counts: more than from one probe to the next.
+/// The number of rounds for which a rate sample is kept, longer than one probe cycle.
 const RATE_ROUNDS: usize = 10;
-/// One of so many bytes may be lost without an effect.
+/// The loss of one in this many bytes is tolerated.
 const LOSS_DIVISOR: u64 = 50;
 /// A busy host delays a process by about this time.
 const QUEUE_TIME_MIN: Duration = Duration::from_millis(10);
-/// Longer pauses make the window no larger, because control messages wait behind it.
+/// Caps the pause that the window allows for, because control messages queue behind the data in
+/// flight.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A longer round trip, or one that is not measured yet, makes the window no larger.
+/// Caps the round-trip time used to size the window, also before the first measurement.
 const RTT_MAX: Duration = Duration::from_secs(3);

@@ -136,7 +136,7 @@ impl Bottleneck {
                 }
             }
         }
-        let share = |it: &Sender| (2 * it.delivered * packet_us) as f64 / RUN_US as f64;
+        let share = |sender: &Sender| (2 * sender.delivered * packet_us) as f64 / RUN_US as f64;
         Seen {
             shares: senders.iter().map(share).collect(),
             dropped: dropped as f64 / sent as f64,
@@ -150,7 +150,7 @@ impl Sender {
         let due = self
             .in_flight
             .iter()
-            .take_while(|it| it.known_us <= now_us)
+            .take_while(|packet| packet.known_us <= now_us)
             .count();
         for packet in self.in_flight.drain(..due) {
             let [now, sent] = [now_us, packet.sent_us].map(Duration::from_micros);
