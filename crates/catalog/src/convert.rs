@@ -10,7 +10,8 @@ use raft::eraftpb::{
     MessageType, Snapshot as RaftSnapshot,
 };
 
-/// Converts a message for the library; none for a snapshot chunk, which is not a whole message.
+/// Converts a message for the Raft library. Returns `None` for snapshot chunks and forwarding
+/// messages, which the replica handles itself.
 pub(crate) fn message_to_raft(message: Message) -> Option<RaftMessage> {
     let mut m = RaftMessage {
         from: message.from.0,
@@ -223,7 +224,6 @@ fn vote_response_from_raft(kind: VoteKind, m: &RaftMessage) -> MessageBody {
     MessageBody::VoteResponse { kind, result }
 }
 
-/// Makes an entry from bytes.
 pub(crate) fn data_entry(data: Vec<u8>) -> RaftEntry {
     RaftEntry {
         data: data.into(),

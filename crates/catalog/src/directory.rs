@@ -34,11 +34,10 @@ pub const COMMAND_VERSION: u16 = 3;
 /// A command as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    /// The identity that issued it, by its certificate.
+    /// The issuer of the command, as identified by its certificate.
     pub requester: Peer,
     /// The command's id; none for [`CatalogCommand::OpenSession`] and for commands of the catalog itself.
     pub id: Option<CommandId>,
-    /// The command.
     pub command: CatalogCommand,
 }
 
@@ -51,9 +50,9 @@ pub struct Directory {
     sessions: BTreeMap<u64, Session>,
     /// Sessions by their last use, to drop the least recent; derived from `sessions`.
     sessions_by_use: BTreeSet<(u64, u64)>,
-    /// The same for each client.
+    /// `sessions_by_use`, split by client.
     sessions_by_owner: BTreeMap<Peer, BTreeSet<(u64, u64)>>,
-    /// Items of each kind; derived from `items`.
+    /// The number of items of each kind; derived from `items`.
     count_by_kind: BTreeMap<KeyKind, usize>,
     /// Encoded bytes of all items; derived from `items`.
     item_bytes: u64,
@@ -113,7 +112,6 @@ impl Directory {
         hash_of(&rest)
     }
 
-    /// Returns the item of a key.
     pub fn get(&self, key: &Key) -> Option<&Item> {
         self.items.get(key)
     }
@@ -367,7 +365,7 @@ impl Directory {
         (!is_full).then_some(()).ok_or(Refusal::Full)
     }
 
-    /// Stores a renewed item. It is a change only if the value differs.
+    /// Stores a renewed item. The revision advances only if the value has changed.
     fn renew_item(&mut self, key: &Key, item: Item) -> u64 {
         if item.changed > self.revision {
             return self.insert_item(key.clone(), item);

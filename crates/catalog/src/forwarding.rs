@@ -1,14 +1,14 @@
-//! Passes commands and membership changes on to the leader, so that one reachable replica is enough
-//! (C11).
+//! Forwards commands and membership changes to the leader, so that a client needs to reach only one
+//! replica (C11).
 //!
 //! ```text
 //! client ──request──> follower ──Forward──> leader
 //!        <─response──          <─ForwardResponse──
 //! ```
 //!
-//! A request is passed on once. If its leader or the link to it is lost, its outcome is unknown,
-//! and the client repeats it under the same number (C10). A leader of an earlier release gets no
-//! such message: the client is referred to it.
+//! A request is forwarded at most once. If the leader or the link to it is lost, the outcome is
+//! unknown, and the client retries with the same command id (C10). If the leader's release does not
+//! support forwarding, the client is redirected to the leader instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(crate) struct Forwarding {
     /// The leader to which the requests in `sent` went.
     leader: Option<NodeId>,
     sent: BTreeSet<RequestId>,
-    /// The sender of each received request, and its number there.
+    /// The sender of each received request, and the sender's number for the request.
     received: BTreeMap<RequestId, (NodeId, u64)>,
     received_count: u64,
 }
@@ -43,7 +43,7 @@ pub(crate) struct ForwardedRequest {
 }
 
 impl CatalogReplica {
-    /// Whether a request may go to the leader, which is another replica.
+    /// Whether the leader accepts forwarded requests and `request` has not been forwarded already.
     pub(crate) fn can_forward(&self, request: RequestId) -> bool {
         let leader = NodeId(self.raft_node.raft.leader_id);
         self.forwarding.takers.contains(&leader) && !self.forwarding.received.contains_key(&request)
@@ -71,18 +71,18 @@ impl CatalogReplica {
         out.push(self.send_now(leader, body));
     }
 
-    /// Handles a request that a follower has passed on.
+    /// Handles a request that a follower has forwarded.
     pub(crate) fn receive_forwarded(
         &mut self,
         now: Time,
         from: NodeId,
-        asked: IncomingRequest,
+        incoming: IncomingRequest,
         out: &mut Vec<ReplicaOutput>,
     ) {
         self.forwarding.received_count += 1;
         let id = RequestId(RECEIVED_FIRST + self.forwarding.received_count);
-        self.forwarding.received.insert(id, (from, asked.id.0));
-        self.handle_request(now, IncomingRequest { id, ..asked }, out);
+        self.forwarding.received.insert(id, (from, incoming.id.0));
+        self.handle_request(now, IncomingRequest { id, ..incoming }, out);
     }
 
     /// Passes the leader's response on to the client.
@@ -98,7 +98,8 @@ impl CatalogReplica {
             return;
         }
         let response = if let Response::Error(RequestError::NotLeader { .. }) = response {
-            // Nothing was changed. The client asks again here, when the next leader is known.
+            // Nothing was changed. The client retries at this replica, which will learn of the next
+            // leader.
             Response::Error(RequestError::Busy)
         } else {
             response
@@ -133,8 +134,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Converts between the number of a request here and on links. A response to an earlier process
-    /// of this replica fits no request.
+    /// Converts a local request id to its wire number, or back. Mixing in `process_run` keeps a
+    /// response to an earlier process of this replica from matching a current request.
     fn number_on_links(&self, request: RequestId) -> u64 {
         request.0 ^ self.process_run
     }
@@ -154,7 +155,7 @@ impl CatalogReplica {
         }
     }
 
-    /// Returns the longest round trip to another replica, as far as it was measured.
+    /// Returns the longest measured round trip to another member, capped at `ROUND_TRIP_MAX`.
     pub fn round_trip(&self) -> Span {
         let of_members =
             (self.round_trips.iter()).filter(|(node, _)| self.member(**node).is_some());
@@ -165,5 +166,5 @@ impl CatalogReplica {
 
 /// The first number for received requests, above the range that a driver uses.
 const RECEIVED_FIRST: u64 = 1 << 63;
-/// The longest round trip that time-outs follow.
+/// The cap on the round-trip time from which timeouts are derived.
 const ROUND_TRIP_MAX: Span = Span::millis(1_500);

@@ -62,7 +62,7 @@ impl RegistrationLeases {
             .get(&key)
             .and_then(|item| Some((item.renewals, item.lease?)))
         {
-            // A refused command is no renewal.
+            // A refused command does not restart the timer.
             Some((renewals, _))
                 if self
                     .by_key
@@ -100,7 +100,7 @@ impl RegistrationLeases {
     }
 }
 
-/// Lease ends proposed in one tick.
+/// The maximum number of lease expiries proposed in one tick.
 const EXPIRED_PER_TURN_MAX: usize = 256;
-/// The time after which the end of a lease is proposed again.
+/// The delay before a lease's expiry is proposed again.
 const EXPIRE_RETRY: Span = Span::secs(5);

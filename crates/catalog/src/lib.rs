@@ -54,14 +54,14 @@ use crate::ready::UnsyncedReady;
 use crate::requests::Requests;
 use crate::snapshot_chunks::IncomingSnapshot;
 
-/// The configuration of a replica's start.
+/// The startup configuration of a replica.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The identity of a new storage; ignored if there is a journal.
     pub new_storage: NewStorage,
-    /// The replica's identity by its certificate.
+    /// The identity in the replica's certificate.
     pub peer: Peer,
-    /// The seed of its election time-outs.
+    /// Seeds the randomised election timeouts.
     pub seed: u64,
     /// Drawn at random at each start of the process. It is part of read ids, so that responses to an earlier process
     /// are ignored.
@@ -78,7 +78,6 @@ pub struct NewStorage {
     /// Drawn at random whenever a journal is created, never configured: a wiped replica with its old number could
     /// vote twice (C4).
     pub node: NodeId,
-    /// The role of a new storage in its catalog.
     pub role: InitialRole,
 }
 
@@ -87,7 +86,7 @@ pub struct NewStorage {
 pub enum InitialRole {
     /// The only voter of a new catalog, to which others are added.
     Founder {
-        /// The addresses at which it can be dialled.
+        /// The addresses at which this replica can be dialled.
         addresses: Vec<String>,
     },
     /// A replica that waits to be added to an existing catalog.
@@ -101,49 +100,34 @@ pub enum ReplicaInput {
     Tick,
     /// A link to a replica is up, with one ordered stream in each direction.
     LinkUp {
-        /// The storage at the other end.
         node: NodeId,
-        /// Its identity by its certificate.
+        /// The identity in the other replica's certificate.
         peer: Peer,
     },
-    /// The properties of a link that is up. It comes after [`ReplicaInput::LinkUp`], and again later.
+    /// The properties of an established link. Reported after [`ReplicaInput::LinkUp`], and updated
+    /// later.
     LinkMeasured {
-        /// The storage at the other end.
         node: NodeId,
-        /// The time of a round trip. Elections and repeated reads follow it.
+        /// The round-trip time, which scales the election timeout and the read retry delay.
         round_trip: Span,
-        /// Whether its release takes requests that a follower passes on.
+        /// Whether the other replica's release accepts forwarded requests.
         takes_forwarded: bool,
     },
     /// A link is lost, with all messages in flight.
-    LinkDown {
-        /// The storage at the other end.
-        node: NodeId,
-    },
+    LinkDown { node: NodeId },
     /// A message of a replica: decoded, otherwise untrusted.
-    Message {
-        /// The storage at the other end of the link.
-        from: NodeId,
-        /// The message.
-        message: Message,
-    },
+    Message { from: NodeId, message: Message },
     /// The journal is durable up to and including a record. Comes before the messages that waited for it are sent.
-    Durable {
-        /// The record.
-        lsn: Lsn,
-    },
+    Durable { lsn: Lsn },
     /// The journal was rewritten from [`CatalogReplica::journal_records`], all of it durable.
     Rewritten {
-        /// Its last record.
+        /// The last record of the new journal.
         lsn: Lsn,
     },
     /// A client's request.
     Request(IncomingRequest),
     /// A client cancels a request.
-    CancelRequest {
-        /// The request.
-        request: RequestId,
-    },
+    CancelRequest { request: RequestId },
 }
 
 /// The number of a request, unique in this process.
@@ -153,13 +137,11 @@ pub struct RequestId(pub u64);
 /// A client's request.
 #[derive(Clone, Debug)]
 pub struct IncomingRequest {
-    /// Its number.
     pub id: RequestId,
-    /// The client's identity by its certificate.
+    /// The identity in the client's certificate.
     pub requester: Peer,
     /// The time that the client waits; the response is given a little earlier.
     pub timeout: Span,
-    /// The requested operation.
     pub operation: CatalogOperation,
 }
 
@@ -170,25 +152,18 @@ pub enum ReplicaOutput {
     Record(CatalogRecord),
     /// Send a message to a replica, in order.
     Send {
-        /// The storage at the other end.
         node: NodeId,
-        /// The message.
         message: Message,
-        /// The condition for sending it.
+        /// When the message may be sent.
         gate: Gate,
     },
     /// Respond to a client.
     Respond {
-        /// The request.
         request: RequestId,
-        /// The answer.
         response: Response,
     },
     /// Close the link to a replica whose identity is not the registered one.
-    Close {
-        /// The storage at the other end.
-        node: NodeId,
-    },
+    Close { node: NodeId },
     /// The journal may be rewritten from [`CatalogReplica::journal_records`] at any time.
     RewriteJournal,
     /// The replica has stopped and handles no more inputs.
@@ -198,25 +173,22 @@ pub enum ReplicaOutput {
 /// The reason why a replica has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HaltReason {
-    /// It was removed from the catalog.
+    /// The replica was removed from the catalog.
     #[error("this replica was removed from the catalog")]
     Removed,
-    /// An entry or the command version is of a newer release.
+    /// A log entry or the command version requires a newer release.
     #[error("entry {index} of the catalog's log cannot be read by this release")]
-    NewerRelease {
-        /// The entry.
-        index: u64,
-    },
-    /// Its state differs from the leader's (C7).
+    NewerRelease { index: u64 },
+    /// The replica's state differs from the leader's (C7).
     #[error(
         "after entry {index} the state hashes to {own:016x} here and to {leader:016x} on the leader"
     )]
     Diverged {
-        /// The entry after which they differ.
+        /// The log index after which the states differ.
         index: u64,
-        /// The hash here.
+        /// This replica's state hash.
         own: u64,
-        /// The hash there.
+        /// The leader's state hash.
         leader: u64,
     },
 }
@@ -271,7 +243,7 @@ pub struct CatalogReplica {
     stepped_bytes: usize,
     /// The revision up to which watches were notified.
     notified_revision: Revision,
-    /// The term in which it leads, or 0.
+    /// The term in which this replica is the leader, or 0.
     leading_term: u64,
     needs_tick: bool,
     is_halted: bool,
@@ -391,7 +363,7 @@ impl CatalogReplica {
             snapshot: snapshot.cloned(),
             ..LogUpdate::default()
         };
-        let mut facts = vec![self.creation.clone()];
+        let mut records = vec![self.creation.clone()];
         let hard_state = |upto| HardState {
             commit: log.hard_state().commit.min(upto),
             ..log.hard_state()
@@ -400,7 +372,7 @@ impl CatalogReplica {
         for entry in log.entries() {
             if bytes > RECORD_BYTES {
                 update.hard_state = hard_state(upto);
-                facts.push(CatalogRecord::LogUpdated(std::mem::take(&mut update)));
+                records.push(CatalogRecord::LogUpdated(std::mem::take(&mut update)));
                 bytes = 0;
             }
             upto = entry.index;
@@ -408,11 +380,10 @@ impl CatalogReplica {
             update.entries.push(entry);
         }
         update.hard_state = hard_state(upto);
-        facts.push(CatalogRecord::LogUpdated(update));
-        facts
+        records.push(CatalogRecord::LogUpdated(update));
+        records
     }
 
-    /// Stops the replica.
     fn halt(&mut self, why: HaltReason, out: &mut Vec<ReplicaOutput>) {
         self.is_halted = true;
         self.requests.fail_all(out);
@@ -544,9 +515,9 @@ fn raft_config(id: NodeId, applied: u64) -> RaftConfig {
 pub const TICK: Span = Span::millis(100);
 /// Ticks between heartbeats.
 const HEARTBEAT_TICKS: usize = 1;
-/// The least ticks without a leader before an election; the most is one less than twice this. Allows for nine lost
-/// heartbeats, and is several times the longest round trip between campuses. A new leader is elected within three
-/// seconds (C2).
+/// The minimum election timeout in ticks; the maximum is `2 * ELECTION_TICKS - 1`. Allows for nine
+/// lost heartbeats, and is several times the longest round trip between campuses. A new leader is
+/// elected within three seconds (C2).
 const ELECTION_TICKS: usize = 10;
 /// Bytes of entries in one record: far below the journal's limit, even with a snapshot.
 const RECORD_BYTES: usize = 1 << 20;

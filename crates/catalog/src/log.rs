@@ -21,7 +21,7 @@ pub(crate) struct Log {
     base: (u64, u64),
     /// The entries after `base`, without gaps.
     entries: VecDeque<RaftEntry>,
-    /// Bytes of their data.
+    /// The total size of the data in `entries`.
     bytes: usize,
     hard_state: HardState,
 }
@@ -187,9 +187,10 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, wanted: u64, to: u64) -> Result<RaftSnapshot> {
-        // A new member refuses a snapshot without itself; the next snapshot is made when its entry is applied.
-        let is_for = nodes_of(&self.snapshot.membership).contains(&NodeId(to));
-        if self.snapshot.index == 0 || self.snapshot.index < wanted || !is_for {
+        // A new member refuses a snapshot that does not list it. The next snapshot is taken when
+        // the entry that adds the member is applied.
+        let lists_receiver = nodes_of(&self.snapshot.membership).contains(&NodeId(to));
+        if self.snapshot.index == 0 || self.snapshot.index < wanted || !lists_receiver {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
         Ok(convert::snapshot_to_raft(&self.snapshot))

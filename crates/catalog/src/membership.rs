@@ -36,7 +36,7 @@ type ChangeId = (NodeId, u64, u64);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct MembershipEntry {
     id: ChangeId,
-    /// The leader.
+    /// The leader that proposed the change.
     by: Peer,
     step: MembershipStep,
 }
@@ -44,9 +44,7 @@ struct MembershipEntry {
 /// One step of a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum MembershipStep {
-    /// Adds a learner.
     AddLearner(Member),
-    /// Removes a learner.
     RemoveLearner(NodeId),
     /// Enters a joint configuration, in which both the old and the new majority are needed.
     EnterJoint {
@@ -171,9 +169,9 @@ impl CatalogReplica {
                 })
             }
             MembershipChange::Replace { old, new } => {
-                let is_fit =
+                let is_valid =
                     voters.contains(&old) && learners.contains(&new) && self.has_caught_up(new);
-                is_fit.then(|| MembershipStep::EnterJoint {
+                is_valid.then(|| MembershipStep::EnterJoint {
                     promote: vec![new],
                     remove: vec![old],
                 })
@@ -181,8 +179,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Returns whether a learner has nearly the whole log. A voter that has not would delay commits that need its
-    /// vote.
+    /// Returns whether a learner has nearly the whole log. A lagging voter would delay commits that
+    /// need its vote.
     fn has_caught_up(&self, node: NodeId) -> bool {
         let last = self.raft_node.raft.raft_log.last_index();
         self.raft_node
@@ -210,12 +208,12 @@ impl CatalogReplica {
         let context = vec![ENTRY_SCHEMA];
         let context = postcard::to_extend(&MembershipEntry { id, by, step }, context)
             .expect("plain data always serializes");
-        let is_taken = self.raft_node.propose_conf_change(context, change).is_ok();
+        let is_accepted = self.raft_node.propose_conf_change(context, change).is_ok();
         let entries = self.raft_node.raft.raft_log.unstable_entries();
         // The library has replaced an invalid change by an empty entry.
         let is_change =
             |entry: &raft::eraftpb::Entry| entry.get_entry_type() == EntryType::EntryConfChangeV2;
-        if is_taken && entries.last().is_some_and(is_change) {
+        if is_accepted && entries.last().is_some_and(is_change) {
             return Ok(id);
         }
         Err(RequestError::Busy)
@@ -230,11 +228,10 @@ impl CatalogReplica {
             .pending_change
             .as_ref()
             .map_or((self.id, self.process_run, 0), |change| change.id);
-        // If it is not accepted, the next tick tries again.
+        // If the proposal is refused, the next tick tries again.
         let _ = self.propose_step(name, MembershipStep::LeaveJoint);
     }
 
-    /// Applies a membership entry.
     pub(crate) fn apply_membership(
         &mut self,
         index: u64,
@@ -251,16 +248,16 @@ impl CatalogReplica {
             | MembershipStep::EnterJoint { .. }
             | MembershipStep::LeaveJoint => None,
         };
-        let is_crowded = newcomer.is_some() && before.len() >= MEMBERS_MAX;
+        let is_full = newcomer.is_some() && before.len() >= MEMBERS_MAX;
         // An impossible change is refused on every replica alike, because all have the same membership at this entry.
-        if !is_crowded && let Ok(state) = self.raft_node.apply_conf_change(&entry.step.to_raft()) {
+        if !is_full && let Ok(state) = self.raft_node.apply_conf_change(&entry.step.to_raft()) {
             self.membership = convert::membership_from_raft(&state);
         }
         let after = nodes_of(&self.membership);
         self.directory.set_members(&entry.by, &after, newcomer);
-        let is_gone = before.contains(&self.id) && !after.contains(&self.id);
-        self.answer_change(&entry, is_gone, out);
-        if is_gone {
+        let is_removed = before.contains(&self.id) && !after.contains(&self.id);
+        self.answer_change(&entry, is_removed, out);
+        if is_removed {
             return self.halt(HaltReason::Removed, out);
         }
         if self.is_leader() && !self.raft_node.raft.promotable() {
@@ -280,17 +277,17 @@ impl CatalogReplica {
     fn answer_change(
         &mut self,
         entry: &MembershipEntry,
-        is_gone: bool,
+        is_removed: bool,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let is_over = !matches!(entry.step, MembershipStep::EnterJoint { .. });
+        let is_complete = !matches!(entry.step, MembershipStep::EnterJoint { .. });
         let ours = self
             .pending_change
             .as_ref()
-            .filter(|change| is_over && change.id == entry.id);
+            .filter(|change| is_complete && change.id == entry.id);
         match ours.map(|change| change.request) {
             // No other request waits for this change.
-            Some(request) if is_gone => {
+            Some(request) if is_removed => {
                 self.requests
                     .respond(request, Response::MembershipChanged, out)
             }
@@ -336,6 +333,6 @@ fn decode_entry(context: &[u8]) -> Option<MembershipEntry> {
 }
 
 const ENTRY_SCHEMA: u8 = 1;
-/// The most entries that a learner may lag and still become a voter. This many are in flight during
-/// a round trip at full load.
+/// The maximum number of entries by which a learner may lag and still become a voter. This many are
+/// in flight during a round trip at full load.
 const LAG_ENTRIES_MAX: u64 = 1_000;

@@ -54,13 +54,13 @@ impl CatalogReplica {
             .waiting
             .retain(|request| requests.contains(*request));
         let leader = NodeId(self.raft_node.raft.leader_id);
-        let can = if self.is_leader() {
-            // The library would drop it before.
+        let can_confirm = if self.is_leader() {
+            // The Raft library drops reads until the leader has committed an entry in its term.
             self.raft_node.raft.commit_to_current_term()
         } else {
             self.links.contains(&leader)
         };
-        if self.reads.waiting.is_empty() || !can {
+        if self.reads.waiting.is_empty() || !can_confirm {
             return;
         }
         self.reads.last_round += 1;
@@ -111,5 +111,5 @@ impl CatalogReplica {
     }
 }
 
-/// The least time after which a read is repeated.
+/// The minimum delay before an unconfirmed read is retried.
 const READ_RETRY: Span = Span::millis(500);

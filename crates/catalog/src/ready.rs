@@ -30,7 +30,6 @@ pub(crate) struct UnsyncedReady {
 }
 
 impl CatalogReplica {
-    /// Processes everything that is ready.
     pub(crate) fn process_ready(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         self.stepped_bytes = 0;
         while !self.is_halted && self.raft_node.has_ready() {
@@ -55,11 +54,11 @@ impl CatalogReplica {
                     return;
                 }
             }
-            // A snapshot counts only once it is durable.
+            // A snapshot is reported as applied only once it is durable.
             if !self
                 .unsynced_readies
                 .iter()
-                .any(|portion| portion.snapshot_index > 0)
+                .any(|unsynced| unsynced.snapshot_index > 0)
             {
                 self.raft_node.advance_apply_to(self.applied.0);
             }
@@ -82,8 +81,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Returns whether the whole log is durable. Only then may this replica campaign or take votes: the library
-    /// panics if a replica becomes leader before.
+    /// Returns whether the whole log is durable. Only then may this replica campaign or accept
+    /// votes, because the Raft library panics if a leader is elected with an unsynced log.
     pub(crate) fn is_log_durable(&self) -> bool {
         let log = &self.raft_node.raft.raft_log;
         log.unstable_entries().is_empty()
@@ -91,18 +90,19 @@ impl CatalogReplica {
             && !self
                 .unsynced_readies
                 .iter()
-                .any(|portion| portion.has_log_data)
+                .any(|unsynced| unsynced.has_log_data)
     }
 
-    /// Handles the progress of the journal.
+    /// Tells the Raft library which `Ready` states are durable, now that the journal is synced up
+    /// to `lsn`.
     pub(crate) fn records_durable(&mut self, lsn: Lsn) {
         self.durable = self.durable.max(lsn.min(self.lsn));
         let (mut number, mut snapshot) = (None, 0);
-        while let Some(portion) = self.unsynced_readies.front()
-            && portion.lsn <= self.durable
+        while let Some(unsynced) = self.unsynced_readies.front()
+            && unsynced.lsn <= self.durable
         {
-            number = Some(portion.number);
-            snapshot = snapshot.max(portion.snapshot_index);
+            number = Some(unsynced.number);
+            snapshot = snapshot.max(unsynced.snapshot_index);
             self.unsynced_readies.pop_front();
         }
         if let Some(number) = number {
@@ -197,7 +197,8 @@ impl CatalogReplica {
         for m in messages {
             let node = NodeId(m.to);
             if !self.links.contains(&node) {
-                // The library waits for the result of a snapshot; other lost messages it detects itself.
+                // The Raft library detects other lost messages itself, but must be told of a lost
+                // snapshot.
                 if m.get_msg_type() == MessageType::MsgSnapshot {
                     self.snapshots_out.insert(node, now);
                 }
@@ -285,8 +286,8 @@ impl CatalogReplica {
             .recent_hashes
             .iter()
             .find(|(checked, _)| *checked == index)?;
-        let is_theirs = proposal.requester.role == Role::Catalog && proposal.id.is_none();
-        (is_theirs && own != leader).then_some(HaltReason::Diverged { index, own, leader })
+        let is_from_catalog = proposal.requester.role == Role::Catalog && proposal.id.is_none();
+        (is_from_catalog && own != leader).then_some(HaltReason::Diverged { index, own, leader })
     }
 
     /// Replaces a long log by a snapshot.
@@ -298,7 +299,7 @@ impl CatalogReplica {
         let is_installing = self
             .unsynced_readies
             .iter()
-            .any(|portion| portion.snapshot_index > 0);
+            .any(|unsynced| unsynced.snapshot_index > 0);
         if self.is_halted || is_installing || !(is_long || self.needs_snapshot && since > 0) {
             return;
         }
@@ -355,5 +356,5 @@ fn split_append(message: Message) -> Vec<Message> {
 /// How many hashes are kept until the leader's hash arrives. Must cover all entries that can be in
 /// flight.
 const CHECKS_KEPT: usize = 64;
-/// Bytes of entries after which a snapshot replaces them, however few they are.
+/// The log is compacted once its entries exceed this size, regardless of their number.
 const COMPACT_BYTES: usize = DIRECTORY_BYTES_MAX as usize;

@@ -23,7 +23,7 @@ pub enum CatalogRecord {
 pub struct LogUpdate {
     /// Replaces the log up to its index.
     pub snapshot: Option<Snapshot>,
-    /// Replace the log from the index of the first one on.
+    /// Replaces the log from the first entry's index onwards.
     pub entries: Vec<Entry>,
     /// Replaces the previous hard state.
     #[serde(rename = "hard")]

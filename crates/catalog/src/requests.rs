@@ -73,7 +73,7 @@ impl Requests {
         self.remove(id);
     }
 
-    /// Responds to a request, unless that has been done.
+    /// Responds to a request if it is still pending.
     pub(crate) fn respond(
         &mut self,
         request: RequestId,
@@ -85,7 +85,7 @@ impl Requests {
         }
     }
 
-    /// Ends all requests: the replica stops.
+    /// Fails all pending requests when the replica halts.
     pub(crate) fn fail_all(&mut self, out: &mut Vec<ReplicaOutput>) {
         for request in self.by_id.keys().copied().collect::<Vec<_>>() {
             let error = self
@@ -162,11 +162,10 @@ fn timeout_error(stage: &RequestStage) -> RequestError {
 }
 
 impl CatalogReplica {
-    /// Handles a client's request.
     pub(crate) fn handle_request(
         &mut self,
         now: Time,
-        asked: IncomingRequest,
+        incoming: IncomingRequest,
         out: &mut Vec<ReplicaOutput>,
     ) {
         let IncomingRequest {
@@ -174,7 +173,7 @@ impl CatalogReplica {
             requester,
             timeout,
             operation,
-        } = asked;
+        } = incoming;
         if !self.requests.has_room(request) {
             let response = Response::Error(RequestError::Busy);
             return out.push(ReplicaOutput::Respond { request, response });
@@ -183,7 +182,7 @@ impl CatalogReplica {
         let timeout = timeout.0.min(ASK_WAIT_MAX.0);
         let until = now + Span(timeout - timeout / 8);
         match operation {
-            // The leader checks it: a follower may not have applied what it depends on.
+            // Validation is left to the leader, because a follower's state may be stale.
             CatalogOperation::Command(..) | CatalogOperation::ChangeMembership(_)
                 if self.can_forward(request) =>
             {
@@ -249,7 +248,7 @@ impl CatalogReplica {
         if proposal.command.version() > self.directory.command_version() {
             return out.push(refusal(request, Refusal::NeedsUpgrade));
         }
-        // Replicas of earlier releases know neither of these roles, and the log is for all.
+        // Replicas of earlier releases do not know these roles and could not read the entry.
         if matches!(proposal.requester.role, Role::Submitter | Role::Observer) {
             return out.push(refusal(request, Refusal::NotAllowed));
         }
@@ -363,9 +362,9 @@ impl CatalogReplica {
         m.from = self.id.0;
         m.set_entries(entries.into());
         // The whole batch is refused if too much is uncommitted.
-        let is_taken = self.raft_node.step(m).is_ok();
+        let is_accepted = self.raft_node.step(m).is_ok();
         for (index, request) in (next..).zip(requests) {
-            if is_taken {
+            if is_accepted {
                 self.requests.proposed.insert(index, (term, request));
             } else if let Some(request) = request {
                 self.requests
@@ -374,8 +373,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Answers the request whose entry was applied at `index`. If the entry is of another term, it has replaced the
-    /// proposed one, which was not applied.
+    /// Answers the request that was proposed at `index`. If the applied entry has a different term,
+    /// it has overwritten the proposal, which was therefore not applied.
     pub(crate) fn entry_applied(
         &mut self,
         index: u64,
@@ -386,14 +385,14 @@ impl CatalogReplica {
         let Some((proposed, Some(request))) = self.requests.proposed.remove(&index) else {
             return;
         };
-        let is_reshape = self
+        let is_membership_change = self
             .pending_change
             .take_if(|change| change.request == request)
             .is_some();
         let response = match reply {
-            Some(_) if proposed == term && is_reshape => Response::MembershipChanged,
+            Some(_) if proposed == term && is_membership_change => Response::MembershipChanged,
             Some(reply) if proposed == term => Response::Applied(reply),
-            Some(_) | None if is_reshape => Response::Error(RequestError::OutcomeUnknown),
+            Some(_) | None if is_membership_change => Response::Error(RequestError::OutcomeUnknown),
             Some(_) | None => Response::Error(RequestError::NotLeader {
                 hint: self.leader_hint(),
             }),
@@ -401,7 +400,8 @@ impl CatalogReplica {
         self.requests.respond(request, response, out);
     }
 
-    /// Answers requests whose entries are covered by a snapshot: it does not tell their results.
+    /// Answers requests whose entries a snapshot covers with `OutcomeUnknown`, because a snapshot
+    /// does not report their results.
     pub(crate) fn entries_superseded_by_snapshot(
         &mut self,
         upto: u64,
@@ -416,7 +416,6 @@ impl CatalogReplica {
         }
     }
 
-    /// Answers expired requests.
     pub(crate) fn answer_expired(&mut self, now: Time, out: &mut Vec<ReplicaOutput>) {
         while let Some((at, request)) = self.requests.deadlines.first().copied() {
             if at > now {
@@ -489,7 +488,7 @@ fn encode_proposal(proposal: &Proposal) -> Vec<u8> {
     postcard::to_extend(proposal, bytes).expect("plain data always serializes")
 }
 
-/// Decodes the proposal of an entry, if it is of this release.
+/// Decodes the proposal of an entry. Returns `None` if this release cannot read it.
 pub(crate) fn decode_proposal(bytes: &[u8]) -> Option<Proposal> {
     let (schema, payload) = bytes.split_first()?;
     let Ok((proposal, [])) = postcard::take_from_bytes(payload) else {

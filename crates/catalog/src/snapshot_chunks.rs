@@ -86,7 +86,7 @@ impl CatalogReplica {
         self.received_directory = None;
     }
 
-    /// Sends a snapshot chunk by chunk. What is lost with the link is sent again.
+    /// Returns the messages that carry a snapshot, and starts the timer for resending it.
     pub(crate) fn send_snapshot(
         &mut self,
         now: Time,
@@ -126,7 +126,9 @@ impl IncomingSnapshot {
     }
 }
 
-/// The time after which an unacknowledged snapshot is sent again: several round trips and slow syncs ...
+/// The base timeout for resending an unacknowledged snapshot. Allows for several round trips and
+/// slow syncs.
 const SNAPSHOT_TIMEOUT: Span = Span::secs(3);
-/// ... plus the transfer time on a shared path between campuses, at one megabyte per second.
+/// The transfer time added to `SNAPSHOT_TIMEOUT`: one megabyte per second, for a shared path
+/// between campuses.
 const SNAPSHOT_TIME_PER_BYTE: Span = Span(1);

@@ -30,9 +30,9 @@ impl CatalogReplica {
         }
         self.answer_expired(now, out);
         if self.is_leader() {
-            let run_out = self.leases.take_expired(now);
+            let expiries = self.leases.take_expired(now);
             self.own_commands
-                .extend(run_out.into_iter().map(|command| (None, command)));
+                .extend(expiries.into_iter().map(|command| (None, command)));
             self.leave_joint();
         }
         self.give_up_forwarded(out);
@@ -49,7 +49,7 @@ impl CatalogReplica {
     /// Advances the library's clock. Time during which the process slept does not count, so that a waking replica
     /// first handles the messages that have arrived.
     fn tick_raft(&mut self, now: Time) {
-        // Clients that renew leases had to wait as well, and get their time again.
+        // Clients could not renew their leases while this process was paused.
         if self.is_leader() && now.since(self.next_tick) >= LATE_TICK {
             self.leases.restart_all(now, &self.directory);
         }
@@ -85,8 +85,8 @@ impl CatalogReplica {
         }
     }
 
-    /// Sets the election time-out from the seed, the node and the term. The library draws it from a thread-local
-    /// generator in many places, so this is called after each.
+    /// Derives the election timeout from the seed, the node and the term. The Raft library redraws
+    /// the timeout from a thread-local generator in many places, so this runs after every input.
     pub(crate) fn set_election_timeout(&mut self) {
         let draw = |seed| Rng::new(seed).next();
         let drawn = draw(self.seed ^ draw(self.id.0 ^ draw(self.raft_node.raft.term)));
@@ -100,8 +100,8 @@ impl CatalogReplica {
         peer: &Peer,
         out: &mut Vec<ReplicaOutput>,
     ) {
-        let is_other = self.member(node).is_some_and(|member| member.peer != *peer);
-        if is_other || node == self.id || node.0 == 0 {
+        let is_wrong_identity = self.member(node).is_some_and(|member| member.peer != *peer);
+        if is_wrong_identity || node == self.id || node.0 == 0 {
             return out.push(ReplicaOutput::Close { node });
         }
         self.links.insert(node);
@@ -137,14 +137,14 @@ impl CatalogReplica {
         } = message.body
         {
             let (id, operation) = (RequestId(number), *operation);
-            let asked = IncomingRequest {
+            let incoming = IncomingRequest {
                 id,
                 requester,
                 timeout,
                 operation,
             };
             if is_member {
-                self.receive_forwarded(now, from, asked, out);
+                self.receive_forwarded(now, from, incoming, out);
             }
         } else if let MessageBody::ForwardResponse { number, response } = message.body {
             self.receive_response(from, number, *response, out);
@@ -193,8 +193,8 @@ impl CatalogReplica {
             MessageBody::Forward { .. } | MessageBody::ForwardResponse { .. } => {}
         }
         let raft = &self.raft_node.raft;
-        let is_led = raft.leader_id == from.0 || self.is_leader() && is_answer;
-        if term == raft.term && is_led {
+        let is_leader_contact = raft.leader_id == from.0 || self.is_leader() && is_answer;
+        if term == raft.term && is_leader_contact {
             self.last_contact = now;
         }
         self.needs_tick = true;

@@ -105,7 +105,7 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
                 && replica.pending_reads < READS_MAX
                 && is_context_of(context, message.from)
         }
-        // They are not for the library.
+        // Forwarding messages never go to the Raft library.
         MessageBody::Forward { .. } | MessageBody::ForwardResponse { .. } => false,
         MessageBody::ReadIndexResponse { context, index } => {
             message.from == replica.leader
@@ -164,15 +164,16 @@ pub(crate) fn is_valid_membership(membership: &Membership, id: NodeId) -> bool {
             && nodes.is_sorted_by(|a, b| a < b)
     };
     let holds = |nodes: &[NodeId], node: &NodeId| nodes.binary_search(node).is_ok();
-    let apart = |ones: &[NodeId], others: &[NodeId]| !ones.iter().any(|node| holds(others, node));
+    let are_disjoint =
+        |ones: &[NodeId], others: &[NodeId]| !ones.iter().any(|node| holds(others, node));
     let all: BTreeSet<&NodeId> = lists.iter().flat_map(|nodes| nodes.iter()).collect();
     lists.into_iter().all(is_set)
         && !voters.is_empty()
         && all.len() <= MEMBERS_MAX
-        && apart(learners, voters)
-        && apart(learners, outgoing)
-        && apart(learners_next, voters)
-        && apart(learners_next, learners)
+        && are_disjoint(learners, voters)
+        && are_disjoint(learners, outgoing)
+        && are_disjoint(learners_next, voters)
+        && are_disjoint(learners_next, learners)
         && learners_next.iter().all(|node| holds(outgoing, node))
         && [voters, outgoing, learners]
             .iter()
@@ -184,9 +185,11 @@ fn is_context_of(context: &[u8], node: NodeId) -> bool {
     context.len() == CONTEXT_BYTES && context.starts_with(&node.0.to_le_bytes())
 }
 
-/// No term or index comes near this, and the sum of two does not overflow.
+/// The largest accepted term or index. Real values never get near it, and the sum of two does not
+/// overflow.
 pub(crate) const COUNT_MAX: u64 = 1 << 60;
 /// Bytes of a read id: the node, the run of its process, the round.
 pub(crate) const CONTEXT_BYTES: usize = 24;
-/// Pending reads of other replicas at a leader; each stands for all reads of one tick.
+/// The maximum number of other replicas' reads pending at a leader. Each stands for all reads of
+/// one tick.
 const READS_MAX: usize = 1_024;

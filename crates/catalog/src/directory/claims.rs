@@ -63,7 +63,7 @@ impl Directory {
         self.remove(by, key)
     }
 
-    /// Refuses a master that changes a claimed name without saying which project it has.
+    /// Refuses a master that changes a claimed name without presenting its claim.
     pub(super) fn check_unclaimed(&self, by: &Peer, key: &Key) -> Result<(), Refusal> {
         if by.role == Role::Master && self.claim_of(key).is_some() {
             Err(Refusal::OwnedByOther)

@@ -34,7 +34,7 @@ impl Directory {
         CommandReply::Done { revision, version }
     }
 
-    /// Sets the members to `nodes`, and adds a new member.
+    /// Removes the members that are not in `nodes`, and adds `new` if it is in `nodes`.
     pub(crate) fn set_members(
         &mut self,
         by: &Peer,

@@ -15,11 +15,10 @@ use serde::{Deserialize, Serialize};
 use super::Directory;
 use super::keys::hash_of;
 
-/// A session of a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Session {
     pub(super) owner: Peer,
-    /// The entry of its last command.
+    /// The log index of the session's last command.
     pub(super) last_used: u64,
     pub(super) seq: u64,
     pub(super) reply: CommandReply,
@@ -28,10 +27,10 @@ pub(super) struct Session {
 impl Directory {
     pub(super) fn open_session(&mut self, index: u64, by: &Peer) -> CommandReply {
         let own = self.sessions_by_owner.get(by);
-        let is_greedy = own.is_some_and(|own| own.len() >= SESSIONS_PER_CLIENT_MAX);
+        let is_at_limit = own.is_some_and(|own| own.len() >= SESSIONS_PER_CLIENT_MAX);
         let oldest = match own {
             // A client with too many sessions loses one of its own.
-            Some(own) if is_greedy => own.first(),
+            Some(own) if is_at_limit => own.first(),
             Some(_) | None if self.sessions.len() >= CATALOG_SESSIONS_MAX => {
                 self.sessions_by_use.first()
             }

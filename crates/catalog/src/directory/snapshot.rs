@@ -18,12 +18,9 @@ pub enum InvalidSnapshot {
     /// The checksum matches, but the contents are malformed.
     #[error("a malformed snapshot of the directory")]
     Malformed,
-    /// A later release has written them.
+    /// A newer release wrote the snapshot.
     #[error("a snapshot of the directory of schema {schema}: written by a newer release")]
-    Newer {
-        /// Its schema.
-        schema: u8,
-    },
+    Newer { schema: u8 },
 }
 
 impl Directory {
@@ -82,7 +79,7 @@ impl Directory {
     /// Checks the derived values. Costs O(state).
     ///
     /// # Panics
-    /// A value is wrong.
+    /// Panics if a derived value does not match the state.
     pub fn check(&self) {
         let mut sum = 0_u64;
         let (mut bytes, mut counts) = (0, BTreeMap::new());
@@ -152,5 +149,5 @@ mod v1 {
 
 const CHECKSUM_BYTES: usize = 32;
 const SCHEMA: u8 = 1;
-/// No counter that grows by one can come near this.
+/// The largest plausible counter in a snapshot. Incrementing by one never gets near this value.
 const COUNT_MAX: u64 = 1 << 60;

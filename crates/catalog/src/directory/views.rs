@@ -65,7 +65,8 @@ impl Directory {
         page
     }
 
-    /// Returns the matching changes after `since`, up to a page, and the revision up to which there are no others.
+    /// Returns at most a page of matching changes after `since`, and the revision up to which the
+    /// list is complete.
     ///
     /// # Errors
     /// Fails if the changes are no longer kept. The error is the first revision after which all
@@ -75,12 +76,12 @@ impl Directory {
         since: Revision,
         filter: &Filter,
     ) -> Result<(Vec<Change>, Revision), Revision> {
-        let update = self.changes.len() as u64;
-        let oldest = Revision(self.revision.0 - update);
+        let kept_count = self.changes.len() as u64;
+        let oldest = Revision(self.revision.0 - kept_count);
         if since < oldest {
             return Err(oldest);
         }
-        let skipped = (since.0 - oldest.0).min(update) as usize;
+        let skipped = (since.0 - oldest.0).min(kept_count) as usize;
         let (mut changes, mut upto, mut bytes) = (Vec::new(), since.max(self.revision), 0);
         for change in self.changes.range(skipped..) {
             if changes.len() >= PAGE_ITEMS_MAX || bytes >= PAGE_BYTES_MAX {

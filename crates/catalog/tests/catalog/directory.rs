@@ -55,7 +55,8 @@ impl Fixture {
         }
     }
 
-    /// Runs a command in the session of its owner, and checks the whole while it is small.
+    /// Runs a command in the session of `by`. Checks the directory's invariants for the first 100
+    /// entries.
     fn run(&mut self, by: &Peer, command: CatalogCommand) -> CommandReply {
         let session = match self.sessions.get(by) {
             Some(session) => *session,
@@ -159,7 +160,7 @@ fn a_name_belongs_to_its_holder_until_it_is_given_up() {
 }
 
 #[test]
-fn a_master_that_started_earlier_does_not_push_out_its_successor() {
+fn older_epoch_cannot_replace_a_newer_registration() {
     let mut fixture = Fixture::default();
     fixture.run(&master("fold"), register("fold", 3));
     assert_eq!(
@@ -181,7 +182,7 @@ fn a_master_that_started_earlier_does_not_push_out_its_successor() {
 }
 
 #[test]
-fn a_renewal_is_no_change_unless_it_says_something_else() {
+fn renewal_advances_the_revision_only_if_the_value_changes() {
     let mut fixture = Fixture::default();
     fixture.run(&master("fold"), register("fold", 1));
     let before = fixture.directory.revision();
@@ -359,7 +360,7 @@ fn c10_a_repeated_command_is_applied_once_and_a_forgotten_session_is_told() {
 }
 
 #[test]
-fn a_fence_raises_the_meaning_by_one_and_by_a_user() {
+fn user_raises_the_command_version_one_step_at_a_time() {
     let mut fixture = Fixture::default();
     assert_eq!(
         refused(&fixture.run(&user(), CatalogCommand::SetCommandVersion { version: 4 })),
@@ -377,7 +378,7 @@ fn a_fence_raises_the_meaning_by_one_and_by_a_user() {
 }
 
 #[test]
-fn a_claimed_name_is_for_its_project_and_for_a_new_one_of_its_owner() {
+fn only_the_owner_can_replace_the_project_that_claims_a_name() {
     let (mut fixture, by) = (Fixture::default(), master("fold"));
     let name = key(KeyKind::Project, "fold");
     let claim = |id, owner: &str, epoch, replaces| CatalogCommand::Claim {
@@ -547,7 +548,7 @@ fn nothing_grows_without_a_limit() {
 }
 
 #[test]
-fn a_list_comes_in_pages_and_only_what_matches() {
+fn lists_are_paginated_and_filtered() {
     let mut fixture = Fixture::default();
     for number in 0..2_500 {
         fixture.run(
@@ -644,10 +645,10 @@ fn c5_a_damaged_snapshot_is_refused() {
     fixture.run(&user(), put("a", b"1", Precondition::Any));
     fixture.run(&master("fold"), register("fold", 1));
     let bytes = fixture.directory.to_snapshot();
-    let thawed = Directory::from_snapshot(&bytes).expect("it is whole");
-    thawed.check();
-    assert_eq!(thawed.hash(), fixture.directory.hash());
-    assert_eq!(thawed.to_snapshot(), bytes);
+    let restored = Directory::from_snapshot(&bytes).expect("it is whole");
+    restored.check();
+    assert_eq!(restored.hash(), fixture.directory.hash());
+    assert_eq!(restored.to_snapshot(), bytes);
     for at in 0..bytes.len() {
         let mut bad = bytes.clone();
         bad[at] ^= 0x10;
@@ -710,7 +711,7 @@ fn draw(rng: &mut Rng) -> CatalogCommand {
 }
 
 #[test]
-fn any_commands_in_any_order_leave_two_directories_equal_and_whole() {
+fn random_commands_keep_two_directories_equal_and_consistent() {
     for seed in 0..40 {
         let mut rng = Rng::new(seed);
         let (mut one, mut other) = (Fixture::default(), Fixture::default());

@@ -28,7 +28,7 @@ fn member() -> Member {
     }
 }
 
-fn place() -> SiteInfo {
+fn site_info() -> SiteInfo {
     SiteInfo {
         addresses: vec!["h1:7777".to_owned()],
         workers: 300,
@@ -46,7 +46,8 @@ fn grant() -> Grant {
     }
 }
 
-/// One command of each kind. The match keeps the list complete: a new kind does not build without it.
+/// Returns a sample of the next kind of command. The exhaustive match forces a sample for every new
+/// kind.
 fn next(command: &CatalogCommand) -> Option<CatalogCommand> {
     let (project, lease) = (key(KeyKind::Project, "fold"), Span::secs(60));
     let value = Value::Project(Project {
@@ -154,7 +155,7 @@ fn proposals(command_version: u16) -> Vec<u8> {
     };
     let commands = commands()
         .into_iter()
-        .filter(|it| it.version() == command_version);
+        .filter(|command| command.version() == command_version);
     let proposals = commands.enumerate().map(proposal);
     proposals
         .flat_map(|proposal| postcard::to_allocvec(&proposal).expect("plain data"))
@@ -213,8 +214,8 @@ fn registrations() -> Vec<(Peer, CatalogCommand)> {
     first
         .chain([
             put(KeyKind::Setting, "a/b", Value::Setting(vec![1, 2])),
-            register(KeyKind::Site, "campus", Value::Site(place())),
-            register(KeyKind::Foreman, "campus/f1", Value::Foreman(place())),
+            register(KeyKind::Site, "campus", Value::Site(site_info())),
+            register(KeyKind::Foreman, "campus/f1", Value::Foreman(site_info())),
             put(
                 KeyKind::Revocation,
                 "campus/worker/w9",
@@ -250,7 +251,7 @@ fn entries() -> Vec<Entry> {
     .collect()
 }
 
-fn kept() -> CatalogRecord {
+fn log_update() -> CatalogRecord {
     CatalogRecord::LogUpdated(LogUpdate {
         snapshot: Some(Snapshot {
             index: 299,
@@ -349,13 +350,13 @@ fn forwarded_messages() -> Vec<u8> {
 
 fn events() -> Vec<(&'static str, CatalogRecord)> {
     let next = |event: &CatalogRecord| match event {
-        CatalogRecord::Created(..) => Some(kept()),
+        CatalogRecord::Created(..) => Some(log_update()),
         CatalogRecord::LogUpdated(_) => None,
     };
-    let born = CatalogRecord::Created(NodeId(0x1122), Some(member()));
+    let created = CatalogRecord::Created(NodeId(0x1122), Some(member()));
     ["1-born.1", "2-kept.1"]
         .into_iter()
-        .zip(std::iter::successors(Some(born), next))
+        .zip(std::iter::successors(Some(created), next))
         .collect()
 }
 

@@ -17,20 +17,20 @@ use muster_proto::rng::Rng;
 use muster_sim::catalog::conditions::CatalogMutant;
 use muster_sim::catalog::world::{CatalogWorld, identity};
 
-/// A replica that is lied to, with a disk of its own.
+/// A replica that receives forged messages, with a simulated journal.
 struct Victim {
     node: CatalogReplica,
     now: u64,
     lsn: u64,
     others: Vec<NodeId>,
-    /// Entries that a log has had.
+    /// Real log entries, reused in forged messages.
     entries: Vec<Entry>,
     halted: bool,
     sent: usize,
 }
 
 impl Victim {
-    /// A host of a catalog of three, in the middle of its work.
+    /// Takes a running replica out of a catalog of three.
     fn of(world: &mut CatalogWorld, host: usize) -> Self {
         let others = world
             .hosts
@@ -53,7 +53,7 @@ impl Victim {
         }
     }
 
-    /// One that waits to be added.
+    /// Creates a replica that waits to be added to the catalog.
     fn joiner(world: &mut CatalogWorld, seed: u64) -> Self {
         let mut victim = Self::of(world, 0);
         let config = Config {
@@ -97,7 +97,7 @@ impl Victim {
         }
     }
 
-    fn lie(&mut self, rng: &mut Rng) {
+    fn feed_forged_message(&mut self, rng: &mut Rng) {
         let status = self.node.status();
         let near = [status.committed, status.applied, status.committed + 3, 0];
         let mut draw = Draw {
@@ -124,7 +124,7 @@ impl Victim {
                 let peer = identity(Role::Catalog, "c0");
                 self.feed(ReplicaInput::LinkUp { node, peer });
             }
-            // A long silence: it stands for election.
+            // A long silence makes the replica start an election.
             5 if rng.permille(300) => {
                 for _ in 0..25 {
                     self.now += 100_000;
@@ -188,7 +188,7 @@ impl Draw<'_> {
         }
     }
 
-    /// A count near to one that makes sense.
+    /// Draws an index or term, usually close to a plausible value.
     fn count(&mut self) -> u64 {
         let near = self.near[self.rng.below(4) as usize];
         match self.rng.below(20) {
@@ -364,11 +364,11 @@ impl Draw<'_> {
     }
 }
 
-fn lie_to(victim: &mut Victim, seed: u64) -> usize {
+fn fuzz(victim: &mut Victim, seed: u64) -> usize {
     let mut rng = Rng::new(seed);
     let mut lies = 0;
     while lies < 400 && !victim.halted {
-        victim.lie(&mut rng);
+        victim.feed_forged_message(&mut rng);
         lies += 1;
     }
     if !victim.halted {
@@ -389,7 +389,7 @@ fn c9_no_lie_ends_a_leader_or_a_follower() {
             (leader + 1) % 3
         };
         let mut victim = Victim::of(&mut world, host);
-        lies += lie_to(&mut victim, seed);
+        lies += fuzz(&mut victim, seed);
         sent += victim.sent;
     }
     assert!(
@@ -404,7 +404,7 @@ fn c9_no_lie_ends_one_that_waits_to_be_added() {
     for seed in 0..150 {
         let mut world = formed(seed % 7, 3, CatalogMutant::None);
         let mut victim = Victim::joiner(&mut world, seed + 99);
-        lies += lie_to(&mut victim, seed);
+        lies += fuzz(&mut victim, seed);
     }
     assert!(lies > 20_000, "{lies} lies");
 }

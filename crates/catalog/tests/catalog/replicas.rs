@@ -15,7 +15,7 @@ use muster_sim::catalog::world::{CatalogWorld, identity};
 
 const SECOND: u64 = 1_000_000;
 
-/// A catalog of that many voters, all of one mind.
+/// Returns a catalog of `hosts` voters whose membership is durable.
 pub fn formed(seed: u64, hosts: usize, mutant: CatalogMutant) -> CatalogWorld {
     let mut world = CatalogWorld::new(seed, hosts, mutant, GOOD);
     world.start_all();
@@ -37,7 +37,7 @@ fn user() -> Peer {
 }
 
 /// Lets time pass.
-fn pass(world: &mut CatalogWorld, span: u64) {
+fn advance_time(world: &mut CatalogWorld, span: u64) {
     let until = world.now + span;
     while world.run_until_due(until) {
         world.due_clients.clear();
@@ -91,7 +91,7 @@ fn write(world: &mut CatalogWorld, session: u64, seq: u64, value: u8) -> Option<
 }
 
 #[test]
-fn one_node_is_a_catalog_within_a_moment() {
+fn single_replica_serves_without_an_election_timeout() {
     let mut world = CatalogWorld::new(1, 1, CatalogMutant::None, GOOD);
     world.start_all();
     let session = open(&mut world, 0, &user());
@@ -105,7 +105,7 @@ fn one_node_is_a_catalog_within_a_moment() {
         [Value::Setting(vec![7])]
     );
     world.kill_process(0, 100_000);
-    pass(&mut world, SECOND);
+    advance_time(&mut world, SECOND);
     assert_eq!(
         values(world.request_and_wait(0, &user(), get(1, Freshness::Linearizable))),
         [Value::Setting(vec![7])]
@@ -145,7 +145,7 @@ fn c3_a_minority_says_so_before_the_deadline_and_gives_what_it_has_if_asked() {
     let leader = world.current_leader().expect("there is one");
     let session = open(&mut world, leader, &user());
     write(&mut world, session, 1, 7);
-    pass(&mut world, SECOND);
+    advance_time(&mut world, SECOND);
     let others: Vec<usize> = (0..3).filter(|host| *host != leader).collect();
     others
         .iter()
@@ -177,7 +177,7 @@ fn c3_a_minority_says_so_before_the_deadline_and_gives_what_it_has_if_asked() {
 }
 
 #[test]
-fn a_command_that_may_yet_be_committed_has_an_unknown_outcome_and_is_asked_again() {
+fn uncommitted_command_has_an_unknown_outcome_and_can_be_retried() {
     let mut world = formed(4, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
     let session = open(&mut world, leader, &user());
@@ -188,7 +188,7 @@ fn a_command_that_may_yet_be_committed_has_an_unknown_outcome_and_is_asked_again
         write(&mut world, session, 1, 7),
         Some(Response::Error(RequestError::OutcomeUnknown))
     );
-    pass(&mut world, 12 * SECOND);
+    advance_time(&mut world, 12 * SECOND);
     assert!(matches!(
         write(&mut world, session, 1, 7),
         Some(Response::Applied(CommandReply::Done { version: 1, .. }))
@@ -208,7 +208,7 @@ fn c2_with_one_of_three_or_two_of_five_lost_writes_go_on_within_five_seconds() {
         }
         let lost = world.now;
         while world.current_leader().is_none() {
-            pass(&mut world, 20_000);
+            advance_time(&mut world, 20_000);
         }
         let done = write(&mut world, session, 2, 8);
         let is_done = matches!(
@@ -250,7 +250,7 @@ fn a_lease_expires_unless_it_is_renewed() {
         );
     }
     for seq in 2..6 {
-        pass(&mut world, 5 * SECOND);
+        advance_time(&mut world, 5 * SECOND);
         let renew = CatalogCommand::Renew {
             key: key("kept"),
             value: None,
@@ -312,7 +312,7 @@ fn paused_catalog_keeps_registrations() {
             .is_some()
     );
     world.hosts[0].paused_until = world.now + 3_600 * SECOND;
-    pass(&mut world, 3_605 * SECOND);
+    advance_time(&mut world, 3_605 * SECOND);
     let is_there = |world: &CatalogWorld| {
         world.hosts[0]
             .replica
@@ -320,12 +320,12 @@ fn paused_catalog_keeps_registrations() {
             .is_some_and(|node| node.directory().get(&key).is_some())
     };
     assert!(is_there(&world), "it may have been renewed all the while");
-    pass(&mut world, 10 * SECOND);
+    advance_time(&mut world, 10 * SECOND);
     assert!(!is_there(&world), "it was not");
 }
 
 #[test]
-fn a_watch_waits_for_a_change_and_then_tells_it() {
+fn watch_waits_for_a_change_and_delivers_it() {
     let mut world = formed(6, 3, CatalogMutant::None);
     let leader = world.current_leader().expect("there is one");
     let follower = (leader + 1) % 3;
@@ -435,7 +435,7 @@ fn a_leader_that_is_removed_leaves_and_the_others_go_on() {
         ),
         Some(Response::MembershipChanged)
     );
-    pass(&mut world, 5 * SECOND);
+    advance_time(&mut world, 5 * SECOND);
     let next = world.current_leader().expect("there is another");
     assert_ne!(world.hosts[next].storage, own);
     assert!(matches!(
@@ -445,7 +445,7 @@ fn a_leader_that_is_removed_leaves_and_the_others_go_on() {
 }
 
 #[test]
-fn what_is_too_long_or_would_stop_the_replica_is_not_proposed() {
+fn oversized_command_and_unsupported_version_are_not_proposed() {
     let mut world = formed(9, 1, CatalogMutant::None);
     let session = open(&mut world, 0, &user());
     let long = CatalogCommand::Put {
@@ -474,10 +474,10 @@ fn c7_states_are_compared_every_thousand_entries() {
         let what = CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
         world.request(leader, &user(), Span::secs(5), what);
         if seq % 100 == 0 {
-            pass(&mut world, SECOND / 2);
+            advance_time(&mut world, SECOND / 2);
         }
     }
-    pass(&mut world, SECOND);
+    advance_time(&mut world, SECOND);
     let checks = world
         .entries(leader)
         .iter()
@@ -494,7 +494,7 @@ fn c7_a_replica_whose_state_is_not_the_leaders_stops() {
     for seq in 1..=1_100 {
         let what = CatalogOperation::Command(Some(CommandId { session, seq }), put(seq % 10, 1));
         world.request(0, &user(), Span::secs(5), what);
-        pass(&mut world, u64::from(seq % 100 == 0) * SECOND);
+        advance_time(&mut world, u64::from(seq % 100 == 0) * SECOND);
     }
     let lie = CatalogCommand::CheckHash {
         index: 1_000,
@@ -514,16 +514,16 @@ fn c7_a_replica_whose_state_is_not_the_leaders_stops() {
 }
 
 #[test]
-fn c1_a_leader_that_was_paused_does_not_answer_from_the_past() {
+fn c1_paused_leader_serves_no_stale_read() {
     for seed in 0..20 {
         let mut world = formed(seed, 3, CatalogMutant::None);
         let old = world.current_leader().expect("there is one");
         let session = open(&mut world, old, &user());
         write(&mut world, session, 1, 7);
         world.hosts[old].paused_until = world.now + 8 * SECOND;
-        // The question waits in the socket of one who believes that it leads.
+        // The read waits in the socket of a replica that still believes it is the leader.
         let read = world.request(old, &user(), Span::secs(5), get(1, Freshness::Linearizable));
-        pass(&mut world, 5 * SECOND);
+        advance_time(&mut world, 5 * SECOND);
         let next = world.current_leader().expect("there is another");
         assert_ne!(next, old);
         assert!(matches!(
@@ -546,7 +546,7 @@ fn c1_a_leader_that_was_paused_does_not_answer_from_the_past() {
 }
 
 #[test]
-fn a_newcomer_takes_a_directory_of_megabytes_over_links_that_lose_and_repeat() {
+fn new_replica_receives_a_large_snapshot_despite_loss_and_duplication() {
     let mut world = CatalogWorld::new(13, 2, CatalogMutant::None, GOOD);
     world.start_process(0);
     let session = open(&mut world, 0, &user());
