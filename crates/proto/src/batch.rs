@@ -4,7 +4,7 @@ use crate::limits::{BATCH_MAX, BODY_BYTES_MAX};
 
 /// Cuts `items` into batches of at most [`BATCH_MAX`] items and [`BODY_BYTES_MAX`] bytes by `weight`, in order.
 ///
-/// An item heavier than the limit stands alone. Linear in the number of items.
+/// An item heavier than the limit gets a batch of its own. Linear in the number of items.
 pub fn cut<T>(items: impl IntoIterator<Item = T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     cut_after(BATCH_MAX, items, weight)
 }

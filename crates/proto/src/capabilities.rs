@@ -22,7 +22,7 @@ macro_rules! capabilities {
         impl Capabilities {
             $(#[doc = concat!("Tasks with ", $text, ".")]
             pub const $name: Capabilities = Capabilities(1 << $bit);)*
-            /// All that this release has.
+            /// Every capability of this release.
             pub const ALL: Capabilities = Capabilities(0 $(| 1 << $bit)*);
             const NAMED: &[(Capabilities, &str)] = &[$((Capabilities::$name, $text),)*];
         }
@@ -82,7 +82,7 @@ impl Capabilities {
         other.0 & !self.0 == 0
     }
 
-    /// Returns these if `is_needed`, and otherwise none.
+    /// Returns `self` if `is_needed`, and otherwise the empty set.
     const fn when(self, is_needed: bool) -> Capabilities {
         if is_needed { self } else { Capabilities::NONE }
     }
@@ -129,7 +129,7 @@ impl Template {
             .flat_map(|(name, value)| [name, value]);
         let texts = texts
             .map(String::as_str)
-            .chain(self.command.argv().map(|it| it.as_str()));
+            .chain(self.command.argv().map(|argv| argv.as_str()));
         settings
             | Capabilities::CALL_SETTINGS.when(is_call && settings != Capabilities::NONE)
             | Capabilities::SOFTWARE.when(self.software.is_some())
@@ -151,7 +151,8 @@ impl Template {
 impl TaskBody {
     /// Returns the capabilities that this task needs in addition to its template's.
     pub fn needs(&self) -> Capabilities {
-        let is_renamed = |it: &crate::task::Dependency| it.output() != it.input_name();
+        let is_renamed =
+            |dependency: &crate::task::Dependency| dependency.output() != dependency.input_name();
         Capabilities::SOFTWARE.when(self.software.is_some())
             | Capabilities::WHOLE_DIRECTORY
                 .when(self.outputs.iter().any(OutputFile::is_whole_directory))

@@ -40,7 +40,7 @@ pub enum KeyKind {
     Foreman,
     /// A one-time invitation, named by the hash of its secret in hexadecimal.
     Token,
-    /// A revoked identity, as displayed.
+    /// A revoked identity, named by its `Display` text.
     Revocation,
     /// The weight of a project that competes with others.
     Weight,
@@ -48,9 +48,11 @@ pub enum KeyKind {
     Setting,
     /// A replica of the catalog, by its [`NodeId`] in hexadecimal. Only membership changes write it.
     Member,
-    /// The project that has the name of a [`KeyKind::Project`]. Only [`CatalogCommand::Claim`] writes it.
+    /// Binds the name of a [`KeyKind::Project`] to one project. Only [`CatalogCommand::Claim`]
+    /// writes it.
     Claim,
-    /// The primary of a [`MasterId`], by that in hexadecimal. Only [`CatalogCommand::SetPrimary`] writes it.
+    /// A master's primary, named by the [`MasterId`] in hexadecimal. Only
+    /// [`CatalogCommand::SetPrimary`] writes it.
     Primary,
 }
 
@@ -73,9 +75,8 @@ impl KeyKind {
 /// The key of an item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
-    /// The kind of the item.
     pub kind: KeyKind,
-    /// Its name, unique within the kind.
+    /// Unique within the kind.
     pub name: String,
 }
 
@@ -89,33 +90,25 @@ impl Key {
     }
 }
 
-/// The value of an item.
+/// The value of an item. Each variant belongs to the `KeyKind` of the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Value {
-    /// Of [`KeyKind::Project`].
     Project(Project),
-    /// Of [`KeyKind::Site`].
     Site(SiteInfo),
-    /// Of [`KeyKind::Foreman`].
     Foreman(SiteInfo),
-    /// Of [`KeyKind::Token`].
     Token(Grant),
-    /// Of [`KeyKind::Revocation`]: the reason.
+    /// The reason for the revocation.
     Revocation(String),
-    /// Of [`KeyKind::Weight`], in thousandths of an ordinary share.
+    /// A project's weight, in thousandths of an ordinary share.
     Weight(u32),
-    /// Of [`KeyKind::Setting`].
     Setting(Vec<u8>),
-    /// Of [`KeyKind::Member`].
     Member(Member),
-    /// Of [`KeyKind::Claim`].
     Claim(ProjectClaim),
-    /// Of [`KeyKind::Primary`].
     Primary(PrimaryRecord),
 }
 
 impl Value {
-    /// Returns the kind of key that it belongs to.
+    /// Returns the kind of key that this value belongs to.
     pub fn kind(&self) -> KeyKind {
         match self {
             Value::Project(_) => KeyKind::Project,
@@ -135,45 +128,46 @@ impl Value {
 /// The registration of a master.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Project {
-    /// The addresses at which it can be dialled.
+    /// The addresses at which the master can be dialled.
     pub addresses: Vec<String>,
     /// The number of times that the master has started on its journal; an older process has a smaller epoch.
     pub epoch: Epoch,
-    /// Open tasks that do not run.
+    /// Open tasks that are not running.
     pub waiting: u64,
-    /// Running tasks; of an earlier release, leased ones.
+    /// Running tasks. Masters of earlier releases report leased tasks instead.
     pub running: u64,
     /// Tasks with an outcome.
     pub done: u64,
-    /// Single-core tasks that its children can run at the same time.
+    /// The number of single-core tasks that the master's children can run concurrently.
     pub slots: u32,
-    /// The number of further slots of this kind that it could use.
+    /// The number of additional single-core slots that the master could use.
     pub wanted: u32,
-    /// The number of slots that it could use in total: its tasks without an outcome.
+    /// The number of slots that the master could use in total, one for each open task.
     pub capacity: u32,
-    /// Its release.
+    /// The master's release.
     pub version: String,
 }
 
 /// The project that uses a name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectClaim {
-    /// Identifies its state, and all copies of that.
+    /// Identifies the project's state, including all copies of it.
     pub master: MasterId,
-    /// The person who has created it.
+    /// The person who created the project.
     pub owner: String,
 }
 
-/// The process that may acknowledge for a master, and the standby that may follow it. It has no lease.
+/// Records which process of a master may acknowledge work, and which standby may take over. The
+/// record has no lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryRecord {
     /// The name of the project.
     pub project: String,
     /// The epoch with which the process has started.
     pub epoch: Epoch,
-    /// Its state directory.
+    /// Identifies the process's state directory.
     pub copy: CopyId,
-    /// A number that it has drawn.
+    /// A random number that identifies the process.
     pub process: u64,
     /// The mirror that has everything that was acknowledged, if a standby is in sync.
     pub standby: Option<MirrorId>,
@@ -182,15 +176,14 @@ pub struct PrimaryRecord {
 /// The registration of a foreman or its site.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteInfo {
-    /// The addresses at which it can be dialled.
+    /// The addresses at which the foreman or site can be dialled.
     pub addresses: Vec<String>,
-    /// Its workers.
     pub workers: u32,
-    /// Their cores, in thousandths.
+    /// The workers' total cores, in thousandths.
     pub cores: u64,
-    /// Projects that it serves.
+    /// The number of projects served.
     pub projects: u32,
-    /// Its release.
+    /// The foreman's release.
     pub version: String,
 }
 
@@ -199,39 +192,36 @@ pub struct SiteInfo {
 pub struct Grant {
     /// The role of the certificate.
     pub role: Role,
-    /// Its site.
     pub site: String,
-    /// Its name; free to choose if there is none.
+    /// The name in the certificate; `None` lets the invitee choose.
     pub name: Option<String>,
 }
 
 /// A replica of the catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its storage.
     pub node: NodeId,
-    /// Its identity by its certificate.
+    /// The identity in the replica's certificate.
     pub peer: Peer,
-    /// The addresses at which it can be dialled.
+    /// The addresses at which the replica can be dialled.
     pub addresses: Vec<String>,
 }
 
 /// An item of the directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Item {
-    /// The registered value.
     pub value: Value,
-    /// The identity that created it; only the owner can renew it until it ends.
+    /// The identity that created the item. Only the owner can renew it.
     pub owner: Peer,
-    /// The time that it lasts without a renewal.
+    /// How long the item lasts without a renewal.
     pub lease: Option<Span>,
-    /// The number of times that the lease was started or renewed.
+    /// The number of times that the lease was renewed.
     pub renewals: u64,
-    /// The change that created it.
+    /// The revision at which the item was created.
     pub created: Revision,
-    /// The last change of its value.
+    /// The revision at which the value last changed.
     pub changed: Revision,
-    /// The number of times that its value was set since it was created.
+    /// The number of times that the value was set since the item was created.
     pub version: u64,
 }
 
@@ -247,11 +237,11 @@ pub struct CommandId {
 /// The condition under which a command changes a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Precondition {
-    /// None.
+    /// The command applies unconditionally.
     Any,
     /// The key has no item.
     Absent,
-    /// Its item has this version.
+    /// The key's item has this version.
     Version(u64),
 }
 
@@ -261,67 +251,52 @@ pub enum CatalogCommand {
     /// Opens a session; the only command without a [`CommandId`], because repeating it does no harm.
     #[serde(rename = "Open")]
     OpenSession,
-    /// Registers a name under a lease, or updates one's own.
+    /// Registers a name under a lease, or updates the requester's own registration.
     Register {
         /// The name of a project, site or foreman.
         key: Key,
-        /// The registered value.
         value: Value,
-        /// The time that it lasts without a renewal.
+        /// How long the registration lasts without a renewal.
         lease: Span,
     },
-    /// Renews one's lease, with a new value if there is one.
+    /// Renews the requester's lease, optionally with a new value.
     Renew {
-        /// The name.
         key: Key,
         /// The new value, if it changed.
         value: Option<Value>,
     },
-    /// Removes one's own item. Users may remove anything but members.
-    Remove {
-        /// The item.
-        key: Key,
-    },
+    /// Removes the requester's own item. Users may remove any item except members, claims and
+    /// primary records.
+    Remove { key: Key },
     /// Creates an invitation.
     Invite {
-        /// The hash of its secret.
+        /// The hash of the invitation's secret.
         hash: [u8; 32],
-        /// The permission.
         grant: Grant,
-        /// The time that it is valid.
+        /// How long the invitation is valid.
         lease: Span,
     },
     /// Redeems an invitation.
     Redeem {
-        /// The hash of its secret.
+        /// The hash of the invitation's secret.
         hash: [u8; 32],
     },
     /// Sets a setting, weight or revocation.
     Put {
-        /// The name.
         key: Key,
-        /// The new value.
         value: Value,
-        /// The condition.
         expect: Precondition,
     },
     /// Removes a setting, weight or revocation.
-    Delete {
-        /// The name.
-        key: Key,
-        /// The condition.
-        expect: Precondition,
-    },
+    Delete { key: Key, expect: Precondition },
     /// Raises the version of the command semantics by one, once every replica knows it.
     #[serde(rename = "Fence")]
     SetCommandVersion {
-        /// The new version.
         #[serde(rename = "meaning")]
         version: u16,
     },
     /// Proposed by the catalog itself: ends a lease that was not renewed.
     Expire {
-        /// The item.
         key: Key,
         /// The renewals that the leader has seen; if there was another, the item stays.
         renewals: u64,
@@ -331,52 +306,42 @@ pub enum CatalogCommand {
     CheckHash {
         /// The position in the log.
         index: u64,
-        /// The hash.
         hash: u64,
     },
     /// Registers or renews the name of a project, unless another project has it. Needs command version 2.
     Claim {
-        /// The name.
         key: Key,
-        /// The registered value.
         value: Value,
-        /// The time that it lasts without a renewal.
+        /// How long the registration lasts without a renewal.
         lease: Span,
-        /// The project.
         claim: ProjectClaim,
-        /// Whether it takes the name from another project of the same owner.
+        /// Whether to take the name over from another project of the same owner.
         replaces: bool,
     },
     /// Removes the name of a project, unless a later process has it or a standby may take it. Needs
     /// command version 2.
     Release {
-        /// The name.
         key: Key,
-        /// The project.
         master: MasterId,
         /// The epoch of the process that asks.
         epoch: Epoch,
     },
     /// Replaces the record of a master's primary, by compare-and-set. Needs command version 2.
     SetPrimary {
-        /// The master.
         master: MasterId,
-        /// The new record.
         record: PrimaryRecord,
-        /// The version of the present one; 0 if there is none.
+        /// The expected version of the current record; 0 if there is none.
         expect: u64,
     },
-    /// Replaces the addresses of a replica, which itself asks for that. Since command version 3.
+    /// Replaces the addresses of the requesting replica. Needs command version 3.
     MoveReplica {
-        /// The replica.
         node: NodeId,
-        /// Its addresses.
         addresses: Vec<String>,
     },
 }
 
 impl CatalogCommand {
-    /// Returns the command version from which a catalog knows it.
+    /// Returns the command version that introduced this command.
     pub fn version(&self) -> u16 {
         if let CatalogCommand::MoveReplica { .. } = self {
             return 3;
@@ -395,22 +360,16 @@ impl CatalogCommand {
 pub enum CommandReply {
     /// A session was opened.
     #[serde(rename = "Opened")]
-    SessionOpened {
-        /// Its number.
-        session: u64,
-    },
+    SessionOpened { session: u64 },
     /// The command was executed.
     Done {
-        /// The directory's revision after it.
+        /// The directory's revision after the command.
         revision: Revision,
         /// The version of the item, 0 if it is gone.
         version: u64,
     },
     /// An invitation was redeemed.
-    Granted {
-        /// The permission.
-        grant: Grant,
-    },
+    Granted { grant: Grant },
     /// Nothing was changed.
     Refused(Refusal),
 }
@@ -437,9 +396,10 @@ pub enum Refusal {
     /// A newer process of the same owner has registered, or the command version is not the next one.
     #[serde(rename = "Fenced")]
     Outdated,
-    /// A limit is reached: of this kind or in total.
+    /// The limit on items of this kind, or on the directory's size, is reached.
     Full,
-    /// The session is unknown or was dropped. Whether the command was applied before cannot be told.
+    /// The session is unknown or was evicted, so the catalog cannot tell whether the command was
+    /// already applied.
     #[serde(rename = "Forgotten")]
     UnknownSession,
     /// The session has a later command already.
@@ -463,9 +423,7 @@ pub enum Pattern {
 /// Selects items.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Filter {
-    /// Their kind.
     pub kind: KeyKind,
-    /// Their names.
     pub names: Pattern,
 }
 
@@ -480,7 +438,7 @@ pub enum Query {
         filter: Filter,
         /// Returns only names after this one.
         after: Option<String>,
-        /// The most items to return.
+        /// The maximum number of items to return.
         limit: u32,
     },
     /// Returns the status of the replica. Needs no quorum.
@@ -499,9 +457,7 @@ pub enum Freshness {
 /// An item with its key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedItem {
-    /// Its key.
     pub key: Key,
-    /// The item.
     pub item: Item,
 }
 
@@ -521,9 +477,7 @@ pub struct ItemPage {
 /// A change as delivered by a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// Its revision.
     pub revision: Revision,
-    /// The changed key.
     pub key: Key,
     /// The new item; none if it was removed or its lease has ended.
     pub item: Option<Item>,
@@ -532,21 +486,18 @@ pub struct Change {
 /// The status of the catalog as one replica sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaStatus {
-    /// The replica.
     pub node: NodeId,
-    /// The leader, if it knows one.
+    /// The leader, if the replica knows one.
     pub leader: Option<NodeId>,
-    /// Its term.
     pub term: u64,
-    /// The last entry that it knows to be committed.
+    /// The replica's commit index.
     pub committed: u64,
-    /// The last entry that it has applied.
+    /// The index of the last applied entry.
     pub applied: u64,
-    /// The revision of its directory.
+    /// The revision of the replica's directory.
     pub revision: Revision,
-    /// The hash of its directory.
+    /// The hash of the replica's directory.
     pub hash: u64,
-    /// The voters.
     pub voters: Vec<NodeId>,
     /// The voters before the current joint change, if there is one.
     pub outgoing: Vec<NodeId>,
@@ -589,9 +540,7 @@ pub enum MembershipChange {
 /// The leader to send requests to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderHint {
-    /// The leader.
     pub node: NodeId,
-    /// Its addresses.
     pub addresses: Vec<String>,
 }
 
@@ -610,7 +559,8 @@ pub enum RequestError {
     OutcomeUnknown,
     /// Too many requests or a membership change are pending; nothing was changed.
     Busy,
-    /// The changes after that revision are no longer kept. List again, and watch from the revision of the list.
+    /// The changes after the requested revision are no longer kept. List again, and watch from the
+    /// revision of the list.
     Compacted {
         /// The first revision from which a watch can start.
         oldest: Revision,

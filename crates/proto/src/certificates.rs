@@ -12,28 +12,30 @@ use crate::digest::Digest;
 use crate::peer::{Peer, Role, is_name};
 use crate::wire::bounded_decoder;
 
-/// Bytes of a request or a reply at most: several certificates and the list of what is trusted.
+/// The maximum size of a request or reply. Allows for several certificates and the trust list.
 pub const CERTIFICATE_MESSAGE_BYTES_MAX: usize = 1 << 20;
-/// Processes that pass a request on, one after the other.
+/// The maximum number of times that a request is forwarded.
 pub const HOPS_MAX: u8 = 4;
-/// Revoked keys that a federation remembers. `muster key rotate` makes them superfluous.
+/// The maximum number of revoked keys that a federation remembers. `muster key rotate` makes the
+/// revocations unnecessary.
 pub const REVOCATIONS_MAX: usize = 4_096;
-/// Bytes of the reason for a revocation.
+/// The maximum length of the reason for a revocation.
 pub const REASON_BYTES_MAX: usize = 200;
 /// The site of people that were invited.
 pub const PEOPLE: &str = "people";
 /// The site under which a master knows a deputy: the account of a standby with an owner's rights.
 pub const DEPUTIES: &str = "deputies";
 
-/// The name in the certificate that the workers of a site share while the authority is not reached.
-/// Each of them states a name of its own.
+/// The name in the certificate that a site's workers share while the authority is unreachable. Each
+/// worker also states its own name.
 pub const SHARED_WORKER: &str = "shared";
 
 /// A day in milliseconds.
 pub const DAY_MS: u64 = 86_400_000;
-/// The life of a certificate. It is renewed every day.
+/// The lifetime of a certificate. Certificates are renewed daily.
 pub const CERTIFICATE_LIFE_MS: u64 = 30 * DAY_MS;
-/// The life of a worker's certificate, if its site asks for it: three weeks are always left.
+/// The lifetime of a worker's certificate that its site requests. With daily renewal, three weeks
+/// always remain.
 pub const WORKER_LIFE_MS: u64 = 22 * DAY_MS;
 /// The time for which a certificate that has expired may still be renewed.
 pub const RENEWABLE_MS: u64 = 365 * DAY_MS;
@@ -43,11 +45,11 @@ pub const RENEWABLE_MS: u64 = 365 * DAY_MS;
 pub struct CertificateRequest {
     /// A [`WantedCertificate`] in postcard.
     pub wanted: Vec<u8>,
-    /// The certificate of the key that has signed this: one of the federation, or that of an invitation.
+    /// The certificate of the key that signed the request: either a federation member's or an
+    /// invitation's.
     pub signer: Vec<u8>,
-    /// The signature.
     pub signature: Vec<u8>,
-    /// The number of processes that have passed it on.
+    /// The number of times that the request has been forwarded.
     pub hops: u8,
 }
 
@@ -56,9 +58,9 @@ pub struct CertificateRequest {
 pub struct WantedCertificate {
     /// A certificate that the process has signed itself, with the key to be certified.
     pub applicant: Vec<u8>,
-    /// The role; none: that of the invitation.
+    /// `None` requests the invitation's role.
     pub role: Option<Role>,
-    /// The site; none: that of the invitation.
+    /// `None` requests the invitation's site.
     pub site: Option<String>,
     /// The name, if the invitation has none.
     pub name: String,
@@ -69,9 +71,9 @@ pub struct WantedCertificate {
 pub enum CertificateReply {
     /// The certificate, and what the federation trusts.
     Issued(Vec<u8>, Trust),
-    /// A certificate with its key, both in PEM, of a foreman that cannot reach the authority.
+    /// A reserve certificate and its key, both in PEM, handed out by a foreman that cannot reach
+    /// the authority.
     Reserve(String, Option<Trust>),
-    /// The request is refused.
     Refused(CertificateRefusal),
 }
 
@@ -87,12 +89,12 @@ pub enum CertificateRefusal {
     /// The invitation has expired.
     #[error("this invitation has expired: ask for a new one")]
     ExpiredInvitation,
-    /// The invitation or the certificate allows something else.
+    /// The invitation or certificate does not permit the requested identity.
     #[error("{holder} may not get a certificate for {wanted}")]
     NotAllowed {
-        /// What it is for.
+        /// The identity that the invitation or certificate is for.
         holder: String,
-        /// What was asked for.
+        /// The requested identity.
         wanted: String,
     },
     /// The key is revoked.
@@ -101,7 +103,7 @@ pub enum CertificateRefusal {
     /// The certificate expired more than a year ago.
     #[error("the certificate expired more than a year ago: join again with a new invitation")]
     Expired,
-    /// The certificate is not of this federation.
+    /// The certificate belongs to another federation.
     #[error("the certificate belongs to another federation")]
     OtherFederation,
     /// The request is not well-formed, or its signature is wrong.
@@ -137,18 +139,19 @@ const JOINING: &str = "a person who joins";
 pub struct TrustQuery {
     /// The sender's certificate. The handshake has shown that it has the key.
     pub certificate: Vec<u8>,
-    /// The number of its list.
+    /// The version of the sender's trust list.
     pub number: u64,
-    /// The port at which it listens, if it can read the authority's key.
+    /// The port on which the sender listens, if it can read the authority's key.
     pub authority_port: Option<u16>,
 }
 
-/// The reply to a [`TrustQuery`]. If the number is lower, the other's [`Trust`] follows on a second stream.
+/// The reply to a [`TrustQuery`]. If the responder's list is older, the querying process sends its
+/// [`Trust`] on a second stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustReply {
-    /// The number of the list here.
+    /// The version of the responder's trust list.
     pub number: u64,
-    /// That list, if it is newer and the query came from a member.
+    /// The responder's trust list, if it is newer and the query came from a member.
     pub trust: Option<Trust>,
 }
 
@@ -165,7 +168,7 @@ impl TrustQuery {
 }
 
 impl CertificateRequest {
-    /// The bytes of the request.
+    /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).unwrap_or_default()
     }
@@ -177,7 +180,7 @@ impl CertificateRequest {
 }
 
 impl WantedCertificate {
-    /// The bytes, which are signed.
+    /// Encodes the wanted certificate. The request's signature covers these bytes.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).unwrap_or_default()
     }
@@ -192,7 +195,7 @@ impl WantedCertificate {
 }
 
 impl CertificateReply {
-    /// The bytes of the reply.
+    /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).unwrap_or_default()
     }
@@ -217,20 +220,18 @@ pub struct Trust {
 /// An authority that has replaced another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
-    /// Its certificate.
     pub certificate: Vec<u8>,
-    /// The signature of the authority before.
+    /// The signature of the previous authority.
     pub signature: Vec<u8>,
 }
 
 /// The authorities and the revoked keys of a federation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrustList {
-    /// Grows with each change.
+    /// The list's version, which increases with each change.
     pub number: u64,
     /// The certificates of the authorities that are trusted, newest first.
     pub authorities: Vec<Vec<u8>>,
-    /// Keys that are trusted no longer.
     pub revoked: Vec<RevokedKey>,
 }
 
@@ -239,21 +240,21 @@ pub struct TrustList {
 pub struct RevokedKey {
     /// The digest of the public key.
     pub key: Digest,
-    /// Whose it was.
+    /// The key's holder.
     pub who: Peer,
-    /// The reason, for people.
+    /// A human-readable reason.
     pub reason: String,
-    /// When it was revoked, in milliseconds since 1970.
+    /// When the key was revoked, in milliseconds since 1970.
     pub revoked_ms: u64,
 }
 
 impl TrustList {
-    /// The bytes of the list, which are signed.
+    /// Encodes the list. The authority's signature covers these bytes.
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_stdvec(self).unwrap_or_default()
     }
 
-    /// Decodes a list; `None` for anything malformed, left over or too long.
+    /// Decodes a list; `None` for malformed input, trailing bytes or an exceeded limit.
     pub fn decode(bytes: &[u8]) -> Option<TrustList> {
         let list: TrustList = decode(bytes)?;
         let is_line =
@@ -263,8 +264,7 @@ impl TrustList {
     }
 }
 
-/// Decodes a message of a connection for certificates; `None` for malformed input or trailing
-/// bytes.
+/// Decodes a message of the certificate protocol; `None` for malformed input or trailing bytes.
 pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Option<T> {
     let (value, left) = bounded_decoder::take(bytes).ok()?;
     (left == 0).then_some(value)

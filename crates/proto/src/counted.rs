@@ -17,9 +17,8 @@ pub struct Counted(BTreeMap<String, u32>);
 /// A kind of worker that has counted resources.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CountedWorker {
-    /// Its other resources.
+    /// The worker's ordinary resources, such as cores and memory.
     pub shape: Resources,
-    /// Its counted resources.
     pub counted: Counted,
 }
 
@@ -32,7 +31,7 @@ impl Counted {
         self.0.is_empty()
     }
 
-    /// Returns the amount of a resource; 0 if it has none.
+    /// Returns the amount of a resource, or 0 if it is absent.
     pub fn get(&self, name: &str) -> u32 {
         self.0.get(name).copied().unwrap_or(0)
     }
@@ -51,7 +50,7 @@ impl Counted {
         self.0.iter().map(|(name, amount)| (name.as_str(), *amount))
     }
 
-    /// Adds `times` another set of amounts, saturating.
+    /// Adds `other` multiplied by `times`, saturating.
     pub fn add(&mut self, other: &Counted, times: u32) {
         for (name, amount) in other.iter() {
             self.set(
@@ -61,7 +60,7 @@ impl Counted {
         }
     }
 
-    /// Subtracts `times` another set of amounts, not below zero.
+    /// Subtracts `other` multiplied by `times`, saturating at zero.
     pub fn subtract(&mut self, other: &Counted, times: u32) {
         for (name, amount) in other.iter() {
             self.set(

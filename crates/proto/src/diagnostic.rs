@@ -8,7 +8,7 @@ use std::error::Error;
 
 /// An error that a command can exit with.
 ///
-/// Its `Display` text says in one sentence what went wrong and what to do next.
+/// The `Display` text says in one sentence what went wrong and what to do next.
 pub trait Diagnostic: Error {
     /// Returns the code that names the error's page in `docs/errors`.
     fn code(&self) -> &'static str;
@@ -51,6 +51,6 @@ pub enum ExitCode {
     FailureLimit = 8,
     /// The user interrupted the command.
     Interrupted = 130,
-    /// Standard output was closed by its reader; the code of programs that SIGPIPE ends.
+    /// The reader closed standard output. Programs killed by SIGPIPE have the same code.
     OutputClosed = 141,
 }

@@ -20,7 +20,8 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Every path in a store has one, so the usual way, a call for each byte, would show.
+        // Every path in a store contains a digest, so a `write!` for each byte would be noticeably
+        // slow.
         let mut text = [0; 64];
         for (pair, byte) in text.chunks_exact_mut(2).zip(self.0) {
             pair.copy_from_slice(&[byte >> 4, byte & 0xf].map(|half| HEX[usize::from(half)]));
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_nothing_else() {
+    fn digest_round_trips_and_invalid_text_is_refused() {
         let digest = Digest(std::array::from_fn(|i| i as u8 * 7));
         assert_eq!(digest.to_string().parse(), Ok(digest));
         let long = "0".repeat(65);

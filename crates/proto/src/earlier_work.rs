@@ -15,26 +15,25 @@ pub enum Resumed {
     Ended,
     /// Successes.
     Succeeded,
-    /// Successes whose inputs are the same, and whose outputs are there.
+    /// Successes whose inputs are unchanged and whose outputs still exist.
     Unchanged,
 }
 
 /// The state of the last task that had the same identity as a requested task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlierTask {
-    /// There was none, or it was interrupted.
+    /// There was no earlier task, or it was interrupted.
     Absent,
-    /// A master has it, as it would be submitted now.
+    /// The task is open at a master, exactly as it would be submitted now.
     Open,
-    /// A master has it with other inputs or options.
+    /// The task is open at a master, with different inputs or options.
     OpenOutdated,
-    /// It has failed.
     Failed,
-    /// It has succeeded, and nothing has changed.
+    /// The task succeeded, and nothing has changed since.
     Succeeded,
-    /// It has succeeded with another version of its inputs.
+    /// The task succeeded with a different version of its inputs.
     OlderInput,
-    /// It has succeeded, and an output is gone or replaced.
+    /// The task succeeded, but an output is now missing or replaced.
     LostOutput,
 }
 

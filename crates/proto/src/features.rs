@@ -12,11 +12,8 @@ use crate::task::Template;
 /// A kind of worker with features.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FeaturedWorker {
-    /// Its features.
     pub features: BTreeSet<String>,
-    /// Its resources.
     pub shape: Resources,
-    /// Its counted resources.
     pub counted: Counted,
 }
 
@@ -42,7 +39,8 @@ pub fn within_offer<'a>(
 /// The prefix of the features that state the CPU level. Workers detect these features
 /// automatically.
 pub const PROCESSOR: &str = "x86-64-v";
-/// What the names of the features begin with that say the version of the C library. Workers find them out by themselves.
+/// The prefix of the features that state the C library's version. Workers detect these features
+/// automatically.
 pub const LIBRARY: &str = "glibc-2.";
 
 /// Whether a feature names the generation of a GPU. Workers detect it automatically.

@@ -13,47 +13,44 @@ use crate::{Resources, Span};
 /// A whole GPU, in thousandths.
 pub const WHOLE_GPU: u32 = 1_000;
 
-/// The time that a worker with a time limit keeps for leaving, or a tenth of a shorter limit. Told
-/// to exit, it needs up to ten seconds.
-const LEAVING: Span = Span::secs(20);
+/// The time that a worker with a time limit reserves for shutting down, capped at a tenth of the
+/// limit. A shutdown takes up to ten seconds.
+const SHUTDOWN_MARGIN: Span = Span::secs(20);
 
 /// The resources that a task occupies on a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Request {
-    /// Its cores, GPUs, memory and disk.
     pub resources: Resources,
-    /// The thousandths of its one GPU that it uses; 0 if it has its GPUs to itself.
+    /// The share of a single GPU that the task uses, in thousandths; 0 for exclusive GPUs.
     pub gpu_share_milli: u32,
-    /// Its counted resources.
     pub counted: Counted,
 }
 
 /// The properties of a worker that determine which tasks it accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerLimits {
-    /// Its resources.
     pub shape: Resources,
-    /// Its counted resources.
     pub counted: Counted,
-    /// Its features.
     pub features: BTreeSet<String>,
-    /// The time that it had for tasks when it connected; none without a limit.
+    /// The time that the worker had left for tasks when it connected; `None` without a time limit.
     pub time: Option<Span>,
-    /// The directories of tasks in place that it does not see, as by [`place_id`].
+    /// The directories of in-place tasks that the worker cannot access, identified by [`place_id`].
     pub unseen_places: BTreeSet<u64>,
 }
 
 /// The worker time that a task needs, inferred from earlier jobs that ended before it finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum TimeNeed {
-    /// More than this, unless the worker has never had as much. The task then tries a whole job.
+    /// The worker needs more than this time left, unless its whole job is no longer. In that case
+    /// the task is tried anyway.
     Preferred(Span),
-    /// More than this, which is longer than a job that the task has used up.
+    /// The worker needs more than this time left, because the task has already used up a shorter
+    /// job.
     Required(Span),
 }
 
 impl TimeNeed {
-    /// Whether a worker that has `left` of its `whole` time is too short.
+    /// Whether a worker that has `left` of its `whole` time would end too soon for the task.
     pub fn exceeds(self, left: Span, whole: Span) -> bool {
         match self {
             TimeNeed::Preferred(span) => outlasts(None, Some(span), left, whole),
@@ -70,24 +67,20 @@ pub fn names_host(name: &str, host: &str) -> bool {
     name == host || has_domain(host, name) || has_domain(name, host)
 }
 
-/// The reason why a worker does not take a task.
+/// The requirement of a task that a worker fails to meet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Misfit {
-    /// It has too few cores.
     Cores,
-    /// It has too few GPUs.
     Gpus,
-    /// It has too little memory.
     Memory,
-    /// It has too little disk.
     Disk,
-    /// It has too little of a counted resource.
+    /// The worker has too little of a counted resource.
     Counted,
-    /// It lacks this feature.
+    /// The worker lacks this feature.
     Feature(String),
-    /// It ends before the task's time limit.
+    /// The worker has too little time left.
     Time,
-    /// It does not see the directory in which the task runs.
+    /// The worker cannot access the directory in which the task runs.
     Directory,
 }
 
@@ -203,7 +196,7 @@ pub fn outlasts(limit: Option<Span>, usual: Option<Span>, left: Span, whole: Spa
 
 /// Returns the part of a worker's time limit in which it runs tasks.
 pub fn usable_time(limit: Span) -> Span {
-    Span(limit.0 - LEAVING.0.min(limit.0 / 10))
+    Span(limit.0 - SHUTDOWN_MARGIN.0.min(limit.0 / 10))
 }
 
 /// Returns the id by which pools distinguish the directories of in-place tasks: the FNV-1a hash of

@@ -37,7 +37,7 @@ id!(
     TemplateId(u32), "k"
 );
 id!(
-    /// The rank of a start of a master; a greater one fences a smaller one. A restart adds one.
+    /// Orders the starts of a master. A higher epoch fences a lower one, and each restart adds one.
     Epoch(u32), "e"
 );
 id!(
@@ -54,16 +54,15 @@ id!(
     CopyId(u64), "c"
 );
 id!(
-    /// What a primary has sent to one standby, from a snapshot on; drawn at random.
+    /// One replication stream from a primary to a standby, beginning with a snapshot; drawn at
+    /// random.
     MirrorId(u64), "r"
 );
 
-/// The global number of a task: its master and its number there.
+/// Identifies a task across masters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TaskKey {
-    /// The master of the task.
     pub master: MasterId,
-    /// The task of that master.
     pub task: TaskId,
 }
 
@@ -78,7 +77,7 @@ impl fmt::Display for TaskKey {
 /// Displayed as `epoch.n`, as in `MUSTER_ATTEMPT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttemptNo {
-    /// The epoch of the master that leased it.
+    /// The epoch of the master that leased the attempt.
     pub epoch: Epoch,
     /// Counted from 1 within the epoch.
     pub n: u32,
@@ -93,9 +92,7 @@ impl fmt::Display for AttemptNo {
 /// An attempt at a task. A comparison shows which of two attempts is the later one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttemptId {
-    /// The task.
     pub key: TaskKey,
-    /// The number of the attempt.
     #[serde(rename = "round")]
     pub attempt_no: AttemptNo,
 }

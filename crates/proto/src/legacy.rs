@@ -29,8 +29,8 @@ const TAGGED_VERSION: u16 = 9;
 /// The wire version of release 0.5.
 pub(crate) const ELEVENTH_VERSION: u16 = 11;
 
-/// Returns the version that is spoken to a peer whose newest is `newest`. Versions 2 to 7 were
-/// never released, and read version 1.
+/// Returns the version to speak to a peer that supports versions up to `newest`. Versions 2 to 7
+/// were never released, so such peers get version 1.
 pub fn spoken_version(newest: u16) -> u16 {
     if newest < LAST_VERSION {
         FIRST_VERSION
@@ -43,7 +43,7 @@ pub fn spoken_version(newest: u16) -> u16 {
 pub fn version_of(capabilities: Capabilities) -> u16 {
     let mut versions = (LAST_VERSION..=VERSIONS.1).rev();
     versions
-        .find(|it| capabilities.contains(capabilities_of(*it)))
+        .find(|version| capabilities.contains(capabilities_of(*version)))
         .unwrap_or(FIRST_VERSION)
 }
 

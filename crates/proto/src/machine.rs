@@ -9,13 +9,11 @@ use crate::task::FileRef;
 use crate::time::Time;
 use crate::wire::{CloseCode, Frame};
 
-/// A state machine: deterministic, without input or output of its own.
+/// A deterministic state machine that performs no IO itself.
 ///
 /// The same inputs at the same times give the same outputs, byte for byte.
 pub trait Machine {
-    /// Its inputs.
     type Input;
-    /// Its outputs.
     type Output;
 
     /// Handles `input` at `now` and appends the outputs, in the order in which they must begin.
@@ -29,7 +27,7 @@ pub trait Machine {
     /// Checks the invariants. Costs O(state): tests and the simulator call it.
     ///
     /// # Panics
-    /// If one is broken.
+    /// Panics if an invariant is broken.
     fn check(&self);
 }
 
@@ -42,70 +40,60 @@ pub struct Deadline {
     pub why: &'static str,
 }
 
-/// The condition for the release of an output.
+/// When the driver may perform an output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gate {
     /// At once.
     Now,
-    /// The journal is durable up to and including this record. Nothing is acknowledged before.
+    /// Once the journal is durable up to and including this record, so that nothing is acknowledged
+    /// earlier.
     Durable(Lsn),
 }
 
 /// An input of a state machine; `L` has the inputs of its role.
 #[derive(Debug)]
 pub enum Input<L> {
-    /// The deadline it asked for has passed, or may have. Drivers give it once at the end of every turn of their
-    /// loop in which the deadline is due, so that a state machine can gather what a burst of inputs asks for and hand it
-    /// out in few frames.
+    /// The state machine's deadline has passed, or may have. A driver sends one tick at the end of
+    /// every loop iteration in which the deadline is due, so that the state machine can batch its
+    /// responses to a burst of inputs into few frames.
     Tick,
     /// A control connection is established; its peer is authenticated.
     LinkUp {
         /// The link's number, not used before in this process.
         link: LinkId,
-        /// The peer.
         peer: Peer,
-        /// The relation of the peer to this process.
         relation: Relation,
     },
     /// A control connection is closed. This is the last input with its number.
     LinkDown {
-        /// The link.
         link: LinkId,
     },
     /// A frame was received. It is decoded, within its limits and allowed to the role of its sender, but otherwise untrusted.
     Frame {
-        /// The link from which it came.
         link: LinkId,
-        /// The frame.
         frame: Frame,
     },
     /// A requested fetch has ended.
     Fetched {
-        /// The link of the fetch.
         link: LinkId,
-        /// The contents.
         digest: Digest,
-        /// Whether they are in the store and verified.
+        /// Whether the contents are now in the store and verified.
         end: FetchResult,
     },
     /// Large contents that were requested have begun to arrive. Children that request them here receive them while they arrive.
     Arriving {
-        /// The contents.
         digest: Digest,
     },
     /// A user has asked whether these contents are in the store, and sends them if they are not.
     Announced {
-        /// The contents.
         digest: Digest,
         /// The number of the user's bulk connection.
         sender: u64,
     },
     /// Requested contents are not in the store, although the state machine may list them.
     Missed {
-        /// The contents.
         digest: Digest,
     },
-    /// An event of the store.
     Store(StoreEvent),
     /// The process shuts down: accept nothing new, and return leases that can be returned.
     Drain,
@@ -116,7 +104,7 @@ pub enum Input<L> {
 /// An event from a file store to its state machine, other than a finished fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreEvent {
-    /// The space of its disk has changed.
+    /// A new measurement of the store's disk space.
     Measured(DiskSpace),
     /// A disk has stalled or recovered, or the journal has fallen behind or caught up.
     Stalls(crate::space::DiskStalls),
@@ -124,7 +112,7 @@ pub enum StoreEvent {
     CleanRequested,
     /// The bulk connection of a user has ended.
     SenderGone {
-        /// Its number, as in [`Input::Announced`].
+        /// The connection's number, as in [`Input::Announced`].
         sender: u64,
         /// Whether the connection broke, in which case the user may reconnect.
         may_return: bool,
@@ -140,16 +128,16 @@ pub enum StoreEvent {
 pub enum StoreRequest {
     /// Store these bytes as a file.
     Save(Vec<u8>),
-    /// Read such a file.
+    /// Read a file that `Save` has stored.
     Load(Digest),
 }
 
 /// The relation of a peer to this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Relation {
-    /// It gives work to this process, which has dialled it.
+    /// The peer gives work to this process, which has dialled it.
     Parent,
-    /// It takes work from this process.
+    /// The peer takes work from this process.
     Child,
     /// A user's command.
     User,
@@ -160,7 +148,7 @@ pub enum Relation {
 pub enum FetchResult {
     /// The contents are in the store, verified.
     Stored,
-    /// The other end does not have them.
+    /// The peer does not have the contents.
     Absent,
     /// The transfer failed; another attempt may succeed.
     Failed,
@@ -199,45 +187,33 @@ pub enum Output<E, C> {
     Record(E),
     /// Send a frame.
     Send {
-        /// The destination.
         link: LinkId,
-        /// The frame.
         frame: Frame,
-        /// The condition for its release.
         gate: Gate,
     },
     /// Fetch contents into the store from the peer of `link`. `Input::Fetched` reports the end.
     Fetch {
-        /// The link to the peer that has them.
         link: LinkId,
-        /// The digest.
         digest: Digest,
-        /// Its announced size; a longer transfer is refused.
+        /// The announced size; a longer transfer is refused.
         bytes: u64,
-        /// Its urgency.
         urgency: Urgency,
     },
     /// Raise the urgency of contents that are being fetched.
     Hurry {
-        /// The digest.
         digest: Digest,
-        /// Their urgency.
         urgency: Urgency,
     },
     /// Delete contents from the store: nothing refers to them.
     Forget {
-        /// The digest.
         digest: Digest,
         /// Delays the deletion until a crash can no longer restore a reference to the file.
         gate: Gate,
     },
-    /// A request to the store.
     Store(StoreRequest),
     /// Close a link.
     Close {
-        /// The link.
         link: LinkId,
-        /// The reason.
         code: CloseCode,
     },
     /// An output of this role.
@@ -246,7 +222,7 @@ pub enum Output<E, C> {
 
 /// A record of a state machine's journal.
 pub trait Record: Sized {
-    /// Appends its bytes, kind and schema first.
+    /// Appends the encoded record, starting with its kind and schema.
     fn encode(&self, buffer: &mut Vec<u8>);
 
     /// Reads what [`Record::encode`] wrote.
@@ -255,7 +231,8 @@ pub trait Record: Sized {
     /// Fails if the bytes are of a kind or schema this release does not know, or damaged.
     fn decode(bytes: &[u8]) -> Result<Self, InvalidRecord>;
 
-    /// Returns the contents that it names. They are synced, and a standby gets them, before the record.
+    /// Returns the files that the record refers to. These files are synced, and sent to a standby,
+    /// before the record.
     fn files(&self) -> Vec<Digest> {
         Vec::new()
     }
@@ -263,7 +240,6 @@ pub trait Record: Sized {
 
 /// The state that results from applying the records of a journal.
 pub trait RecordedState: Default + 'static {
-    /// Its records.
     type Record: Record;
 
     /// Adds a record. The same records give the same state.
@@ -276,18 +252,13 @@ pub trait RecordedState: Default + 'static {
 /// Why bytes are not a record of a state machine's journal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRecord {
-    /// A release after this one wrote it.
+    /// A newer release wrote the record.
     #[error("a record of kind {kind}, schema {schema}: written by a newer release")]
-    Newer {
-        /// Its kind.
-        kind: u8,
-        /// Its schema.
-        schema: u8,
-    },
-    /// A release after this one wrote it, with a required field of this name.
+    Newer { kind: u8, schema: u8 },
+    /// A newer release wrote the record, with a required field of this name.
     #[error("a record with the field `{0}`: written by a newer release")]
     UnknownField(String),
-    /// Its checksum is right, but the bytes are no record.
+    /// The checksum matches, but the bytes do not decode as a record.
     #[error("a malformed record")]
     Malformed,
 }
@@ -302,6 +273,6 @@ impl Record for Never {
     }
 }
 
-/// A type without values: for local inputs and outputs of a role that has none, and records of one without a journal.
+/// An uninhabited type, for roles that have no local inputs, local outputs or journal records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Never {}

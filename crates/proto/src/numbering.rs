@@ -13,7 +13,6 @@ use crate::task_set::TaskRange;
 /// The task numbers of a master. A part of the wire and journal formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Numbering {
-    /// The master.
     pub master: MasterId,
     /// The incarnation that issues the next numbers.
     pub incarnation: Incarnation,
@@ -26,11 +25,8 @@ pub struct Numbering {
 /// Consecutive task numbers that one incarnation has issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuedRange {
-    /// The first task.
     pub first: TaskId,
-    /// The last task.
     pub last: TaskId,
-    /// The incarnation.
     pub incarnation: Incarnation,
     /// No attempt at these tasks has a smaller epoch.
     pub epoch: Epoch,
@@ -39,7 +35,6 @@ pub struct IssuedRange {
 /// Identifies a task across restores, and across projects of one name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskIdentity {
-    /// Its number.
     pub task: TaskId,
     /// The incarnation that issued the number.
     pub incarnation: Incarnation,
@@ -94,7 +89,7 @@ impl Numbering {
         (TaskId(1)..=self.last_used).contains(&task) && !self.is_issued(task)
     }
 
-    /// Returns the greatest issued number before the last start on a copy.
+    /// Returns the greatest number issued before the master was last restored from a copy.
     pub fn last_before_copy(&self) -> Option<TaskId> {
         let mut ends = self.issued.iter().rev().map(|range| range.last);
         ends.find(|last| self.is_skipped(TaskId(last.0.saturating_add(1))))
@@ -106,7 +101,7 @@ impl Numbering {
         Some(TaskIdentity { task, incarnation })
     }
 
-    /// Whether the master has issued this very task.
+    /// Whether this task number was issued by the incarnation in `identity`.
     pub fn contains(&self, identity: TaskIdentity) -> bool {
         self.identify(identity.task) == Some(identity)
     }
@@ -160,8 +155,9 @@ impl Numbering {
         self.issued[..begun].last()
     }
 
-    /// Merges the oldest two ranges that touch, and forgets their incarnations. Restores use up
-    /// all numbers before they have left so many gaps that no two ranges touch.
+    /// Merges the oldest two adjacent ranges, and forgets their incarnations. An adjacent pair
+    /// always exists, because restores would exhaust the task numbers before leaving a gap after
+    /// every range.
     fn merge_oldest(&mut self) {
         let touch = |pair: &[IssuedRange]| pair[0].last.0 + 1 == pair[1].first.0;
         if let Some(at) = self.issued.windows(2).position(touch) {
@@ -172,7 +168,6 @@ impl Numbering {
 }
 
 impl IssuedRange {
-    /// Returns its first and last task.
     pub fn range(self) -> TaskRange {
         (self.first, self.last)
     }

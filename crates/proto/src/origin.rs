@@ -6,23 +6,24 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::limits::URL_BYTES_MAX;
 
-/// A URL of `http` or `https` that may be passed on.
+/// An `http` or `https` URL that is safe to send to peers.
 ///
-/// It has a host, neither spaces nor control characters, at most [`URL_BYTES_MAX`] bytes, and no
-/// user name or password, because credentials must stay secret. Deserializing checks all of this.
+/// The URL has a host, neither spaces nor control characters, at most [`URL_BYTES_MAX`] bytes, and
+/// no user name or password, because credentials must stay secret. Deserializing checks all of
+/// this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
 pub struct SourceUrl(Box<str>);
 
 impl SourceUrl {
-    /// Checks `url`; `None` if it is not to be passed on.
+    /// Validates `url`. Returns `None` if it must not be sent to peers.
     pub fn new(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let is_web = ["http", "https"]
             .iter()
             .any(|web| scheme.eq_ignore_ascii_case(web));
         let host = rest.split(['/', '?', '#']).next().unwrap_or_default();
-        // Readers of URLs disagree on what a backslash is.
+        // URL parsers disagree on the meaning of a backslash.
         let is_plain = |byte: u8| byte.is_ascii_graphic() && byte != b'\\';
         let is_plain = url.len() <= URL_BYTES_MAX && url.bytes().all(is_plain);
         (is_web && is_plain && !host.is_empty() && !host.contains('@')).then(|| Self(url.into()))
@@ -41,7 +42,7 @@ impl<'de> Deserialize<'de> for SourceUrl {
     }
 }
 
-/// Without what is behind a question mark, which may be a key.
+/// Omits the query and fragment, which may contain an access key.
 impl fmt::Display for SourceUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.0.split(['?', '#']).next().unwrap_or_default())
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_passed_on_is_a_plain_url_of_the_web_without_a_password() {
+    fn only_plain_http_urls_without_credentials_are_accepted() {
         for url in [
             "http://data.example/a",
             "HTTPS://data.example:8443/a%20b?key=1#part",
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_does_not_get_to_see_the_key() {
+    fn display_omits_the_query() {
         let origin = SourceUrl::new("https://data.example/a?key=secret").expect("a URL");
         assert_eq!(origin.to_string(), "https://data.example/a");
     }

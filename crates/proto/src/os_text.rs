@@ -9,7 +9,7 @@ use std::borrow::Cow;
 
 use crate::task::SLOT_MARK;
 
-/// Returns the text of `bytes`.
+/// Encodes `bytes` as text.
 pub fn encode(bytes: &[u8]) -> Cow<'_, str> {
     encode_except(bytes, |_| false)
 }
@@ -38,9 +38,10 @@ pub fn encode_except(bytes: &[u8], special: impl Fn(char) -> bool) -> Cow<'_, st
     Cow::Owned(text)
 }
 
-/// Whether a text has escaped bytes, or the mark of a slot.
+/// Whether a text contains escaped bytes or `SLOT_MARK`.
 pub fn has_escapes(text: &str) -> bool {
-    !text.is_ascii() && text.contains(|it| ESCAPES.contains(&it) || it == SLOT_MARK)
+    !text.is_ascii()
+        && text.contains(|character| ESCAPES.contains(&character) || character == SLOT_MARK)
 }
 
 /// Returns the bytes of a text that [`encode`] made.

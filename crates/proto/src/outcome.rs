@@ -28,19 +28,17 @@ use crate::time::Span;
 /// The report of the end of an attempt, sent from child to parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptReport {
-    /// The task, of the master that the frame names.
+    /// The task's number at the master that the frame names.
     pub task: TaskId,
-    /// The number of the attempt.
     #[serde(rename = "round")]
     pub attempt_no: AttemptNo,
-    /// Its end.
     pub end: AttemptEnd,
 }
 
 /// The end of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttemptEnd {
-    /// The command was run, or could not be started for a reason that repeating does not change.
+    /// The command ran, or could not be started for a reason that a retry would not fix.
     Ran(Arc<RunResult>),
     /// The attempt was lost without a result. The task needs another one.
     Lost(Loss),
@@ -68,48 +66,46 @@ impl AttemptEnd {
 pub struct RunResult {
     /// Success, or what failed.
     pub result: Result<(), Failure>,
-    /// The name of the worker that ran it.
+    /// The name of the worker that ran the attempt.
     pub worker: String,
-    /// The resources that it used.
     pub measured: ResourceUsage,
-    /// Its standard output.
     pub stdout: CapturedStream,
-    /// Its standard error.
     pub stderr: CapturedStream,
-    /// The returned outputs.
     pub outputs: Vec<ReturnedFile>,
-    /// Some of what it has written and is not returned.
+    /// A sample of the files that the task wrote but that were not returned.
     pub dropped_files: ThinVec<DroppedFile>,
-    /// The limits of the worker that are lower than the user's, if it ran in the user's directory.
+    /// For an in-place task, the worker's resource limits that are lower than the user's.
     pub lower_limits: ThinVec<LowerLimit>,
-    /// Lets a decoded result be encoded to the same bytes. The default for a new one.
+    /// Lets a decoded result be encoded to the same bytes. New results use the default.
     pub list_layout: ListLayout,
-    /// What it leaves for the next attempt, if its task has checkpoints and it was interrupted.
+    /// The state left for the next attempt, if the task has checkpoints and was interrupted.
     pub interruption: Option<Box<Interruption>>,
-    /// The worker's site, if its foreman is below another.
+    /// The worker's site, if the worker's foreman is a child of another foreman.
     pub site: Option<Box<str>>,
-    /// The results of predecessors that it has followed, if its task was leased ahead.
+    /// The checksum of the predecessors' results that the attempt used, if the task was leased
+    /// ahead.
     pub basis: Basis,
-    /// Whether its template prefers bash, and its line ran there. Earlier releases use `sh`.
+    /// Whether the template prefers Bash and the shell command ran in Bash. Earlier releases use
+    /// `sh`.
     pub ran_in_bash: bool,
     /// The names of some processes that still ran when the task ended, and were killed.
     pub killed_processes: ThinVec<String>,
-    /// The number of times that its task was moved from a host that could not run it.
+    /// The number of times that the task was moved away from a host that could not run it.
     pub moves: u8,
-    /// Whether it has failed at a host where tasks of its kind work.
+    /// Whether the attempt failed on a host where similar tasks work.
     pub kind_works_here: bool,
-    /// Whether it has failed in a user namespace that it had only for an overlay of its inputs.
+    /// Whether the attempt failed in a user namespace that was created only to overlay its inputs.
     pub failed_in_user_namespace: bool,
-    /// The destinations to which its outputs have been written. The master sets it.
+    /// The destinations to which the outputs have been written. Set by the master.
     pub stored_at: ThinVec<SiteDestination>,
-    /// Checksums of the worker's venv, conda environment and modules. Each is 0 if it has none.
+    /// Checksums of the worker's venv, conda environment and modules; 0 for each that is absent.
     pub environment: [u16; 3],
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Interruption {
-    /// The new snapshot; none if the previous one stays.
+    /// The new checkpoint; `None` if the previous checkpoint remains valid.
     pub checkpoint: Option<Checkpoint>,
 }
 
@@ -162,7 +158,8 @@ impl RunResult {
         self.result == Err(Failure::Overlapped)
     }
 
-    /// Whether the attempt asks to be continued or was stopped. Only tasks with checkpoints go on.
+    /// Whether the attempt asks to be continued or was stopped. Only tasks with checkpoints are
+    /// continued.
     #[inline]
     pub fn is_interrupted(&self) -> bool {
         matches!(
@@ -181,8 +178,11 @@ impl RunResult {
 
     /// Returns the names of the returned and the dropped files.
     pub fn file_names(&self) -> impl Iterator<Item = &RelPath> {
-        let dropped = self.dropped_files.iter().map(|it| &it.name);
-        self.outputs.iter().map(|it| &it.name).chain(dropped)
+        let dropped = self.dropped_files.iter().map(|file| &file.name);
+        self.outputs
+            .iter()
+            .map(|output| &output.name)
+            .chain(dropped)
     }
 
     /// Returns the names of the files that were dropped for `reason`.
@@ -190,8 +190,8 @@ impl RunResult {
         let dropped = self
             .dropped_files
             .iter()
-            .filter(move |it| it.reason == reason);
-        dropped.map(|it| &it.name)
+            .filter(move |file| file.reason == reason);
+        dropped.map(|file| &file.name)
     }
 
     /// Returns the number of files and limits, which share `limits::FILES_PER_TASK_MAX`.
@@ -204,7 +204,7 @@ impl RunResult {
         let limits = self
             .lower_limits
             .iter()
-            .map(|it| output_list::limit_name(&it.kind));
+            .map(|limit| output_list::limit_name(&limit.kind));
         let names = self.file_names().map(RelPath::as_str).chain(limits);
         let outputs: usize = names.map(|name| name.len() + 64).sum();
         let failure = match &self.result {
@@ -243,10 +243,18 @@ impl RunResult {
         self.files_at(|location| !location.is_at_site())
     }
 
-    /// Outputs that stay in the cache of their site, because they are in no storage.
+    /// Returns the outputs that stay in the site's cache and were not written to site storage.
     pub fn staying(&self) -> impl Iterator<Item = FileRef> {
-        let staying = self.outputs.iter().filter(|it| it.location.is_at_site());
-        let staying = staying.filter(|file| !self.stored_at.iter().any(|it| it.covers(file)));
+        let staying = self
+            .outputs
+            .iter()
+            .filter(|output| output.location.is_at_site());
+        let staying = staying.filter(|file| {
+            !self
+                .stored_at
+                .iter()
+                .any(|destination| destination.covers(file))
+        });
         staying.map(|output| output.file)
     }
 
@@ -255,8 +263,11 @@ impl RunResult {
         if self.has_no_files() {
             return Vec::new().into_iter();
         }
-        let outputs = self.outputs.iter().filter(|it| is_wanted(it.location));
-        let outputs = outputs.filter(|it| it.direct_number.is_none());
+        let outputs = self
+            .outputs
+            .iter()
+            .filter(|output| is_wanted(output.location));
+        let outputs = outputs.filter(|output| output.direct_number.is_none());
         let mut files: Vec<FileRef> = outputs.map(|output| output.file).collect();
         for CapturedStream { bytes, file, .. } in [&self.stdout, &self.stderr] {
             files.extend(file.map(|digest| FileRef {
@@ -276,23 +287,23 @@ impl RunResult {
 /// The resources that an attempt used.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceUsage {
-    /// From start to end.
+    /// The wall-clock run time.
     pub wall: Span,
     /// CPU time, user and system.
     pub cpu: Span,
-    /// The most memory that its processes had together, as far as it was measured, in bytes.
+    /// The measured peak memory of all the attempt's processes together.
     pub rss_bytes_max: u64,
-    /// Bytes that its processes have read, from files, pipes and sockets.
+    /// Bytes read from files, pipes and sockets.
     pub read_bytes: u64,
-    /// Bytes that they have written.
+    /// Bytes written to files, pipes and sockets.
     pub written_bytes: u64,
-    /// The most disk space that it had, without its inputs; 0 if it was not measured.
+    /// The peak disk use, excluding inputs; 0 if not measured.
     pub disk_bytes: u64,
     /// The level of the worker's CPU, from 1 to 4 on x86-64; 0 if it has none or is not known.
     pub processor_level: u8,
     /// The attempt's cores in thousandths, if an update changed the task's cores while it ran; otherwise 0.
     pub cores_milli: u32,
-    /// Its end by the worker's clock, in milliseconds since 1970; 0 if it is not known.
+    /// When the attempt ended by the worker's clock, in milliseconds since 1970; 0 if unknown.
     pub ended_ms: u64,
 }
 
@@ -314,73 +325,68 @@ tagged_fields!(ResourceUsage {
 /// The contents of a standard stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapturedStream {
-    /// Bytes written in all.
+    /// The total length of the stream.
     pub bytes: u64,
-    /// The last of them, at most `limits::TAIL_BYTES_MAX`.
+    /// The end of the stream, at most `limits::TAIL_BYTES_MAX` bytes.
     pub tail: Vec<u8>,
-    /// All of them, if they are more than the tail.
+    /// The stored file with the whole stream, if the stream is longer than `tail`.
     pub file: Option<Digest>,
 }
 
 /// The reason why an attempt that ran did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Failure {
-    /// It ended with this code, not 0.
+    /// The program exited with this nonzero status.
     Exit(i32),
-    /// A signal ended it.
+    /// The program was killed by this signal.
     Signal(i32),
-    /// It ran longer than its limit.
+    /// The attempt exceeded its time limit.
     TimeLimit,
     /// There is no such program at the worker.
     NotFound,
-    /// The program is there but cannot be executed.
+    /// The program exists but cannot be executed.
     NotExecutable,
-    /// The program could not be started, for the system's error number given.
+    /// The program could not be started. The value is the `errno`.
     CannotStart(i32),
-    /// An input is missing: its name.
+    /// The named input is missing.
     InputMissing(RelPath),
-    /// A required output was not there or is no regular file: its name.
+    /// The named required output is missing or is not a regular file.
     OutputMissing(RelPath),
     /// Streams or outputs exceeded their limit.
     TooMuchOutput,
-    /// It was lost too often: see `limits::LOSSES_PER_TASK_MAX`.
+    /// Too many attempts were lost: see `limits::LOSSES_PER_TASK_MAX`.
     LostTooOften,
-    /// It occupied more of a resource than it may.
+    /// The attempt exceeded its limit for a resource.
     Exhausted {
-        /// The resource.
         resource: Resource,
-        /// The measured amount.
         measured: u64,
-        /// The limit.
         limit: u64,
     },
-    /// An input that is to be unpacked cannot be.
-    BadArchive {
-        /// Its name.
-        name: RelPath,
-        /// The error.
-        fault: ArchiveFault,
-    },
-    /// It did not write a required output, which was there before: its name.
+    /// An input archive cannot be unpacked.
+    BadArchive { name: RelPath, fault: ArchiveFault },
+    /// The named required output already existed, and the task did not write it.
     OutputUnchanged(RelPath),
-    /// The interpreter that the program's first line names does not exist: that line, without control characters.
+    /// The interpreter in the program's shebang line does not exist. The value is that line,
+    /// without control characters.
     NoInterpreter(String),
-    /// It was cancelled while it ran, and told to exit.
+    /// The attempt was cancelled while it ran, and told to exit.
     Cancelled,
-    /// It was to run after this task, which did not do what was needed.
+    /// This predecessor did not end in the way that the dependency requires.
     Dependency(TaskId),
-    /// It asked to be continued again and again, and did not change the files of this pattern.
+    /// The task repeatedly asked to be continued without changing the checkpoint files that match
+    /// this pattern.
     NoCheckpoint(RelPath),
-    /// It needs this output of this task, which the master does not have.
+    /// The master does not have the required output of this predecessor.
     OutputGone(TaskId, RelPath),
     /// The task's files did not fit on any worker or site that it tried. The value is a lower bound
     /// on their size in bytes.
     NoRoom(u64),
-    /// It ran in the user's directory, whose disk or quota was full at its end.
+    /// The task ran in the user's directory, whose disk or quota was full when the task ended.
     DirectoryFull,
-    /// It has twice used up the time or the memory of a whole batch job. This is the last of them.
+    /// The task has twice used up the time or the memory of a whole batch job. The value describes
+    /// the last job.
     OutlastsJobs(crate::wire::JobEnd),
-    /// It has succeeded, but an output could not be written to this place.
+    /// The program succeeded, but an output could not be written to this destination.
     NotStored(Box<DataPlace>, crate::wire::WriteFailure),
     /// Two attempts may have written to the user's directory at the same time.
     Overlapped,
@@ -389,37 +395,37 @@ pub enum Failure {
 /// The reason why an archive is not unpacked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ArchiveFault {
-    /// It is not a tar archive, compressed by gzip or not, or is cut short, or contradicts itself.
+    /// The file is not a plain or gzipped tar archive, or is truncated or inconsistent.
     Malformed,
-    /// A name or a link in it leads out of the directory it is unpacked in.
+    /// A name or link in the archive points outside the target directory.
     LeadsOut,
-    /// It has an entry that is neither file, directory nor link, or a file that is not stored as a whole.
+    /// An entry is not a file, directory or link, or is a file that is not stored as a whole.
     Irregular,
 }
 
 /// A limited resource of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Resource {
-    /// Bytes on the disk, in its sandbox.
+    /// Bytes on disk in the sandbox.
     Disk,
-    /// Files and directories in its sandbox.
+    /// Files and directories in the sandbox.
     Files,
-    /// Bytes of memory, of all its processes.
+    /// Bytes of memory of all the task's processes.
     Memory,
-    /// Processes at once.
+    /// Concurrent processes.
     Processes,
 }
 
-/// The reason why an attempt brought no outcome.
+/// The reason why an attempt ended without an outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Loss {
-    /// The worker was told to leave, or has returned it before it began.
+    /// The worker was told to shut down, or returned the attempt before starting it.
     Evicted,
-    /// The link to its worker or foreman was lost for too long.
+    /// The link to the worker or foreman was down for too long.
     LinkLost,
-    /// Its worker or foreman reconnected without it.
+    /// The worker or foreman reconnected without the attempt in its inventory.
     Forgotten,
-    /// It ran much longer than others of its category and was aborted.
+    /// The attempt ran much longer than others of its category and was aborted.
     FastAbort,
     /// A helper process of the worker died.
     WorkerFault,
@@ -427,15 +433,15 @@ pub enum Loss {
     NoSpace,
     /// An input did not arrive.
     NotStaged,
-    /// The worker or site does not run such tasks: it does not see their directory, does not serve who submitted them,
-    /// cannot run their server, is drained, or ends before they would.
+    /// The worker or site refused the task, because it cannot access the task's directory, does not
+    /// serve the submitter, cannot run the call server, is drained, or has too little time left.
     #[serde(rename = "NoDirectory")]
     NotServed,
     /// The worker's host could not run any task.
     HostFault,
     /// The worker's disk was full, and not because of the task.
     DiskFull,
-    /// It was leased ahead, and its site has returned it before it began.
+    /// The task was leased ahead, and its site returned the lease before starting it.
     Returned,
 }
 
@@ -451,14 +457,15 @@ impl Loss {
         (Loss::NotStaged, "not_staged"),
         (Loss::NotServed, "no_directory"),
         (Loss::HostFault, "host_fault"),
-        // The name of `NoSpace`, which programs read for every full disk.
+        // Shares the name of `NoSpace`, because scripts expect that name for every full disk.
         (Loss::DiskFull, "no_space"),
         (Loss::Returned, "evicted"),
     ];
 
     /// Whether the task may have caused this loss. A task is given up after too many such losses.
     ///
-    /// A straggler gets more time with each abort, so aborts come to an end by themselves.
+    /// Straggler aborts are not charged: a straggler gets more time with each abort, so the aborts
+    /// eventually stop.
     pub fn is_charged(self) -> bool {
         match self {
             Loss::LinkLost
@@ -487,7 +494,7 @@ impl Loss {
         counts
     }
 
-    /// Its name in status and reports.
+    /// Returns the name shown in status and reports.
     pub fn as_str(self) -> &'static str {
         Loss::ALL[self as usize].1
     }
@@ -496,7 +503,6 @@ impl Loss {
 /// The name, in status and reports, of attempts whose task has moved to another host.
 pub const MOVED: &str = "moved";
 
-/// Displays the reason as a text.
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(crate::text::explanation_text::describe_loss(*self))
@@ -506,26 +512,25 @@ impl fmt::Display for Loss {
 /// The final record of a task; there is exactly one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The task.
     pub task: TaskId,
-    /// The result.
     pub kind: OutcomeKind,
     /// The number of attempts that were made in this epoch.
     pub attempts: u32,
-    /// The site of the attempt that counted; empty if none did.
+    /// The site of the accepted attempt; empty if there is none.
     pub site: Arc<str>,
-    /// The directory for its outputs, if its submit has named one.
+    /// The directory for the outputs, if the submit named one.
     pub output_dir: Option<Arc<OutputDir>>,
-    /// An input of which other tasks have read other bytes.
+    /// An input of which other tasks have read a different version.
     pub mixed_input: Option<Box<MixedInput>>,
 }
 
-/// Outputs that were lost and computed again with other bytes, after a task had read them (M10).
+/// Outputs that were lost and recomputed with different contents after a task had read them (M10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MixedInput {
-    /// The task that made them.
+    /// The task that produced the outputs.
     pub producer: TaskId,
-    /// The first task that has read the earlier bytes; the producer if only its own other outputs rest on them.
+    /// The first task that read the earlier contents. Equals `producer` if only the producer's
+    /// other outputs depend on them.
     pub earlier_reader: TaskId,
 }
 
@@ -556,22 +561,19 @@ tagged_fields!(Outcome {
 /// The result of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutcomeKind {
-    /// An attempt ran and counts, successful or not.
+    /// The master accepted the result of an attempt, which may be a success or a failure.
     Ran {
-        /// The number of the attempt.
         #[serde(rename = "round")]
         attempt_no: AttemptNo,
-        /// Its results.
         ran: Arc<RunResult>,
     },
-    /// It failed without a run that counts.
+    /// The task failed without an accepted result.
     GivenUp(Failure),
-    /// It was cancelled.
     Cancelled,
 }
 
 impl AttemptReport {
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         match &self.end {
             AttemptEnd::Ran(ran) => ran.weight() + 32,
@@ -592,7 +594,7 @@ impl Outcome {
         }
     }
 
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         let kind = match &self.kind {
             OutcomeKind::Ran { ran, .. } => ran.weight(),
@@ -601,7 +603,7 @@ impl Outcome {
         kind + self.site.len() + self.output_dir.as_ref().map_or(0, |dir| dir.weight()) + 96
     }
 
-    /// Whether a user cancelled the task, before it ran or meanwhile.
+    /// Whether a user cancelled the task, before or while it ran.
     pub fn is_cancelled(&self) -> bool {
         match &self.kind {
             OutcomeKind::Cancelled => true,

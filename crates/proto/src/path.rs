@@ -11,13 +11,13 @@ use crate::os_text;
 
 /// A relative path that stays inside the directory it is joined to.
 ///
-/// Its components are separated by single slashes; none is empty, `.` or `..`; there is no NUL, no
-/// control character, at most [`PATH_BYTES_MAX`] bytes in all and [`PART_BYTES_MAX`] in a
-/// component. Deserializing checks all of this, so every value is safe to join. The code that opens
-/// the file must handle symbolic links.
+/// Components are separated by single slashes, and none is empty, `.` or `..`. The path has no NUL
+/// or other control character, at most [`PATH_BYTES_MAX`] bytes in total and at most
+/// [`PART_BYTES_MAX`] in a component. Deserializing checks all of this, so every value is safe to
+/// join. The code that opens the file must handle symbolic links.
 ///
-/// Names that text cannot hold, or that have control characters, are written as [`os_text`] says. Leading components
-/// [`PARENT`] stand for `..`: an input may be beside the directory of its task.
+/// Invalid UTF-8 and control characters are escaped as described in [`os_text`]. Leading [`PARENT`]
+/// components stand for `..`, because an input may be outside the directory of its task.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct RelPath(Box<str>);
@@ -25,22 +25,16 @@ pub struct RelPath(Box<str>);
 /// The reason why a text is not a [`RelPath`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPath {
-    /// It has no characters.
     #[error("the name is empty")]
     Empty,
-    /// It has more than [`PATH_BYTES_MAX`] bytes.
     #[error("the name is longer than {PATH_BYTES_MAX} bytes")]
     Long,
-    /// It has a component of more than [`PART_BYTES_MAX`] bytes.
     #[error("the name has a component longer than {PART_BYTES_MAX} bytes")]
     LongPart,
-    /// It begins with a slash.
     #[error("the name is absolute; names in a sandbox are relative")]
     Absolute,
-    /// It has an empty, `.` or `..` component.
     #[error("the name has an empty, '.' or '..' component")]
     Component,
-    /// It has a NUL or another control character.
     #[error("the name has a control character")]
     Control,
 }
@@ -77,7 +71,7 @@ impl RelPath {
         Self::new(&os_text::encode_except(&os_text::decode(text), is_special))
     }
 
-    /// Checks `text`.
+    /// Validates `text` as a relative path.
     ///
     /// # Errors
     /// Returns the rule that the name violates.
@@ -144,7 +138,7 @@ impl RelPath {
         self.parts().take_while(|part| *part == PARENT).count()
     }
 
-    /// The path as a file system has it. Leading [`PARENT`]s are `..`.
+    /// Returns the path's bytes for the file system, with each leading [`PARENT`] decoded to `..`.
     pub fn as_bytes(&self) -> Cow<'_, [u8]> {
         os_text::decode(&self.0)
     }

@@ -22,7 +22,7 @@ pub enum Role {
     User,
     /// A command run by a person who may submit tasks and cancel their own tasks.
     Submitter,
-    /// A command of a person who may look.
+    /// A command run by a person with read-only access.
     Observer,
 }
 
@@ -41,7 +41,7 @@ impl Role {
     /// The roles of commands, which people run.
     pub const PEOPLE: [Role; 3] = [Role::User, Role::Submitter, Role::Observer];
 
-    /// Whether a person has this role, by commands.
+    /// Whether this is the role of a person's command, as opposed to a daemon.
     pub fn is_person(self) -> bool {
         Role::PEOPLE.contains(&self)
     }
@@ -87,14 +87,13 @@ impl FromStr for Role {
     }
 }
 
-/// The verified identity of a process: what its certificate's one URI says.
+/// The verified identity of a process, taken from the single URI in its certificate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Peer {
-    /// Its kind.
     pub role: Role,
-    /// The site it belongs to; see [`is_name`].
+    /// Must satisfy [`is_name`].
     pub site: String,
-    /// Its own name, unique in its site and role; see [`is_name`].
+    /// Unique within the site and role. Must satisfy [`is_name`].
     pub name: String,
 }
 

@@ -7,21 +7,18 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// It waits for other tasks.
+    /// The task waits for other tasks.
     Waiting,
-    /// It waits for a slot: at the master, at a site or at a worker.
+    /// The task waits for a slot: at the master, at a site or at a worker.
     Queued,
-    /// Its inputs or its outputs are being transferred.
+    /// The task's inputs or outputs are being transferred.
     Staging,
-    /// A worker runs it.
     Running,
-    /// A site or worker has it, and the link to that is lost.
+    /// The link to the site or worker that holds the task is down.
     Unreachable,
-    /// It succeeded.
+    /// The task succeeded.
     Done,
-    /// It failed.
     Failed,
-    /// It was cancelled.
     Cancelled,
 }
 
@@ -79,7 +76,7 @@ pub struct PhaseCounts {
     pub done: u64,
     pub failed: u64,
     pub cancelled: u64,
-    /// Tasks that have ended, of which the master no longer knows how.
+    /// Finished tasks whose kind of outcome the master no longer remembers.
     pub forgotten: u64,
 }
 

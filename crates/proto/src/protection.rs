@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The means by which a worker limits the files that tasks can reach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Protection {
-    /// It has none.
+    /// Tasks can reach every file that the worker's account can.
     None,
     /// Landlock denies keys and state to the tasks of invited people.
     Landlock,

@@ -13,9 +13,7 @@ pub struct Resources {
     pub cores_milli: u32,
     /// Whole GPUs.
     pub gpus: u32,
-    /// Memory in bytes.
     pub memory_bytes: u64,
-    /// Disk in bytes.
     pub disk_bytes: u64,
 }
 
@@ -40,7 +38,7 @@ impl Resources {
 
     /// The number of requests of `self` that a worker of this `shape` runs side by side; at most `u32::MAX`.
     ///
-    /// A request of nothing counts as one that fills the worker, so that it is never unbounded.
+    /// An empty request is treated as filling the worker, so that the result is never unbounded.
     pub fn times_in(&self, shape: &Resources) -> u32 {
         let dimensions = [
             (u64::from(self.cores_milli), u64::from(shape.cores_milli)),

@@ -8,9 +8,9 @@ pub const OWNER: &str = "owner";
 /// The people whose tasks are run: by default all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct ServedPeople {
-    /// If there are any, no others are served.
+    /// An allowlist. If it is empty, everyone who is not banned is served.
     pub served: Vec<String>,
-    /// They are not served.
+    /// A denylist, which takes precedence over `served`.
     pub banned: Vec<String>,
 }
 

@@ -41,9 +41,10 @@ impl StalledDisk {
 /// What holds up the disk work of a process. The default is a healthy process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DiskStalls {
-    /// All its stalled disks, including a home directory that only has its keys.
+    /// All stalled disks, including a home directory that holds only the process's keys.
     pub disks: Vec<StalledDisk>,
-    /// Whether it must start no task, because its store has stalled or its journal is behind.
+    /// Whether the process must not start tasks, because its store has stalled or its journal is
+    /// behind.
     pub holds_work: bool,
 }
 
@@ -54,9 +55,9 @@ pub struct DiskSpace {
     pub total_bytes: u64,
     /// The bytes that are free for this user. Most quotas do not show here.
     pub free_bytes: u64,
-    /// Whether a write has lacked space since the measurement before.
+    /// Whether a write has failed for lack of space since the previous measurement.
     pub was_full: bool,
-    /// Whether such a write has exceeded a quota.
+    /// Whether a write has exceeded a quota since the previous measurement.
     pub was_over_quota: bool,
 }
 
@@ -108,7 +109,7 @@ impl DiskSpace {
 /// The free bytes below which a large disk is short of space.
 const SHORT_BYTES: u64 = 1 << 30;
 
-/// The most bytes that a cache leaves free.
+/// The upper limit on the free space that a cache must leave.
 const RESERVE_BYTES_MAX: u64 = 50 << 30;
 
 #[cfg(test)]
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cache_takes_nothing_of_a_disk_that_others_have_made_short() {
+    fn cache_limit_is_zero_on_a_nearly_full_disk() {
         assert_eq!(DiskSpace::new(1_000, 50).cache_limit(40), 0);
     }
 }

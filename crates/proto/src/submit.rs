@@ -13,19 +13,21 @@ pub struct SubmitKey(pub [u8; 16]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature(pub [u8; 16]);
 
-/// The directory that receives the outputs of a task. Its texts are [`crate::os_text`].
+/// The directory that receives the outputs of a task. The paths are encoded with
+/// [`crate::os_text`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputDir {
     /// The absolute working directory of the submit.
     pub base: String,
     /// The directory as it was given: absolute, or relative to `base`. Empty if none was given.
     pub path: String,
-    /// The submitting computer's signature of both. Only that computer uses an absolute path.
+    /// The submitting computer's signature of `base` and `path`. Only that computer uses an
+    /// absolute path.
     pub signature: Signature,
 }
 
 impl OutputDir {
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         self.base.len() + self.path.len() + 48
     }
@@ -36,7 +38,7 @@ impl OutputDir {
 pub struct Rows {
     /// The first row, counted from 0.
     pub row: u64,
-    /// Their number; at least one.
+    /// The number of rows; at least one.
     pub count: u32,
     /// The client's digest of these tasks, by which it recognises them later; or 0.
     pub digest: u64,
@@ -45,18 +47,17 @@ pub struct Rows {
 /// Consecutive tasks of a submit that are consecutive rows of its ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowRun {
-    /// The first task.
     pub first: TaskId,
-    /// Its row, counted from 0.
+    /// The row of `first`, counted from 0.
     pub row: u64,
     /// The number of tasks; at least one.
     pub count: u64,
-    /// As [`Rows::digest`]. Runs with one are not joined.
+    /// See [`Rows::digest`]. Runs with a nonzero digest are never joined.
     pub digest: u64,
 }
 
 impl RowRun {
-    /// Returns its first and last task.
+    /// Returns the first and last task.
     pub fn range(&self) -> TaskRange {
         (
             self.first,
@@ -64,7 +65,7 @@ impl RowRun {
         )
     }
 
-    /// Returns the row of a task, if it is one of these.
+    /// Returns the row of a task, if it belongs to this run.
     pub fn row_of(&self, task: TaskId) -> Option<u64> {
         let place = task
             .0
@@ -73,7 +74,7 @@ impl RowRun {
         self.row.checked_add(place)
     }
 
-    /// Appends the tasks of `next` if they continue these. Returns whether they do.
+    /// Appends `next` if it directly continues this run. Returns whether it was appended.
     pub fn join(&mut self, next: RowRun) -> bool {
         let continues = (self.digest, next.digest) == (0, 0)
             && self.first.0.checked_add(self.count) == Some(next.first.0)

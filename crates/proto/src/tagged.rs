@@ -23,7 +23,8 @@ use crate::wire::bounded_decoder;
 /// A fixed field `name + [more] via module` is encoded together with the fields `more`:
 /// `module::join` takes all of them, and `module::split` returns a struct that has them by name.
 ///
-/// JSON has the fields by name. With `json`, the fields of that type stand for the fixed ones.
+/// JSON has the fields by name. If `json` names a type, its fields replace the fixed fields in
+/// JSON.
 #[macro_export]
 macro_rules! tagged_fields {
     ($name:ident {
@@ -137,12 +138,11 @@ macro_rules! tagged_fields {
     };
 }
 
-/// The reason why bytes are not a value.
+/// The reason why decoding failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// They do not decode.
     Malformed,
-    /// They have a required field of this name, which this release does not know.
+    /// The value has a required field of this name, which this release does not know.
     UnknownField(String),
 }
 
@@ -173,7 +173,7 @@ pub fn read<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, DecodeError
 /// Appends a value to `bytes`.
 ///
 /// # Panics
-/// If it cannot be serialized, which plain data always can.
+/// Panics if the value cannot be serialized, which never happens for plain data.
 pub fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) {
     postcard::serialize_with_flavor(value, Appender(bytes)).expect("plain data always serializes");
 }
@@ -291,7 +291,8 @@ pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 thread_local! {
-    /// The field that has just ended a decoding. Errors of postcard carry no text.
+    /// The unknown required field that made decoding fail. Kept here because postcard's errors
+    /// carry no text.
     static REFUSED: Cell<Option<String>> = const { Cell::new(None) };
 }
 

@@ -37,7 +37,7 @@ use crate::{Capabilities, legacy, tagged_fields};
 pub struct Template {
     /// The command of tasks that have none of their own.
     pub command: Command,
-    /// Environment of the task, beyond what the worker gives: names and values.
+    /// Environment variables that the task gets in addition to the worker's.
     pub environment: Vec<(String, String)>,
     /// Files that every task of the template gets.
     pub inputs: Vec<InputFile>,
@@ -45,20 +45,19 @@ pub struct Template {
     pub outputs: Vec<OutputFile>,
     /// The resources of each task while it runs.
     pub resources: Resources,
-    /// The way in which its tasks are scheduled.
     pub policy: Policy,
     /// Tasks of one category are alike: they share run-time statistics.
     pub category: String,
     /// The time that a program may take to exit after SIGTERM; none for [`GRACE_DEFAULT`].
     pub grace: Option<Span>,
-    /// Paths that are opened as standard input, output and error. Streams without one are empty, or
-    /// are returned with the result.
+    /// Paths that are opened as standard input, output and error. Without a path, standard input is
+    /// empty and the other streams are returned with the result.
     pub streams: Vec<String>,
     /// The user's directory in which the tasks run; none for sandboxes.
     pub in_place: Option<InPlace>,
     /// The number of tasks of the submit that may run at once.
     pub running_max: Option<u32>,
-    /// The least time between the starts of two tasks of the submit.
+    /// The minimum time between the starts of two tasks of the submit.
     pub start_interval: Option<Span>,
     /// Whether an interrupted task continues with the files that it has saved.
     pub checkpoint: bool,
@@ -71,35 +70,37 @@ pub struct Template {
     /// The way in which the resources of first attempts are chosen.
     pub allocation: AllocationMode,
     /// Whether a straggler runs a second time elsewhere, instead of being aborted.
-    /// [`Policy::fast_abort_percent`] says when a task is one.
+    /// [`Policy::fast_abort_percent`] defines a straggler.
     pub speculation: bool,
     /// The time for which a worker keeps the sandbox of a failed task.
     pub keep_failed: Option<Span>,
     /// The person who submitted the tasks, if that person was invited. The master sets it.
     pub submitter: Option<String>,
-    /// The description of the batch job that the tasks are. A master copies it into their records,
-    /// and keeps their outcomes for no user: batch systems are asked for their jobs.
+    /// The job description, if the tasks were submitted as a batch job. The master copies it into
+    /// the tasks' records, and does not hold their outcomes for delivery, because users of a batch
+    /// system query their jobs instead.
     pub batch_job: Option<String>,
     /// The directory for the outputs of tasks that have none of their own.
     pub output_dir: Option<Arc<OutputDir>>,
     /// The submit that the tasks belong to.
     pub submit: Option<SubmitKey>,
-    /// What the own parts of its tasks need of a worker's release. The master sets it.
+    /// The capabilities that the task bodies require of a worker. Set by the master.
     pub body_needs: Capabilities,
     /// The counted resources that each task occupies. A master removes the project-wide resources.
     pub counted: Counted,
-    /// The thousandths of its one GPU that each task uses; 0 if it has its GPUs to itself. Earlier
-    /// releases give it the whole device.
+    /// The share of a single GPU that each task uses, in thousandths; 0 for exclusive GPUs. Earlier
+    /// releases give the task the whole device.
     pub gpu_share_milli: u32,
-    /// Whether its tasks change something other than their outputs. Neither they nor their
+    /// Whether the tasks change something other than their outputs. If so, neither they nor their
     /// successors are leased ahead.
     pub side_effects: bool,
-    /// Whether a line that stands as `sh -c LINE` at the end of a command runs in bash, where the
-    /// worker has it. It is no part of a task's identity.
+    /// Whether a trailing `sh -c COMMAND` runs in Bash on workers that have Bash. Not part of a
+    /// task's identity.
     pub prefers_bash: bool,
-    /// The hosts, workers and sites at which its tasks do not run.
+    /// The hosts, workers and sites at which the tasks must not run.
     pub excluded: Vec<String>,
-    /// The time that a worker must have left. A master sets it for tasks that a job's end has cut.
+    /// The time that a worker must have left. A master sets it for tasks that were interrupted by
+    /// the end of a batch job.
     pub time_need: Option<crate::fit::TimeNeed>,
     /// The directory of direct inputs and outputs, as [`crate::os_text`]. Only the workers of a
     /// command's own federation use it.
@@ -171,26 +172,27 @@ tagged_fields!(Template {
 
 /// The part of a task that it does not share.
 ///
-/// A master holds millions, so each field that most tasks lack takes one word.
+/// A master holds millions of bodies, so each rarely used field takes only one machine word.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskBody {
-    /// Program and arguments; empty words mean the template's command.
+    /// The program and its arguments. If empty, the template's command is used.
     pub argv: Argv,
     /// Inputs beyond the template's.
     pub inputs: ThinVec<InputFile>,
     /// Outputs beyond the template's.
     pub outputs: ThinVec<OutputFile>,
-    /// The tasks for which it waits. At a foreman, these are single tasks that must succeed there.
+    /// The task's predecessors. At a foreman, these are single tasks that must succeed at that
+    /// site.
     pub dependencies: ThinVec<Dependency>,
-    /// Its software, instead of the template's.
+    /// Overrides the template's software.
     pub software: Option<Box<InputFile>>,
-    /// The directory for its outputs, instead of the template's.
+    /// Overrides the template's output directory.
     pub output_dir: Option<Arc<OutputDir>>,
-    /// What it has gained since its submit. The master sets it.
+    /// The data added since submission, such as a checkpoint. Set by the master.
     pub progress: Option<Box<TaskProgress>>,
-    /// Its inputs in the template's `direct_dir`.
+    /// The inputs that are passed through the template's `direct_dir`.
     pub direct_inputs: ThinVec<DirectInput>,
-    /// Its outputs that go to sites' storage. Only its master reads them.
+    /// The outputs that are written to site storage. Only the master reads this field.
     pub destinations: ThinVec<SiteDestination>,
 }
 
@@ -215,9 +217,9 @@ pub enum Command {
     /// Nothing is executed: the attempt succeeds when it starts. For benchmarks and for joins of dependency graphs.
     #[default]
     Noop,
-    /// The words start a *server*, a program that stays in its slot and is handed the words of one task after another.
-    /// Cheaper than a program for each, where starting one takes longer than its work; what is said between worker and
-    /// server is in `docs/internals/servers.md`.
+    /// The command line starts a *server*: a program that stays in its slot and receives the
+    /// arguments of one task after another. This is cheaper than a process per task when startup
+    /// takes longer than the work. `docs/internals/servers.md` describes the protocol.
     Call(Argv),
 }
 
@@ -226,14 +228,14 @@ pub enum Command {
 pub struct InPlace {
     /// The absolute path, as [`crate::os_text`].
     pub directory: String,
-    /// The number of its inode, by which a worker knows that it sees the same directory.
+    /// The directory's inode number, by which a worker verifies that it sees the same directory.
     pub inode: u64,
-    /// A directory on the same file system that only the user can read and tasks do not see. Workers that see it keep
-    /// there which tasks run.
+    /// A directory on the same file system that only the user can read and tasks do not see.
+    /// Workers record their running tasks in it.
     pub marker: String,
     /// The permissions that new files do not get.
     pub umask: u16,
-    /// Limits of resources: the kernel's number of each, the soft limit and the hard one.
+    /// Resource limits, each as the kernel's resource number, the soft limit and the hard limit.
     pub limits: Vec<(u8, u64, u64)>,
 }
 
@@ -244,7 +246,7 @@ pub const SLOT_MARK: char = '\u{ee00}';
 /// The time that a program may take by default to exit after SIGTERM.
 pub const GRACE_DEFAULT: Span = Span::secs(10);
 
-/// Listings show the words of a call before this one.
+/// Listings omit this argument of a call and everything after it.
 const UNLISTED: &str = "--data";
 
 impl Command {
@@ -277,13 +279,12 @@ impl Command {
 #[serde(transparent)]
 pub struct Argv(ArcStr);
 
-/// The reason why words cannot be a command line.
+/// The reason why arguments cannot form a command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidArgv {
-    /// A word has a NUL character.
     #[error("an argument has a NUL character")]
     Nul,
-    /// Together they exceed [`WORDS_BYTES_MAX`].
+    /// The arguments together exceed [`WORDS_BYTES_MAX`].
     #[error("the command line is longer than the limit of {WORDS_BYTES_MAX} bytes")]
     Long,
 }
@@ -349,11 +350,9 @@ impl<'de> Deserialize<'de> for Argv {
 /// A file that is in the sandbox when the task starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputFile {
-    /// Its name in the sandbox.
+    /// The path in the sandbox.
     pub name: RelPath,
-    /// Its contents.
     pub file: FileRef,
-    /// Its kind at that place.
     #[serde(rename = "form")]
     pub kind: InputKind,
 }
@@ -365,20 +364,17 @@ pub enum InputKind {
     Data,
     /// A file that may be executed.
     Program,
-    /// A directory: the contents are a tar archive, compressed by gzip or not, that is unpacked there.
+    /// A directory, unpacked from a plain or gzipped tar archive.
     Archive,
-    /// A file with the permissions and the time that it has at the user's.
+    /// A file that keeps the permissions and modification time of the user's original.
     File(FileAttributes),
 }
 
-/// Tasks for which another waits.
+/// An inclusive range of predecessors, and the condition that they must meet.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dependency {
-    /// The first of them.
     pub first: TaskId,
-    /// The last.
     pub last: TaskId,
-    /// What they must do.
     pub kind: DependencyKind,
 }
 
@@ -391,16 +387,16 @@ pub enum DependencyKind {
     Failed,
     /// All end.
     Ended,
-    /// They succeed, and the last has an output of this name. It becomes an input.
+    /// All succeed, and the last predecessor's output of this name becomes an input.
     Output(RelPath),
-    /// The same, and the input has another name.
+    /// Like `Output`, but the input has a different name.
     RenamedOutput {
-        /// The name at the task that makes it.
+        /// The output's name in the predecessor's sandbox.
         output: RelPath,
-        /// The name at the task that waits.
+        /// The input's name in the dependent task's sandbox.
         name: RelPath,
     },
-    /// They succeed, and the files that the last task has written are laid over the inputs.
+    /// All succeed, and the files that the last predecessor has written are overlaid on the inputs.
     Overlay(Box<Overlay>),
 }
 
@@ -427,7 +423,7 @@ impl Dependency {
         }
     }
 
-    /// Returns the name that this output gets as an input.
+    /// Returns the name that the predecessor's output gets as an input.
     pub fn input_name(&self) -> Option<&RelPath> {
         match &self.kind {
             DependencyKind::Output(name) | DependencyKind::RenamedOutput { name, .. } => Some(name),
@@ -436,7 +432,7 @@ impl Dependency {
         }
     }
 
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         let names = self.output().into_iter().chain(self.input_name());
         names.map(|name| name.as_str().len()).sum::<usize>()
@@ -453,7 +449,7 @@ impl Dependency {
     }
 }
 
-/// Permissions and time of a file.
+/// The permissions and modification time of a file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileAttributes {
     /// The permission bits.
@@ -472,9 +468,7 @@ impl FileAttributes {
 /// A stored file, identified by its digest, with its size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileRef {
-    /// The name of the contents.
     pub digest: Digest,
-    /// Their length in bytes.
     pub bytes: u64,
 }
 
@@ -494,19 +488,16 @@ impl FileRef {
     }
 }
 
-/// The prefix of such a name.
+/// The prefix of a reference to a site output.
 const SITE_REFERENCE_PREFIX: &str = "site:";
 
 /// A file, directory or pattern that is returned when the task ends.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputFile {
-    /// Its name in the sandbox; the last component may hold `*`, `?` and `[...]`.
+    /// The path in the sandbox; the last component may contain `*`, `?` and `[...]`.
     pub name: RelPath,
-    /// Whether the attempt fails without it.
     pub need: OutputNeed,
-    /// The results after which it is returned.
     pub when: ReturnWhen,
-    /// Its location.
     #[serde(rename = "home")]
     pub location: OutputLocation,
 }
@@ -522,10 +513,10 @@ impl OutputFile {
     }
 }
 
-/// The place of an output when its task has ended.
+/// Where an output is stored when its task has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutputLocation {
-    /// With the master, which has it when the task has its outcome.
+    /// At the master, which downloads the output before it records the outcome.
     #[default]
     Master,
     /// At the site that ran the task, for later tasks. It is sent elsewhere only on request.
@@ -539,14 +530,14 @@ impl OutputLocation {
     }
 }
 
-/// Whether a declared output must be there.
+/// Whether a declared output must exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutputNeed {
-    /// The attempt fails if it has not written it.
+    /// The attempt fails unless it writes the output.
     Required,
-    /// Its absence is no failure.
+    /// The output may be missing.
     Optional,
-    /// The attempt fails if it is missing; one that was there before will do.
+    /// The output must exist, but the attempt need not have written it.
     Present,
 }
 
@@ -558,20 +549,20 @@ pub enum ReturnWhen {
     Always,
     /// After exit code 0.
     Success,
-    /// After any other.
+    /// After any result except exit code 0.
     Failure,
-    /// As [`ReturnWhen::Failure`]. It also holds the state from which the task continues.
+    /// Like [`ReturnWhen::Failure`], and the output is also the state from which the task resumes.
     Checkpoint,
 }
 
-/// The scheduling policy of tasks; each process that schedules them has all of it.
+/// The scheduling policy of tasks. Every scheduler on the way to the worker gets the whole policy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Policy {
     /// The priority; tasks with greater numbers run first.
     pub priority: i32,
-    /// The number of times that a failed attempt is followed by another. Losses are not charged to it.
+    /// How often a failed attempt is retried. Lost attempts are not counted.
     pub retries: u16,
-    /// The time after which a running attempt is ended as failed.
+    /// The time limit, after which a running attempt is stopped and fails.
     pub wall_max: Option<Span>,
     /// The run time after which an attempt is aborted as a straggler, in percent of the category's mean.
     pub fast_abort_percent: Option<u32>,
@@ -603,7 +594,7 @@ pub enum Algorithm {
     CachedFiles,
     /// The child with the least mean run time of the task's category.
     FastestTime,
-    /// The child whose host or site stands first in the policy's list.
+    /// The child whose host or site comes first in the policy's list.
     PreferredHosts,
     /// A random child with enough free resources, chosen with the scheduler's seed.
     Random,
@@ -633,7 +624,7 @@ impl TaskBody {
         })
     }
 
-    /// Returns the inputs and the software of its submit.
+    /// Returns the inputs and the software that the task was submitted with.
     #[inline]
     pub fn submitted_files(&self) -> impl Iterator<Item = &InputFile> + Clone {
         self.inputs.iter().chain(self.software.as_deref())
@@ -641,7 +632,9 @@ impl TaskBody {
 
     /// Returns the outputs of other tasks that this task has received.
     pub fn made_inputs(&self) -> &[MadeInput] {
-        self.progress.as_ref().map_or(&[], |it| &it.made_inputs)
+        self.progress
+            .as_ref()
+            .map_or(&[], |progress| &progress.made_inputs)
     }
 
     /// Returns the task's last lease ahead.
@@ -654,7 +647,7 @@ impl TaskBody {
     /// ahead.
     #[inline]
     pub fn basis(&self) -> Basis {
-        self.lease_ahead().map_or(Basis(0), |it| it.basis)
+        self.lease_ahead().map_or(Basis(0), |lease| lease.basis)
     }
 
     /// Returns the checkpoint from which the task's next attempt continues.
@@ -666,7 +659,7 @@ impl TaskBody {
     /// Returns the run time that the task's checkpoint holds.
     #[inline]
     pub fn saved_time(&self) -> Span {
-        self.checkpoint().map_or(Span::ZERO, |it| it.run_time)
+        self.checkpoint().map_or(Span::ZERO, |saved| saved.run_time)
     }
 
     /// Returns a cheap upper bound on the encoded size in bytes, which is used to split batches.
@@ -679,7 +672,10 @@ impl TaskBody {
                 .iter()
                 .map(Dependency::weight)
                 .sum::<usize>()
-            + self.progress.as_ref().map_or(0, |it| it.weight())
+            + self
+                .progress
+                .as_ref()
+                .map_or(0, |progress| progress.weight())
             + (self.direct_inputs.iter().map(DirectInput::weight)).sum::<usize>()
             + SiteDestination::weight_of(&self.destinations)
             + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
@@ -733,7 +729,7 @@ impl Template {
         self.grace.unwrap_or(GRACE_DEFAULT)
     }
 
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         let in_place = self.in_place.as_ref().map_or(0, |place| {
             place.directory.len() + place.marker.len() + 24 * place.limits.len() + 64
@@ -773,7 +769,8 @@ impl Template {
     }
 }
 
-/// A digest takes 32 bytes, each of at most three lengths ten, the rest is flags.
+/// Returns an upper bound on the encoded size of the files. Besides the name, an input takes 32
+/// bytes for its digest, ten for each of at most three lengths, and flags.
 fn files_weight<'a>(inputs: impl Iterator<Item = &'a InputFile>, outputs: &[OutputFile]) -> usize {
     let inputs = inputs.map(|input| input.name.as_str().len() + 64);
     let outputs = outputs.iter().map(|output| output.name.as_str().len() + 16);

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use crate::ids::TaskId;
 
-/// First and last of consecutive tasks.
+/// An inclusive range of tasks.
 pub type TaskRange = (TaskId, TaskId);
 
 /// A set of tasks as ranges; memory grows with the gaps, not with the tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskSet {
-    /// First and last of each range; no two touch.
+    /// Maps the first task of each range to the last. Ranges neither overlap nor adjoin.
     ranges: BTreeMap<u64, u64>,
 }
 

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 
 /// An instant of this process's monotonic clock, in microseconds since an arbitrary start.
 ///
-/// It means nothing to another process and therefore cannot be serialized; spans can.
+/// An instant means nothing to another process and therefore cannot be serialized. Send a `Span`
+/// instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(pub u64);
 
 /// The wall time at one instant of this process's monotonic clock. Later changes of the wall clock have no effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WallStart {
-    /// The instant.
     pub at: Time,
     /// Milliseconds since 1970.
     pub ms: u64,
@@ -26,7 +26,7 @@ impl WallStart {
         self.ms.saturating_add(now.since(self.at).0 / 1_000)
     }
 
-    /// The instant at which the wall clock shows `ms`; the start if that is earlier.
+    /// Returns the instant at which the wall clock shows `ms`, but no earlier than `self.at`.
     pub fn time_of(self, ms: u64) -> Time {
         self.at + Span::millis(ms.saturating_sub(self.ms))
     }
@@ -46,7 +46,6 @@ impl Time {
 }
 
 impl Span {
-    /// No time at all.
     pub const ZERO: Span = Span(0);
 
     /// `n` seconds.

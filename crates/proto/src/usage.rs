@@ -40,14 +40,13 @@ pub struct Usage {
     pub cpu_time: Span,
     /// The attempts that ran to their end or were cancelled.
     pub tasks: u64,
-    /// How many of these attempts failed.
+    /// How many of the attempts in `tasks` failed.
     pub failed: u64,
 }
 
 /// The usage of an account that was recorded in one hour. Part of the journal formats.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageRow {
-    /// The account.
     pub account: UsageAccount,
     /// Hours since 1970.
     pub hour: u64,

@@ -111,7 +111,7 @@ pub const RESUME_VERSION: u16 = 12;
 /// The first version with updates, failure limits and the ledger.
 pub const UPDATES_VERSION: u16 = 12;
 
-/// The reason why a link is closed; the numbers are a contract.
+/// The reason why a link is closed. The numbers are part of the wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum CloseCode {
@@ -119,7 +119,7 @@ pub enum CloseCode {
     Done = 0,
     /// The peer's role may not connect here.
     WrongRole = 1,
-    /// The certificate is not of this federation or not well-formed.
+    /// The certificate is malformed or belongs to another federation.
     Alien = 2,
     /// A frame that cannot be decoded, is not allowed to the role, or makes no sense.
     Protocol = 3,
@@ -129,7 +129,7 @@ pub enum CloseCode {
     Version = 5,
     /// The same peer has a newer link.
     Superseded = 6,
-    /// The process is leaving.
+    /// The process is shutting down.
     Leaving = 7,
     /// There are too many links.
     Full = 8,
@@ -141,7 +141,7 @@ pub enum CloseCode {
     OtherCopy = 11,
 }
 
-/// Whether a peer of `role` may send frames of `kind`; what is not said here is denied.
+/// Whether a peer of `role` may send frames of `kind`. Anything not listed here is denied.
 ///
 /// The match has no default arm: a new kind without a row does not build.
 pub fn allowed(role: Role, kind: FrameKind) -> bool {
@@ -183,11 +183,11 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         FrameKind::Backlog | FrameKind::UsageRows | FrameKind::JobEnded => role == Role::Foreman,
         FrameKind::Addresses => parent || role == Role::Catalog,
         FrameKind::TimeLeft => role == Role::Worker,
-        // Who runs a site starts its pools, and may only look otherwise.
+        // A site's operator starts its pools, and may otherwise be only an observer.
         FrameKind::PoolCapacity | FrameKind::Pools => {
             matches!(role, Role::Foreman | Role::User | Role::Observer)
         }
-        // Submitters only for their own tasks, as masters see to.
+        // The master restricts submitters to their own tasks.
         FrameKind::Submit
         | FrameKind::Watch
         | FrameKind::Delivered

@@ -54,14 +54,14 @@ impl Value {
 }
 
 impl Grant {
-    /// Returns whether its names are valid.
+    /// Returns whether the site and the name are valid.
     pub fn is_within(&self) -> bool {
         is_name(&self.site) && self.name.as_deref().is_none_or(is_name)
     }
 }
 
 impl Member {
-    /// Returns whether its names are valid and its addresses within their limits.
+    /// Returns whether the id and names are valid and the addresses are within their limits.
     pub fn is_within(&self) -> bool {
         self.node.0 != 0
             && is_name(&self.peer.site)
@@ -115,7 +115,7 @@ impl CatalogCommand {
 }
 
 impl Filter {
-    /// Returns whether its pattern is within the limit.
+    /// Returns whether the pattern is within the length limit.
     pub fn is_within(&self) -> bool {
         match &self.names {
             Pattern::All => true,

@@ -17,7 +17,6 @@ pub struct Message {
     pub to: NodeId,
     /// The sender's term; 0 only for [`MessageBody::ReadIndex`].
     pub term: u64,
-    /// The contents of a message.
     pub body: MessageBody,
 }
 
@@ -26,9 +25,9 @@ pub struct Message {
 pub enum MessageBody {
     /// Entries after `index`, from the leader.
     Append {
-        /// The index of the entry before the first.
+        /// The index of the entry that precedes `entries`.
         index: u64,
-        /// Its term.
+        /// The term of the entry at `index`.
         log_term: u64,
         /// The leader's commit index.
         commit: u64,
@@ -43,14 +42,14 @@ pub enum MessageBody {
         /// The sender's commit index.
         commit: u64,
     },
-    /// The entry before the first is missing, or has another term.
+    /// The entry that precedes the appended entries is missing, or has a different term.
     #[serde(rename = "Mismatched")]
     AppendRejected {
-        /// The index of that entry.
+        /// The `index` of the rejected append.
         index: u64,
         /// The index up to which the logs may match.
         hint: u64,
-        /// The term of the entry there.
+        /// The term of the entry at `hint`.
         hint_term: u64,
         /// The sender's commit index.
         commit: u64,
@@ -59,7 +58,7 @@ pub enum MessageBody {
     Heartbeat {
         /// The commit index, limited to the entries that the receiver has.
         commit: u64,
-        /// The id of the read that it confirms; empty if none.
+        /// The id of the read that this heartbeat confirms; empty if none.
         context: Vec<u8>,
     },
     /// The response to a heartbeat.
@@ -73,29 +72,25 @@ pub enum MessageBody {
     /// A candidate requests a vote.
     #[serde(rename = "Ballot")]
     RequestVote {
-        /// The kind of vote.
         #[serde(rename = "round")]
         kind: VoteKind,
         /// The sender's last entry.
         index: u64,
-        /// Its term.
+        /// The term of the entry at `index`.
         log_term: u64,
         /// The sender's commit index.
         commit: u64,
-        /// The term of that entry.
+        /// The term of the entry at `commit`.
         commit_term: u64,
     },
     /// The response to a vote request.
     #[serde(rename = "Vote")]
     VoteResponse {
-        /// The kind of vote.
         #[serde(rename = "round")]
         kind: VoteKind,
-        /// The result.
         #[serde(rename = "verdict")]
         result: VoteResult,
     },
-    /// A chunk of a snapshot.
     #[serde(rename = "Part")]
     SnapshotChunk(SnapshotChunk),
     /// Requests the index up to which the log must be applied before a read is answered.
@@ -107,20 +102,18 @@ pub enum MessageBody {
     /// The response to [`MessageBody::ReadIndex`].
     #[serde(rename = "ReadAt")]
     ReadIndexResponse {
-        /// The index.
         index: u64,
         /// The id of the read.
         context: Vec<u8>,
     },
     /// A client's request that a follower passes on to the leader. Since wire version 10.
     Forward {
-        /// Its number at the follower.
+        /// The follower's number for the request.
         number: u64,
         /// The client.
         requester: crate::Peer,
         /// The time that the follower waits.
         timeout: crate::Span,
-        /// What the client wants.
         operation: Box<crate::wire::CatalogOperation>,
     },
     /// The response to [`MessageBody::Forward`].
@@ -146,14 +139,12 @@ pub enum VoteKind {
 /// The result of a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VoteResult {
-    /// The vote is granted.
     Granted,
-    /// The vote is rejected.
     #[serde(rename = "Denied")]
     Rejected {
         /// The sender's commit index.
         commit: u64,
-        /// The term of that entry.
+        /// The term of the entry at `commit`.
         commit_term: u64,
     },
 }
@@ -161,11 +152,10 @@ pub enum VoteResult {
 /// An entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// Its index, counted from 1.
+    /// Counted from 1.
     pub index: u64,
-    /// The term of the leader that proposed it.
+    /// The term of the leader that proposed the entry.
     pub term: u64,
-    /// The contents of an entry.
     #[serde(rename = "sort")]
     pub kind: EntryKind,
     /// A proposal, a membership change, or nothing.
@@ -184,7 +174,6 @@ pub enum EntryKind {
 /// The members of the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The voters.
     pub voters: Vec<NodeId>,
     /// The voters before the current joint change, if there is one.
     pub outgoing: Vec<NodeId>,
@@ -197,11 +186,11 @@ pub struct Membership {
 /// A snapshot of the state after an entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
-    /// The last entry that it includes.
+    /// The last entry that the snapshot includes.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry at `index`.
     pub term: u64,
-    /// The membership after it.
+    /// The membership as of `index`.
     pub membership: Membership,
     /// The encoded directory with its checksum.
     pub bytes: Vec<u8>,
@@ -210,17 +199,16 @@ pub struct Snapshot {
 /// A chunk of a snapshot that fits a frame; chunks are sent in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotChunk {
-    /// The last entry that it includes.
+    /// The last entry that the snapshot includes.
     pub index: u64,
-    /// Its term.
+    /// The term of the entry at `index`.
     pub log_term: u64,
-    /// The membership after it.
+    /// The membership as of `index`.
     pub membership: Membership,
     /// The size of the whole snapshot.
     pub total: u64,
     /// The offset of this chunk.
     pub offset: u64,
-    /// Its bytes.
     pub bytes: Vec<u8>,
 }
 
@@ -229,7 +217,7 @@ pub struct SnapshotChunk {
 pub struct HardState {
     /// The current term.
     pub term: u64,
-    /// The node that it voted for in that term; `NodeId(0)` for none.
+    /// The node that the replica voted for in `term`; `NodeId(0)` for none.
     pub vote: NodeId,
     /// The commit index.
     pub commit: u64,

@@ -6,49 +6,48 @@ use serde::{Deserialize, Serialize};
 
 use super::DAY_MS;
 
-/// The greatest difference of clocks that is accepted. A certificate begins so long before it is issued.
+/// The maximum tolerated clock skew. Certificates are backdated by this amount.
 pub const CLOCK_SLACK_MS: u64 = DAY_MS;
-/// The time before the end of a certificate from which people are warned.
+/// How long before a certificate expires users are warned.
 pub const WARNING_MS: u64 = 7 * DAY_MS;
 
 /// The facts that decide whether a certificate is renewed or replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeldCertificate {
-    /// The beginning of its validity.
+    /// The start of the validity period.
     pub begins_ms: u64,
-    /// The end.
+    /// The end of the validity period.
     pub ends_ms: u64,
-    /// How the federation regards it.
     pub standing: Standing,
 }
 
 /// How a federation regards a certificate, whatever its dates are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// The newest authority has issued it.
+    /// Issued by the newest authority.
     Current,
-    /// An earlier one has, which is still trusted.
+    /// Issued by an earlier authority that is still trusted.
     Superseded,
-    /// Another host has asked for it. It is trusted until that host is revoked.
+    /// Requested by another host, and trusted until that host is revoked.
     OfOtherHost,
-    /// It is revoked, or its authority is not trusted any more.
+    /// Revoked, or issued by an authority that is no longer trusted.
     Refused,
 }
 
 /// What a certificate needs, in the order of urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
-    /// It is fresh.
+    /// The certificate is fresh.
     Nothing,
-    /// It is a day old.
+    /// The certificate is at least a day old, or past a third of its lifetime.
     Renewal,
-    /// It ends within a week, or with a rotation.
+    /// The certificate expires within a week, or a key rotation has superseded its authority.
     UrgentRenewal,
-    /// It works, but this host must ask for a new key.
+    /// The certificate works, but this host must get a key of its own certified.
     NewKey,
-    /// Its dates do not hold. A renewal is tried, and then a new key.
+    /// The certificate is expired or not yet valid. A renewal is tried first, then a new key.
     Recovery,
-    /// Peers refuse its key.
+    /// Peers refuse the certificate's key.
     Replacement,
 }
 
@@ -78,14 +77,14 @@ impl Need {
     }
 }
 
-/// The back-off of attempts that have left a need.
+/// Exponential back-off after failed renewals.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewalAttempts {
     /// The number of consecutive failures.
     failures: u32,
-    /// The time of the last.
+    /// The time of the last attempt.
     at_ms: u64,
-    /// The number of the list of trusted keys then.
+    /// The version of the trust list at the last attempt.
     trust: u64,
 }
 
@@ -118,7 +117,7 @@ impl RenewalAttempts {
     }
 }
 
-/// Half of the wait after the first failure. It doubles with each.
+/// Half of the delay after the first failure. The delay doubles with each failure.
 const FIRST_WAIT_MS: u64 = 1_000;
 const ROUTINE_WAIT_MAX_MS: u64 = 300_000;
 const URGENT_WAIT_MAX_MS: u64 = 30_000;
@@ -139,7 +138,7 @@ mod tests {
         }
     }
 
-    /// A holder that looks after its certificate.
+    /// A simulated process that renews its certificate.
     struct Holder {
         held: HeldCertificate,
         life_ms: u64,

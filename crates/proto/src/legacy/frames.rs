@@ -34,7 +34,7 @@ const LAST_SCHEMAS: [(FrameKind, u16); 8] = [
     (FrameKind::Explain, 2),
 ];
 
-/// Returns the schema of a frame whose payload has kept its form.
+/// Returns the schema of a frame whose payload format has never changed.
 pub(crate) fn plain_schema(frame: &Frame) -> u16 {
     let is_list = matches!(
         frame,
@@ -61,7 +61,10 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
     } else if let Frame::Assign(assign) = frame {
         encode_assign(assign, is_first, bytes);
     } else if let Frame::Inventory(inventory) = frame {
-        let held = inventory.held.iter().map(|it| (it.attempt, it.resources));
+        let held = inventory
+            .held
+            .iter()
+            .map(|held| (held.attempt, held.resources));
         append(
             &(Vec::from_iter(held), inventory.last, inventory.settled),
             bytes,
@@ -70,7 +73,7 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
         let mut tasks: Vec<TaskBody> = submit
             .tasks
             .iter()
-            .map(|it| body_for(it, is_first))
+            .map(|body| body_for(body, is_first))
             .collect();
         let needs = submit.tasks.iter().map(crate::task::TaskBody::needs);
         let needs = needs.collect::<crate::Capabilities>() | submit.template.needs();
@@ -181,7 +184,8 @@ pub fn convert<A: Into<B>, B>(list: Vec<A>) -> Vec<B> {
     list.into_iter().map(Into::into).collect()
 }
 
-/// Reads the last bytes of a payload: a value that the schema `since` has added, or nothing.
+/// Reads a trailing value that schema `since` added. For older schemas, returns the default and
+/// requires `rest` to be empty.
 fn read_since<'de, T: Default + serde::Deserialize<'de>>(
     since: u16,
     schema: u16,
@@ -194,7 +198,7 @@ fn read_since<'de, T: Default + serde::Deserialize<'de>>(
     }
 }
 
-/// Returns what stands for a frame that version 8 lacks.
+/// Returns the replacement for a frame that version 8 lacks.
 fn substitute(frame: &Frame) -> Option<Frame> {
     if let Frame::CopyStarted(copy) = frame {
         return Some(nothing_for_child(copy.master));
@@ -203,7 +207,7 @@ fn substitute(frame: &Frame) -> Option<Frame> {
         return Some(nothing_for_child(project.master));
     }
     if let Frame::Follow(follow) = frame {
-        // It holds only the tasks whose outcomes the person may take.
+        // A version 8 master holds only the tasks whose outcomes the person may collect.
         let ranges = vec![(follow.task, follow.task)];
         return Some(crate::wire::Watch { ranges }.into());
     }
@@ -217,7 +221,7 @@ fn substitute(frame: &Frame) -> Option<Frame> {
         );
     }
     if let Frame::Speculate(frame) = frame {
-        // Such a parent permits none.
+        // A version 8 parent permits no speculative copies, so send a no-op.
         return Some(
             Started {
                 master: frame.master,
@@ -249,7 +253,7 @@ fn substitute(frame: &Frame) -> Option<Frame> {
     )
 }
 
-/// Returns what stands for a frame that version 8 has and version 1 lacks.
+/// Returns the replacement for a frame that version 8 has and version 1 lacks.
 #[allow(
     clippy::wildcard_enum_match_arm,
     reason = "the kinds of version 8 are frozen"
@@ -270,7 +274,7 @@ fn substitute_for_first(frame: &Frame) -> Option<Frame> {
         Frame::Drains(frame) => nothing_for_child(frame.master),
         Frame::MasterProcess(frame) => nothing_for_child(frame.master),
         Frame::Recall(frame) => nothing_for_child(frame.master),
-        // It does nothing at a parent.
+        // An empty `Started` is a no-op for a parent.
         Frame::TimeLeft(_) | Frame::PoolCapacity(_) | Frame::Pools(_) => Started {
             master: MasterId(0),
             attempts: Vec::new(),
@@ -324,14 +328,14 @@ type AssignedTasks = Vec<(TaskId, AttemptNo, TemplateId, TaskBody)>;
 fn encode_assign(assign: &Assign, is_first: bool, bytes: &mut Vec<u8>) {
     let templates = assign.templates.iter();
     let templates: Vec<_> = templates
-        .map(|(id, it)| (*id, template_for(it, is_first)))
+        .map(|(id, template)| (*id, template_for(template, is_first)))
         .collect();
-    let task = |it: &Assigned| {
+    let task = |assigned: &Assigned| {
         (
-            it.task,
-            it.attempt_no,
-            it.template,
-            body_for(&it.body, is_first),
+            assigned.task,
+            assigned.attempt_no,
+            assigned.template,
+            body_for(&assigned.body, is_first),
         )
     };
     let tasks: AssignedTasks = assign.tasks.iter().map(task).collect();
@@ -411,10 +415,18 @@ fn encode_outcomes(frame: &Outcomes, is_first: bool, bytes: &mut Vec<u8>) {
 }
 
 fn encode_demand(demand: &Demand, is_first: bool, bytes: &mut Vec<u8>) {
-    // Its workers have no counted resources.
-    let tasks = demand.tasks.iter().filter(|it| it.counted.is_empty());
+    // The workers of these releases have no counted resources.
+    let tasks = demand
+        .tasks
+        .iter()
+        .filter(|waiting| waiting.counted.is_empty());
     let (tasks, features): (Vec<_>, Vec<_>) = tasks
-        .map(|it| ((it.resources, it.span, it.count), &it.features))
+        .map(|waiting| {
+            (
+                (waiting.resources, waiting.span, waiting.count),
+                &waiting.features,
+            )
+        })
         .unzip();
     append(&tasks, bytes);
     if !is_first {

@@ -37,7 +37,7 @@ struct MoreMeasured {
     processor_level: u8,
 }
 
-/// The measurements that exports of journals have.
+/// The measurements included in journal exports.
 #[derive(Debug, Serialize)]
 pub(crate) struct Measured {
     wall: Span,
@@ -137,7 +137,7 @@ impl AttemptReport {
         }
     }
 
-    /// Replaces what wire version 1 cannot read by the nearest that it can.
+    /// Replaces values that wire version 1 cannot read with their closest equivalents.
     pub(super) fn reduce_to_first(&mut self) {
         match &mut self.end {
             AttemptEnd::Ran(ran) => ran.reduce_to_first(),
@@ -161,7 +161,6 @@ impl AttemptReport {
 }
 
 impl Outcome {
-    /// Returns its result, if it has one.
     pub fn result_mut(&mut self) -> Option<&mut RunResult> {
         match &mut self.kind {
             OutcomeKind::Ran(_, ran) => Some(ran),
@@ -169,7 +168,7 @@ impl Outcome {
         }
     }
 
-    /// Replaces what wire version 1 cannot read by the nearest that it can.
+    /// Replaces values that wire version 1 cannot read with their closest equivalents.
     pub(super) fn reduce_to_first(&mut self) {
         match &mut self.kind {
             OutcomeKind::Ran(_, ran) if ran.result == Err(Failure::Cancelled) => {
@@ -202,7 +201,7 @@ fn reduce_failure(failure: &mut Failure) {
         Failure::OutputUnchanged(name) => Failure::OutputMissing(name.clone()),
         Failure::NoInterpreter(_) => Failure::NotFound,
         Failure::Cancelled => Failure::Signal(SIGTERM),
-        // Such a client shows it as "input (of t3, which it needs) is missing".
+        // A version 1 client prints "input (of t3, which it needs) is missing".
         Failure::Dependency(task) => RelPath::new(&format!("(of {task}, which it needs)"))
             .map_or(Failure::LostTooOften, Failure::InputMissing),
         Failure::NoRoom(_)
@@ -361,7 +360,7 @@ impl From<Outcome> for model::Outcome {
     }
 }
 
-/// What the system ends a process with that takes too much.
+/// The signal with which the kernel kills a process that uses too many resources.
 const SIGKILL: i32 = 9;
 /// The signal by which programs are told to exit.
 const SIGTERM: i32 = 15;

@@ -17,11 +17,10 @@ use crate::{Digest, RelPath};
 pub struct OutputEntry<Name = RelPath> {
     /// The name of the file or the limit.
     pub name: Name,
-    /// The contents. Of a dropped file and a limit only the number of bytes has a meaning.
+    /// The contents. For a dropped file or a limit, only `bytes` is meaningful.
     pub file: FileRef,
     /// Whether a returned file may be executed.
     pub executable: bool,
-    /// What the entry stands for.
     #[serde(rename = "home")]
     pub kind: EntryKind,
 }
@@ -29,11 +28,11 @@ pub struct OutputEntry<Name = RelPath> {
 /// What an entry stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryKind {
-    /// A file with the master.
+    /// A file stored at the master.
     Master,
-    /// A file at its site.
+    /// A file that stays at its site.
     Site,
-    /// A file with the master, with attributes.
+    /// A file stored at the master, with attributes.
     Attributed(FileAttributes),
     /// An archive.
     Packed,
@@ -56,12 +55,13 @@ pub enum EntryKind {
 /// The details of a decoded list that the model lacks: a slot for each dropped file, then for each
 /// limit.
 ///
-/// It is empty for a list as this release writes it: returned files, dropped files, limits, and
-/// zeros in the fields without a meaning. Earlier workers list special files among the others.
+/// The layout is empty for lists that this release writes: returned files, then dropped files, then
+/// limits, with zeros in the unused fields. Earlier workers mix special files in with the returned
+/// files.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListLayout(ThinVec<EntrySlot>);
 
-/// The index of an entry that is no returned file, and its fields without a meaning.
+/// The position and the unused fields of an entry for a dropped file or a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct EntrySlot {
     index: usize,
@@ -81,13 +81,9 @@ pub struct JoinedList<'a> {
 /// The parts of a decoded list.
 #[derive(Debug, Default)]
 pub struct SplitList {
-    /// The returned files.
     pub outputs: Vec<ReturnedFile>,
-    /// The dropped files.
     pub dropped_files: ThinVec<DroppedFile>,
-    /// The lower limits.
     pub lower_limits: ThinVec<LowerLimit>,
-    /// The rest.
     pub list_layout: ListLayout,
 }
 
@@ -154,15 +150,16 @@ pub fn split(entries: Vec<OutputEntry>) -> SplitList {
 impl<'a> JoinedList<'a> {
     /// Returns the entries in their order.
     fn entries(&self) -> Vec<OutputEntry<&'a str>> {
-        let dropped = self.dropped.iter().map(|it| {
-            let kind = match it.reason {
+        let dropped = self.dropped.iter().map(|file| {
+            let kind = match file.reason {
                 DropReason::Unnamed => EntryKind::Unnamed,
                 DropReason::Special => EntryKind::Special,
             };
-            (it.name.as_str(), it.bytes, kind)
+            (file.name.as_str(), file.bytes, kind)
         });
         let limits = self.limits.iter();
-        let limits = limits.map(|it| (limit_name(&it.kind), it.value, EntryKind::LowerLimit));
+        let limits =
+            limits.map(|limit| (limit_name(&limit.kind), limit.value, EntryKind::LowerLimit));
         let mut others = Vec::new();
         for (at, (name, bytes, kind)) in dropped.chain(limits).enumerate() {
             let usual = EntrySlot::usual(self.files.len() + at);
@@ -236,7 +233,7 @@ impl EntrySlot {
     }
 }
 
-/// Replaces entries by the nearest that wire version 1 can read: files without attributes.
+/// Reduces the entries to what wire version 1 can read: files without attributes.
 pub(super) fn reduce_to_first(entries: &mut Vec<OutputEntry>) {
     use EntryKind::{LowerLimit, Master, Site, Special, Unnamed};
     entries.retain(|entry| !matches!(entry.kind, Unnamed | Special | LowerLimit));
@@ -259,10 +256,10 @@ impl OutputEntry {
         let (location, packing, attributes) = match self.kind {
             EntryKind::Master => (Master, Single, None),
             EntryKind::Site => (Site, Single, None),
-            EntryKind::Attributed(it) | EntryKind::Unchanged(it) | EntryKind::Direct(it, _) => {
-                (Master, Single, Some(it))
-            }
-            EntryKind::AttributedAtSite(it) => (Site, Single, Some(it)),
+            EntryKind::Attributed(attributes)
+            | EntryKind::Unchanged(attributes)
+            | EntryKind::Direct(attributes, _) => (Master, Single, Some(attributes)),
+            EntryKind::AttributedAtSite(attributes) => (Site, Single, Some(attributes)),
             EntryKind::Packed | EntryKind::UnchangedPack => (Master, Archive, None),
             EntryKind::Unnamed => return ListItem::Dropped(self.name, DropReason::Unnamed),
             EntryKind::Special => return ListItem::Dropped(self.name, DropReason::Special),
@@ -294,12 +291,14 @@ impl<'a> From<&'a ReturnedFile> for OutputEntry<&'a str> {
         let kind = match (output.packing, output.location, output.attributes) {
             (Packing::Archive, ..) if output.is_unchanged => EntryKind::UnchangedPack,
             (Packing::Archive, ..) => EntryKind::Packed,
-            (Packing::Single, Site, Some(it)) => EntryKind::AttributedAtSite(it),
+            (Packing::Single, Site, Some(attributes)) => EntryKind::AttributedAtSite(attributes),
             (Packing::Single, Site, None) => EntryKind::Site,
-            (Packing::Single, Master, Some(it)) if output.is_unchanged => EntryKind::Unchanged(it),
-            (Packing::Single, Master, Some(it)) => (output.direct_number)
-                .map_or(EntryKind::Attributed(it), |number| {
-                    EntryKind::Direct(it, number.get())
+            (Packing::Single, Master, Some(attributes)) if output.is_unchanged => {
+                EntryKind::Unchanged(attributes)
+            }
+            (Packing::Single, Master, Some(attributes)) => (output.direct_number)
+                .map_or(EntryKind::Attributed(attributes), |number| {
+                    EntryKind::Direct(attributes, number.get())
                 }),
             (Packing::Single, Master, None) => EntryKind::Master,
         };
@@ -356,6 +355,8 @@ fn named_limit(name: RelPath) -> ProcessLimit {
         ProcessLimit::LockedBytes,
         ProcessLimit::AddressSpaceBytes,
     ];
-    let found = known.into_iter().find(|it| limit_name(it) == name.as_str());
+    let found = known
+        .into_iter()
+        .find(|limit| limit_name(limit) == name.as_str());
     found.unwrap_or(ProcessLimit::Other(name))
 }

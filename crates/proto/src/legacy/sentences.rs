@@ -1,17 +1,17 @@
 //! Notes and explanations in wire versions 1 to 9, which send plain text without a typed value.
 //!
-//! This is the only place that matches the words of a sentence. Released clients match the same
+//! The functions here recognise such text by matching its words. Released clients match the same
 //! words, so the wording in [`crate::text`] must keep them; `tests/proto/reasons.rs` checks that.
 
 use crate::logs::task_record::without_numbers;
 use crate::reason::HasSentence;
 use crate::wire::{Answer, Frame, StatusReply};
 
-/// Ends the state of a call that no connected worker accepts.
+/// The suffix of the state line of a function call that no connected worker accepts.
 pub const SERVER_REFUSED: &str =
     "or none can run its server, for example for lack of the right Python";
 
-/// Returns a frame with sentences as a peer of version 9 gets it.
+/// Reduces a frame's sentences to plain text for a version 9 peer. Returns `None` for other frames.
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     if let Frame::StatusReply(status) = frame {
         let mut status = status.clone();
@@ -36,7 +36,8 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
 }
 
 fn reduce_status(status: &mut StatusReply) {
-    // Its commands print these while they wait, the note of a full disk too.
+    // Version 9 commands print `pool_notes` while they wait, so copy every obstacle there,
+    // including a full disk.
     let typed = status.obstacles().filter(|note| note.typed().is_some());
     let texts = Vec::from_iter(typed.map(|note| note.to_sent_text()));
     status.pool_notes.extend(texts);

@@ -91,7 +91,8 @@ enum DependencyKind {
 }
 
 impl Template {
-    /// Replaces what wire version 1 cannot read. Tasks for which that matters are not sent there.
+    /// Removes the settings that wire version 1 cannot read. Tasks that need them are never sent to
+    /// version 1 peers.
     pub(super) fn reduce_to_first(&mut self) {
         if let Command::Program(settings) | Command::Extended { settings, .. } = &self.command {
             self.command = Command::Exec(settings.argv.clone());
@@ -117,7 +118,7 @@ impl TaskBody {
 fn accept_saved(outputs: &mut [OutputFile]) {
     for output in outputs
         .iter_mut()
-        .filter(|it| it.need == OutputNeed::Required)
+        .filter(|output| output.need == OutputNeed::Required)
     {
         output.need = OutputNeed::Present;
     }
@@ -128,7 +129,7 @@ fn outputs_of(outputs: &[OutputFile]) -> Vec<OutputFile> {
     let mut outputs = outputs.to_vec();
     for output in outputs
         .iter_mut()
-        .filter(|it| it.when == model::ReturnWhen::Checkpoint)
+        .filter(|output| output.when == model::ReturnWhen::Checkpoint)
     {
         output.when = model::ReturnWhen::Failure;
     }
@@ -145,7 +146,7 @@ fn reduce_files(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
     }
     for output in outputs
         .iter_mut()
-        .filter(|it| it.need == OutputNeed::Present)
+        .filter(|output| output.need == OutputNeed::Present)
     {
         output.need = OutputNeed::Required;
     }
@@ -173,7 +174,7 @@ impl From<&model::Template> for Template {
     }
 }
 
-/// Returns the first variant that holds the settings of a program.
+/// Returns the oldest `Command` variant that can represent the template's settings.
 fn program_of(argv: Argv, template: &model::Template) -> Command {
     let is_plain = template.grace.is_none()
         && template.streams.is_empty()
@@ -252,7 +253,7 @@ fn set_variable(template: &mut model::Template, name: String, value: String) {
             let seconds = value.parse::<u64>().ok();
             template.keep_failed = seconds.map(|seconds| Span(seconds.saturating_mul(1_000_000)));
         }
-        // Other tasks have only inherited it from a job.
+        // A task without checkpoints has merely inherited this variable from a batch job.
         variables::BATCH_JOB if template.checkpoint && value.len() <= BATCH_JOB_BYTES_MAX => {
             template.batch_job = Some(value);
         }
@@ -263,8 +264,8 @@ fn set_variable(template: &mut model::Template, name: String, value: String) {
 impl From<&model::TaskBody> for TaskBody {
     fn from(body: &model::TaskBody) -> TaskBody {
         let mut files = body.inputs.to_vec();
-        let made = body.made_inputs().iter().map(|it| &it.files);
-        for gained in made.chain(body.checkpoint().map(|it| &it.files)) {
+        let made = body.made_inputs().iter().map(|made| &made.files);
+        for gained in made.chain(body.checkpoint().map(|checkpoint| &checkpoint.files)) {
             model::replace_inputs(&mut files, gained);
         }
         let mut inputs = inputs_of(&files, body.software.as_deref());
@@ -304,9 +305,9 @@ fn inputs_of(inputs: &[model::InputFile], software: Option<&model::InputFile>) -
         model::InputKind::Archive => InputKind::Archive,
         model::InputKind::File(attributes) => InputKind::File(attributes),
     };
-    let inputs = inputs.iter().map(|it| input(it, form_of(it.kind)));
+    let inputs = inputs.iter().map(|file| input(file, form_of(file.kind)));
     inputs
-        .chain(software.map(|it| input(it, InputKind::Software)))
+        .chain(software.map(|file| input(file, InputKind::Software)))
         .collect()
 }
 

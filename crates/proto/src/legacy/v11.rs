@@ -6,7 +6,7 @@ use crate::outcome::{AttemptEnd, AttemptReport, Failure, OutcomeKind};
 use crate::wire::Frame;
 use crate::wire::{Recall, Started};
 
-/// The failure that such a peer gets instead of [`Failure::Overlapped`].
+/// The failure that peers up to version 11 get instead of [`Failure::Overlapped`].
 pub(super) const OVERLAPPED: Failure = Failure::LostTooOften;
 
 /// Returns the frame to send instead, if `frame` has something that the peer does not know.

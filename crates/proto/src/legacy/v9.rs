@@ -9,7 +9,8 @@ use crate::wire::{
     SubmitRefusal, Submitted,
 };
 
-/// Returns a frame without the ends of attempts and the kinds that version 10 has added.
+/// Replaces the failures, losses and frame kinds that version 9 does not know. Returns `None` if
+/// the frame needs no conversion.
 pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     if let Frame::Reports(frame) = frame {
         let mut frame = frame.clone();
@@ -45,7 +46,7 @@ pub(crate) fn earlier_frame(frame: &Frame) -> Option<Frame> {
     }
 }
 
-/// Returns a frame that does nothing at a parent, for the kinds that only version 10 reads.
+/// Returns a harmless replacement for a frame that only version 10 and later can read.
 pub(super) fn substitute(frame: &Frame) -> Option<Frame> {
     let master = if let Frame::Backlog(frame) = frame {
         frame.master
@@ -84,7 +85,7 @@ fn substitute_for_data(frame: &Frame) -> Option<Frame> {
     }
 }
 
-/// Returns the reason that stands for one that version 10 has added.
+/// Maps a reason added in version 10 to its closest version 9 equivalent.
 fn earlier_reason(reason: DataUnavailable) -> Option<DataUnavailable> {
     use DataUnavailable::{BeingWritten, NoFile, NoRoom, NoSite, NotAllowed, NotOffered, Storage};
     match reason {
@@ -94,7 +95,7 @@ fn earlier_reason(reason: DataUnavailable) -> Option<DataUnavailable> {
     }
 }
 
-/// Returns the failure that stands for one that version 10 has added.
+/// Maps a failure added after version 9 to its closest version 9 equivalent.
 pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
     if *failure == Failure::Overlapped {
         return Some(super::v11::OVERLAPPED);
@@ -110,7 +111,7 @@ pub(super) fn earlier_failure(failure: &Failure) -> Option<Failure> {
     if let Failure::NotStored(place, _) = failure {
         return Some(Failure::OutputMissing(place.path.clone()));
     }
-    // It shows the system's text of ENOSPC.
+    // The peer prints the operating system's message for `ENOSPC`.
     matches!(failure, Failure::NoRoom(_) | Failure::DirectoryFull)
         .then_some(Failure::CannotStart(ENOSPC))
 }

@@ -66,7 +66,7 @@ pub enum Event {
         task: TaskId,
         at_ms: Option<u64>,
     },
-    /// Of a later release.
+    /// An event that only a later release knows.
     #[serde(other)]
     Other,
 }
@@ -74,7 +74,6 @@ pub enum Event {
 /// Workers of one size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LoggedWorkers {
-    /// The number of workers.
     pub count: u32,
     /// The cores of each worker, in thousandths.
     pub cores_milli: u32,

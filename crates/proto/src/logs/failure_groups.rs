@@ -1,4 +1,5 @@
-//! Groups the failed tasks of an event log by their error messages, and finds the repaired ones.
+//! Groups the failed tasks of an event log by their error messages, and counts the repaired tasks,
+//! whose retries have succeeded.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ pub struct LoadSample {
     pub span_ms: u64,
     /// The tasks at the end of the span.
     pub phases: PhaseCounts,
-    /// The time that tasks ran within the span, all together, by site.
+    /// The total run time of tasks within the span, by site.
     pub run_ms: BTreeMap<String, u64>,
 }
 
@@ -35,7 +35,7 @@ impl LoadSample {
         }
     }
 
-    /// Counts all but the busiest sites together.
+    /// Merges all but the busiest sites into `OTHER_SITES`.
     pub fn limit_sites(&mut self) {
         if self.run_ms.len() > SITES_MAX {
             let mut sites = Vec::from_iter(std::mem::take(&mut self.run_ms));
@@ -96,7 +96,8 @@ impl LoadHistory {
         let end_ms = self.samples.last().map_or(0, |last| last.at_ms);
         let mut parts = PARTS;
         while self.samples.len() > SAMPLES_MAX / 4 * 3 {
-            // A view of the whole time, and one of any last part of it, keep their resolution.
+            // Preserve the resolution both for a chart of the whole history and for charts of any
+            // recent part.
             let longest_ms = (end_ms - begin_ms) / (4 * parts).max(1);
             self.samples.dedup_by(|next, kept| {
                 let span_max_ms = longest_ms.min((end_ms - next.at_ms) / parts.max(1));
@@ -113,11 +114,11 @@ impl LoadHistory {
 
 /// The name under which further sites are counted together.
 pub const OTHER_SITES: &str = "(others)";
-/// Sites that one sample tells apart.
+/// The maximum number of separate sites in one sample.
 pub const SITES_MAX: usize = 16;
 /// Samples of a history: enough for a month in the resolution of `PARTS`.
 pub const SAMPLES_MAX: usize = 3_000;
-/// A merged sample is at most this part of its age.
+/// A merged sample spans at most its age divided by this number.
 const PARTS: u64 = 100;
 
 #[cfg(test)]
@@ -146,8 +147,18 @@ mod tests {
         assert_eq!(samples[0].begin_ms(), 0);
         let kept = samples.iter().flat_map(|sample| sample.run_ms.values());
         assert_eq!(kept.sum::<u64>(), run_ms);
-        assert!(samples.iter().all(|it| it.run_ms.len() <= SITES_MAX));
-        assert!(samples.iter().all(|it| it.span_ms <= 2 * 3_600_000));
-        assert!(samples.iter().rev().take(60).all(|it| it.span_ms == 1_000));
+        assert!(
+            samples
+                .iter()
+                .all(|sample| sample.run_ms.len() <= SITES_MAX)
+        );
+        assert!(samples.iter().all(|sample| sample.span_ms <= 2 * 3_600_000));
+        assert!(
+            samples
+                .iter()
+                .rev()
+                .take(60)
+                .all(|sample| sample.span_ms == 1_000)
+        );
     }
 }

@@ -12,38 +12,39 @@ use crate::usage::Usage;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteTask {
-    /// The time of its end in milliseconds since 1970.
+    /// When the attempt ended, in milliseconds since 1970.
     pub ended_ms: u64,
     /// The site; empty in logs of earlier releases.
     #[serde(default)]
     pub site: String,
     /// The invited person who submitted the task, or otherwise `owner`.
     pub person: String,
-    /// The master or foreman that brought it.
+    /// The name of the master or foreman that leased the task to this site.
     pub project: String,
-    /// Its number there.
+    /// The task's number at its master.
     pub task: TaskId,
     /// The worker.
     pub host: String,
     /// The task's program and arguments, truncated to fit.
     pub command: Vec<String>,
-    /// Whether it succeeded.
+    /// Whether the task succeeded.
     pub is_done: bool,
-    /// Whether it was lost, or goes on from a checkpoint. Only its times count then.
+    /// Whether the attempt was lost, or will be continued from a checkpoint. If so, only its times
+    /// are accounted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_interrupted: bool,
-    /// The time that it ran.
+    /// The wall-clock run time.
     pub wall: Span,
     /// The task's CPU time.
     pub cpu: Span,
-    /// Cores that it asked for, in thousandths.
+    /// The requested cores, in thousandths.
     pub cores_milli: u32,
-    /// The most memory that it had, in bytes.
+    /// The peak memory use.
     pub memory_bytes: u64,
-    /// The GPUs that it occupied, in thousandths.
+    /// The occupied GPUs, in thousandths.
     #[serde(skip_serializing_if = "is_default")]
     pub gpus_milli: u32,
-    /// Whether a user cancelled it, which is no failure.
+    /// Whether a user cancelled the task. A cancellation is not counted as a failure.
     #[serde(skip_serializing_if = "is_default")]
     pub is_cancelled: bool,
     /// The project's master. Lines of earlier releases have none, and are added to the ledger once.

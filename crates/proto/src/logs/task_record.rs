@@ -10,98 +10,95 @@ use crate::task::Argv;
 use crate::text::error_excerpt::ErrorExcerpt;
 use crate::time::Span;
 
-/// The record of a task, with its place or its result.
+/// The record of a task, with its current location or its result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRecord {
-    /// The task.
     pub task: TaskId,
-    /// Its state.
     pub state: TaskState,
-    /// The reason why it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Failure>,
-    /// The site that has it, or where it ended; empty if there is none.
+    /// The site that holds the task, or where the task ended; empty if there is none.
     #[serde(default)]
     pub site: String,
-    /// The worker or foreman there.
+    /// The worker or foreman at `site`.
     #[serde(default)]
     pub host: String,
-    /// The time of its submission in milliseconds since 1970, if known.
+    /// When the task was submitted, in milliseconds since 1970, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitted_ms: Option<u64>,
-    /// The time at which the master has recorded its end, in milliseconds since 1970, if known.
+    /// When the master recorded the outcome, in milliseconds since 1970, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
-    /// The end of its run by the worker's clock, if its result has reached the master much later.
+    /// When the run ended by the worker's clock. Set only if the result reached the master late.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_ended_ms: Option<u64>,
-    /// The time that it ran.
+    /// The wall-clock run time.
     #[serde(default)]
     pub wall: Span,
     /// The CPU time of the last attempt.
     #[serde(default)]
     pub cpu: Span,
-    /// The most memory that its last run had, in bytes.
+    /// The peak memory use of the last attempt.
     #[serde(default)]
     pub memory_bytes: u64,
-    /// Cores that it asked for, in thousandths.
+    /// The requested cores, in thousandths.
     #[serde(default)]
     pub cores_milli: u32,
-    /// The bytes of its inputs.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub input_bytes: u64,
-    /// The bytes of its outputs.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub output_bytes: u64,
-    /// The share of its category's mean run time from which it counts as a straggler, if it has asked for one.
+    /// The task's straggler threshold, as a percentage of its category's mean run time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fast_abort_percent: Option<u32>,
-    /// The number under which it runs again.
+    /// The number of the task that retries this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<TaskId>,
-    /// If it stands for a group of equal failures: the number of them whose retries have succeeded.
+    /// If the record represents a group of equal failures, the number of tasks whose retries have
+    /// succeeded.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub repaired: u64,
-    /// An input of which other tasks have read other bytes.
+    /// An input of which other tasks have read a different version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mixed_input: Option<crate::outcome::MixedInput>,
     /// The number of attempts that were made.
     #[serde(default)]
     pub attempts: u32,
-    /// Its category.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub category: String,
-    /// The description of its batch job, if `sbatch` has submitted it.
+    /// The description of the batch job, if the task was submitted with `sbatch`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub batch_job: Option<String>,
     /// The task's program and arguments, truncated to fit.
     #[serde(default)]
     pub command: Vec<String>,
-    /// Whether bash runs its command, which names `sh`.
+    /// Whether Bash runs the command, although the command names `sh`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_in_bash: bool,
-    /// The last that a failed task wrote to standard error.
+    /// The end of a failed task's standard error.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub stderr: String,
-    /// The error message on its standard output, if standard error has only a backtrace or a stop code.
+    /// The error message on standard output, if standard error has only a backtrace or a stop code.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub printed_error: Option<String>,
     /// The names of a failed task's inputs, truncated to fit.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<String>,
-    /// Whether its command and category are unknown, because the event log has dropped them.
+    /// Whether the command and category are unknown, because the event log has dropped them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
-    /// Whether it is open and its attempts continue each other, or has ended and a retry can continue it.
+    /// For an open task, whether its attempts resume from checkpoints. For a finished task, whether
+    /// a retry can resume it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_checkpoints: bool,
-    /// The invited person who has submitted it.
+    /// The invited person who submitted the task.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitter: Option<String>,
-    /// Its phase while it is open, as far as that is known.
+    /// The phase of an open task, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_phase: Option<Phase>,
-    /// The first task of the queue in which it waits at the master. The overview has its reason.
+    /// The first task of the queue in which this task waits at the master. The overview says why
+    /// that queue waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_in_queue: Option<TaskId>,
 }
@@ -110,15 +107,13 @@ pub struct TaskRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TaskState {
-    /// No worker has it.
+    /// No worker or foreman holds the task.
     Waiting,
-    /// A worker or foreman has it.
+    /// A worker or foreman holds the task.
     Running,
-    /// It succeeded.
+    /// The task succeeded.
     Done,
-    /// It failed.
     Failed,
-    /// It was cancelled.
     Cancelled,
 }
 
@@ -152,7 +147,7 @@ impl TaskState {
 }
 
 impl TaskRecord {
-    /// Whether this is the task's command, as far as a record keeps it.
+    /// Whether `command` equals the task's command after the same truncation.
     pub fn has_command(&self, command: &[String]) -> bool {
         Argv::new(command)
             .is_ok_and(|argv| TaskRecord::waiting(self.task, &argv).command == self.command)
@@ -193,7 +188,7 @@ impl TaskRecord {
             output_bytes: 0,
             fast_abort_percent: None,
             attempts: 0,
-            command: begin_of(argv),
+            command: truncate_command(argv),
             stderr: String::new(),
             printed_error: None,
             category: String::new(),
@@ -227,7 +222,10 @@ impl TaskRecord {
                 record.host.clone_from(&ran.worker);
                 record.wall = ran.measured.wall;
                 let is_earlier = |run_ms: &u64| {
-                    *run_ms > 0 && ended_ms.is_none_or(|it| it.saturating_sub(*run_ms) >= LATE_MS)
+                    *run_ms > 0
+                        && ended_ms.is_none_or(|recorded_ms| {
+                            recorded_ms.saturating_sub(*run_ms) >= LATE_MS
+                        })
                 };
                 record.run_ended_ms = Some(ran.measured.ended_ms).filter(is_earlier);
                 record.cpu = ran.measured.cpu;
@@ -253,7 +251,6 @@ impl TaskRecord {
         self.run_ended_ms.or(self.ended_ms)
     }
 
-    /// Returns the task's phase.
     pub fn phase(&self) -> Phase {
         match self.state {
             TaskState::Waiting => self.open_phase.unwrap_or(Phase::Queued),
@@ -271,8 +268,8 @@ impl TaskRecord {
             .unwrap_or_else(|| ErrorExcerpt::of(&self.stderr).cause)
     }
 
-    /// Returns a text that is equal for tasks that have failed with the same message. Numbers in it
-    /// do not count, except for the exit code and the signal.
+    /// Returns a text that is equal for tasks that have failed with the same message. Numbers are
+    /// ignored, except for the exit code and the signal.
     pub fn failure_pattern(&self) -> String {
         let mut cause = format!("{:?}", self.failure);
         if !matches!(self.failure, Some(Failure::Exit(_) | Failure::Signal(_))) {
@@ -291,7 +288,8 @@ impl TaskRecord {
     }
 }
 
-/// Returns the end of an error output. An error message that stands earlier is kept too.
+/// Returns the end of standard error, preceded by the error message if that would otherwise be cut
+/// off.
 fn shorten_stderr(stderr: &[u8]) -> String {
     let end = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
     let (cause, kept) = (
@@ -333,8 +331,8 @@ fn is_zero(bytes: &u64) -> bool {
     *bytes == 0
 }
 
-/// Returns the first words of a command line.
-fn begin_of(argv: &Argv) -> Vec<String> {
+/// Returns the leading arguments of a command line, up to about `COMMAND_BYTES_MAX`.
+fn truncate_command(argv: &Argv) -> Vec<String> {
     let mut room = COMMAND_BYTES_MAX;
     let words = argv.iter().take_while(|word| {
         let has_room = room > 0;
@@ -349,9 +347,9 @@ fn begin_of(argv: &Argv) -> Vec<String> {
     words.collect()
 }
 
-/// Letters of a message by which failures are compared.
+/// The number of characters of a message by which failures are compared.
 const PATTERN_LETTERS_MAX: usize = 200;
-/// Bytes of a command line after which no word is added.
+/// The length of a command line after which further arguments are dropped.
 const COMMAND_BYTES_MAX: usize = 1 << 10;
 /// Bytes of standard error that are kept.
 const STDERR_BYTES_MAX: usize = 1 << 10;

@@ -15,19 +15,18 @@ use crate::task_set::TaskSet;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskWork {
-    /// The ranges of tasks for which it has waited.
+    /// The task's predecessors, as ranges.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<(TaskId, TaskId)>,
-    /// Its inputs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<LoggedFile>,
-    /// The outputs and large streams that have gone to its user.
+    /// The outputs and large streams that were sent to the user.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outputs: Vec<LoggedFile>,
-    /// The outputs that have stayed at its site.
+    /// The outputs that stayed at the site.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub site_outputs: Vec<LoggedFile>,
-    /// Its settings, unless these are the defaults.
+    /// `None` if all settings have their defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub settings: Option<Box<LoggedSettings>>,
 }
@@ -61,20 +60,26 @@ pub struct LoggedFile(pub u64, pub u64);
 impl TaskWork {
     /// Describes a task, with the result of its attempt if it has one.
     pub fn of(template: &Template, body: &TaskBody, ran: Option<&RunResult>) -> TaskWork {
-        let made = body.made_inputs().iter().flat_map(|it| it.all_files());
-        let own = body.submitted_files().chain(made).map(|it| logged(it.file));
+        let made = body.made_inputs().iter().flat_map(|made| made.all_files());
+        let own = body
+            .submitted_files()
+            .chain(made)
+            .map(|input| logged(input.file));
         let direct = body
             .direct_inputs
             .iter()
-            .map(|it| LoggedFile(mix(it.number) >> 16, it.bytes));
-        let mut inputs = largest(template.files().map(|it| logged(it.file)), SHARED_FILES_MAX);
+            .map(|input| LoggedFile(mix(input.number) >> 16, input.bytes));
+        let mut inputs = largest(
+            template.files().map(|input| logged(input.file)),
+            SHARED_FILES_MAX,
+        );
         inputs.extend(largest(own.chain(direct), LISTED_MAX));
-        let outputs = || ran.iter().flat_map(|it| &it.outputs);
+        let outputs = || ran.iter().flat_map(|ran| &ran.outputs);
         let direct = outputs()
-            .filter(|it| it.direct_number.is_some())
-            .map(|it| it.file);
-        let returned = ran.iter().flat_map(|it| it.travelling()).chain(direct);
-        let staying = outputs().filter(|it| it.location.is_at_site());
+            .filter(|output| output.direct_number.is_some())
+            .map(|output| output.file);
+        let returned = ran.iter().flat_map(|ran| ran.travelling()).chain(direct);
+        let staying = outputs().filter(|output| output.location.is_at_site());
         let settings = LoggedSettings {
             policy: template.policy.clone(),
             gpus: template.resources.gpus,
@@ -88,7 +93,7 @@ impl TaskWork {
             after: predecessors(body),
             inputs,
             outputs: largest(returned.map(logged), LISTED_MAX),
-            site_outputs: largest(staying.map(|it| logged(it.file)), LISTED_MAX),
+            site_outputs: largest(staying.map(|output| logged(output.file)), LISTED_MAX),
             settings: (settings != LoggedSettings::default()).then(|| Box::new(settings)),
         }
     }
@@ -101,17 +106,19 @@ impl TaskWork {
 
 /// Returns the last ranges of a task's predecessors.
 fn predecessors(body: &TaskBody) -> Vec<(TaskId, TaskId)> {
-    let met = body.progress.iter().flat_map(|it| &it.met);
-    let awaited = met.chain(&body.dependencies).map(|it| (it.first, it.last));
+    let met = body.progress.iter().flat_map(|progress| &progress.met);
+    let awaited = met
+        .chain(&body.dependencies)
+        .map(|dependency| (dependency.first, dependency.last));
     let producers = body
         .made_inputs()
         .iter()
-        .map(|it| (it.producer, it.producer));
+        .map(|made| (made.producer, made.producer));
     let all: TaskSet = awaited.chain(producers).collect();
     all.ranges().rev().take(LISTED_MAX).collect()
 }
 
-/// The number has 48 bits, which every reader of JSON keeps exactly.
+/// Identifies a file by 48 bits of its digest, which every JSON parser represents exactly.
 fn logged(file: FileRef) -> LoggedFile {
     let number = file.digest.0[..6]
         .iter()
@@ -119,10 +126,10 @@ fn logged(file: FileRef) -> LoggedFile {
     LoggedFile(number, file.bytes)
 }
 
-/// Returns the largest files, and all others as one.
+/// Returns the `count_max` largest files, and one combined entry for the rest.
 fn largest(files: impl Iterator<Item = LoggedFile>, count_max: usize) -> Vec<LoggedFile> {
-    let mut files = Vec::from_iter(files.filter(|it| it.1 > 0));
-    files.sort_unstable_by_key(|it| (Reverse(it.1), it.0));
+    let mut files = Vec::from_iter(files.filter(|file| file.1 > 0));
+    files.sort_unstable_by_key(|file| (Reverse(file.1), file.0));
     files.dedup();
     let rest = files
         .drain(count_max.min(files.len())..)
@@ -131,7 +138,8 @@ fn largest(files: impl Iterator<Item = LoggedFile>, count_max: usize) -> Vec<Log
     files
 }
 
-/// Inputs of a template that are listed. The line of each of its tasks repeats them.
+/// The maximum number of template inputs that are listed. Small, because every task's line repeats
+/// them.
 const SHARED_FILES_MAX: usize = 4;
-/// Entries of each other list.
+/// The maximum length of the lists of a task's own files and predecessors.
 const LISTED_MAX: usize = 1_024;

@@ -5,27 +5,26 @@ use crate::task::{FileAttributes, FileRef, InputFile, InputKind, OutputLocation}
 
 /// A returned output, whose file is kept in a store.
 ///
-/// Frames and journals hold it as a [`crate::legacy::outputs::OutputEntry`], which has these
-/// combinations only: an archive is with the master and has no attributes, and an unchanged single
-/// file is with the master and has attributes.
+/// Frames and journals encode this type as a [`crate::legacy::outputs::OutputEntry`], which
+/// restricts the combinations of fields: an archive is stored at the master and has no attributes,
+/// and an unchanged single file is stored at the master and has attributes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReturnedFile {
-    /// Its name in the sandbox.
+    /// The path in the sandbox.
     pub name: RelPath,
-    /// Its contents.
     pub file: FileRef,
-    /// Whether it may be executed.
     pub executable: bool,
-    /// The place that keeps its contents.
+    /// Where the contents are stored.
     pub location: OutputLocation,
-    /// Whether it is one file or an archive of files.
     pub packing: Packing,
-    /// Its permissions and time. Workers of the first release report none.
+    /// Permissions and modification time. Workers of the first release report none.
     pub attributes: Option<FileAttributes>,
-    /// Whether it is an input below an output directory that the task has left alone, or an archive
-    /// of such inputs. The user has it; the master keeps it for tasks that read the directory.
+    /// Whether this is an unmodified input inside an output directory, or an archive of such
+    /// inputs. The user already has the file; the master keeps it for tasks that read the
+    /// directory.
     pub is_unchanged: bool,
-    /// Its number in the template's `direct_dir`, if it is there and in no store. It has attributes.
+    /// The file's number in the template's `direct_dir`, if it is there instead of in a store. A
+    /// direct output always has attributes.
     pub direct_number: Option<std::num::NonZeroU64>,
 }
 
@@ -34,27 +33,26 @@ pub struct ReturnedFile {
 pub enum Packing {
     /// One file.
     Single,
-    /// A tar archive of files, directories and links whose names begin at the task's directory.
+    /// A tar archive of files, directories and links, with paths relative to the task's directory.
     Archive,
 }
 
 /// A file that a task wrote, but that was discarded with its sandbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DroppedFile {
-    /// Its name in the sandbox.
+    /// The path in the sandbox.
     pub name: RelPath,
-    /// Its length in bytes; 0 unless it is a regular file.
+    /// The size of a regular file; otherwise 0.
     pub bytes: u64,
-    /// The reason why it is not returned.
     pub reason: DropReason,
 }
 
 /// The reason why a file is not returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DropReason {
-    /// No output names it.
+    /// The file matches no declared output.
     Unnamed,
-    /// It is a socket, a pipe, a device, or a link that is not followed.
+    /// The file is a socket, a pipe, a device, or a symbolic link that is not followed.
     Special,
 }
 
@@ -82,7 +80,7 @@ impl ReturnedFile {
         }
     }
 
-    /// Gives a single file its permissions and time.
+    /// Sets the permissions and modification time of a single file.
     #[must_use]
     pub fn with_attributes(mut self, attributes: FileAttributes) -> Self {
         self.executable = attributes.is_executable();
@@ -127,7 +125,7 @@ impl ReturnedFile {
 }
 
 impl DroppedFile {
-    /// Creates the note of a socket, a pipe, a device, or a symbolic link that is not followed.
+    /// Describes a dropped socket, pipe, device, or symbolic link that is not followed.
     pub fn special(name: RelPath) -> Self {
         Self {
             name,

@@ -13,7 +13,7 @@ pub struct LowerLimit {
     pub value: u64,
 }
 
-/// A resource limit of the kernel. It is displayed as the words that follow its value.
+/// A kernel resource limit. `Display` gives the text that follows the value, such as "open files".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessLimit {
     /// `RLIMIT_CPU`.
@@ -34,7 +34,7 @@ pub enum ProcessLimit {
     LockedBytes,
     /// `RLIMIT_AS`.
     AddressSpaceBytes,
-    /// One that this release does not know, as the worker names it.
+    /// A limit that this release does not know, under the worker's name for it.
     Other(RelPath),
 }
 

@@ -14,9 +14,9 @@ use crate::{AttemptNo, Peer, Resources, Span, TaskId};
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Explanation {
-    /// The present `state` of `task`. It is the last line.
+    /// The current `state` of `task`. Always the last line.
     State { task: TaskId, state: CurrentState },
-    /// An `event` of the task. Its child is none if that has left.
+    /// An `event` in the task's history. The event's child is `None` if it has left.
     Event {
         age: Span,
         event: TaskEvent<Option<Peer>>,
@@ -32,8 +32,8 @@ pub enum Explanation {
         first: TaskId,
         age: Span,
     },
-    /// The task gets other `resources` than it asks for: `is_raised` after an attempt of its own,
-    /// and otherwise by the use of its category.
+    /// The task gets different `resources` than it requested. If `is_raised`, one of its own
+    /// attempts needed more; otherwise they follow the usage of its category.
     Allocation {
         resources: Resources,
         is_raised: bool,
@@ -44,11 +44,12 @@ pub enum Explanation {
         files: u64,
         empty_stops: u8,
     },
-    /// The task has made or read an output that exists in two forms.
+    /// The task has produced or read an output that exists in two versions.
     MixedInput(MixedInput),
     /// A file at the master: the number of tasks, templates and results that refer to it.
     FileAtMaster { references: u64, keeper: FileKeeper },
-    /// A file at `foreman`, or at the sender. `cached` is none if its cache does not know it.
+    /// A file at `foreman`, or at the sender if `foreman` is `None`. `cached` is `None` if the
+    /// cache does not know the file.
     FileAtForeman {
         foreman: Option<Peer>,
         cached: Option<FileInCache>,
@@ -64,35 +65,38 @@ pub enum Explanation {
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum CurrentState {
-    /// It waits at the master.
+    /// The task waits at the master.
     Waiting(Wait),
-    /// It waits, and `child` starts it without the master.
+    /// The task waits, and `child` will start it without involving the master.
     LeasedAhead { wait: Wait, child: Option<Peer> },
-    /// `child` runs it, or holds it for a slot.
+    /// `child` runs the task, or holds it until a slot is free.
     Leased {
         attempt_no: AttemptNo,
         child: Option<Peer>,
     },
-    /// It has run at `child`, and its result counts after that of `predecessor`.
+    /// The task has run at `child`. Its result can be accepted only after the result of
+    /// `predecessor`.
     Unconfirmed {
         child: Option<Peer>,
         predecessor: TaskId,
     },
-    /// It has run at `child`, and the master lacks so many `files` of its result.
+    /// The task has run at `child`, and the master still lacks this number of `files` of its
+    /// result.
     Arriving {
         child: Option<Peer>,
         files: u64,
         is_disk_full: bool,
     },
-    /// It has an outcome that no user has taken.
+    /// The task has an outcome that no user has collected.
     Undelivered(TaskEnd),
-    /// A user has taken its outcome.
+    /// A user has collected the outcome.
     Delivered,
-    /// The master was restored from a copy that did not have it.
+    /// The master was restored from a copy that did not have the task.
     LostInRestore,
     /// No task has had this number.
     NeverSubmitted,
-    /// It has run, and an output is being written to this place. The last try may have failed.
+    /// The task has run, and an output is being written to this destination. Includes the last
+    /// write failure, if any.
     Storing(crate::task::DataPlace, Option<crate::wire::WriteFailure>),
 }
 
@@ -109,11 +113,11 @@ pub enum TaskEvent<Child> {
     Leased(AttemptNo, Child),
     /// An attempt was leased to the site of the task's open predecessors.
     LeasedAhead(AttemptNo, Child),
-    /// An attempt has followed a run of a predecessor that does not count.
+    /// An attempt used a predecessor's result that the master did not accept.
     Discarded(AttemptNo),
-    /// A slow attempt runs at this child, too.
+    /// A speculative copy of a slow attempt runs at this child.
     SpeculativeRun(AttemptNo, Child),
-    /// An attempt that a child's inventory listed goes on.
+    /// The master adopted an attempt that a child's inventory listed.
     Adopted(AttemptNo, Child),
     /// An attempt ended without an outcome.
     Lost(AttemptNo, Loss),
@@ -121,30 +125,33 @@ pub enum TaskEvent<Child> {
     Returned(AttemptNo),
     /// An attempt failed, and another follows.
     Retried(AttemptNo),
-    /// An attempt took more of this than it may, and another gets more.
+    /// An attempt exceeded its limit for this resource, and the next attempt gets more.
     NeedsMore(AttemptNo, Resource),
     /// An attempt hit an instruction that this CPU level lacks, so the next attempt uses a higher
     /// level.
     NeedsProcessor(AttemptNo, u8),
-    /// An attempt was interrupted, and another goes on with what it has saved.
+    /// An attempt was interrupted, and the next attempt resumes from its checkpoint.
     Interrupted(AttemptNo),
-    /// An attempt was interrupted without a new checkpoint, and another goes on from the previous.
+    /// An attempt was interrupted without a new checkpoint, and the next attempt resumes from the
+    /// previous checkpoint.
     SavedNothing(AttemptNo),
-    /// An attempt that was given up is back, and is ahead of the leased one.
+    /// An attempt that was considered lost has reappeared, and is further along than the leased
+    /// attempt.
     Overtaken(AttemptNo),
     /// An attempt has ended; its files are being fetched.
     Arriving(AttemptNo),
     /// The task succeeded after this run time.
     Succeeded(Span),
-    /// The task has another outcome.
+    /// The task ended without success.
     Ended(Box<TaskEnd>),
     /// A user cancelled the task.
     Cancelled,
-    /// This person wanted to cancel the task of somebody else.
+    /// This person tried to cancel the task, but is not its submitter.
     CancelRefused(Box<str>),
-    /// An attempt failed at once at a child, which may be at fault. Another runs elsewhere.
+    /// An attempt failed immediately at a child, which may be at fault. The next attempt runs
+    /// elsewhere.
     Moved(AttemptNo, Child, Box<Failure>),
-    /// An attempt ran at the end of this job.
+    /// An attempt was still running when this batch job ended.
     JobEnded(AttemptNo, Box<JobEnd>),
 }
 
@@ -154,14 +161,11 @@ pub enum TaskEvent<Child> {
 pub enum TaskEnd {
     /// The task succeeded.
     Done {
-        /// The worker that ran it.
         worker: String,
-        /// Its run time.
+        /// The wall-clock run time.
         wall: Span,
     },
-    /// The task failed.
     Failed(Failure),
-    /// The task was cancelled.
     Cancelled,
 }
 
@@ -169,28 +173,24 @@ pub enum TaskEnd {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FileKeeper {
-    /// The file is no such output.
+    /// The file is not a site output.
     None,
-    /// The master.
     Master,
-    /// This child.
     Child(Peer),
 }
 
 /// A file that a foreman's cache knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileInCache {
-    /// Whether its bytes are there.
     pub state: CacheState,
-    /// Whether it stays until a master frees it.
+    /// Whether the file is kept until a master frees it.
     pub is_retained: bool,
-    /// Its length.
     pub bytes: u64,
-    /// The tasks and results that need it now.
+    /// The number of tasks and results that currently need the file.
     pub pins: u32,
-    /// The number of times that a task wanted it.
+    /// The number of times that a task needed the file.
     pub wanted: u32,
-    /// The number of times that it was fetched.
+    /// The number of times that the file was fetched.
     pub fetches: u32,
 }
 
@@ -198,18 +198,18 @@ pub struct FileInCache {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CacheState {
-    /// It has all.
+    /// The cache has the whole file.
     Stored,
     /// The cache is downloading the file, and serves the parts that have arrived.
     Streaming,
-    /// It receives them.
+    /// The cache is downloading the file.
     Fetching,
-    /// No connected process has them.
+    /// No connected process has the file.
     Missing,
 }
 
 impl Sentence<Explanation> {
-    /// Returns a line about a file as the parent of `foreman` passes it on.
+    /// Attributes a line about a file to `foreman`, so that the foreman's parent can forward it.
     #[must_use]
     pub fn relayed_from(mut self, foreman: &Peer) -> Sentence<Explanation> {
         if let Sentence::Typed(line) = &mut self
@@ -312,8 +312,8 @@ impl CurrentState {
 }
 
 impl<Child> TaskEvent<Child> {
-    /// Returns the event that a task has its outcome. Thousands of tasks a second succeed, so that
-    /// case allocates nothing.
+    /// Returns the event for a task's outcome. A success allocates nothing, because thousands of
+    /// tasks succeed each second.
     pub fn of_outcome(outcome: &Outcome) -> TaskEvent<Child> {
         match &outcome.kind {
             OutcomeKind::Ran { ran, .. } if ran.result.is_ok() => {
@@ -325,7 +325,7 @@ impl<Child> TaskEvent<Child> {
         }
     }
 
-    /// Returns the event with another name for its child.
+    /// Converts the event's child, if it has one.
     pub fn map_child<Other>(self, rename: impl FnOnce(Child) -> Other) -> TaskEvent<Other> {
         match self {
             TaskEvent::Leased(no, child) => TaskEvent::Leased(no, rename(child)),

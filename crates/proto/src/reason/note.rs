@@ -15,9 +15,8 @@ use crate::{Span, TaskId};
 /// Something that delays tasks, or that an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note {
-    /// The foreman that has made it; none if the sender itself has.
+    /// The foreman that created the note; `None` if the sender did.
     pub origin: Option<Peer>,
-    /// What it says.
     pub kind: NoteKind,
 }
 
@@ -28,7 +27,7 @@ pub struct Note {
 pub enum NoteKind {
     /// The process has restarted, and waits for the inventories of its children.
     Restarted(Restart),
-    /// The link to `child` is lost. Its `tasks` go to others after `wait`.
+    /// The link to `child` is lost. Its `tasks` are reassigned after `wait`.
     ChildSilent { child: Peer, tasks: u32, wait: Span },
     /// `child` gets no task for `wait`.
     Quarantined {
@@ -38,13 +37,13 @@ pub enum NoteKind {
     },
     /// A list lacks `count` of its `items`.
     Omitted { count: u64, items: OmittedItems },
-    /// `foreman` has not answered this question in time.
+    /// `foreman` has not answered the request in time.
     NoAnswer { foreman: Peer },
     /// `foreman` was not asked, because its link is lost.
     LinkLost { foreman: Peer },
-    /// `foreman` is of a release that lists no workers.
+    /// `foreman` runs a release that cannot list its workers.
     ListsNoWorkers { foreman: Peer },
-    /// The link to `peer` stands, and nothing has come over it for `time`.
+    /// The link to `peer` is connected, but nothing has arrived for `time`.
     LinkSilent { peer: Peer, time: Span },
     /// The link to `peer` goes through TCP.
     LinkByTcp { peer: Peer },
@@ -52,7 +51,7 @@ pub enum NoteKind {
     LinkLossy { peer: Peer, lost_per_mille: u32 },
     /// `tasks` run again, because a site has lost their outputs.
     Recomputing { tasks: u64 },
-    /// Tasks have read an output in two forms.
+    /// Tasks have read two different versions of an output.
     MixedInput(MixedInput),
     /// A user has drained the host, worker or site `name`.
     Drained { name: String },
@@ -85,7 +84,8 @@ pub enum NoteKind {
     },
     /// The site is outside its opening hours.
     SiteClosed { contact: Option<String> },
-    /// The part that `project` has of a site, and that it is due. Its name may be unknown there.
+    /// The share of a site that `project` uses, and the share that it is entitled to. `project` is
+    /// `None` if the site does not know the name.
     Share {
         project: Option<String>,
         used_percent: u64,
@@ -95,21 +95,22 @@ pub enum NoteKind {
     StandbyRefused { host: String, key: String },
     /// A certificate expires soon. `failure` says why it is not renewed.
     CertificateExpires { left: Span, failure: Option<String> },
-    /// A certificate lasts for long, but its renewal fails.
+    /// A certificate is far from expiry, but its renewal fails.
     RenewalWaits { left: Span, failure: String },
-    /// `peer` has asked for a certificate in vain.
+    /// A certificate request from `peer` was refused.
     CertificateRefused { peer: Peer, reason: String },
-    /// The count of running tasks is not exact. The user's side makes this note.
+    /// The count of running tasks is an estimate. The client creates this note.
     RunningEstimated,
-    /// Tasks of one kind fail at once at a host or site, and are kept from it.
+    /// Tasks of one kind fail immediately at a host or site, and are no longer sent there.
     HostFails(HostFailure),
-    /// `task` has used up a whole `job` without a new checkpoint. One `in_place` goes on all the same.
+    /// `task` has used up a whole `job` without a new checkpoint. An in-place task continues
+    /// anyway.
     OutlastsJob {
         task: TaskId,
         job: JobEnd,
         is_in_place: bool,
     },
-    /// The slots of so many workers keep copies of inputs.
+    /// The slots of this number of `workers` keep copies of inputs.
     SlotCopies { workers: u64, bytes: u64 },
     /// Registered `sites` have no link to a master at these `addresses`. The catalog sees the master
     /// from `translated`, if a router changes its address.
@@ -118,7 +119,7 @@ pub enum NoteKind {
         addresses: Vec<String>,
         translated: Option<String>,
     },
-    /// A site that was linked to the master is not.
+    /// A site has lost its link to the master.
     SiteLost { site: String },
     /// The rules of these `sites` exclude the project. `has_other_sites` says whether anything else
     /// is linked to its master.
@@ -131,7 +132,8 @@ pub enum NoteKind {
         host: String,
         addresses: Vec<String>,
     },
-    /// The ssh tunnel to `site` is down, and `reason` is ssh's message. The user's side makes this note.
+    /// The ssh tunnel to `site` is down, and `reason` is ssh's message. The client creates this
+    /// note.
     TunnelDown {
         site: String,
         reason: String,
@@ -167,26 +169,24 @@ pub enum NoteKind {
 /// The failures of one program at a host or site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostFailure {
-    /// The site.
     pub site: String,
-    /// The host; none if it is the whole site.
+    /// `None` if the whole site is affected.
     pub host: Option<String>,
-    /// The program.
     pub program: String,
     /// The last failure.
     pub failure: Failure,
-    /// The last line of its standard error.
+    /// The last line of the program's standard error.
     pub message: String,
 }
 
 /// The children whose inventories a restarted process waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restart {
-    /// The first of them; none if all have come.
+    /// The first missing child; `None` if all have reported.
     pub first: Option<Peer>,
-    /// The number of the others.
+    /// The number of further missing children.
     pub others: u64,
-    /// The time after which the process goes on without them.
+    /// The time until the process stops waiting.
     pub wait: Span,
 }
 
@@ -196,7 +196,7 @@ pub struct Restart {
 pub enum QuarantineCause {
     /// An attempt was lost to a fault of the host.
     Loss(Loss),
-    /// So many tasks have failed there in a row, and not elsewhere.
+    /// This many consecutive tasks failed at the child, but not elsewhere.
     Failures(u64),
 }
 
@@ -223,7 +223,6 @@ pub enum OmittedItems {
 /// A pool that starts no workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdlePool {
-    /// Its name.
     pub name: String,
     /// The reason, which often quotes the batch system.
     pub reason: String,
@@ -284,7 +283,7 @@ impl Sentence<Note> {
             Sentence::Typed(note) => matches!(
                 &note.kind,
                 NoteKind::PoolsIdle { site: own, pools }
-                    if own == site && pools.iter().any(|it| it.name == pool)
+                    if own == site && pools.iter().any(|idle| idle.name == pool)
             ),
             Sentence::Text(text) => sentences::is_about_pool(text, site, pool),
         }
@@ -331,7 +330,7 @@ impl NoteKind {
         )
     }
 
-    /// Returns the process that it is about.
+    /// Returns the process that the note is about.
     fn peer(&self) -> Option<&Peer> {
         match self {
             NoteKind::ChildSilent { child: peer, .. }
@@ -370,7 +369,7 @@ impl NoteKind {
                     ..
                 },
             ) => budget == other_budget && self.problem() == other.problem(),
-            // A process makes several of each of these.
+            // A process can have several notes of these kinds, so all fields must match.
             (
                 NoteKind::MixedInput(_)
                 | NoteKind::AttemptsOverlapped { .. }

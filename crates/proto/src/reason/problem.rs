@@ -8,7 +8,6 @@ use crate::wire::{StandbyState, StatusReply};
 /// A note on which a person should act.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Problem<'a> {
-    /// The type of the problem.
     pub kind: ProblemKind,
     /// What has happened, and where.
     pub note: &'a Sentence<Note>,
@@ -19,7 +18,7 @@ pub struct Problem<'a> {
 pub struct ProblemKind {
     /// The name in JSON and metrics. Its first word is the subject, such as `disk` or `site`.
     pub name: &'static str,
-    /// Whether something is out of order, which makes `muster net check` fail.
+    /// Whether something is broken, which makes `muster net check` fail.
     pub is_fault: bool,
     /// What to do, unless the note says that itself.
     remedy: Option<&'static str>,
@@ -67,7 +66,7 @@ impl StatusReply {
 }
 
 impl Sentence<Note> {
-    /// Returns this note as a problem, unless it only informs.
+    /// Returns this note as a problem, or `None` if it is only informational.
     pub fn problem(&self) -> Option<Problem<'_>> {
         Some(Problem {
             kind: self.typed()?.kind.problem()?,

@@ -10,13 +10,13 @@ use crate::tagged;
 
 /// A human-readable line, with its typed value if this release knows the type.
 ///
-/// It serializes as its text, which is all that released peers read. The frame carries the types
-/// of a list of sentences in a tagged field: see [`Kinds`].
+/// A sentence serializes as its text, which is all that released peers read. The frame carries the
+/// typed values of a list of sentences in a tagged field: see [`Kinds`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sentence<T> {
-    /// Its meaning.
+    /// A typed value, whose `Display` output is the text.
     Typed(Box<T>),
-    /// Its words alone: from an earlier release, or of a kind that a later one has added.
+    /// Plain text, either from an earlier release or for a kind that only a later release knows.
     Text(String),
 }
 
@@ -53,19 +53,20 @@ impl<T: Display> Sentence<T> {
         }
     }
 
-    /// Drops its type, and keeps the text that a peer gets.
+    /// Replaces the typed value with the text that a peer gets.
     pub(crate) fn reduce_to_text(&mut self) {
         *self = Sentence::Text(self.to_sent_text());
     }
 }
 
 impl<T: Display + Serialize> Sentence<T> {
-    /// Returns an upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub(crate) fn weight(&self) -> usize {
         self.to_sent_text().len() + self.encode_kind().len() + 8
     }
 
-    /// Returns the bytes of its type; none if it has none, or if a peer would refuse it.
+    /// Encodes the typed value. The result is empty for plain text, or if a peer would refuse the
+    /// value.
     fn encode_kind(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         if let Sentence::Typed(kind) = self
@@ -115,10 +116,8 @@ pub trait HasSentence {
     /// The type of the sentence.
     type Kind: Display + Serialize + DeserializeOwned;
 
-    /// Returns the sentence.
     fn sentence(&self) -> &Sentence<Self::Kind>;
 
-    /// Returns the sentence, to change it.
     fn sentence_mut(&mut self) -> &mut Sentence<Self::Kind>;
 }
 
@@ -134,7 +133,7 @@ impl<T: Display + Serialize + DeserializeOwned> HasSentence for Sentence<T> {
     }
 }
 
-/// The types of a list of sentences: the bytes of each, in the order of the list.
+/// The encoded typed values of a list of sentences, in list order.
 ///
 /// Each value is encoded separately, so that an unknown type does not prevent a reader from
 /// decoding the others. A sentence without a type has no bytes.
@@ -145,7 +144,7 @@ impl Kinds {
     /// Encodes the typed values of a list. Sentences beyond [`KINDS_BYTES_MAX`] are sent as text
     /// only.
     pub fn of<E: HasSentence>(list: &[E]) -> Kinds {
-        let kinds = list.iter().map(|it| it.sentence().encode_kind());
+        let kinds = list.iter().map(|element| element.sentence().encode_kind());
         let mut kinds: Vec<Vec<u8>> = within_budget(kinds).collect();
         while kinds.last().is_some_and(Vec::is_empty) {
             kinds.pop();
@@ -153,7 +152,8 @@ impl Kinds {
         Kinds(kinds)
     }
 
-    /// Gives the sentences of a received list their types. The others keep their text.
+    /// Restores the typed values of a received list. Sentences whose value cannot be decoded stay
+    /// text.
     pub fn apply_to<E: HasSentence>(self, list: &mut [E]) {
         for (element, bytes) in list.iter_mut().zip(within_budget(self.0.into_iter())) {
             if bytes.len() <= KIND_BYTES_MAX

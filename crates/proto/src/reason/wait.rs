@@ -9,9 +9,9 @@ use crate::{Capabilities, RelPath, Resources, Span, TaskId};
 /// The reason why a task waits at its master, and why pools do not help.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Wait {
-    /// The reason.
     pub cause: WaitCause,
-    /// The texts of the notes of pools that start no worker for it. The status has their types.
+    /// The text of the notes from pools that start no worker for the task. The status has the typed
+    /// notes.
     pub pool_notes: Vec<String>,
 }
 
@@ -22,19 +22,20 @@ pub struct Wait {
 #[serde(rename_all = "snake_case")]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum WaitCause {
-    /// The master knows none. That is a fault, except in the middle of a turn (M14).
+    /// The master knows no reason. This is a bug, except in the middle of an event loop iteration
+    /// (M14).
     Unknown,
-    /// It depends on `task`, which is open.
+    /// The task depends on `task`, which is open.
     Predecessor { task: TaskId },
-    /// Its `input` was lost, and is computed again.
+    /// `input` was lost and is being recomputed.
     InputRecomputed { input: RelPath },
-    /// Its `input` is at a site whose link is lost.
+    /// `input` is at a site whose link is down.
     InputUnreachable { input: RelPath },
-    /// The master has restarted, and a child may still run it.
+    /// The master has restarted, and a child may still be running the task.
     Restart(Restart),
-    /// It has asked to continue, and has saved nothing new.
+    /// The task asked to continue without saving a new checkpoint.
     CheckpointUnchanged,
-    /// Workers were lost while they ran it, and another such task runs.
+    /// Workers were lost while running the task, and another task with that history is running.
     HeldBack,
     /// No child is connected.
     NoChild,
@@ -47,7 +48,7 @@ pub enum WaitCause {
     },
     /// No worker that is large enough has the `needed` counted resources.
     NoCountedResources { needed: Counted },
-    /// The project has less than is `needed`.
+    /// The project has fewer counted resources than are `needed`.
     ProjectHasTooFew { needed: Counted, total: Counted },
     /// Other tasks have the `needed` resources of the project, or get them first.
     ProjectResourcesInUse {
@@ -55,38 +56,39 @@ pub enum WaitCause {
         used: Counted,
         total: Counted,
     },
-    /// The children that it fits lack the `missing` capabilities.
+    /// The children that the task fits lack the `missing` capabilities.
     EarlierRelease { missing: Capabilities },
-    /// No worker sees the directory in which it runs.
+    /// No worker can access the directory in which the task runs.
     NoDirectory,
-    /// No worker that it fits has all `features`.
+    /// No worker that the task fits has all `features`.
     NoFeatures {
         features: Vec<String>,
         is_call: bool,
     },
-    /// The sites that it fits have refused it.
+    /// The sites that the task fits have refused it.
     NotServed { is_call: bool },
-    /// The workers that it fits are in quarantine, the first of them for `wait`.
+    /// The workers that the task fits are quarantined. The earliest quarantine ends after `wait`.
     Quarantined { wait: Span },
-    /// Every host that it fits is drained.
+    /// Every host that the task fits is drained.
     Drained,
-    /// Every worker that it fits ends before it would.
+    /// Every worker that the task fits has too little time left.
     NoTime,
-    /// `most` tasks of its submit run, which is their limit.
+    /// The task's submit has reached its limit of `most` running tasks.
     AtLimit { most: u32 },
-    /// The tasks of its submit start at intervals.
+    /// The task's submit has a minimum interval between starts.
     Paced,
-    /// At most so many `tasks` are served before it.
+    /// At most this number of `tasks` are ahead in the queue.
     Behind { tasks: u64 },
-    /// It is next, and every worker that could run it is busy.
+    /// The task is next, and every worker that could run it is busy.
     Next,
-    /// It needs `bytes` of disk space, which the children that it has tried do not have.
+    /// The task needs `bytes` of disk space, which the children tried so far do not have.
     NoDiskSpace { bytes: u64 },
-    /// It excludes these `names`, and no other child takes it.
+    /// The task excludes these `names`, and no other child accepts it.
     Excluded { names: Vec<String> },
-    /// Tasks of its kind fail at once at the children that it fits. One is tried again in `wait`.
+    /// Similar tasks fail immediately at the children that the task fits. One child is retried
+    /// after `wait`.
     HostsFail { wait: Span },
-    /// It has used up a whole `job`, and no worker has more.
+    /// The task has used up a whole batch `job`, and no worker has a larger one.
     NoLargerJob { job: crate::wire::JobEnd },
     /// Like `Behind`, if some of the tasks `ahead` have a higher priority or another submitter.
     BehindOthers { ahead: TasksAhead },

@@ -12,7 +12,6 @@ use crate::{HERE, RelPath, os_text};
 /// A path in the data that a site offers: `SITE:NAME/PATH`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DataPlace {
-    /// The site.
     pub site: String,
     /// The name of the offered directory or bucket, and the path below it.
     pub path: RelPath,
@@ -50,7 +49,7 @@ impl DataPlace {
                 .all(|part| !matches!(part, b"" | b"." | b".."))
     }
 
-    /// Returns the place that stands for an archive of all files below this one.
+    /// Returns the path that denotes an archive of all files in this directory.
     pub fn all_below(&self) -> Option<DataPlace> {
         let path = RelPath::new(&format!("{}/{}", self.path.as_str(), Self::ALL_BELOW)).ok()?;
         Some(DataPlace {
@@ -71,22 +70,22 @@ impl fmt::Display for DataPlace {
     }
 }
 
-/// The place to which an output is written before its task counts as done.
+/// The path in site storage to which an output is written before its task is done.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SiteDestination {
     /// The name of the file or directory in the sandbox. The task declares it as a site output.
     pub name: RelPath,
-    /// Its place.
     pub place: DataPlace,
 }
 
 impl SiteDestination {
-    /// Returns the files of a result that go here, each with its place unless that is too long.
+    /// Returns the files of a result that belong to this destination, each with its target path, or
+    /// with `None` if that path is too long or invalid.
     pub fn files_of<'a>(
         &'a self,
         ran: &'a RunResult,
     ) -> impl Iterator<Item = (&'a ReturnedFile, Option<DataPlace>)> {
-        let files = ran.outputs.iter().filter(|it| self.covers(it));
+        let files = ran.outputs.iter().filter(|output| self.covers(output));
         files.map(|file| {
             let (site, path) = (
                 self.place.site.clone(),
@@ -100,27 +99,34 @@ impl SiteDestination {
         })
     }
 
-    /// Whether a returned file goes here.
+    /// Whether a returned file belongs to this destination.
     pub fn covers(&self, file: &ReturnedFile) -> bool {
         !file.is_archive() && file.name.below(&self.name).is_some()
     }
 
-    /// An upper bound of the bytes of a list on the wire.
+    /// Returns an upper bound on the encoded size of a list in bytes.
     pub fn weight_of(all: &[SiteDestination]) -> usize {
-        let names =
-            |it: &Self| it.name.as_str().len() + it.place.site.len() + it.place.path.as_str().len();
-        all.iter().map(|it| names(it) + 16).sum()
+        let names = |destination: &Self| {
+            destination.name.as_str().len()
+                + destination.place.site.len()
+                + destination.place.path.as_str().len()
+        };
+        all.iter().map(|destination| names(destination) + 16).sum()
     }
 
     pub(crate) fn are_within(all: &[SiteDestination]) -> bool {
-        Self::weight_of(all) <= DESTINATIONS_BYTES_MAX && all.iter().all(|it| it.place.is_valid())
+        Self::weight_of(all) <= DESTINATIONS_BYTES_MAX
+            && all.iter().all(|destination| destination.place.is_valid())
     }
 }
 
 impl RunResult {
     /// Returns the outputs that were written to sites' storage, each with its place.
     pub fn stored(&self) -> impl Iterator<Item = (&ReturnedFile, DataPlace)> {
-        let files = self.stored_at.iter().flat_map(|it| it.files_of(self));
+        let files = self
+            .stored_at
+            .iter()
+            .flat_map(|destination| destination.files_of(self));
         files.filter_map(|(file, place)| Some((file, place?)))
     }
 }

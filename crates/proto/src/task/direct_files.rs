@@ -14,18 +14,16 @@ use crate::RelPath;
 /// An input that one task reads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectInput {
-    /// Its name in the sandbox.
+    /// The path in the sandbox.
     pub name: RelPath,
-    /// The number of its copy. The first attempt takes the copy.
+    /// The number of the copy in `direct_dir`. The first attempt consumes the copy.
     pub number: u64,
     /// The absolute path of the user's file, as [`crate::os_text`]. Later attempts copy it again.
     pub source: String,
-    /// Its length.
     pub bytes: u64,
-    /// Its permissions and time.
     pub attributes: FileAttributes,
-    /// The time of the last change of its inode, in nanoseconds since 1970. A file with another
-    /// one is not the submitted input any more.
+    /// The source's `ctime`, in nanoseconds since 1970. A different `ctime` means that the file has
+    /// changed since the submit.
     pub changed_ns: i64,
 }
 
@@ -35,7 +33,7 @@ impl DirectInput {
         direct_dir.join(format!("in-{number}"))
     }
 
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub(super) fn weight(&self) -> usize {
         self.name.as_str().len() + self.source.len() + 64
     }

@@ -14,11 +14,12 @@ use crate::{AttemptNo, TaskId};
 /// A task's latest lease that was issued before its predecessors had outcomes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseAhead {
-    /// Its attempt. All earlier attempts were leased ahead too, and no later one is.
+    /// The leased attempt. All earlier attempts were leased ahead too, and no later attempt is.
     pub attempt_no: AttemptNo,
     /// The predecessors whose results are missing.
     pub awaited: Vec<TaskId>,
-    /// The results of the others that were open at the first such lease.
+    /// The checksum of the results that have arrived from predecessors that were open at the first
+    /// lease ahead.
     pub basis: Basis,
 }
 
@@ -29,7 +30,7 @@ pub struct LeaseAhead {
 pub struct Basis(pub u64);
 
 impl LeaseAhead {
-    /// An upper bound of its bytes on the wire.
+    /// An upper bound on the encoded size in bytes.
     pub const WEIGHT: usize = 5 * PREDECESSORS_AHEAD_MAX + 48;
 
     /// Stops waiting for a predecessor, and adds its result to the checksum. `run` is `None` if the
@@ -41,7 +42,7 @@ impl LeaseAhead {
     }
 }
 
-/// Identifies a run. A speculative run has the same attempt number, and another worker.
+/// Identifies a run. Includes the worker, because a speculative run has the same attempt number.
 fn checksum(attempt_no: AttemptNo, ran: &RunResult) -> u64 {
     let add = |sum: u64, bytes: &[u8]| {
         let start = mix(sum ^ bytes.len() as u64);

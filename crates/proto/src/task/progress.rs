@@ -7,23 +7,26 @@ use crate::{AttemptNo, RelPath, Span, TaskId, tagged_fields};
 /// The durable progress of an open task.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskProgress {
-    /// Tasks for which it has waited. It waits again if they are retried with it.
+    /// Dependencies that are already met. The task waits for them again if the predecessors are
+    /// retried together with it.
     pub met: Vec<Dependency>,
-    /// Outputs of other tasks. They replace inputs of their names.
+    /// Outputs of other tasks, which replace inputs with the same names.
     pub made_inputs: Vec<MadeInput>,
-    /// The snapshot from which its next attempt continues. It replaces inputs of any kind.
+    /// The checkpoint from which the next attempt continues. Its files replace inputs of any kind.
     pub checkpoint: Option<Checkpoint>,
-    /// The number of failed attempts that another has followed.
+    /// The number of failed attempts that were retried.
     pub failures: u16,
-    /// The last of them.
+    /// The latest attempt counted in `failures`.
     pub last_failure: Option<AttemptNo>,
-    /// The user's task whose lost outputs it computes again.
+    /// The user's task whose lost outputs this task recomputes.
     pub recomputes: Option<TaskId>,
-    /// Its last lease before its predecessors had their outcomes.
+    /// The latest lease issued before the predecessors had outcomes.
     pub lease_ahead: Option<LeaseAhead>,
-    /// Whether tasks wait for it at its site, so that its report is urgent. A foreman sets it.
+    /// Whether other tasks at the site wait for this task, which makes its report urgent. Set by
+    /// the foreman.
     pub is_awaited: bool,
-    /// The number of times that it was moved from a host that could not run it. Not recorded.
+    /// The number of times that the task was moved away from a host that could not run it. Not
+    /// recorded.
     pub moves: u8,
     /// Whether the parent wants to know when the task starts, to measure the link. Not recorded.
     pub reports_start: bool,
@@ -48,18 +51,17 @@ tagged_fields!(TaskProgress {
     ],
 });
 
-/// A file or directory that another task has made, as an input.
+/// An input file or directory that another task has produced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MadeInput {
-    /// The task that made it.
     pub producer: TaskId,
-    /// Its name there.
+    /// The path in the producer's sandbox.
     pub output: RelPath,
-    /// Its name here.
+    /// The path in this task's sandbox.
     pub name: RelPath,
-    /// Its files that were returned by themselves, under their names here.
+    /// The files that were returned separately, under their paths in this task's sandbox.
     pub files: Vec<InputFile>,
-    /// The producer's archive of small outputs, if that may hold more of it.
+    /// The producer's archive of small outputs, if it may contain further files of this input.
     pub pack: Option<InputFile>,
     /// Set if `name` is only the staging directory of an overlay.
     pub overlay: Option<Box<Overlay>>,
@@ -71,26 +73,28 @@ tagged_fields!(MadeInput {
     ignorable: [],
 });
 
-/// One snapshot of an interrupted task. It is complete in itself, and replaces the one before.
+/// A self-contained snapshot of an interrupted task, which replaces the previous snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoint {
     /// The named files, all declared outputs that the task has written, and the inputs that it has changed.
     pub files: Vec<InputFile>,
-    /// The number of the last of these that a cancelled task does not return.
+    /// The number of entries at the end of `files` that a cancelled task does not return.
     pub withheld: u32,
-    /// The deleted inputs, directories, links, permissions and holes, in the executor's format.
+    /// Describes deleted inputs, directories, links, permissions and sparse files, in the
+    /// executor's format.
     pub layout: Option<InputFile>,
-    /// Its standard output so far.
+    /// The task's standard output so far.
     pub stdout: Option<InputFile>,
-    /// Its standard error so far.
+    /// The task's standard error so far.
     pub stderr: Option<InputFile>,
-    /// The run time of all attempts that led to it. A later snapshot of a task has more.
+    /// The total run time of the attempts up to this checkpoint. Increases with each checkpoint.
     pub run_time: Span,
     /// The part of the time limit that periodic stops have carried over. The master sets it.
     pub charged_time: Span,
-    /// The periodic stops in a row that saved nothing. Each doubles the interval.
+    /// The number of consecutive periodic stops that saved nothing. Each doubles the interval.
     pub empty_stops: u8,
-    /// Whether its task has ended without success, and a retry may continue from it. The master sets it.
+    /// Whether the task has ended without success, so that a retry may continue from this
+    /// checkpoint. Set by the master.
     pub is_final: bool,
 }
 
@@ -101,13 +105,13 @@ tagged_fields!(Checkpoint {
 });
 
 impl TaskProgress {
-    /// Returns all files that it refers to.
+    /// Returns the files of the produced inputs and of the checkpoint.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
         let made = self.made_inputs.iter().flat_map(MadeInput::all_files);
         made.chain(self.checkpoint.iter().flat_map(Checkpoint::all_files))
     }
 
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         let met = self.met.iter().map(Dependency::weight);
         let made = self.made_inputs.iter().map(MadeInput::weight);
@@ -139,22 +143,22 @@ impl MadeInput {
         // `--input-from 1:T=300` may name one output, as it did before inputs could be renamed.
         let whole = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
         let whole = whole.filter(|whole| {
-            output != name && outputs.iter().any(|it| it.name.below(whole).is_some())
+            output != name && outputs.iter().any(|file| file.name.below(whole).is_some())
         });
         let (output, name) = whole
             .as_ref()
             .map_or((output, name), |whole| (whole, whole));
-        let separate = outputs.iter().filter(|it| !it.is_archive());
+        let separate = outputs.iter().filter(|file| !file.is_archive());
         let separate: Vec<&ReturnedFile> = separate
-            .filter(|it| it.name.below(output).is_some())
+            .filter(|file| file.name.below(output).is_some())
             .collect();
-        let is_file = separate.iter().any(|it| it.name == *output);
-        let mut packs = outputs.iter().filter(|it| it.is_archive() && !is_file);
+        let is_file = separate.iter().any(|file| file.name == *output);
+        let mut packs = outputs.iter().filter(|file| file.is_archive() && !is_file);
         let pack = packs.next();
-        let renamed = |it: &&ReturnedFile| {
+        let renamed = |file: &&ReturnedFile| {
             Some(InputFile {
-                name: it.name.moved(output, name)?,
-                ..it.to_input()
+                name: file.name.moved(output, name)?,
+                ..file.to_input()
             })
         };
         let files: Option<Vec<InputFile>> = separate.iter().map(renamed).collect();
@@ -189,7 +193,7 @@ impl MadeInput {
         }
     }
 
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         files_weight(self.all_files(), &[])
             + self.output.as_str().len()
@@ -239,7 +243,7 @@ impl Checkpoint {
                 empty_stops: 0,
                 ..new.clone()
             },
-            // With longer and longer runs, a program that never saves comes to its end too.
+            // The interval keeps doubling, so even a program that never saves eventually finishes.
             None => Checkpoint {
                 empty_stops: self.empty_stops.saturating_add(is_periodic.into()),
                 ..self
@@ -252,7 +256,7 @@ impl Checkpoint {
         Span(interval.0.saturating_mul(1 << self.empty_stops.min(32)))
     }
 
-    /// An upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn weight(&self) -> usize {
         files_weight(self.all_files(), &[]) + 96
     }

@@ -6,17 +6,17 @@ use crate::allocation::AllocationMode;
 
 /// The person who submitted the task, if that person was invited.
 pub const SUBMITTER: &str = "MUSTER_SUBMITTER";
-/// The seconds for which its sandbox is kept if it fails.
+/// The seconds for which the sandbox is kept if the task fails.
 pub const KEEP_FAILED: &str = "MUSTER_KEEP_FAILED";
-/// The features that it needs, with spaces between them.
+/// The task's required features, separated by spaces.
 pub const FEATURES: &str = "MUSTER_FEATURES";
-/// The name of its allocation mode, unless that is `fixed`.
+/// The name of the allocation mode; unset for `fixed`.
 pub const ALLOCATION: &str = "MUSTER_ALLOCATION";
-/// `1` if it has speculative execution.
+/// `1` if speculative execution is enabled.
 pub const SPECULATION: &str = "MUSTER_SECOND_RUNS";
-/// The part of its GPU that it may use, such as `0.25`, if it shares the device.
+/// The fraction of a shared GPU that the task may use, such as `0.25`.
 pub const GPU_SHARE: &str = "MUSTER_GPU_SHARE";
-/// The description of its batch job.
+/// The description of the task's batch job.
 pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
 
 impl Template {

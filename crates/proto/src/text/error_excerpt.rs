@@ -15,7 +15,8 @@ pub struct ErrorExcerpt<'a> {
 }
 
 impl ErrorExcerpt<'_> {
-    /// Takes the last line that announces an error, or else the last line that says anything.
+    /// Finds the cause: the last line that announces an error, or else the last line that is not
+    /// boilerplate.
     pub fn of(stderr: &str) -> ErrorExcerpt<'_> {
         let written = || stderr.lines().filter(|line| !line.trim().is_empty());
         let mut lines = Vec::from_iter(written().filter(|line| !is_filler(line)));

@@ -34,8 +34,8 @@ pub fn describe_failure(failure: &Failure) -> String {
 /// Like [`describe_failure`], with details from the attempt's result, such as the worker.
 pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     let streams = [("output", &ran.stdout), ("error", &ran.stderr)];
-    let too_long =
-        (streams.iter()).find(|(_, it)| it.bytes > STREAM_BYTES_MAX && it.file.is_none());
+    let too_long = (streams.iter())
+        .find(|(_, stream)| stream.bytes > STREAM_BYTES_MAX && stream.file.is_none());
     let cause = match (failure, too_long) {
         (Failure::TooMuchOutput, Some((name, stream))) => describe_long_stream(name, stream.bytes),
         _ => describe_cause(failure),
@@ -51,7 +51,8 @@ pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
     text
 }
 
-/// Returns whether a program complains as it does in a user namespace with an overlay.
+/// Returns whether standard error has a message that is typical of failures in a user namespace
+/// with an overlay.
 fn lacks_privileges(stderr: &[u8]) -> bool {
     let stderr = String::from_utf8_lossy(stderr).to_lowercase();
     let words = [

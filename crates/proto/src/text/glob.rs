@@ -24,7 +24,7 @@ fn matches(
     let pattern: Vec<char> = pattern.chars().collect();
     let name: Vec<char> = name.chars().collect();
     let (mut p, mut n) = (0, 0);
-    // Where to resume when the text behind the last star does not match: after that star, one character further on.
+    // The backtracking point: after a mismatch, the last star consumes one more character.
     let mut resume = None;
     while n < name.len() {
         if pattern.get(p) == Some(&'*') {
@@ -44,7 +44,8 @@ fn matches(
     pattern[p..].iter().all(|&c| c == '*')
 }
 
-/// Matches `c` against the pattern element at `at`, which is no star. Returns the index behind that element.
+/// Matches `c` against the pattern element at `at`, which is not a star. Returns the index after
+/// that element.
 fn match_one(pattern: &[char], at: usize, c: char) -> Option<usize> {
     match *pattern.get(at)? {
         '?' => Some(at + 1),
@@ -63,7 +64,8 @@ fn find_set_end(pattern: &[char], open: usize) -> Option<usize> {
     (first..pattern.len()).find(|&i| pattern[i] == ']')
 }
 
-/// Returns the character of a name for which an escape of [`crate::os_text`] stands, if it is one of ASCII.
+/// Decodes an ASCII character that [`crate::os_text`] has escaped. Returns other characters
+/// unchanged.
 fn unescaped(character: char) -> char {
     let code = u32::from(character).wrapping_sub(0xef00);
     let ascii = u8::try_from(code).ok().filter(u8::is_ascii);
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_pattern_costs_no_more_than_the_product() {
+    fn many_stars_cause_no_exponential_backtracking() {
         let pattern = "a*".repeat(500) + "b";
         assert!(!matches_file_name(&pattern, &"a".repeat(2_000)));
     }

@@ -3,11 +3,10 @@
 /// Something that a task did not find.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MissingPart {
-    /// A module of Python.
+    /// A Python module.
     Module(String),
     /// A shared library.
     Library(String),
-    /// A file.
     File,
 }
 
@@ -45,7 +44,7 @@ impl MissingPart {
         missing.is_some_and(|part| part != MissingPart::File)
     }
 
-    /// Says what helps.
+    /// Returns advice on how to provide the missing part.
     pub fn advice(&self) -> String {
         match self {
             MissingPart::Module(name) => format!(
@@ -65,7 +64,7 @@ impl MissingPart {
     }
 }
 
-/// Messages of programs that miss a file.
+/// Error messages that indicate a missing file.
 const FILE_TEXTS: [&str; 2] = ["No such file or directory", "cannot open file"];
 
 #[cfg(test)]
@@ -73,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_missing_has_its_name() {
+    fn missing_modules_libraries_and_files_are_detected() {
         let text = "Traceback\nModuleNotFoundError: No module named 'numpy.linalg'\n";
         let module = MissingPart::Module("numpy.linalg".to_owned());
         assert_eq!(MissingPart::find(text), Some(module));

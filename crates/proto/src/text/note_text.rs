@@ -118,10 +118,10 @@ impl Display for NoteKind {
                 write!(f, "the journal cannot be written: {error}")
             }
             NoteKind::SiteStopped { reason, contact } => {
-                write!(f, "stopped by the site: {reason}{}", ask(contact.as_deref()))
+                write!(f, "stopped by the site: {reason}{}", contact_suffix(contact.as_deref()))
             }
             NoteKind::SiteClosed { contact } => {
-                write!(f, "closed at this hour by the site{}", ask(contact.as_deref()))
+                write!(f, "closed at this hour by the site{}", contact_suffix(contact.as_deref()))
             }
             NoteKind::Share {
                 project,
@@ -183,7 +183,7 @@ impl Display for NoteKind {
             NoteKind::StandbySilent(standby) => write!(f, "the standby on {}", standby.describe()),
             NoteKind::BudgetLow { budget, used, contact } => {
                 write_budget(f, budget, *used)?;
-                f.write_str(&ask(contact.as_deref()))
+                f.write_str(&contact_suffix(contact.as_deref()))
             }
             NoteKind::RulesInvalid => f.write_str("the site's rules file is invalid, so its previous rules and budgets apply"),
             NoteKind::SubtasksStarved { tasks, first } => write!(
@@ -320,7 +320,7 @@ fn write_not_reached(
 
 impl Display for HostFailure {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let [program, message] = [&self.program, &self.message].map(|it| escape_control(it));
+        let [program, message] = [&self.program, &self.message].map(|text| escape_control(text));
         match &self.host {
             Some(host) => write!(f, "{program} fails on {host} at site {}", self.site)?,
             None => write!(f, "{program} fails at site {}", self.site)?,
@@ -407,7 +407,7 @@ fn describe_expiry(left: Span) -> String {
 }
 
 /// Names the contact of a site, as the end of a sentence.
-fn ask(contact: Option<&str>) -> String {
+fn contact_suffix(contact: Option<&str>) -> String {
     contact.map_or_else(String::new, |contact| format!("; ask {contact}"))
 }
 

@@ -7,25 +7,21 @@
 
 use crate::time::Span;
 
-/// The reason why a text is no value of an option.
+/// The reason why an option's value is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidValue {
-    /// It is no number of cores.
     #[error("expected a number of cores, such as 4 or 0.5")]
     Cores,
-    /// It is no size.
     #[error("expected a size with the unit B, K, M, G or T, such as 512M or 4GiB")]
     Size,
-    /// It is no time.
     #[error("expected a duration such as 90s, 2m, 1h30m or 250ms")]
     Time,
-    /// It is a time of zero.
     #[error("the duration must be greater than zero")]
     ZeroTime,
-    /// It is a size above [`BYTES_MAX`].
+    /// The size exceeds [`BYTES_MAX`].
     #[error("the size must be at most 1024 PiB")]
     TooLarge,
-    /// It is a time above [`SPAN_MAX`].
+    /// The duration exceeds [`SPAN_MAX`].
     #[error("the duration must be at most 100 years")]
     TooLong,
 }
@@ -54,8 +50,9 @@ pub fn parse_bytes(text: &str) -> Result<u64, InvalidValue> {
     parse_bytes_with(text, |number| number)
 }
 
-/// Parses memory or disk space. A number without a unit is mebibytes, as in Slurm, HTCondor and
-/// Work Queue. From 1 048 576 on it is bytes: scripts write bytes, and no task needs a terabyte.
+/// Parses memory or disk space. A number without a unit means mebibytes, as in Slurm, HTCondor and
+/// Work Queue. A number of 1 048 576 or more means bytes, because scripts write bytes and no task
+/// needs a terabyte.
 ///
 /// # Errors
 /// Fails if the text is not a size, or the size is too large.
@@ -95,27 +92,23 @@ pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
     format!("{count} {noun}{ending}")
 }
 
-/// The reason why a text is no quantity.
+/// The reason why a text cannot be parsed as a quantity.
 #[derive(Clone, Debug, PartialEq)]
 pub enum QuantityError {
-    /// It does not begin with a number: digits and a point, without sign or exponent.
+    /// The text does not begin with a number: digits and a decimal point, without sign or exponent.
     NoNumber,
-    /// It is a number without a unit.
     NoUnit {
-        /// The number.
         number: f64,
     },
-    /// Its unit is unknown.
     UnknownUnit {
-        /// The unit.
         unit: String,
     },
 }
 
-/// Returns a number of bytes.
+/// Parses a size into bytes.
 ///
-/// A letter alone or with `i` or `iB` is a power of 1024, a letter with a plain `B` one of 1000:
-/// `2G` and `2GiB` are equal, `2GB` is less.
+/// A letter alone or with `i` or `iB` is a power of 1024, and a letter with a plain `B` is a power
+/// of 1000: `2G` and `2GiB` are equal, and `2GB` is less.
 ///
 /// # Errors
 /// See [`QuantityError`].
@@ -123,7 +116,7 @@ pub fn parse_size(text: &str) -> Result<f64, QuantityError> {
     parse_with(text, size_factor)
 }
 
-/// Returns a number of microseconds. Parts add up: `1h30m`.
+/// Parses a duration into microseconds. Several parts add up, as in `1h30m`.
 ///
 /// # Errors
 /// See [`QuantityError`].
@@ -147,7 +140,7 @@ pub fn parse_duration(text: &str) -> Result<f64, QuantityError> {
     }
 }
 
-/// Returns a number of bytes per second; `Mbit/s`, `Mbps` and their like count bits.
+/// Parses a rate into bytes per second. Units such as `Mbit/s` and `Mbps` count bits.
 ///
 /// # Errors
 /// See [`QuantityError`].
@@ -314,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn cores_may_be_parts_and_never_none() {
+    fn cores_may_be_fractional_but_not_zero() {
         assert_eq!(parse_cores("4"), Ok(4_000));
         assert_eq!(parse_cores("0.5"), Ok(500));
         for wrong in [

@@ -3,8 +3,8 @@
 //!
 //! The exact text is part of stored data: job logs and the keys of Makeflow's tasks contain it.
 
-/// The words that run the line behind them in bash, or with a warning in `sh` if there is no bash.
-/// In both shells, `echo` treats escapes as that of `sh` does.
+/// A command prefix that runs the following shell command in Bash, or with a warning in `sh` if
+/// Bash is missing. In both shells, `echo` treats escapes as it does in `sh`.
 pub const BASH_OR_SH: [&str; 4] = [
     "sh",
     "-c",

@@ -15,7 +15,7 @@ use crate::time::Span;
 /// the previous one. Views and the ledger use it, but the scheduler does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Activity {
-    /// Of a worker.
+    /// A worker's report on itself.
     Worker(WorkerActivity),
     /// A foreman's report on its own site and the sites below. Includes only the loads of the
     /// receiver's masters.
@@ -25,15 +25,15 @@ pub enum Activity {
 /// A worker's current activity.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkerActivity {
-    /// The resources that its runs occupy.
+    /// The resources that running tasks occupy.
     pub used: Resources,
     /// The tasks that are running or fetching their inputs.
     pub tasks: Vec<ActiveTask>,
-    /// The number of its batch job; empty if it has none.
+    /// The id of the worker's batch job; empty if it has none.
     pub batch_job: String,
-    /// Bytes of the copies of inputs that its slots keep.
+    /// The total size of the copies of inputs that the worker's slots keep.
     pub copies_bytes: u64,
-    /// The number of its release; empty before 0.4.0.
+    /// The worker's release; empty before 0.4.0.
     pub release: String,
     /// The disks that do not answer.
     pub stalled_disks: Vec<crate::space::StalledDisk>,
@@ -50,39 +50,39 @@ tagged_fields!(WorkerActivity {
 /// A task that runs or is staged at a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActiveTask {
-    /// The task.
+    /// The task and its master.
     pub key: TaskKey,
-    /// The time since its run began; none while it is staged.
+    /// The time since the task started; `None` while its inputs are being staged.
     pub run_time: Option<Span>,
-    /// The cores of its run, in thousandths.
+    /// The cores that the task occupies, in thousandths.
     pub cores_milli: u32,
 }
 
 /// The summary of a site, without the sites below it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SiteActivity {
-    /// Its name.
+    /// The site's name.
     pub site: String,
-    /// The site through which it is linked; empty if it is linked to the receiver.
+    /// The site through which this site is linked; empty if it is linked directly to the receiver.
     pub parent_site: String,
-    /// Its connected workers.
+    /// The number of connected workers.
     pub workers: u64,
-    /// Their cores, in thousandths.
+    /// The workers' total cores, in thousandths.
     pub cores_milli: u64,
     /// The cores in use by tasks of any project, in thousandths.
     pub used_cores_milli: u64,
-    /// Their GPUs, in thousandths. Earlier releases report none.
+    /// The workers' total GPUs, in thousandths. Earlier releases report 0.
     pub gpus_milli: u64,
     /// The GPUs in use by tasks of any project, in thousandths.
     pub used_gpus_milli: u64,
-    /// The tasks of each master.
+    /// The tasks of each master, sorted by master.
     pub loads: Vec<(MasterId, Load)>,
-    /// Its pools that start no workers, because an operator has paused them.
+    /// The pools that start no workers, because an operator has paused them.
     pub paused_pools: Vec<String>,
-    /// Whether the link to it is lost.
+    /// Whether the link to the site is down.
     pub is_silent: bool,
-    /// Whether it has workers or a foreman of an earlier release. Their running tasks are estimated
-    /// from their slots.
+    /// Whether the site has workers or a foreman of an earlier release, whose running tasks are
+    /// estimated from their slots.
     pub is_estimate: bool,
 }
 
@@ -105,9 +105,9 @@ tagged_fields!(SiteActivity {
 /// The tasks of one master at one site, excluding tasks that are only waiting there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
-    /// Tasks that run.
+    /// The number of running tasks.
     pub running: u64,
-    /// Their cores, in thousandths.
+    /// The cores that the running tasks occupy, in thousandths.
     pub cores_milli: u64,
     /// Tasks whose files are being transferred.
     pub staging: u64,
@@ -118,7 +118,7 @@ pub struct Load {
 /// The tasks of a master or foreman by phase, and the sites that have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivitySummary {
-    /// The tasks.
+    /// The number of tasks in each phase.
     pub phases: PhaseCounts,
     /// The sites, by name.
     pub sites: Vec<SiteActivity>,
@@ -165,14 +165,14 @@ impl SiteActivity {
         self.is_silent && self.workers == 0 && self.load().unreachable == 0
     }
 
-    /// Returns the sum of its loads.
+    /// Returns the sum of the loads of all masters.
     pub fn load(&self) -> Load {
         let mut sum = Load::default();
         self.loads.iter().for_each(|(_, load)| sum.add(load));
         sum
     }
 
-    /// Returns the load of a master, which is added if it has none.
+    /// Returns the load of a master, inserting an empty load if necessary.
     pub fn load_mut(&mut self, master: MasterId) -> &mut Load {
         let at = self.loads.partition_point(|(known, _)| *known < master);
         if self.loads.get(at).is_none_or(|(known, _)| *known != master) {

@@ -13,7 +13,7 @@ pub struct Addresses {
     pub seen_from: String,
     /// The replicas of the catalog, as `HOST:PORT`. A replica lists none.
     pub catalog: Vec<String>,
-    /// Of a replica: its longest round trip to another replica.
+    /// If the sender is a replica, its longest round trip to another replica.
     pub round_trip: Span,
     /// The sender's clock, in milliseconds since 1970.
     pub wall_ms: u64,

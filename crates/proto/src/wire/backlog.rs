@@ -12,13 +12,13 @@ use crate::limits::{FREE_SHAPES_MAX, RECALLED_MAX};
 /// previous frame about that master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
     /// The free cores, for parents that do not read `startable`.
     pub free_cores: u32,
     /// The tasks; at most `limits::RECALLED_MAX`.
     pub tasks: Vec<TaskId>,
-    /// What the site can start at once. Since version 12, as a tagged field behind the payload.
+    /// What the site can start immediately. Since version 12, as a tagged field after the payload.
     #[serde(skip)]
     pub startable: Option<Startable>,
 }
@@ -33,18 +33,18 @@ pub struct Startable {
     pub unfit: Vec<TemplateId>,
 }
 
-/// The free resources of each of some workers.
+/// A group of workers that each have the same free resources.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FreeShape {
     /// Cores, in thousandths.
     pub cores_milli: u64,
     /// GPUs, in thousandths.
     pub gpus_milli: u64,
-    /// Memory.
+    /// The free memory of each worker.
     pub memory_bytes: u64,
-    /// Disk space.
+    /// The free disk space of each worker.
     pub disk_bytes: u64,
-    /// The number of such workers.
+    /// The number of workers in the group.
     pub workers: u32,
 }
 

@@ -11,9 +11,9 @@ pub(crate) fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, usi
     Ok((value, deserializer.finalize()?.len()))
 }
 
-/// A peer's bytes. A sequence reserves nothing for the elements it says it has: a claim of one byte could otherwise
-/// reserve a mebibyte at each level of nesting. Sequences grow as their elements come, which costs a long and honest
-/// one a dozen moves.
+/// Untrusted input, for which sequences do not preallocate their declared length. Otherwise one
+/// byte could reserve a mebibyte at each level of nesting. Sequences grow as their elements are
+/// decoded, which costs a long valid sequence about a dozen reallocations.
 struct PeerBytes<'de>(Slice<'de>);
 
 impl<'de> Flavor<'de> for PeerBytes<'de> {

@@ -94,7 +94,7 @@ impl Bounded for Frame {
             Frame::Pools(frame) => frame.is_within(),
             Frame::QueueInfo(frame) => frame.numbering.is_valid(),
             Frame::TaskStates(frame) => all(&frame.ranges),
-            Frame::SubmitInfo(frame) => frame.record.iter().all(|it| all(&it.runs)),
+            Frame::SubmitInfo(frame) => frame.record.iter().all(|record| all(&record.runs)),
             Frame::Demand(frame) => frame.is_within(),
             Frame::CancelTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StopTasks(frame) => frame.ranges.len() <= RANGES_MAX,
@@ -107,7 +107,7 @@ impl Bounded for Frame {
                 Ok(chunk) => chunk.bytes.len() <= OUTPUT_CHUNK_BYTES_MAX,
                 Err(_) => true,
             },
-            // The receivers of these check them, and the catalog replies with an error.
+            // These frames are validated by their receivers. The catalog replies with an error.
             Frame::CatalogRequest(_)
             | Frame::RaftMessage(_)
             | Frame::CatalogResponse(_)
@@ -178,7 +178,7 @@ impl Bounded for StatusReply {
             && self
                 .activity
                 .iter()
-                .all(|it| activity::are_within(&it.sites))
+                .all(|summary| activity::are_within(&summary.sites))
             && self.owner.as_deref().is_none_or(is_name)
             && self
                 .standby
@@ -236,11 +236,12 @@ impl Bounded for Assign {
 
 impl Bounded for Submit {
     fn within(&self) -> bool {
-        let rows: u64 = self.rows.iter().map(|it| u64::from(it.count)).sum();
-        let is_run = |it: &Rows| it.count > 0 && it.row < u64::MAX / 2;
+        let rows: u64 = self.rows.iter().map(|run| u64::from(run.count)).sum();
+        let is_run = |run: &Rows| run.count > 0 && run.row < u64::MAX / 2;
         let has_keys = self.has_keys();
-        let is_group = |it: &TaskGroup| {
-            !it.tasks.is_empty() && it.keys.len() == if has_keys { it.tasks.len() } else { 0 }
+        let is_group = |group: &TaskGroup| {
+            !group.tasks.is_empty()
+                && group.keys.len() == if has_keys { group.tasks.len() } else { 0 }
         };
         let mut tasks = self.templates().flat_map(|(_, tasks)| tasks);
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
@@ -312,7 +313,7 @@ pub(super) fn are_excluded_names(names: &[String]) -> bool {
         && names.iter().all(|name| is_line(name, HOST_BYTES_MAX))
 }
 
-/// Whether there is no share, or a part of one GPU.
+/// Whether `milli` is 0, or a fraction of the request's single GPU.
 pub(super) fn is_gpu_share(milli: u32, resources: &crate::Resources) -> bool {
     milli == 0 || milli < crate::fit::WHOLE_GPU && resources.gpus == 1
 }
@@ -352,13 +353,15 @@ impl Bounded for TaskBody {
             && self.dependencies.len() <= PREDECESSORS_MAX
             && self.direct_inputs.len() <= FILES_PER_TASK_MAX
             && crate::task::SiteDestination::are_within(&self.destinations)
-            && { self.lease_ahead() }.is_none_or(|it| it.awaited.len() <= PREDECESSORS_AHEAD_MAX)
+            && { self.lease_ahead() }
+                .is_none_or(|lease| lease.awaited.len() <= PREDECESSORS_AHEAD_MAX)
             && self.output_dir.as_deref().is_none_or(Bounded::within)
             && files_within(self.submitted_files(), &self.outputs)
-            && self
-                .progress
-                .as_ref()
-                .is_none_or(|it| it.files().all(|input| input.file.bytes <= FILE_BYTES_MAX))
+            && self.progress.as_ref().is_none_or(|progress| {
+                progress
+                    .files()
+                    .all(|input| input.file.bytes <= FILE_BYTES_MAX)
+            })
     }
 }
 

@@ -36,13 +36,13 @@ use crate::peer::is_name;
 use crate::task::FileRef;
 use crate::wire::bounded_decoder;
 
-/// Stands for the length of contents that the answerer does not have.
+/// Sent instead of a length if the server does not have the file.
 pub const ABSENT: u64 = u64::MAX;
 
-/// Stands for the length of contents that were pushed. Since version 9.
+/// Sent instead of a length if the file was already pushed. Since version 9.
 pub const PUSHED: u64 = u64::MAX - 1;
 
-/// Bytes of a group: the least of some contents that is asked for and proved.
+/// The size of a chunk group: the smallest part of a file that can be requested and verified.
 pub const GROUP_BYTES: u64 = 16 << 10;
 
 const _: () = assert!(
@@ -54,7 +54,7 @@ const _: () = assert!(
     "a request for parts is no longer than one for digests"
 );
 
-/// Bytes of a request at most.
+/// The maximum size of an encoded request.
 pub const REQUEST_BYTES_MAX: usize = 16 + 32 * DIGESTS_PER_REQUEST_MAX;
 
 /// A request on a bulk stream.
@@ -68,14 +68,14 @@ pub enum BulkRequest {
     Have(Vec<Digest>),
     /// Requests parts of large contents.
     Parts {
-        /// The digest.
+        /// The file to read.
         digest: Digest,
-        /// The groups.
+        /// The ranges of chunk groups to send with their proofs.
         groups: Vec<Groups>,
     },
     /// Asks which other workers of the site have these large contents, or will have them soon.
     SitePeers {
-        /// The digest.
+        /// The file that the worker needs.
         digest: Digest,
         /// The UDP port at which the asking worker serves files to the other workers; 0 if it does not.
         port: u16,
@@ -86,7 +86,7 @@ pub enum BulkRequest {
     PutSourceUrl(Digest, SourceUrl),
     /// Asks for the proof of groups of large contents that come from elsewhere.
     Proof {
-        /// The digest.
+        /// The file to verify.
         digest: Digest,
         /// The groups, at most [`PROOF_GROUPS_MAX`].
         groups: Groups,
@@ -95,11 +95,11 @@ pub enum BulkRequest {
     Push,
     /// Requests bytes of large contents without proofs, between a user and a master. Since version 10.
     Range {
-        /// The digest.
+        /// The file to read.
         digest: Digest,
-        /// The first byte.
+        /// The offset of the first requested byte.
         offset: u64,
-        /// The length.
+        /// The number of requested bytes.
         bytes: u32,
     },
     /// Offers large contents, which the receiver requests as ranges. Since version 10.
@@ -115,7 +115,7 @@ pub enum BulkRequest {
 pub struct SitePeer {
     /// The peer's name. It has the same role and site as the requester.
     pub name: String,
-    /// The address at which it serves files to the other workers.
+    /// The address at which the peer serves files to the other workers.
     pub address: SocketAddr,
 }
 
@@ -123,7 +123,7 @@ impl SitePeer {
     /// Encodes an answer with a length prefix.
     ///
     /// # Panics
-    /// If there are more than [`SITE_PEERS_MAX`], or a name is longer than names are.
+    /// Panics if there are more than [`SITE_PEERS_MAX`] peers, or their names are too long.
     pub fn encode(peers: &[SitePeer]) -> Vec<u8> {
         let bytes = postcard::to_stdvec(peers).expect("names and addresses always serialize");
         assert!(
@@ -133,7 +133,8 @@ impl SitePeer {
         framed(&bytes)
     }
 
-    /// Decodes an answer without its length; `None` for anything malformed, left over or too many.
+    /// Decodes an answer without its length prefix. Returns `None` for malformed input, trailing
+    /// bytes or too many peers.
     pub fn decode(bytes: &[u8]) -> Option<Vec<SitePeer>> {
         let (peers, left) = bounded_decoder::take::<Vec<SitePeer>>(bytes).ok()?;
         let are_named = peers.iter().all(|peer| is_name(&peer.name));
@@ -155,17 +156,17 @@ pub const PROOF_BYTES_MAX: usize = 64 * (PROOF_GROUPS_MAX as usize + 64);
 /// A range of consecutive groups of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Groups {
-    /// The number of the first, counted from the beginning of the contents.
+    /// The index of the first group, counted from the start of the file.
     pub first: u32,
-    /// The count.
+    /// The number of groups.
     pub count: u32,
 }
 
 impl BulkRequest {
     /// Decodes a request.
     ///
-    /// Returns `None` for anything malformed, left over, or beyond [`DIGESTS_PER_REQUEST_MAX`] or
-    /// [`PARTS_PER_REQUEST_MAX`].
+    /// Returns `None` for malformed input, trailing bytes, or a request that exceeds a limit such
+    /// as [`DIGESTS_PER_REQUEST_MAX`] or [`PARTS_PER_REQUEST_MAX`].
     pub fn decode(bytes: &[u8]) -> Option<BulkRequest> {
         let (request, left) = bounded_decoder::take::<BulkRequest>(bytes).ok()?;
         let is_within = match &request {
@@ -188,7 +189,8 @@ impl BulkRequest {
     /// Encodes a request with a length prefix.
     ///
     /// # Panics
-    /// If it asks for more than [`DIGESTS_PER_REQUEST_MAX`] or [`PARTS_PER_REQUEST_MAX`].
+    /// Panics if the encoding exceeds `REQUEST_BYTES_MAX`. Callers split requests at
+    /// [`DIGESTS_PER_REQUEST_MAX`] or [`PARTS_PER_REQUEST_MAX`].
     pub fn encode(&self) -> Vec<u8> {
         let bytes = postcard::to_stdvec(self).expect("our own requests always serialize");
         assert!(
@@ -204,7 +206,8 @@ pub fn encode_source_url(source_url: Option<&SourceUrl>) -> Vec<u8> {
     framed(source_url.map_or("", SourceUrl::as_str).as_bytes())
 }
 
-/// Decodes an answer to [`BulkRequest::SourceUrl`] without its length; `None` for what is not to be passed on, too.
+/// Decodes an answer to [`BulkRequest::SourceUrl`] without its length prefix. Returns `None` if the
+/// answer is empty or not a valid `SourceUrl`.
 pub fn decode_source_url(bytes: &[u8]) -> Option<SourceUrl> {
     SourceUrl::new(std::str::from_utf8(bytes).ok()?)
 }
@@ -212,7 +215,7 @@ pub fn decode_source_url(bytes: &[u8]) -> Option<SourceUrl> {
 /// Encodes an answer to [`BulkRequest::Proof`] with a length prefix.
 ///
 /// # Panics
-/// If it is longer than [`PROOF_BYTES_MAX`].
+/// Panics if the proof is longer than [`PROOF_BYTES_MAX`].
 pub fn encode_proof(pairs: &[u8]) -> Vec<u8> {
     assert!(
         pairs.len() <= PROOF_BYTES_MAX,
@@ -221,7 +224,7 @@ pub fn encode_proof(pairs: &[u8]) -> Vec<u8> {
     framed(pairs)
 }
 
-/// Bytes behind their length.
+/// Prefixes `bytes` with their length as a little-endian `u32`.
 fn framed(bytes: &[u8]) -> Vec<u8> {
     let length = u32::try_from(bytes.len()).expect("what is framed was just bounded");
     [length.to_le_bytes().as_slice(), bytes].concat()

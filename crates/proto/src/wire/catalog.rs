@@ -52,7 +52,7 @@ pub struct CatalogResponse {
     /// The request's number.
     #[serde(rename = "ask")]
     pub id: u64,
-    /// The answer.
+    /// The result of the operation, or the error.
     #[serde(rename = "answer")]
     pub response: Response,
 }
@@ -60,15 +60,15 @@ pub struct CatalogResponse {
 /// The first frame between two replicas, in each direction; only [`RaftMessage`] frames follow.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaHello {
-    /// The sender's storage.
+    /// The sender's node id.
     pub from: NodeId,
-    /// The storage that the sender expects; a wiped replica has another one at the same address.
+    /// The node id that the sender expects. A wiped replica has a new id at the same address.
     pub to: NodeId,
 }
 
 /// A Raft message between replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaftMessage {
-    /// The message.
+    /// The message, which the receiving replica must validate.
     pub message: Message,
 }

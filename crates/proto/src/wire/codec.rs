@@ -20,7 +20,7 @@ pub enum WireError {
         /// The length in the header.
         bytes: u32,
     },
-    /// There is no such kind, or not in this schema.
+    /// The kind is unknown, or does not have this schema.
     #[error("unknown frame: kind {kind}, schema {schema}")]
     Unknown {
         /// The kind in the header.
@@ -31,31 +31,31 @@ pub enum WireError {
     /// The payload does not decode, or bytes are left over.
     #[error("malformed payload of kind {kind}")]
     Malformed {
-        /// The kind.
+        /// The kind in the header.
         kind: u16,
     },
-    /// It has a required field that a later release has added.
+    /// The frame has a required field that a later release has added.
     #[error("a frame of kind {kind} needs a later release for its field `{name}`")]
     UnknownField {
-        /// The kind.
+        /// The kind in the header.
         kind: u16,
         /// The name of the field.
         name: String,
     },
-    /// A part of it is longer than its limit.
+    /// A part of the frame exceeds its limit.
     #[error("a part of a frame of kind {kind} is beyond its limit")]
     Beyond {
-        /// The kind.
+        /// The kind in the header.
         kind: u16,
     },
 }
 
-/// The header of a frame. The payload may be read when this exists.
+/// A validated frame header, whose payload length is safe to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// Bytes of the payload, at most [`FRAME_BYTES_MAX`] unless it carries tasks.
     pub bytes: u32,
-    /// The kind.
+    /// The kind of frame, which determines the payload's type.
     pub kind: FrameKind,
     /// The schema of the payload.
     pub schema: u16,
@@ -99,7 +99,8 @@ impl Frame {
     /// Appends the frame to `buffer`, for a peer of the newest version.
     ///
     /// # Panics
-    /// If the frame is longer than [`FRAME_BYTES_MAX`]; senders split frames before.
+    /// Panics if the frame exceeds its size limit, usually [`FRAME_BYTES_MAX`]. Senders must split
+    /// large frames first.
     pub fn encode(&self, buffer: &mut Vec<u8>) {
         self.encode_for(VERSIONS.1, buffer);
     }
@@ -107,7 +108,7 @@ impl Frame {
     /// Appends the frame as a peer that speaks `version` understands it.
     ///
     /// # Panics
-    /// As [`Frame::encode`].
+    /// Panics in the same case as [`Frame::encode`].
     pub fn encode_for(&self, version: u16, buffer: &mut Vec<u8>) {
         let start = buffer.len();
         buffer.extend_from_slice(&[0; HEADER_BYTES]);
@@ -184,7 +185,7 @@ impl Frame {
 }
 
 impl FrameKind {
-    /// Whether its payload is written with [`crate::tagged_fields`].
+    /// Whether the payload of this kind is written with [`crate::tagged_fields`].
     pub fn has_tagged_fields(self) -> bool {
         matches!(
             self,
@@ -212,7 +213,7 @@ fn decode_tagged(kind: FrameKind, payload: &[u8]) -> Result<Frame, DecodeError> 
     Ok(frame)
 }
 
-/// The tagged fields behind a payload that was released without any.
+/// The tagged fields that follow a payload whose released format had none.
 #[derive(Debug, Default)]
 struct Trailer {
     /// The types of the lines of an explanation, or of the notes of a page of workers.

@@ -15,13 +15,13 @@ use crate::digest::Digest;
 use crate::ids::{Epoch, Lsn, MasterId, MirrorId};
 use crate::wire::{RunningMaster, bounded_decoder};
 
-/// Bytes of a message at most.
+/// The maximum size of an encoded message.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
-/// Returns the bytes of a message, with its length before them.
+/// Encodes a message with a length prefix.
 ///
 /// # Panics
-/// If it is longer than [`MESSAGE_BYTES_MAX`].
+/// Panics if the message is longer than [`MESSAGE_BYTES_MAX`].
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
     let bytes = postcard::to_stdvec(message).expect("plain data always serializes");
     assert!(bytes.len() <= MESSAGE_BYTES_MAX, "messages are short");
@@ -39,31 +39,31 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
 pub enum CopyRequest {
     /// A standby asks for the records and files.
     Mirror {
-        /// The name of its host.
+        /// The standby's host name.
         host: String,
-        /// The master of which it has a copy, if it has one.
+        /// The master whose state the standby already has a copy of, if any.
         master: Option<MasterId>,
-        /// How far it has followed a primary.
+        /// How far the standby has mirrored a primary.
         position: Option<MirrorPosition>,
     },
     /// The owner asks for a backup.
     Backup,
-    /// The owner asks the primary and the standby to change places.
+    /// The owner asks the primary and the standby to swap roles.
     HandOver,
     /// The owner asks for the hosts that may be the standby.
     ListStandbyHosts,
     /// The owner allows the host with this key as the standby.
     AllowStandby(Digest),
-    /// The owner takes that back.
+    /// The owner no longer allows the host with this key as the standby.
     DenyStandby(Digest),
-    /// A foreman asks which process this is.
+    /// A foreman asks the master's process to identify itself.
     Identify,
     /// A standby asks the primary to connect to it. Earlier releases close the connection on this
     /// request and on the following ones.
     CheckReach {
-        /// The name of its host.
+        /// The standby's host name.
         host: String,
-        /// The addresses that it would register as the primary.
+        /// The addresses that the standby would register as the primary.
         addresses: Vec<String>,
     },
     /// The owner is about to stop the primary, and the standby must not take over.
@@ -78,9 +78,9 @@ pub enum CopyRequest {
 /// The end of a mirror on a standby's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorPosition {
-    /// The mirror.
+    /// The replication stream that the standby has followed.
     pub mirror: MirrorId,
-    /// Its last durable record.
+    /// The last record that is durable at the standby.
     pub durable: Lsn,
 }
 
@@ -95,27 +95,28 @@ pub enum Reply {
     Mirror(MirrorStart),
     /// The keys of the hosts that may be the standby.
     StandbyHosts(Vec<Digest>),
-    /// The process.
+    /// The identity of the master's process, in reply to `Identify`.
     Process(RunningMaster),
 }
 
 /// What a standby is told before the first [`CopyItem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirrorStart {
-    /// The master.
+    /// The master whose state is mirrored.
     pub master: MasterId,
     /// The epoch of the primary.
     pub epoch: Epoch,
-    /// The epoch of the last start on a copy. The primary may lack what earlier ones acknowledged.
+    /// The epoch at which the master last started from a copy. The primary may lack records that
+    /// were acknowledged in earlier epochs.
     pub copy_epoch: Epoch,
-    /// The mirror. Unless the standby has it, a snapshot comes first.
+    /// The replication stream. If it is new to the standby, a snapshot comes first.
     pub mirror: MirrorId,
 }
 
 /// The reason why a master refuses a [`CopyRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CopyRefusal {
-    /// The peer's role may not ask that.
+    /// The peer's role does not permit this request.
     #[error("only the owner of the project may manage standbys and backups")]
     NotOwner,
     /// The host with this key may not be the standby.
@@ -147,7 +148,7 @@ pub enum CopyRefusal {
     /// The master's disk fails.
     #[error("the master's disk is full or failing")]
     Disk,
-    /// The owner denies the host of the primary.
+    /// The owner tried to deny the host on which the primary runs.
     #[error("the primary runs on that host; hand the project over to a standby first")]
     OwnHost,
     /// The primary cannot connect to the standby.
@@ -163,9 +164,9 @@ pub enum CopyRefusal {
 /// A message from a primary to its standby.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Signal {
-    /// The primary runs.
+    /// The primary is alive.
     Heartbeat,
-    /// The standby is to take over now.
+    /// The standby must take over now.
     TakeOver,
 }
 
@@ -174,7 +175,7 @@ pub enum Signal {
 pub struct Progress {
     /// The last durable record of this mirror; none until its snapshot is complete.
     pub durable: Option<Lsn>,
-    /// The number of items that it has stored on this connection.
+    /// The number of items that the standby has stored on this connection.
     pub items: u64,
 }
 
@@ -188,18 +189,18 @@ pub enum CopyItem {
         /// The time in milliseconds since 1970.
         at_ms: u64,
     },
-    /// What the state directory says beside the journal.
+    /// The settings that the state directory holds outside the journal.
     Settings(ProjectSettings),
-    /// Begins contents of the store.
+    /// Begins a file of the store.
     File {
-        /// Their digest.
+        /// The digest of the whole file.
         digest: Digest,
-        /// The bytes of the parts that follow.
+        /// The total size of the parts that follow.
         bytes: u64,
     },
-    /// The payload is the next part of these contents.
+    /// The payload is the next part of the current file.
     FilePart,
-    /// Contents are deleted.
+    /// Deletes a file from the store.
     Forget(Digest),
     /// The parts up to [`CopyItem::LogEnd`] or [`CopyItem::SnapshotEnd`] replace the event log.
     LogStart,
@@ -223,9 +224,9 @@ pub enum CopyItem {
 /// The settings of a project that are not in its journal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectSettings {
-    /// The person who owns it.
+    /// The person who owns the project.
     pub owner: String,
-    /// The keys of the hosts that may be its standby.
+    /// The keys of the hosts that may be the project's standby.
     pub standby_hosts: Vec<Digest>,
     /// The standby hosts whose accounts have an owner's rights. See [`CopyItem::Deputies`].
     #[serde(skip)]

@@ -7,24 +7,26 @@ use crate::peer::is_name;
 use crate::task::{DataPlace, FileRef};
 use crate::{Digest, Epoch, MasterId, TaskId};
 
-/// Asks a site to write a file, or whether it would. It is passed on to a foreman there.
+/// Asks a site to write a file, or whether the write would be permitted. The request is forwarded
+/// to a foreman of that site.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteData {
     /// The number of the request, chosen by the sender; the reply repeats it.
     pub ask: u64,
-    /// The master that asks. It sets this for its users.
+    /// The requesting master. A master fills this in for its users' requests.
     pub master: MasterId,
-    /// The person whose task it is, if that person was invited. The master sets it.
+    /// The task's submitter, if that person was invited. Set by the master.
     pub person: Option<String>,
-    /// The place.
+    /// The site and the path to write to.
     pub place: DataPlace,
     /// The file; none asks whether the person may write there.
     pub write: Option<Box<FileWrite>>,
-    /// What the site also looks up in its storage for a request without a file.
+    /// An additional check of the storage, for a request without a file.
     pub check: Option<StorageCheck>,
 }
 
-/// A user's question about a place. The site reads only a file that has lost its mark.
+/// A check of a site's storage that a user requests. The site reads a file's contents only if the
+/// file has lost Muster's version mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StorageCheck {
     /// Whether the storage answers, and accepts the site's credentials.
@@ -39,26 +41,27 @@ pub enum StorageCheck {
 pub struct FileWrite {
     /// The contents and their origin.
     pub version: FileVersion,
-    /// Whether it may be executed.
+    /// Whether the file is executable.
     pub executable: bool,
     /// Whether the sender has the contents for a receiver that lacks them.
     pub sender_has_file: bool,
-    /// The bucket that the storage must be, if the site writes in the place of another.
+    /// If the site writes on behalf of another site, the bucket that its storage must match.
     pub bucket: Option<Digest>,
 }
 
 /// One version of a file in a site's storage. The site keeps it with the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileVersion {
-    /// The contents.
+    /// The file's digest and size.
     pub file: FileRef,
-    /// The master of its task.
+    /// The master that owns `task`.
     pub master: MasterId,
-    /// The task.
+    /// The task that produced the file.
     pub task: TaskId,
-    /// The last task that had been submitted when it was written.
+    /// The last task that had been submitted when the file was written.
     pub last_task: TaskId,
-    /// Orders the results that the master has chosen: its epoch, and their number within that.
+    /// Orders the results that the master has accepted: the epoch, and a sequence number within the
+    /// epoch.
     pub order: (Epoch, u64),
 }
 
@@ -90,7 +93,7 @@ impl FileVersion {
 pub struct DataWritten {
     /// The number of the request.
     pub ask: u64,
-    /// The kind of the storage. If the request had a file, that is there now.
+    /// The kind of the storage. On success, the request's file, if any, is now stored.
     pub result: Result<StorageKind, WriteFailure>,
 }
 
@@ -142,6 +145,6 @@ impl WriteData {
             && self
                 .write
                 .as_ref()
-                .is_none_or(|it| it.version.file.bytes <= FILE_BYTES_MAX)
+                .is_none_or(|write| write.version.file.bytes <= FILE_BYTES_MAX)
     }
 }

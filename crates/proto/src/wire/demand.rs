@@ -23,9 +23,9 @@ pub struct PoolCapacity {
 /// The tasks for which the receiver may start workers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
-    /// Each kind of task.
+    /// The waiting tasks, grouped by their requirements.
     pub tasks: Vec<WaitingTasks>,
-    /// Hosts from which users keep their tasks away at present.
+    /// The hosts that users have currently drained.
     pub drained: Vec<String>,
     /// The names of the latest jobs of pools, each with what its worker has offered.
     pub samples: Vec<(String, WorkerLimits)>,
@@ -40,32 +40,32 @@ tagged_fields!(Demand {
 /// Tasks with equal requirements that wait for a worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WaitingTasks {
-    /// The resources that each occupies.
+    /// The resources that each task occupies.
     pub resources: Resources,
-    /// The time that each takes, as far as is known.
+    /// The time limit or estimated run time of each task, if known. See `is_estimate`.
     pub span: Span,
-    /// Their number.
+    /// The number of tasks.
     pub count: u64,
-    /// The features that each needs, as they are written.
+    /// The required features, separated by spaces.
     pub features: String,
-    /// The counted resources that each occupies at its worker.
+    /// The counted resources that each task occupies at its worker.
     pub counted: Counted,
-    /// The thousandths of its one GPU that each uses; 0 if it has its GPUs to itself.
+    /// The share of a single GPU that each task uses, in thousandths; 0 for exclusive GPUs.
     pub gpu_share_milli: u32,
-    /// Whether `span` is their usual run time, and not their time limit.
+    /// Whether `span` is the usual run time instead of the time limit.
     pub is_estimate: bool,
-    /// The person who submitted them, if that person was invited.
+    /// The person who submitted the tasks, if that person was invited.
     pub submitter: Option<String>,
-    /// The directory in which they run, as by [`crate::fit::place_id`].
+    /// The directory in which the tasks run, identified by [`crate::fit::place_id`].
     pub place: u64,
-    /// The hosts and sites at which they do not run: by `--exclude`, or because they fail there.
+    /// The hosts and sites to avoid, because of `--exclude` or because the tasks fail there.
     pub excluded: Vec<String>,
     /// The time that a worker must have left.
     pub time_need: Option<TimeNeed>,
-    /// The master of their project. With `priority`, `submitter` and `first`, it gives their place
-    /// in the order of service.
+    /// The master that owns the tasks. Together with `priority`, `submitter` and `first`, it
+    /// determines the scheduling order.
     pub master: MasterId,
-    /// Their priority.
+    /// The tasks' priority; greater numbers run first.
     pub priority: i32,
     /// The first of these tasks in the queue.
     pub first: TaskId,

@@ -5,23 +5,24 @@ use serde::{Deserialize, Serialize};
 use crate::ids::MasterId;
 use crate::limits::{DRAINS_MAX, HOST_BYTES_MAX};
 
-/// Keeps a master's tasks away from hosts: a user tells the master, which answers with all its windows, and tells its foremen.
+/// Keeps a master's tasks off hosts or sites. A user sends a change to the master, which replies
+/// with all its windows and informs its foremen.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drains {
-    /// The master whose tasks they are; any number from a user.
+    /// The master whose tasks are affected. Ignored in a user's request.
     pub master: MasterId,
-    /// What becomes of the windows.
+    /// How to apply `windows`.
     pub change: DrainChange,
-    /// The windows.
+    /// The windows to set, add or remove.
     pub windows: Vec<DrainWindow>,
 }
 
 /// How a frame changes the set of drain windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DrainChange {
-    /// They are all that there are.
+    /// Replaces all windows.
     All,
-    /// They are added, each in the place of one with the same name.
+    /// Adds the windows, replacing existing windows with the same names.
     Add,
     /// Removes the drains with these names, or all drains if the list is empty.
     Remove,
@@ -33,9 +34,9 @@ pub enum DrainChange {
 pub struct DrainWindow {
     /// A host, a worker or a site.
     pub name: String,
-    /// When it begins, in milliseconds since 1970.
+    /// When the drain begins, in milliseconds since 1970.
     pub begins_ms: u64,
-    /// When it ends; `u64::MAX` if only a user ends it.
+    /// When the drain ends; `u64::MAX` if it lasts until a user removes it.
     pub ends_ms: u64,
 }
 
@@ -48,7 +49,7 @@ impl Drains {
         self.windows.len() <= DRAINS_MAX && self.windows.iter().all(is_named)
     }
 
-    /// Applies the change to the windows there are.
+    /// Applies the change to the current `windows`.
     pub fn apply_to(&self, windows: &mut Vec<DrainWindow>) {
         let names = || self.windows.iter().map(|window| &window.name);
         match self.change {

@@ -48,7 +48,7 @@ use crate::{Capabilities, tagged_fields};
 /// Lists the frames once: their numbers, their enum, their codec.
 macro_rules! frames {
     ($($(#[$doc:meta])* $name:ident = $number:literal,)*) => {
-        /// The number of a kind of frame; a contract, never reused.
+        /// The kind of a frame. The numbers are part of the wire format, and are never reused.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[repr(u16)]
         pub enum FrameKind {
@@ -88,7 +88,8 @@ macro_rules! frames {
                 }
             }
 
-            /// Returns the frame at the start of `payload`, and the bytes behind it.
+            /// Decodes the frame at the start of `payload`. Returns the frame and the remaining
+            /// bytes.
             pub(crate) fn decode_payload(kind: FrameKind, payload: &[u8]) -> Result<(Frame, &[u8]), DecodeError> {
                 match kind {
                     $(FrameKind::$name => {
@@ -134,11 +135,11 @@ frames! {
     TimeLeft = 12,
     /// The number of workers that pools can still start. Since version 3.
     PoolCapacity = 13,
-    /// The tasks for which they may start workers. Since version 3.
+    /// The tasks for which pools may start workers. Since version 3.
     Demand = 14,
     /// The authorities and revoked keys of the federation. Since version 5.
     Trust = 15,
-    /// Which process of a master speaks. Since version 5.
+    /// Identifies the current process of a master. Since version 5.
     MasterProcess = 16,
     /// Attempts to return if they have not begun. Since version 6.
     Recall = 17,
@@ -146,15 +147,15 @@ frames! {
     Pools = 18,
     /// A master has started on a copy of a state. Since version 9.
     CopyStarted = 19,
-    /// The epoch that such a master needs. Since version 9.
+    /// The epoch that a master needs after a takeover. Since version 9.
     RaiseEpoch = 20,
-    /// Attempts to return, with what they can save. Since version 9.
+    /// Attempts to checkpoint, if possible, and return. Since version 9.
     Vacate = 21,
     /// Asks for, or permits, speculative runs of tasks with limits. Since version 9.
     Speculate = 22,
     /// The project of a master. Since version 9.
     ProjectInfo = 23,
-    /// What a child does at present. Since version 9.
+    /// A child's current activity. Since version 9.
     Activity = 24,
     /// The tasks that wait for a slot at a site. Since version 10.
     Backlog = 25,
@@ -178,7 +179,7 @@ frames! {
     Cancelled = 38,
     /// Requests the status.
     Status = 39,
-    /// The status.
+    /// The reply to `Status`.
     StatusReply = 40,
     /// A request for the state of a task or file.
     Explain = 41,
@@ -188,17 +189,17 @@ frames! {
     ReadOutput = 43,
     /// Output of a task, or the reason why it cannot be read.
     ReadOutputReply = 44,
-    /// Ends tasks and returns what they save. Since version 2.
+    /// Stops tasks and returns the files that they save. Since version 2.
     StopTasks = 45,
     /// Runs ended tasks again. Since version 3.
     RetryTasks = 46,
-    /// Their new numbers. Since version 3.
+    /// The new numbers of retried tasks. Since version 3.
     Retried = 47,
     /// Cancels tasks that do not run. Since version 3.
     CancelWaiting = 48,
     /// Times in which a master's tasks are kept away from hosts. Since version 3.
     Drains = 49,
-    /// Asks for a file that lies at a site. Since version 5.
+    /// Looks up a file in a site's storage. Since version 5.
     FindData = 50,
     /// The reply to [`Frame::FindData`].
     FoundData = 51,
@@ -214,19 +215,19 @@ frames! {
     QuerySubmit = 56,
     /// The reply to [`Frame::QuerySubmit`].
     SubmitInfo = 57,
-    /// Requests an outcome without taking it. Since version 9.
+    /// Requests an outcome without marking it as delivered. Since version 9.
     Follow = 58,
-    /// A question of a view. Since version 9.
+    /// A read-only query from a monitoring view. Since version 9.
     Inspect = 59,
     /// The reply to [`Frame::Inspect`].
     InspectReply = 60,
     /// The reply to a [`Frame::Submit`] with keys. Since version 10.
     KeyedTasks = 61,
-    /// Ends the keys of tasks. Since version 10.
+    /// Releases the keys of tasks. Since version 10.
     ReleaseKeys = 62,
     /// The reply to [`Frame::ReleaseKeys`].
     KeysReleased = 63,
-    /// A client wants something of the catalog.
+    /// A client's request to the catalog.
     CatalogRequest = 64,
     /// Cancels a request to the catalog.
     CatalogCancel = 65,
@@ -262,14 +263,14 @@ frames! {
     CallingTask = 80,
 }
 
-/// The first frame each way: settles the version.
+/// The first frame in each direction, which negotiates the wire version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
     /// The oldest version of the protocol the sender speaks.
     pub oldest: u16,
-    /// The newest.
+    /// The newest version of the protocol the sender speaks.
     pub newest: u16,
-    /// The sender's release, for people.
+    /// The sender's release, for display.
     pub release: String,
 }
 
@@ -284,7 +285,8 @@ pub struct Offer {
     pub shapes: Vec<(Resources, u32)>,
     /// The highest CPU level of the workers, from 1 to 4 on x86-64, or 0 if unknown.
     pub processor_level: u8,
-    /// What its release can do with tasks; of a foreman, what it and at least one child can.
+    /// The task features that the child supports. For a foreman, the features that both it and at
+    /// least one of its children support.
     pub capabilities: Capabilities,
     /// The different workers that have features.
     pub featured: Vec<crate::features::FeaturedWorker>,
@@ -324,16 +326,16 @@ tagged_fields!(Offer {
 /// Tasks of one master for a child.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assign {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// That master's epoch; a smaller one than seen before is fenced off.
+    /// The master's epoch. A frame with a lower epoch than previously seen is fenced off.
     pub epoch: Epoch,
     /// Templates the tasks refer to and the link has not carried before.
     pub templates: Vec<(TemplateId, Arc<Template>)>,
-    /// The tasks.
+    /// The newly leased tasks.
     pub tasks: Vec<Assigned>,
-    /// The tasks among them that need workers which are scarce in the federation. A site with only
-    /// such workers cannot know that.
+    /// The subset of `tasks` that needs workers which are scarce in the federation. A site that has
+    /// only such workers cannot tell that they are scarce.
     pub scarce: Vec<TaskId>,
     /// What each person's tasks occupy at other sites, so that a foreman shares its site by the usage
     /// of the whole project. The owner's name is empty. Replaces the previous list.
@@ -349,23 +351,23 @@ tagged_fields!(Assign {
 /// An assigned task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assigned {
-    /// The task.
+    /// The task's number at its master.
     pub task: TaskId,
     /// The number of the attempt; of the frame's epoch unless it was adopted from an earlier one.
     #[serde(rename = "round")]
     pub attempt_no: AttemptNo,
-    /// Its template.
+    /// The task's template, sent in this frame or earlier on the link.
     pub template: TemplateId,
-    /// Its own part.
+    /// The part of the task that the template does not cover.
     pub body: TaskBody,
 }
 
 /// Attempts that ended, all of one master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reports {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The end of each.
+    /// One report for each attempt.
     pub reports: Vec<AttemptReport>,
 }
 
@@ -378,18 +380,18 @@ tagged_fields!(Reports {
 /// Reports the parent has made durable; the child may forget them and their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ack {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The attempts.
+    /// The attempts whose reports are acknowledged.
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
 /// Attempts that are told to exit. Each is reported: with what it has saved, or as lost if it did not run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stop {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The attempts.
+    /// The attempts to stop.
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
@@ -397,29 +399,30 @@ pub struct Stop {
 /// still waiting for a slot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recall {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The attempts.
+    /// The attempts to return if they have not started.
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
-/// Attempts that are no longer wanted: not started, or killed.
+/// Attempts that are no longer wanted. The child drops waiting attempts and kills running ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cancel {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The attempts.
+    /// The attempts to cancel.
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
 /// A part of what a child holds. Its unacknowledged reports precede it on the link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inventory {
-    /// Attempts leased to it that have not ended.
+    /// The unfinished attempts that are leased to the child.
     pub held: Vec<HeldAttempt>,
     /// Whether this is the last part.
     pub last: bool,
-    /// Whether what is not listed is not there: a foreman that has just started waits for its workers first.
+    /// Whether the inventory is authoritative, so that unlisted attempts are gone. A foreman that
+    /// has just started waits for its workers first.
     pub settled: bool,
     /// Files that a foreman retains. Their master frees any file that it does not know.
     pub retained: Vec<(MasterId, Digest)>,
@@ -438,22 +441,24 @@ tagged_fields!(Inventory {
 /// An attempt that a child holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldAttempt {
-    /// The attempt.
+    /// The master, task and attempt number.
     pub attempt: AttemptId,
-    /// The resources that it occupies.
+    /// The resources that the attempt occupies.
     pub resources: Resources,
-    /// The time that it has run, with that of its checkpoint; zero if it has not started.
+    /// The attempt's run time, including the run time of its checkpoint; zero if it has not
+    /// started.
     pub run_time: Span,
-    /// The results of predecessors that it has followed, if its task was leased ahead.
+    /// The checksum of the predecessors' results that the attempt used, if its task was leased
+    /// ahead.
     pub basis: Basis,
 }
 
 /// Attempts that began to run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Started {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The attempts.
+    /// The attempts that have started.
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
@@ -469,9 +474,9 @@ pub struct TimeLeft {
 /// and epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MasterProcess {
-    /// The master.
+    /// Identifies the master's state, including all copies of it.
     pub master: MasterId,
-    /// Its epoch.
+    /// The epoch in which the process runs.
     pub epoch: Epoch,
     /// Drawn at random when the process started.
     pub process: u64,
@@ -480,9 +485,9 @@ pub struct MasterProcess {
 /// Templates that will not be referred to again on this link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetireTemplates {
-    /// Their master.
+    /// The master that owns the templates.
     pub master: MasterId,
-    /// The templates.
+    /// The templates that the child may forget.
     pub templates: Vec<TemplateId>,
 }
 
@@ -490,18 +495,18 @@ pub struct RetireTemplates {
 /// results are acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetainFiles {
-    /// Their master.
+    /// The master for which the files are kept.
     pub master: MasterId,
-    /// The files, and whether each is kept or freed; the last message counts.
+    /// The files, and whether each is kept or freed. A later frame overrides an earlier one.
     pub files: Vec<(Digest, Retention)>,
 }
 
-/// An action of a child on a file of its parent.
+/// Whether a child must keep a file for its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Retention {
-    /// The child keeps it.
+    /// The child must keep the file.
     Kept,
-    /// The child may delete it.
+    /// The child may delete the file.
     Freed,
 }
 
@@ -512,15 +517,14 @@ pub struct Submit {
     pub session: u64,
     /// Counted from 1 within the session; one submit is under way at a time.
     pub sequence: u64,
-    /// The common part of the tasks; an equal one of an earlier submit is recognised.
+    /// The common part of the tasks. The master reuses an equal template from an earlier submit.
     pub template: Arc<Template>,
-    /// The tasks.
+    /// The new tasks, all of which use `template`.
     pub tasks: Vec<TaskBody>,
-    /// Makes the master forget which tasks the submit of the template had before, and keep these
-    /// bytes with it. They are the client's own; see `limits::SUBMIT_NOTE_BYTES_MAX`.
+    /// Starts the template's submit afresh: the master forgets which tasks belonged to it, and
+    /// stores these opaque bytes with it for the client. See `limits::SUBMIT_NOTE_BYTES_MAX`.
     pub begins: Option<Vec<u8>>,
-    /// The rows that the tasks have in their ensemble. Without any,
-    /// they follow the last row of their submit.
+    /// The tasks' rows in their ensemble. If empty, the tasks follow the last row of their submit.
     pub rows: Vec<Rows>,
     /// If not empty, no task is added. These failed tasks get the inputs of `tasks` for their retry.
     pub amends: Vec<TaskId>,
@@ -538,24 +542,27 @@ tagged_fields!(Submit {
 /// Tasks of one template in a [`Submit`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskGroup {
-    /// Their common part.
+    /// The common part of the group's tasks.
     pub template: Arc<Template>,
-    /// The tasks.
+    /// The new tasks; at least one.
     pub tasks: Vec<TaskBody>,
-    /// The key of each task, or none. If one task of a submit has a key, all have.
+    /// One key for each task, or empty. Either all tasks of a submit have keys, or none has.
     pub keys: Vec<WorkKey>,
 }
 
 impl Submit {
     /// Iterates over the submit's templates, each with its tasks.
     pub fn templates(&self) -> impl Iterator<Item = (&Template, &[TaskBody])> + Clone {
-        let groups = self.groups.iter().map(|it| (&*it.template, &it.tasks[..]));
+        let groups = self
+            .groups
+            .iter()
+            .map(|group| (&*group.template, &group.tasks[..]));
         [(&*self.template, &self.tasks[..])]
             .into_iter()
             .chain(groups)
     }
 
-    /// Iterates over the files that its tasks need.
+    /// Iterates over the files that the submit's tasks need.
     pub fn files(&self) -> impl Iterator<Item = &InputFile> {
         self.templates().flat_map(|(template, tasks)| {
             template
@@ -585,7 +592,7 @@ pub enum SubmitRefusal {
     /// The journal cannot be written.
     #[error("the master's disk is full or failing")]
     NoSpace,
-    /// The master is leaving.
+    /// The master is shutting down.
     #[error("the master is shutting down")]
     Leaving,
     /// A file that a task needs is not in the master's store, or a task that it waits for does not
@@ -595,7 +602,7 @@ pub enum SubmitRefusal {
     /// The master would have more than this number of open tasks.
     #[error("they would exceed the master's limit of {0} open tasks (--max-open-tasks)")]
     TooManyTasks(u64),
-    /// Its open tasks would take more than this memory.
+    /// The open tasks would take more than this many bytes of memory.
     #[error(
         "they would exceed the master's limit of {} MiB for open tasks (--max-open-memory)", .0 >> 20)]
     TooManyBytes(u64),
@@ -610,8 +617,8 @@ pub enum SubmitRefusal {
 /// Subscribes to the existing and future outcomes of these tasks. Replaces the previous watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
-    /// First and last task of each range. One that ends at `u64::MAX` holds only the tasks of the
-    /// person who watches, future ones included.
+    /// The first and last task of each range. A range that ends at `u64::MAX` selects only the
+    /// watcher's own tasks, including future ones.
     pub ranges: Vec<(TaskId, TaskId)>,
 }
 
@@ -620,7 +627,8 @@ pub struct Watch {
 pub struct Outcomes {
     /// One outcome for each task. Outcomes that were sent before a crash are sent again.
     pub outcomes: Vec<Outcome>,
-    /// Tasks of the watched ranges that have no outcome yet, or whose outcome follows. At 0 the watcher has been sent all.
+    /// The number of watched tasks that have no outcome yet, or whose outcome follows in a later
+    /// frame. 0 means that all outcomes have been sent.
     pub open: u64,
 }
 
@@ -630,10 +638,10 @@ tagged_fields!(Outcomes {
     ignorable: [],
 });
 
-/// Outcomes the watcher has, with their files.
+/// Confirms that the watcher has received outcomes and their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivered {
-    /// The tasks.
+    /// The tasks whose outcomes were received.
     pub tasks: Vec<TaskId>,
 }
 
@@ -663,7 +671,7 @@ pub struct CancelWaiting {
 /// the same reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryTasks {
-    /// Each task, and the number under which the user has submitted it again, if it has.
+    /// Each task, with its new number if the user has already resubmitted it.
     pub tasks: Vec<(TaskId, Option<TaskId>)>,
 }
 
@@ -677,14 +685,14 @@ pub struct Retried {
 /// The number of tasks that were cancelled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cancelled {
-    /// Tasks.
+    /// How many tasks the request has cancelled.
     pub count: u64,
 }
 
 /// Requests the state of a task or file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Explain {
-    /// The subject.
+    /// The task, range of tasks or file to explain.
     pub subject: ExplainSubject,
 }
 
@@ -693,7 +701,7 @@ pub struct Explain {
 pub enum ExplainSubject {
     /// The history and the state of a task. Only its master knows.
     Task(TaskId),
-    /// Contents: where they are, who needs them, how often they were moved.
+    /// A file: where it is, what needs it, and how often it was transferred.
     File(Digest),
     /// An inclusive range of tasks. Only their master can answer.
     ///

@@ -13,12 +13,12 @@ use crate::reason::{Explanation, HasSentence, Sentence};
 use crate::tagged_fields;
 use crate::task_set::TaskRange;
 
-/// A question of a view.
+/// A read-only query from a monitoring view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inspect {
     /// The number of the question, chosen by the sender; the reply repeats it.
     pub ask: u64,
-    /// The question.
+    /// The data that the sender asks for.
     pub question: Question,
 }
 
@@ -27,7 +27,7 @@ pub struct Inspect {
 pub struct InspectReply {
     /// The number of the question.
     pub ask: u64,
-    /// The answer.
+    /// The requested data, or `Unavailable`.
     pub answer: Answer,
 }
 
@@ -36,7 +36,7 @@ pub struct InspectReply {
 pub enum Question {
     /// The [`Overview`]. The master asks no site for it.
     Overview,
-    /// The workers at any depth. It is passed on to foremen.
+    /// The workers at any depth. The query is forwarded to foremen.
     Workers {
         /// The master whose tasks are named. Users leave it out: they ask the master itself.
         master: Option<MasterId>,
@@ -46,7 +46,7 @@ pub enum Question {
     /// The first tasks of a range that may be in a phase. Only workers know whether a leased task
     /// runs, so it is listed as queued, as staging and as running.
     Tasks(TaskRange, Phase),
-    /// The first tasks of a range that wait in one queue with this one.
+    /// The first tasks of a range that wait in the same queue as the given task.
     TasksQueuedWith(TaskRange, TaskId),
     /// The largest groups of tasks that have failed with the same message.
     Failures,
@@ -63,7 +63,7 @@ pub enum Question {
 pub enum Answer {
     /// The receiver does not keep what is asked for, or cannot read it.
     Unavailable,
-    /// The overview.
+    /// The master's summary of its project.
     Overview(Box<Overview>),
     /// A page of workers.
     Workers(Box<WorkerPage>),
@@ -84,7 +84,7 @@ pub enum Answer {
 pub struct Overview {
     /// The master's time in milliseconds since 1970.
     pub at_ms: u64,
-    /// Its status, without the replies of foremen and without the links to workers.
+    /// The master's status, without the replies of foremen and without the links to workers.
     pub status: StatusReply,
     /// The oldest submits with open tasks, and the latest ones; in the order of their tasks.
     pub submits: Vec<SubmitProgress>,
@@ -99,14 +99,15 @@ tagged_fields!(Overview {
     kinds: queue_kinds of queues,
 });
 
-/// How far the tasks of a submit are.
+/// The progress of a submit's tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubmitProgress {
-    /// The person who has submitted them.
+    /// The person who submitted the tasks.
     pub person: String,
     /// The time of the submit in milliseconds since 1970.
     pub at_ms: u64,
-    /// Its tasks. If they are in very many ranges, the last one includes tasks of other submits.
+    /// The submit's tasks. If there are too many ranges, the last range includes tasks of other
+    /// submits.
     pub ranges: Vec<TaskRange>,
     /// Tasks without an outcome.
     pub open: u64,
@@ -123,13 +124,13 @@ pub struct SubmitProgress {
 /// Tasks with the same needs that wait at the master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitingQueue {
-    /// Their number.
+    /// The number of tasks in the queue.
     pub tasks: u64,
-    /// The last of them.
+    /// The last task in the queue.
     pub last: TaskId,
-    /// The reason why the first of them waits, as `muster explain` gives it.
+    /// The reason why the first task waits, as `muster explain` gives it.
     pub reason: Sentence<Explanation>,
-    /// Whether no present worker can run them.
+    /// Whether no connected worker can run the tasks.
     pub is_blocked: bool,
 }
 
@@ -148,11 +149,11 @@ impl HasSentence for WaitingQueue {
 /// The end of a line of the event log. It stays valid when the older half of the log is dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// The offset behind the line; 0 for the beginning of the log.
+    /// The offset just after the line; 0 for the beginning of the log.
     pub offset: u64,
     /// The length of the line.
     pub line_bytes: u32,
-    /// Its hash.
+    /// The hash of the line.
     pub line_hash: u64,
 }
 
@@ -161,11 +162,11 @@ pub struct LogPosition {
 pub struct EventLines {
     /// Whole lines; none at the end of the log.
     pub text: String,
-    /// The position behind them.
+    /// The position after `text`, from which the next query continues.
     pub end: LogPosition,
     /// Whether the log no longer has the given position, so that these are its first lines.
     pub is_restart: bool,
-    /// Whether they are its last lines at present.
+    /// Whether `text` reaches the current end of the log.
     pub is_last: bool,
 }
 
@@ -212,7 +213,7 @@ impl Bounded for Answer {
                 let mut sites = samples.iter().flat_map(|sample| sample.run_ms.keys());
                 sites.all(|site| is_line(site, NAME_BYTES_MAX))
             }
-            Answer::Events(lines) => lines.text.split('\n').all(|it| is_line(it, usize::MAX)),
+            Answer::Events(lines) => lines.text.split('\n').all(|line| is_line(line, usize::MAX)),
         }
     }
 }

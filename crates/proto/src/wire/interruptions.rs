@@ -7,9 +7,9 @@ use crate::ids::{AttemptNo, MasterId, TaskId};
 /// Attempts that are to run elsewhere. Each is reported: with a new checkpoint, or as lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vacate {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The attempts.
+    /// The attempts to interrupt and return.
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }
 
@@ -19,8 +19,8 @@ pub struct Vacate {
 /// Used if a submit limits its starts, because only the master can count them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Speculate {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The attempts.
+    /// The attempts for which a speculative copy is requested or permitted.
     pub attempts: Vec<(TaskId, AttemptNo)>,
 }

@@ -9,13 +9,13 @@ use crate::time::Span;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobEndCause {
-    /// It has reached its time limit.
+    /// The job reached its time limit.
     TimeLimit,
-    /// It has exceeded its memory.
+    /// The job exceeded its memory limit.
     Memory,
-    /// Another job has taken its place.
+    /// The batch system preempted the job in favour of another.
     Preempted,
-    /// Its node has failed.
+    /// The job's node failed.
     NodeFailure,
 }
 
@@ -37,11 +37,11 @@ impl JobEndCause {
 /// The end of a worker's job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JobEnd {
-    /// The reason.
+    /// Why the job ended.
     pub cause: JobEndCause,
     /// The time that the worker had for tasks.
     pub time: Span,
-    /// The memory that it offered.
+    /// The memory that the worker offered.
     pub memory_bytes: u64,
 }
 
@@ -49,17 +49,17 @@ pub struct JobEnd {
 /// it knows the cause, before or after the reports of their losses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEnded {
-    /// Their master.
+    /// The master that owns the tasks.
     pub master: MasterId,
-    /// The end.
+    /// Why the job ended, and its limits.
     pub end: JobEnd,
-    /// Whether the worker has said that it leaves. Otherwise its link was lost.
+    /// Whether the worker announced its shutdown. Otherwise its link was lost.
     pub was_announced: bool,
-    /// Whether the worker knew its time limit. Other workers then say theirs, too.
+    /// Whether the worker knew its time limit. If so, other workers report their limits too.
     pub was_foreseen: bool,
-    /// Whether its pool may ask for more of what the job has used up.
+    /// Whether the pool may request more of the resource that the job has used up.
     pub may_grow: bool,
-    /// The number of attempts of all masters that ran there.
+    /// The number of attempts of all masters that were running in the job.
     pub running: u32,
     /// The attempts of this master.
     pub attempts: Vec<CutAttempt>,
@@ -68,13 +68,13 @@ pub struct JobEnded {
 /// An attempt that ran at the end of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutAttempt {
-    /// The task.
+    /// The task's number at its master.
     pub task: TaskId,
     /// The number of the attempt.
     pub attempt_no: AttemptNo,
-    /// The run time of the checkpoint from which it has started.
+    /// The run time of the checkpoint from which the attempt started.
     pub saved: Span,
-    /// The time that it has run since.
+    /// The attempt's own run time, excluding `saved`.
     pub run_time: Span,
 }
 
@@ -83,7 +83,7 @@ pub struct CutAttempt {
 pub struct EndedPoolJob {
     /// The name of the job.
     pub job: String,
-    /// The reason.
+    /// Why the job ended.
     pub cause: JobEndCause,
 }
 
@@ -92,8 +92,8 @@ pub struct EndedPoolJob {
 pub struct GrowablePool {
     /// The name of the pool.
     pub name: String,
-    /// Whether it may ask for a longer job.
+    /// Whether the pool may request a longer job.
     pub time: bool,
-    /// Whether it may ask for more memory.
+    /// Whether the pool may request more memory.
     pub memory: bool,
 }

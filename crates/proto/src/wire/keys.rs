@@ -8,7 +8,7 @@ use crate::ids::TaskId;
 /// inputs itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkKey {
-    /// The digest of the key and the category. Keys of different people never meet.
+    /// The digest of the key and the category. Each person has a separate key namespace.
     pub name: [u8; 16],
     /// The digest of the command, the variables, the outputs and the software.
     pub identity: u64,
@@ -28,9 +28,9 @@ pub struct KeyedTasks {
 /// Releases the keys of tasks whose results the sender has consumed. The reply is [`KeysReleased`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReleaseKeys {
-    /// Ended tasks. They count as delivered.
+    /// The finished tasks whose keys are released. The tasks are marked as delivered.
     pub tasks: Vec<TaskId>,
-    /// Whether the keys of all other delivered tasks of the sender end too.
+    /// Whether to also release the keys of the sender's other delivered tasks.
     pub includes_delivered: bool,
 }
 

@@ -13,22 +13,22 @@ pub struct ReadOutput {
     pub ask: u64,
     /// The master of the task. Users leave it out: they ask the master itself.
     pub master: Option<MasterId>,
-    /// The task.
+    /// The task whose output is read.
     pub task: TaskId,
     /// The stream or file.
     pub source: OutputSource,
-    /// From this byte on; from the end if there are fewer.
+    /// The byte offset to read from, clamped to the current end of the output.
     pub from: u64,
 }
 
 /// The stream or file that a task writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutputSource {
-    /// To its standard output.
+    /// The task's standard output.
     Stdout,
-    /// To its standard error.
+    /// The task's standard error.
     Stderr,
-    /// To a file of its sandbox.
+    /// A file in the task's sandbox.
     File(RelPath),
 }
 
@@ -44,31 +44,32 @@ pub struct ReadOutputReply {
 /// A part of what a task has written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutputChunk {
-    /// The attempt that wrote it; the next one writes from the beginning.
+    /// The attempt that wrote the bytes. A new attempt starts again at offset 0.
     #[serde(rename = "round")]
     pub attempt_no: AttemptNo,
-    /// The position of the part.
+    /// The byte offset of the chunk.
     pub at: u64,
     /// The part, at most [`OUTPUT_CHUNK_BYTES_MAX`](crate::limits::OUTPUT_CHUNK_BYTES_MAX) bytes; empty at the end.
     pub bytes: Vec<u8>,
 }
 
-/// The reason why there is nothing to be seen.
+/// The reason why a task's output cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutputUnavailable {
-    /// It does not run, or has only begun: worth asking again.
+    /// The task is not running, or has only just started. A later request may succeed.
     Waiting,
-    /// It has run: its outcome says what it wrote, or will.
+    /// The task has finished, and its output is delivered with its outcome.
     Ended,
     /// There is no such task.
     Unknown,
-    /// It has no file of that name that can be read: none yet, or a directory, a link, a pipe.
+    /// The file does not exist yet, or is not a readable regular file.
     NoFile,
 }
 
-/// Asks for the outcome of one task of any person, without taking it. Replaces the link's watch.
+/// Asks for the outcome of any person's task, without marking it as delivered. Replaces the link's
+/// watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follow {
-    /// The task.
+    /// The task whose outcome is wanted.
     pub task: TaskId,
 }

@@ -5,6 +5,6 @@ use serde::{Deserialize, Serialize};
 /// Makes a master forget a site. It has no reply; the next status shows the result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgetSite {
-    /// Its name.
+    /// The name of the lost site.
     pub site: String,
 }

@@ -14,17 +14,17 @@ use crate::tagged_fields;
 /// A foreman sends all pools of its site. The process that starts the jobs of pools sends their times, without workers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pools {
-    /// At most [`POOLS_MAX`].
+    /// One summary for each pool; at most [`POOLS_MAX`].
     pub pools: Vec<PoolSummary>,
-    /// Why they start no workers; at most [`POOL_NOTES_MAX`].
+    /// Why pools start no workers; at most [`POOL_NOTES_MAX`].
     pub notes: Vec<PoolNote>,
     /// The names of the paused pools of a process that starts jobs.
     pub paused: Vec<String>,
-    /// The last jobs of such a process whose ends have a known reason; at most [`BATCH_MAX`].
+    /// The sender's latest jobs that ended for a known reason; at most [`BATCH_MAX`].
     pub ended: Vec<EndedPoolJob>,
-    /// Its pools that may ask for more time or memory; at most [`POOLS_MAX`].
+    /// The pools that may request more time or memory; at most [`POOLS_MAX`].
     pub growable: Vec<GrowablePool>,
-    /// The names of its jobs whose workers should get no more tasks; at most [`BATCH_MAX`].
+    /// The names of the jobs whose workers should get no more tasks; at most [`BATCH_MAX`].
     pub retiring: Vec<String>,
     /// The size that each running pool may reach; at most [`POOLS_MAX`].
     pub limits: Vec<super::PoolLimit>,
@@ -119,39 +119,39 @@ impl Pools {
 /// The workers of a pool, and the time that its jobs took.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolSummary {
-    /// The site.
+    /// The site that the pool belongs to.
     pub site: String,
     /// The pool; empty for the workers that no pool has started.
     pub name: String,
-    /// Its workers now.
+    /// The pool's currently connected workers.
     pub size: PoolSize,
     /// Jobs that wait in the batch system.
     pub queued_jobs: u32,
-    /// The time of all its jobs so far.
+    /// The time of all the pool's jobs so far.
     pub time: PoolTime,
 }
 
 /// The connected workers of a pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolSize {
-    /// Their number.
+    /// The number of workers.
     pub workers: u32,
-    /// The hosts on which they run.
+    /// The number of hosts on which the workers run.
     pub hosts: u32,
-    /// One-core tasks that they can run at once.
+    /// The number of single-core tasks that the workers can run concurrently.
     pub slots: u32,
 }
 
 /// The time of a pool's jobs in seconds, broken down by use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolTime {
-    /// In the queue of the batch system.
+    /// Time spent in the batch system's queue.
     pub queued_s: u64,
-    /// With tasks.
+    /// Time spent running tasks.
     pub used_s: u64,
-    /// With a worker, and without tasks.
+    /// Time in which a job had a worker but no tasks.
     pub idle_s: u64,
-    /// Started, and without a worker.
+    /// Time in which a job was running but had no worker.
     pub lost_s: u64,
 }
 

@@ -8,9 +8,9 @@ use crate::peer::is_name;
 /// The project of a master. It precedes the master's tasks on a link to a foreman.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectInfo {
-    /// The master.
+    /// The master that owns the project's queue.
     pub master: MasterId,
-    /// The name of its project.
+    /// The project's name.
     pub name: String,
     /// The person who has created the project; unknown if the master is of wire version 8.
     pub owner: Option<String>,

@@ -31,7 +31,7 @@ pub struct ReserveOffer {
     pub pools: Vec<PoolLimit>,
 }
 
-/// The most workers that a pool may have. A resource is `None` if the pool does not fix it.
+/// The maximum size of a pool. A resource is `None` if the pool does not fix it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PoolLimit {
     /// The number of workers, including connected workers.
@@ -118,7 +118,7 @@ pub enum ReserveState {
     Nested,
     /// No task is waiting for a slot.
     EmptyQueue,
-    /// The master is about to deal new tasks to the reserves.
+    /// The master is about to distribute new tasks to the reserves.
     Planning,
 }
 

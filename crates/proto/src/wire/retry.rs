@@ -11,11 +11,11 @@ use crate::wire::RetryTasks;
 /// Retries tasks like [`RetryTasks`], but changes the options of some tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryChanged {
-    /// Each task, and the number under which the user has submitted it again, if it has.
+    /// Each task, with its new number if the user has already resubmitted it.
     pub tasks: Vec<(TaskId, Option<TaskId>)>,
     /// The subset of `tasks` to which the changes apply.
     pub changed: Vec<TaskId>,
-    /// The changes.
+    /// The new options of the `changed` tasks.
     pub changes: OptionChanges,
 }
 
@@ -29,20 +29,20 @@ impl From<RetryTasks> for RetryChanged {
     }
 }
 
-/// The options that a retry replaces.
+/// The options that a retry replaces. `None` keeps an option.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OptionChanges {
     /// Thousandths of cores.
     pub cores_milli: Option<u32>,
-    /// The limit of memory.
+    /// The new memory limit.
     pub memory_bytes: Option<u64>,
-    /// The limit of disk space.
+    /// The new limit on disk space.
     pub disk_bytes: Option<u64>,
-    /// The limit of the run time.
+    /// The new limit on the run time.
     pub time_limit: Option<Span>,
     /// The number of retries of a failed attempt.
     pub retries: Option<u16>,
-    /// The priority.
+    /// The new priority; greater numbers run first.
     pub priority: Option<i32>,
     /// Whether a task starts from the last checkpoint of its failed or cancelled run.
     pub continues: bool,

@@ -14,7 +14,7 @@ pub struct FindData {
     pub ask: u64,
     /// The master whose tasks need the file. Users leave it out.
     pub master: Option<MasterId>,
-    /// The site.
+    /// The site that offers the file.
     pub site: String,
     /// The name of the offered directory, and the path below it. `DIR/*` asks for a tar archive.
     pub path: RelPath,

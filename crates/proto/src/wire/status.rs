@@ -35,9 +35,9 @@ pub struct StatusReply {
     pub links: Vec<LinkStatus>,
     /// What delays tasks, and warnings.
     pub notes: Vec<Sentence<Note>>,
-    /// Its file cache; a master has none.
+    /// The process's file cache; a master has none.
     pub cache: Box<CacheStatus>,
-    /// The foremen below it, at any depth, that answered in time.
+    /// The foremen below this process, at any depth, that answered in time.
     pub sites: Vec<SiteStatus>,
     /// Failed tasks that can be submitted again.
     pub failed: u64,
@@ -118,7 +118,7 @@ impl StatusReply {
         }
     }
 
-    /// Returns the master's own notes because of which tasks may wait for ever.
+    /// Returns the master's own notes about problems that may block tasks for ever.
     pub fn obstacles(&self) -> impl Iterator<Item = &Sentence<Note>> {
         self.notes.iter().filter(|note| match note {
             Sentence::Typed(note) => note.origin.is_none() && note.kind.is_obstacle(),
@@ -129,7 +129,7 @@ impl StatusReply {
     /// Whether some running tasks are estimated, because a process is of an earlier release.
     pub fn is_estimate(&self) -> bool {
         let activity = self.activity.as_ref();
-        activity.is_none_or(|it| it.sites.iter().any(|site| site.is_estimate))
+        activity.is_none_or(|summary| summary.sites.iter().any(|site| site.is_estimate))
     }
 
     /// Returns the status of the site of the foreman that sent this.
@@ -178,7 +178,7 @@ impl StatusReply {
             .sum::<usize>();
         // Version 9 gets some texts twice.
         bytes += 2 * self.notes.iter().map(Sentence::weight).sum::<usize>();
-        let sites = self.activity.iter().flat_map(|it| &it.sites);
+        let sites = self.activity.iter().flat_map(|summary| &summary.sites);
         bytes += sites
             .map(|site| 256 + 66 * site.paused_pools.len())
             .sum::<usize>();
@@ -206,15 +206,15 @@ impl StatusReply {
 /// The number of tasks in each state. `submitted = waiting + leased + accounted`; `accounted = delivered + undelivered`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskCounts {
-    /// Accepted since the journal began.
+    /// Tasks accepted since the journal began.
     pub submitted: u64,
-    /// With no attempt under way.
+    /// Open tasks without a leased attempt.
     pub waiting: u64,
-    /// With an attempt under way.
+    /// Tasks with a leased attempt.
     pub leased: u64,
-    /// With an outcome.
+    /// Tasks with an outcome.
     pub accounted: u64,
-    /// Outcomes that their user has.
+    /// Outcomes that the user has collected.
     pub delivered: u64,
     /// Outcomes that wait for their user.
     pub undelivered: u64,
@@ -225,26 +225,27 @@ pub struct TaskCounts {
 /// The standby of a master.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyStatus {
-    /// The name of its host.
+    /// The standby's host name.
     pub host: String,
-    /// Its state.
+    /// Whether the standby could take over.
     pub state: StandbyState,
-    /// The records that it has not confirmed.
+    /// The number of records that the standby has not confirmed.
     pub lag_records: u64,
-    /// The age of the oldest of them, as far as the primary has kept them.
+    /// The age of the oldest unconfirmed record that the primary still buffers.
     pub lag: Span,
 }
 
 /// The state of a standby, as its primary sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StandbyState {
-    /// It receives a snapshot or the records since, and would not take over.
+    /// The standby is receiving a snapshot or the records after it, and would not take over.
     CatchingUp,
-    /// It has all that was acknowledged, and the catalog says so.
+    /// The standby has every acknowledged record, and the catalog lists it as in sync.
     InSync,
-    /// It does not answer, and the catalog has not recorded that. Nothing is acknowledged.
+    /// The standby does not answer, and the catalog has not recorded its loss. The primary
+    /// acknowledges nothing meanwhile.
     Blocking,
-    /// It is gone, and the primary goes on alone.
+    /// The standby is gone, and the primary continues alone.
     Lost,
 }
 
@@ -283,25 +284,25 @@ impl StandbyStatus {
 /// One link of a process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
-    /// The peer.
+    /// The process at the other end of the link.
     pub peer: Peer,
-    /// Whether it is a child.
+    /// Whether the peer is a child.
     pub is_below: bool,
-    /// Tasks it can run side by side, one core each.
+    /// The number of single-core tasks that the peer can run concurrently.
     pub slots: u32,
-    /// Attempts leased to it.
+    /// The number of attempts leased to the peer.
     pub leased: u32,
-    /// Bytes sent on all its connections, filled in by the driver.
+    /// Bytes sent on all connections to the peer, filled in by the driver.
     pub sent_bytes: u64,
-    /// Bytes received on all its connections, filled in by the driver.
+    /// Bytes received on all connections from the peer, filled in by the driver.
     pub received_bytes: u64,
     /// Round trip in microseconds, filled in by the driver.
     pub rtt_us: u64,
 }
 
 impl LinkStatus {
-    /// An upper bound of its bytes on the wire, whatever its driver fills in: three numbers of at most ten bytes,
-    /// two of at most five, the role and two lengths.
+    /// Returns an upper bound on the encoded size, whatever the driver fills in: three numbers of
+    /// at most ten bytes, two of at most five, the role and two lengths.
     fn weight(&self) -> usize {
         self.peer.site.len() + self.peer.name.len() + 64
     }
@@ -310,42 +311,43 @@ impl LinkStatus {
 /// The contents and the statistics of a file cache since its process started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CacheStatus {
-    /// Files that are here.
+    /// The number of cached files.
     pub files: u64,
-    /// Their bytes.
+    /// The total size of the cached files.
     pub bytes: u64,
-    /// Bytes it may hold beyond what is needed at the moment.
+    /// The bytes that the cache may hold beyond the files that are currently needed.
     pub bytes_max: u64,
-    /// The number of times that a task wanted a file.
+    /// The number of lookups: how often a task needed a file.
     pub wanted: u64,
-    /// The number of times that the file was here.
+    /// The lookups that found the file in the cache.
     pub hits: u64,
-    /// The number of times that it was on its way for another task already.
+    /// The lookups that joined a download already in progress for another task.
     pub joined: u64,
-    /// Fetches begun, repeated ones included.
+    /// The number of downloads started, including retries.
     pub fetches: u64,
-    /// Bytes of the files that came.
+    /// The total size of the downloaded files.
     pub fetched_bytes: u64,
-    /// Files given up for the limit.
+    /// The number of files evicted to stay within the limit.
     pub evicted: u64,
-    /// Their bytes.
+    /// The total size of the evicted files.
     pub evicted_bytes: u64,
-    /// Files that were found gone or spoiled.
+    /// The number of files that were found to be missing or corrupt.
     pub spoiled: u64,
-    /// Of the files that are here or coming, the [`BUSIEST_MAX`](crate::limits::BUSIEST_MAX) whose wishes come to the most bytes, the busiest first.
+    /// The [`BUSIEST_MAX`](crate::limits::BUSIEST_MAX) cached or downloading files with the highest
+    /// `wanted_bytes`, in descending order.
     pub busiest: Vec<FileStatistics>,
 }
 
-/// The statistics of one file since it came to a cache's index.
+/// The statistics of one file since it entered a cache's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileStatistics {
-    /// The digest.
+    /// The digest that identifies the file.
     pub digest: Digest,
-    /// Its length.
+    /// The file's size.
     pub bytes: u64,
-    /// The number of times that a task wanted it.
+    /// The number of times that a task needed the file.
     pub wanted: u32,
-    /// The number of times that it was fetched, tries that failed included.
+    /// The number of downloads of the file, including failed ones.
     pub fetches: u32,
 }
 
@@ -359,22 +361,22 @@ impl FileStatistics {
 /// The status of a foreman.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteStatus {
-    /// The peer.
+    /// The foreman's identity.
     pub peer: Peer,
-    /// Children connected to it.
+    /// The number of connected children.
     pub below: u64,
-    /// Tasks they can run side by side, one core each.
+    /// The number of single-core tasks that the children can run concurrently.
     pub slots: u64,
-    /// Attempts leased to them.
+    /// The number of attempts leased to the children.
     pub leased: u64,
     /// Results that no parent has acknowledged.
     pub results: u64,
-    /// Bytes sent to its children on the connections that stand.
+    /// Bytes sent to the children on the currently open connections.
     pub sent_bytes: u64,
-    /// Bytes received from them.
+    /// Bytes received from the children on the currently open connections.
     pub received_bytes: u64,
-    /// Resident memory of its process.
+    /// The resident memory of the foreman's process.
     pub rss_bytes: u64,
-    /// Its file cache.
+    /// The foreman's file cache.
     pub cache: CacheStatus,
 }

@@ -9,7 +9,7 @@ use crate::task_set::TaskRange;
 /// Asks for one of the sender's own submits. The reply is [`SubmitInfo`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuerySubmit {
-    /// Its key. Without one, it is the first submit that has a task of the range.
+    /// The submit's key. `None` selects the first submit that has a task in `range`.
     pub key: Option<SubmitKey>,
     /// The tasks that are of interest.
     pub range: TaskRange,
@@ -25,13 +25,14 @@ pub struct SubmitInfo {
 /// A submit, as its master knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubmitRecord {
-    /// Its key.
+    /// The key that the client chose for the submit.
     pub key: SubmitKey,
-    /// The time at which it began, in milliseconds since 1970.
+    /// When the submit began, in milliseconds since 1970.
     pub at_ms: u64,
-    /// The bytes that its client has left with it.
+    /// The opaque bytes that the client stored with the submit.
     pub note: Vec<u8>,
-    /// Its tasks, in order. A frame has the first `limits::BATCH_MAX` runs that touch the range.
+    /// The submit's tasks, in order. A frame has the first `limits::BATCH_MAX` runs that overlap
+    /// the queried range.
     pub runs: Vec<RowRun>,
 }
 

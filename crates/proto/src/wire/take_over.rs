@@ -13,17 +13,17 @@ use crate::wire::frames::MasterProcess;
 /// The first frame to each child from a master that has started on a copy of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyStarted {
-    /// The master.
+    /// The master whose state was copied.
     pub master: MasterId,
-    /// Its epoch.
+    /// The sender's epoch.
     pub epoch: Epoch,
-    /// The time since its start, if it was told to take over.
+    /// The time since the sender started, if it was told to take over.
     pub take_over_age: Option<Span>,
 }
 
 impl CopyStarted {
-    /// Returns the reply of a child that has known the epoch `known` for `known_for`. There is one
-    /// if the sender has taken over since then, with too small an epoch.
+    /// Returns the reply of a child that has known the epoch `known` for `known_for`. The child
+    /// replies only if the sender took over within that time and its epoch is too low.
     pub fn reply(&self, known: Epoch, known_for: Span) -> Option<RaiseEpoch> {
         let is_later = self.take_over_age.is_some_and(|age| age < known_for);
         let epoch = Epoch(known.0.saturating_add(TAKE_OVER_EPOCHS));
@@ -34,16 +34,16 @@ impl CopyStarted {
 /// The epoch that a master needs to outrank the one from which it has taken over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseEpoch {
-    /// The least epoch.
+    /// The minimum epoch that the master must use.
     pub epoch: Epoch,
 }
 
 /// Identifies a master to a foreman that is already linked to a master with the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunningMaster {
-    /// Its process.
+    /// The identity of the master's process.
     pub process: MasterProcess,
-    /// The time since its start, if it was told to take over.
+    /// The time since the master started, if it was told to take over.
     pub take_over_age: Option<Span>,
 }
 

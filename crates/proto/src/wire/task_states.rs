@@ -15,11 +15,11 @@ pub struct DescribeQueue {}
 /// The task numbers of a master, and how many more tasks it accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueInfo {
-    /// The numbers that it has issued. The last ones may not be durable yet.
+    /// The task numbers that the master has issued. The latest may not be durable yet.
     pub numbering: Numbering,
-    /// Its tasks without an outcome.
+    /// The tasks without an outcome.
     pub open: QueueSize,
-    /// The limit of these.
+    /// The limit on `open`.
     pub open_max: QueueSize,
     /// The person who asked, if that person has an owner's rights here. Otherwise the project's owner.
     pub owner: Option<String>,
@@ -28,14 +28,14 @@ pub struct QueueInfo {
 /// An amount of open tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueSize {
-    /// Their number.
+    /// The number of tasks.
     pub tasks: u64,
-    /// An estimate of the master's memory that they take.
+    /// An estimate of the memory that the tasks take at the master.
     pub bytes: u64,
 }
 
 impl QueueSize {
-    /// The limit of a master that was given no other.
+    /// A master's default limit.
     pub const DEFAULT_MAX: QueueSize = QueueSize {
         tasks: OPEN_TASKS_MAX,
         bytes: OPEN_BYTES_MAX,
@@ -89,24 +89,24 @@ pub struct TaskStates {
 pub struct StateRange {
     /// The first and the last task.
     pub range: TaskRange,
-    /// Their state.
+    /// The state that all tasks of the range share.
     pub state: KnownState,
-    /// Whether their outcomes wait for delivery.
+    /// Whether the outcomes wait for delivery.
     pub is_undelivered: bool,
-    /// Whether the person who asks has submitted them.
+    /// Whether the person who asks submitted the tasks.
     pub is_own: bool,
-    /// Whether their outputs have changed since their outcomes.
+    /// Whether the outputs have changed since the outcomes were recorded.
     pub changed: ChangedOutputs,
 }
 
-/// Whether lost site outputs of a task were computed again with other bytes (M10).
+/// Whether lost site outputs of a task were recomputed with different contents (M10).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangedOutputs {
-    /// They were not.
+    /// The outputs are unchanged.
     None,
-    /// They were, and no task had read the earlier bytes.
+    /// The outputs changed before any task had read them.
     Unread,
-    /// They were, after a task had read the earlier bytes.
+    /// The outputs changed after a task had read the earlier contents.
     Read,
 }
 
@@ -126,17 +126,17 @@ impl StateRange {
     }
 }
 
-/// The state of a task by its master's journal.
+/// The state of a task according to its master's journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KnownState {
-    /// It has no outcome.
+    /// The task has no outcome yet.
     Open,
-    /// It succeeded.
+    /// The task succeeded.
     Done,
-    /// It failed.
+    /// The task failed.
     Failed,
-    /// It was cancelled.
+    /// The task was cancelled.
     Cancelled,
-    /// It has ended, and the master no longer knows how.
+    /// The task has finished, and the master no longer knows with which outcome.
     Forgotten,
 }

@@ -26,7 +26,7 @@ pub struct UpdateTasks {
 pub struct Updated {
     /// The number of unfinished tasks that the request has selected.
     pub selected: u64,
-    /// How many of these tasks have other options now, or were held or released.
+    /// How many of the selected tasks have different options now, or were held or released.
     pub changed: u64,
     /// The disconnected sites that may still start changed tasks with their old options.
     pub unreached: Vec<String>,
@@ -40,7 +40,7 @@ pub struct Updated {
 pub struct Revise {
     /// The master that owns the tasks.
     pub master: MasterId,
-    /// The attempts.
+    /// The attempts that were leased with the old options.
     pub attempts: Vec<(TaskId, AttemptNo)>,
     /// The new time limit, or `None` for no limit. It applies only if it is longer than the old limit.
     pub time_limit: Option<Span>,

@@ -18,7 +18,7 @@ use crate::time::Span;
 /// Consecutive workers in the order of their keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerPage {
-    /// The workers.
+    /// The workers on this page, sorted by key.
     pub workers: Vec<WorkerInfo>,
     /// Whether more workers follow.
     pub is_cut: bool,
@@ -31,40 +31,41 @@ pub struct WorkerPage {
 /// Identifies a worker in a federation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WorkerKey {
-    /// Its site.
+    /// The site that the worker belongs to.
     pub site: String,
-    /// Its name.
+    /// The worker's name within its site.
     pub name: String,
-    /// The name of its foreman; empty if it is linked to the master.
+    /// The name of the worker's foreman; empty if the worker is linked directly to the master.
     pub foreman: String,
 }
 
 /// A connected worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkerInfo {
-    /// Its identity.
+    /// Identifies the worker, and orders the list.
     pub key: WorkerKey,
-    /// Its host.
+    /// The host on which the worker runs.
     pub host: String,
-    /// The number of its batch job; empty if it has none.
+    /// The id of the worker's batch job; empty if it has none.
     pub batch_job: String,
-    /// Its resources.
+    /// The worker's total resources.
     pub shape: Resources,
     /// The resources in use by tasks of any project.
     pub used: Resources,
-    /// The time until it ends by itself.
+    /// The time until the worker reaches its time limit, if it has one.
     pub time_left: Option<Span>,
-    /// The asking master's tasks that run or are staged there.
+    /// The asking master's tasks that run or are being staged on the worker.
     pub tasks: Vec<WorkerTask>,
     /// The number of running tasks of other projects.
     pub other_tasks: u32,
-    /// Whether it takes no more tasks, because it is leaving.
+    /// Whether the worker is shutting down and accepts no more tasks.
     pub is_draining: bool,
-    /// Whether it is of an earlier release. Its tasks are estimated, and `used` is unknown.
+    /// Whether the worker runs an earlier release. If so, `tasks` is estimated and `used` is
+    /// unknown.
     pub is_estimate: bool,
-    /// The number of its release; empty if it or a process above it is older than 0.4.0.
+    /// The worker's release; empty if the worker or a process above it is older than 0.4.0.
     pub release: String,
-    /// The wire version that it speaks; 0 if a process above it is older than 0.4.0.
+    /// The worker's wire version; 0 if a process above it is older than 0.4.0.
     pub wire_version: u16,
 }
 
@@ -88,19 +89,20 @@ tagged_fields!(WorkerInfo {
 /// A task at a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerTask {
-    /// The task.
+    /// The task's number at the asking master.
     pub task: TaskId,
-    /// The time since its run began, or zero if that is unknown; none while it is staged.
+    /// The time since the task started, or zero if unknown; `None` while its inputs are being
+    /// staged.
     pub run_time: Option<Span>,
 }
 
 impl WorkerInfo {
-    /// Returns the asking master's tasks that run there.
+    /// Returns the asking master's tasks that run on this worker.
     pub fn running(&self) -> impl Iterator<Item = &WorkerTask> {
         self.tasks.iter().filter(|task| task.run_time.is_some())
     }
 
-    /// Returns an upper bound of its bytes on the wire.
+    /// Returns an upper bound on the encoded size in bytes.
     fn weight(&self) -> usize {
         let key = &self.key;
         let texts = [
@@ -189,8 +191,8 @@ mod tests {
         loop {
             let after = listed.last().map(|last| last.key.clone());
             let pages = ["f0", "f1", "f2"].map(|foreman| {
-                let own = all.iter().filter(|it| it.key.foreman == foreman);
-                WorkerPage::of(own.filter(|it| Some(&it.key) > after.as_ref()).cloned())
+                let own = all.iter().filter(|info| info.key.foreman == foreman);
+                WorkerPage::of(own.filter(|info| Some(&info.key) > after.as_ref()).cloned())
             });
             let page = WorkerPage::merge(pages.into());
             assert!(page.workers.len() < all.len() / 4);

@@ -109,7 +109,7 @@ fn kinds_are_told_apart_by_number() {
     );
 }
 
-/// The cells of the tables in a page of the book whose first cell `is_wanted`.
+/// Returns the table rows of a page in `docs/` whose first cell satisfies `is_wanted`.
 fn rows(page: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<String>> {
     let path = format!("{}/../../docs/{page}", env!("CARGO_MANIFEST_DIR"));
     let page = std::fs::read_to_string(path).expect("a page of the book");
@@ -170,7 +170,7 @@ fn the_page_about_limits_gives_their_values() {
     assert_eq!(found, values);
 }
 
-/// A number as people write it: groups of digits, and perhaps a unit.
+/// Parses a number with spaces between groups of digits and an optional unit.
 fn value_of(text: &str) -> u64 {
     let (digits, unit): (Vec<char>, Vec<char>) = text
         .chars()

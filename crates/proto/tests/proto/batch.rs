@@ -19,7 +19,7 @@ proptest! {
             prop_assert!((1..=BATCH_MAX).contains(&batch.len()));
             prop_assert!(bytes <= BODY_BYTES_MAX || batch.len() == 1, "{bytes} bytes in {} items", batch.len());
         }
-        // No batch could have taken the first of the next.
+        // Every batch is full: the first item of the next batch would not have fitted.
         for (batch, next) in batches.iter().zip(batches.iter().skip(1)) {
             let bytes: usize = batch.iter().chain(next.first()).map(|(_, weight)| weight).sum();
             prop_assert!(batch.len() == BATCH_MAX || bytes > BODY_BYTES_MAX);
@@ -28,6 +28,6 @@ proptest! {
 }
 
 #[test]
-fn nothing_makes_no_batch() {
+fn empty_input_gives_no_batches() {
     assert!(cut(Vec::<u8>::new(), |_| 1).is_empty());
 }

@@ -3,14 +3,15 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-/// The system's allocator, counting.
+/// Wraps the system allocator and counts the allocated bytes.
 pub struct Counting;
 
 thread_local! {
     static BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The number of bytes `work` allocates on that this thread, and what it returns. A block that grows counts by its growth.
+/// Returns the number of bytes that `work` allocates on this thread, and its result. A reallocation
+/// counts only its growth.
 pub fn bytes_of<T>(work: impl FnOnce() -> T) -> (usize, T) {
     let before = BYTES.get();
     let value = work();
@@ -18,7 +19,7 @@ pub fn bytes_of<T>(work: impl FnOnce() -> T) -> (usize, T) {
 }
 
 fn count(bytes: usize) {
-    // A thread that is being torn down has nothing to count for.
+    // Thread-local storage is unavailable while a thread is being torn down.
     BYTES.try_with(|sum| sum.set(sum.get() + bytes)).ok();
 }
 

@@ -68,7 +68,7 @@ impl Draw {
         self.flag().then(|| draw(self))
     }
 
-    /// Mostly a few, rarely up to `most`.
+    /// Draws a list that is usually short, and occasionally has up to `most` elements.
     fn many<T>(&mut self, most: usize, draw: impl Fn(&mut Self) -> T) -> Vec<T> {
         let most = if self.below(16) == 0 {
             most

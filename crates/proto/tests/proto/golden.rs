@@ -95,7 +95,7 @@ fn every_kind_of_frame_has_the_bytes_it_had() {
     for &kind in FrameKind::ALL {
         let mut frames = samples(kind);
         let version = if kind == FrameKind::Pools {
-            // Version 1 lacks it.
+            // Version 1 has no `Pools` frame.
             8
         } else if kind.has_tagged_fields() {
             1
@@ -108,7 +108,7 @@ fn every_kind_of_frame_has_the_bytes_it_had() {
             .collect();
         golden(&file_name(kind, 1), &bytes, advice);
         assert_eq!(
-            Vec::from_iter(bytes.iter().filter_map(|it| decoded(it))),
+            Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))),
             frames
         );
         if kind.has_tagged_fields() {
@@ -121,7 +121,7 @@ fn every_kind_of_frame_has_the_bytes_it_had() {
             let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
             golden(&file_name(kind, 9), &bytes, advice);
             assert_eq!(
-                Vec::from_iter(bytes.iter().filter_map(|it| decoded(it))),
+                Vec::from_iter(bytes.iter().filter_map(|encoding| decoded(encoding))),
                 frames
             );
         }
@@ -135,7 +135,7 @@ fn earlier_schemas_are_read_and_version_8_gets_their_bytes() {
         assert_eq!(decoded(&old).as_ref(), Some(&frame), "schema {schema}");
         let new = encoded_for(8, &frame);
         assert_eq!(decoded(&new).as_ref(), Some(&frame), "schema {schema}");
-        // The names of dependencies that are no outputs have no meaning.
+        // Skip the sample with dependencies, because their placeholder input names may differ.
         if (frame.kind(), schema) != (FrameKind::Submit, 4) {
             assert!(
                 new[HEADER_BYTES..].starts_with(&old[HEADER_BYTES..]),
@@ -196,7 +196,8 @@ fn version_1_gets_only_what_it_reads() {
         (FrameKind::Pools, FrameKind::Started),
         (FrameKind::FindData, FrameKind::ReadOutput),
     ] {
-        let sent = |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|it| it.kind());
+        let sent =
+            |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
         assert_eq!([sent(1), sent(8)], [Some(substitute), Some(kind)]);
     }
     assert_eq!(
@@ -211,7 +212,8 @@ fn released_versions_get_known_frames_in_the_place_of_vacate_and_speculate() {
         (FrameKind::Vacate, FrameKind::Cancel),
         (FrameKind::Speculate, FrameKind::Started),
     ] {
-        let sent = |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|it| it.kind());
+        let sent =
+            |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|frame| frame.kind());
         assert_eq!(
             [1, 8, 9].map(sent),
             [substitute, substitute, kind].map(Some)
@@ -220,7 +222,7 @@ fn released_versions_get_known_frames_in_the_place_of_vacate_and_speculate() {
 }
 
 #[test]
-fn an_offer_of_an_earlier_version_has_the_capabilities_of_that() {
+fn legacy_offer_has_the_capabilities_of_its_version() {
     let offered = [1, 8, 9].map(|version| {
         let bytes = encoded_for(version, &samples(FrameKind::Offer)[0]);
         let (head, payload) = bytes.split_first_chunk().expect("a header");
@@ -229,7 +231,7 @@ fn an_offer_of_an_earlier_version_has_the_capabilities_of_that() {
             panic!("an offer");
         };
         [Capabilities::FEATURES, Capabilities::DIRECTORY_PATTERNS]
-            .map(|it| offer.capabilities.contains(it))
+            .map(|needed| offer.capabilities.contains(needed))
     });
     assert_eq!(offered, [[false, false], [true, false], [true, true]]);
 }
@@ -276,7 +278,7 @@ fn free_shapes_follow_the_released_payload_of_a_backlog() {
 }
 
 #[test]
-fn no_golden_file_is_without_its_kind() {
+fn every_golden_file_is_used() {
     let kinds = FrameKind::ALL.iter();
     let tagged = kinds.clone().filter(|kind| kind.has_tagged_fields());
     let mut known: Vec<String> = kinds.map(|kind| file_name(*kind, 1)).collect();
@@ -300,7 +302,7 @@ fn no_golden_file_is_without_its_kind() {
     known.sort();
     let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();
     let mut found: Vec<String> = entries
-        .map(|it| it.file_name().display().to_string())
+        .map(|entry| entry.file_name().display().to_string())
         .collect();
     found.sort();
     assert_eq!(found, known);
@@ -348,7 +350,7 @@ fn requests_of_bulk_streams_have_the_bytes_they_had() {
 }
 
 #[test]
-fn siblings_are_asked_for_and_named_in_the_bytes_they_were() {
+fn site_peer_messages_keep_their_encoding() {
     let request = BulkRequest::SitePeers {
         digest: digest(5),
         port: 40_000,
@@ -379,7 +381,7 @@ fn siblings_are_asked_for_and_named_in_the_bytes_they_were() {
 }
 
 #[test]
-fn origins_are_told_and_asked_for_in_the_bytes_they_were() {
+fn source_url_messages_keep_their_encoding() {
     let origin = SourceUrl::new("https://data.example/genome?v=2").expect("a URL");
     let requests = [
         BulkRequest::SourceUrl(digest(6)),
@@ -400,7 +402,7 @@ fn origins_are_told_and_asked_for_in_the_bytes_they_were() {
 }
 
 #[test]
-fn proofs_are_asked_for_in_the_bytes_they_were() {
+fn proof_messages_keep_their_encoding() {
     let proof = |count| BulkRequest::Proof {
         digest: digest(8),
         groups: Groups {
@@ -424,7 +426,7 @@ fn proofs_are_asked_for_in_the_bytes_they_were() {
 }
 
 #[test]
-fn numbers_that_are_contracts_stay() {
+fn wire_constants_keep_their_values() {
     assert_eq!(VERSIONS, (1, 12));
     assert_eq!((ABSENT, REQUEST_BYTES_MAX), (u64::MAX, 32_784));
     let codes = [

@@ -22,13 +22,14 @@ use crate::draw::Draw;
 use crate::golden::{decoded, encoded, encoded_for};
 use crate::samples::{body, digest, every_outcome, ran, samples, template};
 
-/// Returns the bytes that decoding may allocate: a small multiple of the payload. The greatest is that of environments, whose entry of
-/// two bytes becomes two strings.
+/// Returns the bytes that decoding may allocate: a small multiple of the payload. The worst case is
+/// an environment, where an entry of two bytes becomes two strings.
 fn allowance(payload: usize) -> usize {
     64 * payload + (64 << 10)
 }
 
-/// Decodes a payload as a frame of `kind` in its first, last earlier and tagged schema.
+/// Decodes a payload as a frame of `kind` in three schemas: the first, the last untagged, and the
+/// tagged one.
 fn feed(kind: FrameKind, payload: &[u8]) {
     let headers =
         (1..=9).map(|schema| Header::read(head(payload.len() as u32, kind as u16, schema)));
@@ -39,7 +40,8 @@ fn feed(kind: FrameKind, payload: &[u8]) {
         .for_each(|header| feed_as(header, payload));
 }
 
-/// Checks the allowance, and that what is read is written alike.
+/// Checks that decoding stays within its allocation allowance, and that a decoded frame
+/// round-trips.
 fn feed_as(header: Header, payload: &[u8]) {
     let (allocated, frame) = bytes_of(|| Frame::decode(header, payload));
     let kind = header.kind;
@@ -96,7 +98,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_a_request_or_none(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0_u8..3], 0..3_000)) {
+    fn arbitrary_bytes_decode_safely_as_a_bulk_request(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0_u8..3], 0..3_000)) {
         let (allocated, request) = bytes_of(|| BulkRequest::decode(&bytes));
         prop_assert!(allocated <= allowance(bytes.len()));
         if let Some(request) = request {
@@ -106,7 +108,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_siblings_or_none(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0_u8..3], 0..SITE_PEERS_BYTES_MAX)) {
+    fn arbitrary_bytes_decode_safely_as_site_peers(bytes in prop::collection::vec(prop_oneof![any::<u8>(), 0_u8..3], 0..SITE_PEERS_BYTES_MAX)) {
         let (allocated, peers) = bytes_of(|| SitePeer::decode(&bytes));
         prop_assert!(allocated <= allowance(bytes.len()));
         if let Some(peers) = peers {
@@ -115,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_is_a_name_or_none(text in any::<String>()) {
+    fn arbitrary_text_parses_safely_as_path_digest_or_argv(text in any::<String>()) {
         if let Ok(path) = RelPath::new(&text) {
             prop_assert_eq!(path.as_str(), &text);
             prop_assert!(path.parts().all(|part| !matches!(part, "" | "." | "..")));
@@ -145,7 +147,7 @@ proptest! {
             let length = payload.len();
             match byte % 4 {
                 _ if length == 0 => payload.push(byte),
-                // A length of 2^63, where one may stand.
+                // Insert the varint for 2^63, in case this position holds a length.
                 0 => { payload.splice(place % length..=place % length, [0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1]); }
                 1 => payload.truncate(place % length),
                 _ => payload[place % length] = byte,
@@ -176,7 +178,7 @@ fn truncated_frames_and_frames_with_a_wrong_bit_do_no_harm() {
                 "the header and the payload disagree"
             );
         }
-        // In long samples every byte gets one wrong bit, each time another.
+        // In long samples, flip only every ninth bit, so that the position within the byte varies.
         let step = if payload.len() > 500 { 9 } else { 1 };
         for bit in (0..payload.len() * 8).step_by(step) {
             let mut wrong = payload.clone();
@@ -248,7 +250,8 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
 
 #[test]
 fn a_claim_of_many_elements_reserves_nothing() {
-    // A sequence of 2^63 elements, and one of as many as there are bytes after it, at the start of every kind.
+    // Start every kind of frame with a declared length of 2^63, or with a length equal to the
+    // number of remaining bytes.
     let claims: [&[u8]; 3] = [
         &[0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 1],
         &[0xa0, 0x1f],
@@ -439,7 +442,7 @@ fn names_in_templates_hold_no_control_characters() {
 }
 
 #[test]
-fn names_of_peers_are_names() {
+fn invalid_peer_names_are_refused() {
     let long = "n".repeat(65);
     for hostile in [
         "",
@@ -478,7 +481,7 @@ fn names_of_peers_are_names() {
         Arc::make_mut(&mut ran).worker = hostile.to_owned();
         let outcome = |ran| Outcome {
             kind: OutcomeKind::Ran {
-                attempt_no: every_round(),
+                attempt_no: first_attempt(),
                 ran,
             },
             ..every_outcome().remove(0)
@@ -493,7 +496,7 @@ fn names_of_peers_are_names() {
     }
 }
 
-fn every_round() -> muster_proto::AttemptNo {
+fn first_attempt() -> muster_proto::AttemptNo {
     muster_proto::AttemptNo {
         epoch: muster_proto::Epoch(1),
         n: 1,
@@ -501,13 +504,13 @@ fn every_round() -> muster_proto::AttemptNo {
 }
 
 #[test]
-fn declared_lengths_that_no_file_has_are_refused() {
+fn oversized_file_lengths_are_refused() {
     for bytes in [FILE_BYTES_MAX + 1, 1 << 63, u64::MAX] {
         let outcomes = |change: &dyn Fn(&mut muster_proto::outcome::RunResult)| {
             let mut ran = ran(Ok(()));
             change(Arc::make_mut(&mut ran));
             let kind = OutcomeKind::Ran {
-                attempt_no: every_round(),
+                attempt_no: first_attempt(),
                 ran,
             };
             Outcomes {

@@ -22,7 +22,8 @@ const ATTEMPT_NO: AttemptNo = AttemptNo {
     n: 300,
 };
 
-/// Returns frames that together have each of these fields.
+/// Returns frames that together use every field for checkpoints, predecessors' outputs and amended
+/// retries.
 pub fn samples() -> Vec<Frame> {
     let shape = Resources::cores(16);
     let featured = vec![FeaturedWorker {
@@ -70,7 +71,7 @@ fn template() -> Arc<Template> {
     let mut outputs = body().outputs.to_vec();
     outputs
         .iter_mut()
-        .for_each(|it| it.when = ReturnWhen::Checkpoint);
+        .for_each(|output| output.when = ReturnWhen::Checkpoint);
     Arc::new(Template {
         outputs,
         checkpoint: true,

@@ -75,7 +75,7 @@ fn a_submit_with_groups_has_the_bytes_it_had() {
     let frames = [submit(&[0, 0]), submit(&[2, 2])];
     let bytes = frames.each_ref().map(encoded);
     golden("032-Submit.10.hex", &bytes, "a released payload is frozen");
-    assert_eq!(bytes.map(|it| decoded(&it)), frames.map(Some));
+    assert_eq!(bytes.map(|encoding| decoded(&encoding)), frames.map(Some));
 }
 
 #[test]

@@ -29,7 +29,8 @@ mod weight;
 #[global_allocator]
 static ALLOCATOR: counting::Counting = counting::Counting;
 
-/// Returns the number of cases of a property: enough for its special cases, few enough for every run of the tests.
+/// Returns a proptest configuration with a fixed seed. `cases` should cover a property's edge
+/// cases, yet be cheap enough for every test run.
 fn tries(cases: u32) -> proptest::test_runner::Config {
     proptest::test_runner::Config {
         cases,

@@ -17,7 +17,7 @@ proptest! {
     fn a_result_is_decoded_as_it_was_encoded(seed: u64) {
         let mut ran = RunResult::clone(&Draw::new(seed).ran());
         prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran.clone()));
-        // A worker of this release makes it without a layout.
+        // Workers of this release create results with the default layout.
         ran.list_layout = ListLayout::default();
         prop_assert_eq!(tagged::read(&bytes_of(&ran)), Ok(ran));
     }
@@ -27,7 +27,7 @@ proptest! {
         let entries = Draw::new(seed).output_entries();
         let empty = RunResult::without_run("node7".to_owned(), Ok(()));
         let mut old = bytes_of(&empty);
-        // It ends with two empty lists: the outputs and the tagged fields.
+        // The encoding ends with two empty lists: the outputs and the tagged fields.
         old.truncate(old.len() - 2);
         old.extend(bytes_of(&(&entries, 0u8)));
 
@@ -39,7 +39,7 @@ proptest! {
         for entry in &entries {
             let (name, bytes) = (entry.name.clone(), entry.file.bytes);
             if entry.kind == EntryKind::LowerLimit {
-                prop_assert_eq!(limits.next().map(|it| it.value), Some(bytes));
+                prop_assert_eq!(limits.next().map(|limit| limit.value), Some(bytes));
             } else if let Some(reason) = drop_reason(entry.kind) {
                 prop_assert_eq!(dropped.next(), Some(&DroppedFile { name, bytes, reason }));
             } else {
@@ -85,11 +85,11 @@ fn limits_are_listed_under_the_names_that_earlier_releases_show() {
 }
 
 #[test]
-fn a_declared_output_has_only_a_place() {
+fn declared_output_accepts_only_location_entry_kinds() {
     let declared = |kind| bytes_of(&(path("out"), OutputNeed::Required, ReturnWhen::Always, kind));
     let location = |kind| {
         tagged::read::<OutputFile>(&declared(kind))
-            .map(|it| it.location)
+            .map(|output| output.location)
             .ok()
     };
     assert_eq!(location(EntryKind::Master), Some(OutputLocation::Master));
@@ -119,12 +119,16 @@ fn returned_file(entry: &OutputEntry) -> ReturnedFile {
     let file = match entry.kind {
         EntryKind::Master => at(OutputLocation::Master),
         EntryKind::Site => at(OutputLocation::Site),
-        EntryKind::Attributed(it) => at(OutputLocation::Master).with_attributes(it),
-        EntryKind::AttributedAtSite(it) => at(OutputLocation::Site).with_attributes(it),
-        EntryKind::Unchanged(it) => unchanged(at(OutputLocation::Master).with_attributes(it)),
-        EntryKind::Direct(it, number) => ReturnedFile {
+        EntryKind::Attributed(attributes) => at(OutputLocation::Master).with_attributes(attributes),
+        EntryKind::AttributedAtSite(attributes) => {
+            at(OutputLocation::Site).with_attributes(attributes)
+        }
+        EntryKind::Unchanged(attributes) => {
+            unchanged(at(OutputLocation::Master).with_attributes(attributes))
+        }
+        EntryKind::Direct(attributes, number) => ReturnedFile {
             direct_number: std::num::NonZeroU64::new(number),
-            ..at(OutputLocation::Master).with_attributes(it)
+            ..at(OutputLocation::Master).with_attributes(attributes)
         },
         EntryKind::Packed => archive,
         EntryKind::UnchangedPack => unchanged(archive),

@@ -18,8 +18,8 @@ use crate::reason_samples::{explanations, foreman, note_kinds, state_of_t7, wait
 
 #[test]
 fn each_reason_has_a_wording_of_its_own() {
-    let notes = note_kinds().into_iter().map(|it| it.to_string());
-    let lines = explanations().into_iter().map(|it| it.to_string());
+    let notes = note_kinds().into_iter().map(|kind| kind.to_string());
+    let lines = explanations().into_iter().map(|line| line.to_string());
     for texts in [Vec::from_iter(notes), Vec::from_iter(lines)] {
         assert_eq!(BTreeSet::from_iter(&texts).len(), texts.len());
         for text in texts {
@@ -34,13 +34,13 @@ fn each_reason_has_a_wording_of_its_own() {
 
 #[test]
 fn the_samples_lack_no_kind_of_note_or_wait() {
-    // A number behind the last sample is no variant, whatever fields follow it.
+    // An index past the last variant fails to decode, whatever fields follow it.
     fn is_variant<T: serde::de::DeserializeOwned>(number: usize) -> bool {
         tagged::take::<T>(&[vec![number as u8], vec![0; 64]].concat()).is_ok()
     }
     assert!(is_variant::<NoteKind>(note_kinds().len() - 1));
     assert!(!is_variant::<NoteKind>(note_kinds().len()));
-    // The last three causes are newer than the golden frames, and have the next test.
+    // The last three causes are newer than the golden frames. The next test covers them.
     assert!(is_variant::<WaitCause>(wait_causes().len() + 2));
     assert!(!is_variant::<WaitCause>(wait_causes().len() + 3));
 }
@@ -84,7 +84,11 @@ fn the_types_of_version_10_are_read_as_they_were_written() {
         FrameKind::ExplainReply,
         FrameKind::InspectReply,
     ] {
-        let frames = Vec::from_iter(released_frames().into_iter().filter(|it| it.kind() == kind));
+        let frames = Vec::from_iter(
+            released_frames()
+                .into_iter()
+                .filter(|frame| frame.kind() == kind),
+        );
         let name = file_name(kind, 10);
         let path = format!("{}/tests/golden/{name}", env!("CARGO_MANIFEST_DIR"));
         if !std::fs::exists(&path).expect("a folder") {
@@ -101,7 +105,7 @@ fn the_types_of_version_10_are_read_as_they_were_written() {
 
 #[test]
 fn released_peers_get_texts_alone() {
-    for (frame, version) in frames().iter().flat_map(|it| [(it, 8), (it, 9)]) {
+    for (frame, version) in frames().iter().flat_map(|frame| [(frame, 8), (frame, 9)]) {
         let bytes = encoded_for(version, frame);
         let is_tagged = version == 9 && frame.kind().has_tagged_fields();
         let header = Header::read(*bytes.first_chunk().expect("a header")).expect("a valid one");
@@ -114,7 +118,7 @@ fn released_peers_get_texts_alone() {
     }
 }
 
-/// The methods match the words that released clients match, if they get a text.
+/// On plain text, the `Sentence` methods match the same words that released clients match.
 #[test]
 fn a_released_peer_gets_the_key_words_of_notes() {
     let facts = |note: &Sentence<Note>| {
@@ -151,7 +155,7 @@ fn a_released_peer_gets_the_key_words_of_notes() {
     assert!(
         obstacles
             .iter()
-            .any(|it| it.starts_with("the disk is full"))
+            .any(|obstacle| obstacle.starts_with("the disk is full"))
     );
 }
 
@@ -199,7 +203,7 @@ fn a_kind_of_a_later_release_is_shown_as_its_text() {
 }
 
 #[test]
-fn a_type_that_is_too_long_or_no_line_travels_as_a_short_line() {
+fn oversized_or_unprintable_typed_value_is_sent_as_short_text() {
     for error in ["x".repeat(KIND_BYTES_MAX), "a\u{1b}[2J".to_owned()] {
         let status = StatusReply {
             notes: vec![NoteKind::JournalFailed { error }.into()],

@@ -90,7 +90,8 @@ pub fn demand(drained: &[&str], features: &str) -> Frame {
     })
 }
 
-/// Frames of this kind that together use every variant its payload has. A new kind does not build without its own.
+/// Returns frames of this kind that together use every variant of its payload. The exhaustive match
+/// forces samples for every new kind.
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
 pub fn samples(kind: FrameKind) -> Vec<Frame> {
     match kind {
@@ -582,7 +583,7 @@ pub fn exhausted(resource: Resource) -> Failure {
     }
 }
 
-/// Every failure there is; the match keeps the list complete.
+/// Returns every failure of the first schema. The exhaustive match keeps the list complete.
 fn failures() -> Vec<Failure> {
     let next = |failure: &Failure| match failure {
         Failure::Exit(_) => Some(Failure::Signal(9)),
@@ -608,7 +609,7 @@ fn failures() -> Vec<Failure> {
             ArchiveFault::LeadsOut => Some(bad_archive(ArchiveFault::Irregular)),
             ArchiveFault::Irregular => None,
         },
-        // Of later schemas.
+        // Later schemas added these failures.
         Failure::Exhausted {
             resource: Resource::Memory | Resource::Processes,
             ..

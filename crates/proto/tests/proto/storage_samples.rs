@@ -8,7 +8,7 @@ use muster_proto::wire::{
 use muster_proto::{Digest, Epoch, MasterId, TaskId};
 
 #[test]
-fn a_place_lies_below_a_storage() {
+fn data_place_must_be_inside_a_storage() {
     assert_eq!(place().to_string(), "nd:results/run 1/a=b:c");
     for text in [
         "nd:results",

@@ -21,7 +21,7 @@ proptest! {
     #![proptest_config(crate::tries(100))]
 
     #[test]
-    fn nothing_is_heavier_than_its_weight(seed: u64) {
+    fn weight_bounds_the_encoded_size(seed: u64) {
         let mut draw = Draw::new(seed);
         let (template, body) = (draw.template(), draw.body());
         let (ran, report, outcome) = (draw.ran(), draw.report(), draw.outcome());
@@ -92,8 +92,9 @@ fn the_status_of_a_master_with_every_child_it_may_have_fits_a_frame() {
 }
 
 #[test]
-fn as_many_of_the_small_things_as_there_may_be_fit_a_frame() {
-    // The longest encodings: ten bytes for 64 bits, five for 32; an attempt held is the largest of the small things.
+fn full_batch_of_fixed_size_elements_fits_a_frame() {
+    // A varint takes at most ten bytes for 64 bits and five for 32. A held attempt is the largest
+    // fixed-size element.
     let held = 4 * 10 + 4 * 5;
     assert!(BATCH_MAX * held <= BODY_BYTES_MAX);
 }

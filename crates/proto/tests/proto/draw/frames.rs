@@ -122,7 +122,7 @@ impl Draw {
         }
     }
 
-    fn peek(&mut self) -> ReadOutput {
+    fn read_output(&mut self) -> ReadOutput {
         ReadOutput {
             ask: self.number(),
             master: self.flag().then(|| MasterId(self.number())),
@@ -136,7 +136,7 @@ impl Draw {
         }
     }
 
-    fn peeked(&mut self) -> ReadOutputReply {
+    fn read_output_reply(&mut self) -> ReadOutputReply {
         let seen = match self.below(5) {
             0 => Err(OutputUnavailable::Waiting),
             1 => Err(OutputUnavailable::Ended),
@@ -283,9 +283,9 @@ impl Draw {
         Explain { subject }
     }
 
-    fn stay(&mut self, master: MasterId) -> RetainFiles {
-        let custody = [Retention::Kept, Retention::Freed];
-        let files = self.many(500, |draw| (draw.digest(), draw.of(&custody)));
+    fn retain_files(&mut self, master: MasterId) -> RetainFiles {
+        let retentions = [Retention::Kept, Retention::Freed];
+        let files = self.many(500, |draw| (draw.digest(), draw.of(&retentions)));
         RetainFiles { master, files }
     }
 
@@ -380,7 +380,7 @@ impl Draw {
             | FrameKind::Recall => frame_about_attempts(kind, master, self.attempts()),
             FrameKind::Inventory => self.inventory().into(),
             FrameKind::RetireTemplates => self.retire_templates(master).into(),
-            FrameKind::RetainFiles => self.stay(master).into(),
+            FrameKind::RetainFiles => self.retain_files(master).into(),
             FrameKind::Submit => self.submit().into(),
             FrameKind::Submitted => self.submitted().into(),
             FrameKind::Watch
@@ -404,9 +404,9 @@ impl Draw {
             FrameKind::StatusReply => self.status_reply().into(),
             FrameKind::Explain => self.explain().into(),
             FrameKind::ExplainReply => self.explain_reply().into(),
-            FrameKind::ReadOutput => self.peek().into(),
-            FrameKind::ReadOutputReply => self.peeked().into(),
-            // Their words are drawn by the tests of the catalog.
+            FrameKind::ReadOutput => self.read_output().into(),
+            FrameKind::ReadOutputReply => self.read_output_reply().into(),
+            // These kinds have no generator here, so pick one of their fixed samples.
             FrameKind::Trust
             | FrameKind::CopyStarted
             | FrameKind::RaiseEpoch
