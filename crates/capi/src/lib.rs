@@ -5,6 +5,7 @@
 //!
 //! Arguments have types that say what C must pass, such as `Option<&T>` for a pointer that may be NULL.
 
+#![warn(missing_docs)]
 #![allow(non_camel_case_types, reason = "types have their names in C")]
 
 mod boundary;

@@ -57,6 +57,8 @@
 //! # Ok::<(), Error>(())
 //! ```
 
+#![warn(missing_docs)]
+
 pub mod blocking;
 mod library;
 

@@ -9,8 +9,6 @@
 //! Operations return the [`step::Step`]s that they have taken. Problems that do not stop an
 //! operation are reported at once as [`notice::Notice`]s. The commands print both.
 
-#![allow(missing_docs, reason = "only the `muster` executable uses this crate")]
-
 pub mod cluster;
 pub mod defaults;
 pub mod foreman_dir;

@@ -80,6 +80,7 @@ pub mod task_set;
 pub mod text;
 mod time;
 pub mod usage;
+#[warn(missing_docs)]
 pub mod wire;
 
 pub use capabilities::Capabilities;

@@ -66,7 +66,6 @@ impl Phase {
 
 /// The number of tasks in each [`Phase`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the fields are the phases")]
 pub struct PhaseCounts {
     pub waiting: u64,
     pub queued: u64,

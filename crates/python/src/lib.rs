@@ -4,6 +4,8 @@
 //! Work Queue module. `muster_frontend::queue` does the work on its own threads, which never hold
 //! Python's GIL. This crate converts between Python objects and the frontend's types.
 
+#![warn(missing_docs)]
+
 use pyo3::prelude::*;
 
 mod core;

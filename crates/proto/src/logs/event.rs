@@ -10,10 +10,6 @@ use crate::wire::PoolSize;
 /// A line of the log. Times are milliseconds since 1970; lines that were logged again after a crash have none.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
-#[allow(
-    missing_docs,
-    reason = "docs/reference/monitoring.md describes each event"
-)]
 pub enum Event {
     TasksSubmitted {
         #[serde(default)]

@@ -12,7 +12,6 @@ use crate::{AttemptNo, Peer, Resources, Span, TaskId};
 /// A line about a task or a file. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Explanation {
     /// The current `state` of `task`. Always the last line.
     State { task: TaskId, state: CurrentState },
@@ -63,7 +62,6 @@ pub enum Explanation {
 /// A `child` is none if it has left.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum CurrentState {
     /// The task waits at the master.
     Waiting(Wait),

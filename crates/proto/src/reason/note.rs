@@ -23,7 +23,6 @@ pub struct Note {
 /// What a [`Note`] says. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum NoteKind {
     /// The process has restarted, and waits for the inventories of its children.
     Restarted(Restart),

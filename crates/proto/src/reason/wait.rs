@@ -20,7 +20,6 @@ pub struct Wait {
 /// `is_call` says that the task is a call, which workers also refuse if they cannot run its server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum WaitCause {
     /// The master knows no reason. This is a bug, except in the middle of an event loop iteration
     /// (M14).

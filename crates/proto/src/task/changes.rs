@@ -8,7 +8,6 @@ use crate::{Span, tagged_fields};
 
 /// New values for a task's options. `None` keeps an option, and `Some(None)` removes a limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields are those of a template")]
 pub struct TaskChanges {
     pub cores_milli: Option<u32>,
     pub memory_bytes: Option<u64>,
