@@ -210,8 +210,9 @@ def main() -> None:
                 one_command.check_scratch()
             if name in one_command.SYSTEMS and not only_pools:
                 one_command.check_up(name)
-    if "slurm" in names and not only_pools:
-        grants.main()
+    for name in names:
+        if name in grants.CASES and not only_pools:
+            grants.main(name)
 
 
 if __name__ == "__main__":

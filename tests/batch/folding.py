@@ -85,7 +85,9 @@ class Federation:
         self.owner.start("catalog", f"muster catalog start --new --listen {CATALOG[0]}")
         until("the catalog answers", lambda: self.owner.run("muster catalog status", check=False))
         for number, address in enumerate(CATALOG[1:], 2):
-            self.invite(f"replica{number}", OWNER, f"catalog --name replica{number}").start("catalog", f"muster catalog start --listen {address}")
+            self.invite(f"replica{number}", OWNER, f"catalog --name replica{number}").start(
+                "catalog", f"muster catalog start --listen {address}"
+            )
             until("the replica votes", lambda: self.owner.run("muster catalog status", check=False).count(" voter ") == number - 1)
         self.master_hosts = {name: self.invite(name, OWNER, f"master --name {name}") for name in MASTERS}
         self.primary = self.start_master("first", "")

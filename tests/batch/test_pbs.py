@@ -1,10 +1,14 @@
 """Tests PBS pools against mock PBS commands."""
 
 import json
+import subprocess
 
+import grants
 import pytest
-from federation import Site, until
+from federation import HERE, Site, until
 from pbs_commands import install
+
+SAMPLES = HERE / "pbs-samples"
 
 
 @pytest.fixture
@@ -28,7 +32,9 @@ def test_a_job_asks_for_what_its_tasks_need_and_is_deleted_with_its_pool(site, t
 
 
 def test_a_job_has_one_worker_on_each_node_and_ends_when_all_are_idle(site, tmp_path):
-    site.muster(f"pool add pbs --address {site.foreman_address} --nodes 3 --cores 1 --idle-timeout 5s --prolog true -- -l select=3:mpiprocs=2")
+    site.muster(
+        f"pool add pbs --address {site.foreman_address} --nodes 3 --cores 1 --idle-timeout 5s --prolog true -- -l select=3:mpiprocs=2"
+    )
     starts = site.place / "starts"
     site.submit(3, f"echo x >> {starts}; for n in $(seq 900); do [ $(wc -l < {starts}) -lt 3 ] || break; sleep 0.1; done")
     assert len({outcome["worker"] for outcome in site.wait(3)}) == 3 == site.workers()
@@ -36,10 +42,69 @@ def test_a_job_has_one_worker_on_each_node_and_ends_when_all_are_idle(site, tmp_
     until("the job has ended", lambda: site.run("qselect") == "")
 
 
-def test_the_refusal_of_a_job_is_shown_with_the_waiting_tasks(site):
-    site.muster(f"pool add pbs --address {site.foreman_address} -- -q absent")
-    site.submit(1, "true")
-    until("status says why", lambda: "Unknown queue" in site.muster("status --project p"))
+@pytest.mark.parametrize("options, reason", [("-- -q absent", "Unknown queue"), ("--time-limit 1h -- -q short", "violates queue")])
+def test_wrong_options_are_refused_when_the_pool_is_added(site, options, reason):
+    with pytest.raises(AssertionError, match=f"(?s)would refuse.*{reason}"):
+        site.muster(f"pool add pbs {options}")
+    site.muster("pool add pbs")
+    assert site.run("qselect") == ""
+
+
+def test_a_job_that_ends_during_a_listing_is_no_error(site, tmp_path):
+    (tmp_path / "ends-during-listing").write_text("1.server")
+    (tmp_path / "1.server.ended").touch()
+    site.muster(f"pool add pbs --address {site.foreman_address} --min-workers 1")
+    until("a worker connects", site.workers)
+    # A pool only cancels jobs that it has found in a listing.
+    site.muster("pool remove pbs")
+    assert site.run("qselect").split() == ["1.server"]
+
+
+@pytest.mark.parametrize("case", grants.CASES["pbs"], ids=" ".join)
+def test_tasks_fill_the_job_and_belong_to_it(case, tmp_path, monkeypatch):
+    install(tmp_path, monkeypatch)
+    grants.check("pbs", *case)
+
+
+def test_the_job_and_its_options_take_precedence_over_the_environment(tmp_path, monkeypatch):
+    install(tmp_path, monkeypatch)
+    for name in ("PLAIN", "OPTION", "PROLOG", "PBS_ENVIRONMENT"):
+        monkeypatch.setenv(name, "user")
+    with Site() as site:
+        site.muster(f"pool add pbs --address {site.foreman_address} --job-dir {site.job_dir} --prolog PROLOG=prolog -- -v OPTION=option")
+        assert site.muster("run --on p", "echo $PLAIN $OPTION $PROLOG $PBS_ENVIRONMENT") == "user option prolog PBS_BATCH\n"
+        assert {file.stat().st_mode & 0o777 for file in site.job_dir.rglob("environment")} == {0o600}
+
+
+def test_two_jobs_on_one_node_use_different_gpus(site):
+    site.muster(f"pool add pbs --address {site.foreman_address} --max-workers 2")
+    site.muster("submit --project p --array 1-2 --gpus 1", f"echo $CUDA_VISIBLE_DEVICES >> {site.place}/starts; sleep 300 # {{}}")
+    until("both tasks run", lambda: len(site.starts()) == 2)
+    assert len(set(site.starts())) == 2
+
+
+def test_status_counts_granted_cores_that_the_worker_may_not_use(site):
+    site.muster(f"pool add pbs --address {site.foreman_address} --max-workers 1 --cores 1 -- -q whole")
+    site.submit(9, "sleep 300")
+    until("status warns", lambda: "3 of 4 cores idle" in site.muster("status --project p"))
+
+
+def test_the_stand_in_agrees_with_a_real_pbs(tmp_path, monkeypatch):
+    def run(line):
+        return subprocess.run(line.split(), capture_output=True, text=True)
+
+    install(tmp_path, monkeypatch)
+    for row in (SAMPLES / "refusals.tsv").read_text().splitlines():
+        name, status, line = row.split("\t")
+        refused = run(line)
+        assert (refused.returncode, refused.stderr) == (int(status), (SAMPLES / name).read_text())
+    job = run("qsub -N running -l select=2:ncpus=2:mem=200mb -l place=scatter -- /bin/sleep 300").stdout.strip()
+    (tmp_path / "18.head.ended").touch()
+    listed = run(f"qstat -f {job} 18.head")
+    run(f"qdel {job}")
+    assert (listed.returncode, listed.stderr) == (35, (SAMPLES / "qstat-f-one-finished.txt.stderr").read_text())
+    for printed, name in (listed.stdout.replace(job, "12.head"), "qstat-f.txt"), (run("pbsnodes -a").stdout, "pbsnodes-a.txt"):
+        assert "ncpus" in printed and set(printed.splitlines()) <= set((SAMPLES / name).read_text().splitlines())
 
 
 def test_status_compares_granted_with_used_gpus(site):
