@@ -13,5 +13,5 @@ WriteMakefile(
     OBJECT           => "${module}_wrap.o",
     OPTIMIZE         => '-O1',
     INC              => qq(-I"$prefix/include" -I"$prefix/include/cctools"),
-    dynamic_lib      => { OTHERLDFLAGS => qq(-L"$prefix/lib" -Wl,-rpath,"$prefix/lib" -Wl,--no-as-needed -lmuster) },
+    dynamic_lib      => { OTHERLDFLAGS => qq(-L"$prefix/lib" -Wl,-rpath,"$prefix/lib" -Wl,--no-as-needed -lmuster -ldttools) },
 );

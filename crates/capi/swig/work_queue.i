@@ -4,6 +4,14 @@
 #include "work_queue.h"
 %}
 %include <stdint.i>
+%inline %{
+/* From debug.h, whose macros collide with the headers of Perl. */
+int cctools_debug_flags_set(const char *name);
+int64_t cctools_debug_flags_clear(void);
+void cctools_debug_config(const char *program);
+void cctools_debug_config_file(const char *path);
+void cctools_debug_config_file_size(int64_t bytes);
+%}
 #define DTTOOLS_CALL
 %nodefaultctor work_queue_task;
 %nodefaultdtor work_queue_task;
@@ -20,7 +28,7 @@
 }
 %perlcode %{
 package work_queue;
-@EXPORT = ((grep { /^work_queue_\w+$/ } keys %work_queue::), map { "\$$_" } grep { /^WORK_QUEUE_/ } keys %work_queue::);
+@EXPORT = ((grep { /^(work_queue|cctools)_\w+$/ } keys %work_queue::), map { "\$$_" } grep { /^WORK_QUEUE_/ } keys %work_queue::);
 %}
 #endif
 

@@ -9,7 +9,7 @@ use Time::HiRes qw(clock_gettime CLOCK_MONOTONIC);
 use work_queue;
 use Work_Queue::Task;
 
-our @EXPORT = grep { /^\$/ } @work_queue::EXPORT;
+our @EXPORT = grep { /^\$|^cctools_/ } @work_queue::EXPORT;
 
 # Perl runs the handlers of signals between calls, so no call waits longer.
 my $WAIT_SECONDS = 0.2;
@@ -49,7 +49,7 @@ sub specify_port_range {
 
 sub submit {
     my ($self, $task) = @_;
-    my $id = work_queue_submit($self->{queue}, $task->{task}) or croak "the task is not submitted: $!";
+    my $id = $task->_submit($self->{queue}) or croak "the task is not submitted: $!";
     $self->{tasks}{$id} = $task;
     return $id;
 }
@@ -76,6 +76,11 @@ sub unblock_host            { return defined $_[1] ? work_queue_unblock_host($_[
 sub blacklist_clear         { return shift->unblock_host(@_) }
 sub estimate_capacity       { return $_[0]->stats->{capacity_tasks} }
 sub activate_worker_waiting { return $_[0]->tune('wait-for-workers', $_[1]) }
+
+# These work as methods and as functions.
+sub set_debug_flag        { cctools_debug_flags_set("$_") for grep { !ref && $_ ne __PACKAGE__ } @_; return 1 }
+sub set_debug_config_file { return cctools_debug_config_file("$_[-1]") }
+sub set_debug_log         { set_debug_config_file(@_); return set_debug_flag('all') }
 
 no strict 'refs';
 
@@ -125,7 +130,7 @@ for my $method (map { "specify_$_" } qw(max_resources min_resources category_max
     };
 }
 
-for my $method (qw(set_debug_flag set_debug_config_file set_debug_log enable_monitoring_snapshots initialize_categories)) {
+for my $method (qw(enable_monitoring_snapshots initialize_categories)) {
     *$method = sub { carp "$method is not supported by Muster: see specify_transactions_log and resources_measured"; return 0 };
 }
 

@@ -30,4 +30,24 @@ is eval { alarm 0.05; $queue->wait } // $@, "alarm\n";
 is $queue->cancel_by_tasktag(7), $slow;
 ok $queue->empty && $queue->hungry && $queue->enable_monitoring;
 is_deeply [ $queue->name, @{ $queue->stats }{qw(tasks_done tasks_cancelled)} ], [ 'perl', 1, 1 ];
+
+ok cctools_debug_flags_set('all');
+# Each case has a command, its output, and the contents of that output. The input is always from/x.
+for my $case (
+    [ 'mkdir -p to; rev from/x > to/x',           'to/x',   "ba\n" ],
+    [ 'rev x > y # base names',                   'to/y',   "ba\n" ],
+    [ 'rev from/x > x',                           'x',      "ba\n" ],
+    [ 'true',                                     'none/x', '' ],
+    [ 'sleep 0.1; sed -i s/a/c/ x',               'from/x', "cb\n" ],
+    [ "sleep 0.1; sed -i 's/a/d/' from/x; exit 0", 'from/x', "db\n" ],
+) {
+    my ($command, $output, $contents) = @$case;
+    system 'mkdir -p from to none; rm -f from/x; echo ab > from/x';
+    my $nested = Work_Queue::Task->new($command);
+    $nested->specify_input_file('from/x');
+    $nested->specify_output_file($output);
+    $queue->submit($nested);
+    is $queue->wait(60)->command, $command;
+    is scalar `cat $output 2> /dev/null`, $contents, $command;
+}
 done_testing;

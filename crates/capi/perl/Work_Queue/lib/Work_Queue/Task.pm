@@ -3,11 +3,11 @@ package Work_Queue::Task;
 use strict;
 use warnings;
 use Carp qw(croak);
-use File::Basename qw(basename);
 use work_queue;
+use Work_Queue::BaseNames;
 
 sub new        { return bless { task => work_queue_task_create(defined $_[1] ? "$_[1]" : undef) }, $_[0] }
-sub clone      { return bless { task => work_queue_task_clone($_[0]{task}) }, ref $_[0] }
+sub clone      { return bless { task => work_queue_task_clone($_[0]{task}), files => [ @{ $_[0]{files} // [] } ] }, ref $_[0] }
 sub DESTROY    { work_queue_task_delete($_[0]{task}) unless ${^GLOBAL_PHASE} eq 'DESTRUCT' }
 sub CLONE_SKIP { 1 }
 
@@ -36,9 +36,24 @@ sub _add {
     my %file = _named(@given);
     $file{$_} ||= 0 for qw(type flags start_byte end_byte recursive);
     $file{flags} |= $WORK_QUEUE_FAILURE_ONLY if $file{failure_only};
-    $file{remote_name} //= basename($file{local_name}) if defined $file{local_name};
+    $file{has_default_name} = !defined $file{remote_name};
+    $file{remote_name} //= Work_Queue::BaseNames::default_name($file{local_name}) if defined $file{local_name};
     my @arguments = map { '' . ($file{$_} // croak "specify_$function needs $_") } @$order;
-    return work_queue->can("work_queue_task_specify_$function")->($self->{task}, @arguments);
+    work_queue->can("work_queue_task_specify_$function")->($self->{task}, @arguments) or return 0;
+    push @{ $self->{files} }, { %file, function => $function, order => $order };
+    return 1;
+}
+
+# Submits the task to a queue of work_queue.h, and returns its ID, or 0 on an error.
+sub _submit {
+    my ($self, $queue) = @_;
+    my $files = $self->{files} //= [];
+    $self->_add(@$_{qw(function order)}, %$_) for Work_Queue::BaseNames::input_aliases($files);
+    my $command = $self->command;
+    work_queue_task_specify_command($self->{task}, Work_Queue::BaseNames::with_output_fallbacks($command, $files));
+    my $id = work_queue_submit($queue, $self->{task});
+    work_queue_task_specify_command($self->{task}, $command);
+    return $id;
 }
 
 no strict 'refs';
