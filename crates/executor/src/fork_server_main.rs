@@ -16,6 +16,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open};
 use serde::{Deserialize, Serialize};
 
 use super::control_group;
+use super::job_membership::{self, SuspensionRelay};
 use super::layer::Mounts;
 use super::message::{Confinement, FromSupervisor, encode};
 use super::process_tree;
@@ -88,6 +89,7 @@ struct ForkServerLoop {
     _alive_writer: OwnedFd,
     alive_reader: OwnedFd,
     supervisors: BTreeMap<u32, Supervisor>,
+    relay: Option<SuspensionRelay>,
     /// In a new user namespace, this and `gid` cannot be read before they are mapped.
     uid: u32,
     gid: u32,
@@ -103,9 +105,7 @@ impl ForkServerLoop {
         rustix::process::set_parent_process_death_signal(Some(Signal::CONT))?;
         sys::ensure_own_proc()?;
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-        // Detaches from the terminal's signals. This fails only for a process that leads a group, which already has a
-        // session to itself or shares one on purpose.
-        let _ = rustix::process::setsid();
+        job_membership::leave_terminal();
         let worker = rustix::io::fcntl_dupfd_cloexec(io::stdin(), 3)?;
         // SAFETY: this is the beginning of the process; nothing owns any descriptor yet.
         unsafe { sys::close_all_except(&[worker.as_fd()])? };
@@ -120,6 +120,7 @@ impl ForkServerLoop {
             _alive_writer: alive_writer,
             alive_reader,
             supervisors: BTreeMap::new(),
+            relay: SuspensionRelay::start()?,
             uid: rustix::process::getuid().as_raw(),
             gid: rustix::process::getgid().as_raw(),
             available: [None; 2],
@@ -134,11 +135,21 @@ impl ForkServerLoop {
                     .values()
                     .map(|supervisor| PollFd::new(&supervisor.exit, PollFlags::IN)),
             );
+            fds.extend(
+                self.relay
+                    .iter()
+                    .map(|relay| PollFd::new(&relay.signals, PollFlags::IN)),
+            );
             match poll(&mut fds, None) {
                 Err(Errno::INTR) => continue,
                 polled => polled?,
             };
             let ready: Vec<bool> = fds.iter().map(|fd| !fd.revents().is_empty()).collect();
+            if let Some(relay) = &self.relay {
+                relay.relay(&Vec::from_iter(
+                    self.supervisors.values().map(|supervisor| supervisor.pid),
+                ))?;
+            }
             let slots: Vec<u32> = self.supervisors.keys().copied().collect();
             for (slot, _) in slots
                 .into_iter()
@@ -171,9 +182,13 @@ impl ForkServerLoop {
         loop {
             let mut orphans = process_tree::list_children()?;
             orphans.retain(|orphan| {
-                self.supervisors
-                    .values()
-                    .all(|supervisor| supervisor.pid != *orphan)
+                self.relay
+                    .as_ref()
+                    .is_none_or(|relay| relay.probe != *orphan)
+                    && self
+                        .supervisors
+                        .values()
+                        .all(|supervisor| supervisor.pid != *orphan)
             });
             if orphans.is_empty() {
                 return Ok(());
@@ -261,6 +276,7 @@ impl ForkServerLoop {
         std::mem::take(&mut self.supervisors)
             .values()
             .for_each(Supervisor::kill);
+        self.relay = None;
         self.kill_orphans()?;
         control_group::tidy();
         Ok(())

@@ -47,6 +47,8 @@ pub mod glob;
 mod in_place;
 mod input_tree;
 mod io_counter;
+mod job_membership;
+mod job_steps;
 mod kept_sandboxes;
 mod layer;
 mod line_shell;

@@ -11,6 +11,8 @@ use std::sync::LazyLock;
 
 use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
 
+use super::{job_membership, job_steps};
+
 /// Lists the descendants of this process, parents before their children.
 pub(super) fn list_descendants() -> io::Result<Vec<Pid>> {
     ProcessTable::open()?.visit_descendants(getpid(), |_| {})
@@ -53,14 +55,22 @@ pub(super) fn kill_descendants(root: Pid) -> io::Result<()> {
 
 /// Sends SIGKILL to `roots` and, as [`kill_descendants`] does, to their descendants.
 pub(super) fn kill_trees(roots: Vec<Pid>) -> io::Result<()> {
-    let mut killed = BTreeSet::new();
+    if job_membership::is_in_job() {
+        job_steps::end_steps(&ProcessTable::open()?.visit_trees(roots.clone(), |_| {}));
+    }
+    signal_trees(roots, Signal::KILL)
+}
+
+/// Sends `signal` to `roots`, their descendants and the process groups of these.
+pub(super) fn signal_trees(roots: Vec<Pid>, signal: Signal) -> io::Result<()> {
+    let mut signalled = BTreeSet::new();
     ProcessTable::open()?.visit_trees(roots, |process| {
         let target = SignalTarget::of(process);
-        if killed.insert(target.key()) {
-            target.send(Signal::KILL);
+        if signalled.insert(target.key()) {
+            target.send(signal);
         }
         // It may have changed its group meanwhile.
-        SignalTarget::Process(process).send(Signal::KILL);
+        SignalTarget::Process(process).send(signal);
     });
     Ok(())
 }
@@ -104,7 +114,7 @@ pub(super) fn find_task_group(process: Pid) -> Option<Pid> {
     if group <= 1 || own.contains(&group) {
         return None;
     }
-    Pid::from_raw(group)
+    Pid::from_raw(group).filter(|group| !job_membership::is_job_group(*group))
 }
 
 /// The receiver of a signal.

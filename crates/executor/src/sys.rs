@@ -482,15 +482,17 @@ pub(super) fn take_pending_sigterm() -> bool {
     unsafe { libc::sigtimedwait(&set, std::ptr::null_mut(), &timeout) == libc::SIGTERM }
 }
 
-/// Sets the CPU affinity of this process and its future children. An empty list allows all CPUs.
+/// Pins this supervisor to `processors`. An empty list restores the affinity of the fork server,
+/// which is the affinity of the batch job.
 pub(super) fn run_on(processors: &[u32]) -> io::Result<()> {
-    let mut set = CpuSet::new();
-    match processors {
-        [] => (0..CpuSet::MAX_CPU).for_each(|processor| set.set(processor)),
-        given => given
-            .iter()
-            .for_each(|processor| set.set(*processor as usize)),
-    }
+    let mut set = if processors.is_empty() {
+        rustix::thread::sched_getaffinity(rustix::process::getppid())?
+    } else {
+        CpuSet::new()
+    };
+    processors
+        .iter()
+        .for_each(|processor| set.set(*processor as usize));
     Ok(sched_setaffinity(None, &set)?)
 }
 
