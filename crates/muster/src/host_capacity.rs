@@ -22,10 +22,14 @@ pub struct HostCapacity {
 impl HostCapacity {
     /// Returns the capacity of this host.
     pub fn of_this_host() -> HostCapacity {
+        HostCapacity::of(host::Grant::current())
+    }
+
+    pub fn of(grant: &host::Grant) -> HostCapacity {
         HostCapacity {
-            cores: host::cores(),
-            gpus: Gpus::detect(None).count(),
-            memory_bytes: host::memory_bytes(),
+            cores: grant.usable_cores(),
+            gpus: Gpus::count_usable(grant),
+            memory_bytes: grant.usable_memory_bytes(),
         }
     }
 
@@ -118,6 +122,7 @@ impl HostCapacity {
             memory_per_worker: Some(
                 (self.memory_bytes / u64::from(workers.max(1))).max(task.memory_bytes),
             ),
+            is_pinned: false,
             has_event_log: true,
             dir: PathBuf::new(),
         })

@@ -2,10 +2,14 @@
 //! host outside a job.
 
 mod batch_program;
+mod cpus;
 mod features;
 mod gpu_features;
+mod grant;
 mod node_disk;
 
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::mpsc;
@@ -21,17 +25,16 @@ use muster_transport::runtime::limits::spawn_thread;
 use rustix::process::{Resource, getrlimit};
 
 pub use batch_program::{SLURM_COMMANDS, real_program};
+pub use cpus::detect_topology;
 pub use features::host_features;
 pub use gpu_features::gpu_features;
+pub use grant::Grant;
+pub use muster_worker::Pinning;
 pub use node_disk::{job_scratch_dirs, temporary_dirs};
 
 /// Returns the number of cores that this process may use.
 pub fn cores() -> u32 {
-    // Affinity and control groups.
-    let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get());
-    let cores = u32::try_from(cores).unwrap_or(u32::MAX);
-    let job = BatchJob::of(&variable).cores.unwrap_or(u64::MAX);
-    cores.min(u32::try_from(job).unwrap_or(u32::MAX)).max(1)
+    Grant::current().usable_cores()
 }
 
 /// Returns the remaining time of this process's Slurm job, if known. Recent Slurm releases set
@@ -42,18 +45,16 @@ pub fn job_time_left() -> Option<Span> {
         return Some(Span::millis(ends_ms.saturating_sub(wall_ms())));
     }
     let job = variable("SLURM_JOB_ID")?;
+    let mut command = Command::new(real_program("squeue", None).ok()?);
+    command.args(["--noheader", "--format=%L", "--jobs", &job]);
+    parse_span(read_output(command, ANSWER_TIMEOUT)?.trim()).ok()
+}
+
+/// Returns what a command prints, unless it cannot start or takes longer than `timeout`.
+pub(crate) fn read_output(mut command: Command, timeout: Duration) -> Option<String> {
     let (sender, answer) = mpsc::sync_channel(1);
-    spawn_thread(move || {
-        let mut command = Command::new(real_program("squeue", None).ok()?);
-        command.args(["--noheader", "--format=%L", "--jobs", &job]);
-        // If it took too long, nothing waits for this.
-        command
-            .output()
-            .map(|output| sender.send(output.stdout))
-            .ok()
-    });
-    let answer = answer.recv_timeout(ANSWER_TIMEOUT).ok()?;
-    parse_span(String::from_utf8_lossy(&answer).trim()).ok()
+    spawn_thread(move || sender.send(command.output().ok()?.stdout).ok());
+    Some(String::from_utf8_lossy(&answer.recv_timeout(timeout).ok()?).into_owned())
 }
 
 /// Returns the number of the batch job of this process, as its batch system shows it.
@@ -77,7 +78,13 @@ pub fn is_in_batch_job() -> bool {
 }
 
 /// The variables with the number of a batch job.
-const JOB_NUMBERS: [&str; 4] = ["SLURM_JOB_ID", "JOB_ID", "PBS_JOBID", "LSB_JOBID"];
+const JOB_NUMBERS: [&str; 5] = [
+    "SLURM_JOB_ID",
+    "JOB_ID",
+    "PBS_JOBID",
+    "LSB_JOBID",
+    "FLUX_JOB_ID",
+];
 
 /// Whether these are the variables of a batch job.
 pub(crate) fn is_batch_job(variable: &impl Fn(&str) -> Option<String>) -> bool {
@@ -86,6 +93,7 @@ pub(crate) fn is_batch_job(variable: &impl Fn(&str) -> Option<String>) -> bool {
         "SLURM_JOB_ID",
         "PBS_JOBID",
         "LSB_JOBID",
+        "FLUX_JOB_ID",
         "NSLOTS",
         "_CONDOR_MACHINE_AD",
         "_CONDOR_SCRATCH_DIR",
@@ -109,10 +117,14 @@ fn scratch_of(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
 
 /// Returns the memory in bytes that this process may use.
 pub fn memory_bytes() -> u64 {
+    Grant::current().usable_memory_bytes()
+}
+
+/// Returns the memory that the host, the cgroups and the resource limits allow.
+fn memory_limit_bytes() -> u64 {
     let info = rustix::system::sysinfo();
     let host = info.totalram.saturating_mul(u64::from(info.mem_unit));
     let limits = [
-        BatchJob::of(&variable).memory_bytes,
         cgroup_memory_bytes(
             Path::new("/sys/fs/cgroup"),
             &fs::read_to_string("/proc/self/cgroup").unwrap_or_default(),
@@ -129,58 +141,15 @@ pub fn local_now() -> ZonedDateTime {
         .to_zoned_datetime(TimeZone::system())
 }
 
+/// Claims `name` on this host until the process exits, unless another process has claimed it.
+pub(crate) fn claim_name(name: &str) -> bool {
+    let socket =
+        SocketAddr::from_abstract_name(name).and_then(|address| UnixDatagram::bind_addr(&address));
+    socket.map(std::mem::forget).is_ok()
+}
+
 pub(crate) fn variable(name: &str) -> Option<String> {
     env::var(name).ok()
-}
-
-/// The resources of the batch job that this process belongs to.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct BatchJob {
-    cores: Option<u64>,
-    memory_bytes: Option<u64>,
-}
-
-impl BatchJob {
-    /// Reads the variables of Slurm, PBS, Grid Engine and HTCondor.
-    fn of(variable: &impl Fn(&str) -> Option<String>) -> BatchJob {
-        let number = |name| first_number(&variable(name)?);
-        let megabytes = |count: u64| count.saturating_mul(1 << 20);
-        if let Some(cores) = number("SLURM_CPUS_ON_NODE") {
-            let per_core = number("SLURM_MEM_PER_CPU");
-            let memory = number("SLURM_MEM_PER_NODE")
-                .or(per_core.map(|memory| memory.saturating_mul(cores)))
-                .filter(|memory| *memory > 0);
-            return BatchJob {
-                cores: Some(cores),
-                memory_bytes: memory.map(megabytes),
-            };
-        }
-        let of_pbs =
-            variable("PBS_JOBID").and_then(|_| number("NCPUS").or_else(|| number("PBS_NUM_PPN")));
-        // `NCPUS` has the threads of one MPI rank, and each rank has a core at least.
-        let of_pbs = of_pbs.map(|cores| cores.max(pbs_ranks(variable).unwrap_or_default()));
-        if let Some(cores) = variable("JOB_ID").and_then(|_| number("NSLOTS")).or(of_pbs) {
-            return BatchJob {
-                cores: Some(cores),
-                memory_bytes: None,
-            };
-        }
-        let machine = variable("_CONDOR_MACHINE_AD").map(PathBuf::from);
-        let machine = machine.and_then(|path| fs::read_to_string(path).ok());
-        machine.map_or_else(BatchJob::default, |text| BatchJob {
-            cores: attribute(&text, "Cpus"),
-            memory_bytes: attribute(&text, "Memory").map(megabytes),
-        })
-    }
-}
-
-/// Returns the MPI ranks of a job of PBS on this node: its lines in the job's list of nodes.
-fn pbs_ranks(variable: &impl Fn(&str) -> Option<String>) -> Option<u64> {
-    let list = fs::read_to_string(variable("PBS_NODEFILE")?).ok()?;
-    let node = variable("PBS_NODENUM").map_or(Some(0), |it| it.parse().ok())?;
-    let mut seen = std::collections::BTreeSet::new();
-    let host = list.lines().filter(|it| seen.insert(*it)).nth(node)?;
-    Some(list.lines().filter(|it| *it == host).count() as u64)
 }
 
 /// The time that Slurm may take to answer: a worker does not wait for it.
@@ -190,13 +159,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 fn first_number(text: &str) -> Option<u64> {
     let end = text.find(|digit: char| !digit.is_ascii_digit());
     text[..end.unwrap_or(text.len())].parse().ok()
-}
-
-/// Returns a number of an HTCondor machine description, which has lines such as `Cpus = 4`.
-fn attribute(text: &str, name: &str) -> Option<u64> {
-    let mut lines = text.lines().filter_map(|line| line.split_once('='));
-    let (_, value) = lines.find(|(known, _)| known.trim().eq_ignore_ascii_case(name))?;
-    first_number(value.trim())
 }
 
 /// Returns the lowest memory limit among the cgroups in `groups` and their ancestors.
@@ -221,15 +183,11 @@ fn cgroup_memory_bytes(root: &Path, groups: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn among(variables: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
+    pub(super) fn among(variables: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> {
         |name| {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         }
-    }
-
-    fn job(variables: &[(&str, &str)]) -> BatchJob {
-        BatchJob::of(&among(variables))
     }
 
     #[test]
@@ -265,33 +223,5 @@ mod tests {
         assert_eq!(of(&[("SLURM_JOB_ID", "7")]), None);
         let condor = ("_CONDOR_SCRATCH_DIR", "/execute/dir_7");
         assert_eq!(of(&[condor, tmp]), made("/execute/dir_7"));
-    }
-
-    #[test]
-    fn a_job_has_the_resources_that_its_batch_system_says() {
-        let of = |cores, megabytes: Option<u64>| BatchJob {
-            cores: Some(cores),
-            memory_bytes: megabytes.map(|count| count << 20),
-        };
-        let slurm = ("SLURM_CPUS_ON_NODE", "4");
-        assert_eq!(job(&[slurm]), of(4, None));
-        assert_eq!(
-            job(&[slurm, ("SLURM_MEM_PER_NODE", "512")]),
-            of(4, Some(512))
-        );
-        assert_eq!(
-            job(&[slurm, ("SLURM_MEM_PER_CPU", "100")]),
-            of(4, Some(400))
-        );
-        // Without a limit, Slurm says 0.
-        assert_eq!(job(&[slurm, ("SLURM_MEM_PER_NODE", "0")]), of(4, None));
-        assert_eq!(job(&[("JOB_ID", "7"), ("NSLOTS", "2")]), of(2, None));
-        assert_eq!(job(&[("PBS_JOBID", "7.head"), ("NCPUS", "3")]), of(3, None));
-        assert_eq!(job(&[("NSLOTS", "2")]), BatchJob::default());
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().join("machine.ad");
-        fs::write(&path, "TotalCpus = 16\nCpus = 3\nMemory = 2048\n").expect("a file");
-        let path = path.to_str().expect("a plain path");
-        assert_eq!(job(&[("_CONDOR_MACHINE_AD", path)]), of(3, Some(2_048)));
     }
 }

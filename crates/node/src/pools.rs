@@ -7,6 +7,7 @@
 
 mod batch_command;
 mod directory;
+mod job_environment;
 mod job_output;
 mod job_variables;
 mod job_watch;

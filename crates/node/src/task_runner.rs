@@ -6,7 +6,6 @@
 //! starts a new supervisor for the next attempt. The state machine limits the number of attempts,
 //! so the task runner only has to find an idle slot.
 
-mod free_numbers;
 mod gpus;
 mod left_results;
 mod overlay;
@@ -19,7 +18,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use free_numbers::FreeNumbers;
 use muster_executor::{ForkServer, SharedSpec, ToSupervisor};
 use muster_proto::Resources;
 use muster_proto::task::Template;
@@ -57,8 +55,6 @@ pub struct TaskRunner {
     gpus: Gpus,
     /// Starts supervisors and reads live output, both of which wait for the worker's disk.
     threads: ThreadPool,
-    /// The CPUs not assigned to an attempt. Always empty if attempts are not pinned.
-    processors: FreeNumbers,
     /// What the runs of recent templates have in common.
     shared: VecDeque<KnownShared>,
     store: StoreHandle,
@@ -95,13 +91,11 @@ struct KnownShared {
 }
 
 impl TaskRunner {
-    /// Creates a task runner that uses `fork_server` and reports results through `ended`. If
-    /// `processors` is not empty, each attempt is pinned to its own CPUs from that list.
+    /// Creates a task runner that uses `fork_server` and reports results through `ended`.
     pub fn new(
         fork_server: ForkServer,
         base_env: BaseEnv,
         gpus: Gpus,
-        processors: Vec<u32>,
         store: StoreHandle,
         ended: mpsc::Sender<RunnerEvent>,
     ) -> Self {
@@ -113,7 +107,7 @@ impl TaskRunner {
             overlay: OverlayRule::NEVER,
             threads: ThreadPool::new("slots", 2),
             gpus,
-            processors: FreeNumbers::new(processors),
+
             shared: VecDeque::new(),
             store,
             tasks: Tasks::new(),
@@ -143,7 +137,6 @@ impl TaskRunner {
             if let Some(slot) = self.busy.remove(&run) {
                 self.slots[slot].runs -= 1;
                 if self.slots[slot].runs == 0 {
-                    self.processors.give_back(&self.slots[slot].processors);
                     self.idle.push(slot);
                 }
             }
@@ -151,13 +144,12 @@ impl TaskRunner {
         // If the run ahead has finished meanwhile, its slot is empty and any idle slot is as good.
         let ahead = start.after.and_then(|ahead| self.busy.get(&ahead).copied());
         let slot = ahead
-            .or_else(|| self.take_idle_slot(&start.gpus))
+            .or_else(|| self.take_idle_slot(start))
             .unwrap_or_else(|| self.add_slot());
         let handle = &mut self.slots[slot];
         if handle.runs == 0 {
             handle.gpus.clone_from(&start.gpus);
-            let cores = start.resources.cores_milli.div_ceil(1_000);
-            handle.processors = self.processors.take(cores, &handle.processors);
+            handle.processors.clone_from(&start.cpus);
         }
         handle.runs += 1;
         self.busy.insert(start.run, slot);
@@ -165,13 +157,13 @@ impl TaskRunner {
         self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
     }
 
-    /// Takes an idle slot, preferably one whose last run had these GPUs: its server can stay.
-    fn take_idle_slot(&mut self, gpus: &[u32]) -> Option<usize> {
+    /// Takes an idle slot, preferably one whose last run had the same GPUs and CPUs, because its
+    /// function server can then stay.
+    fn take_idle_slot(&mut self, start: &StartRun) -> Option<usize> {
         let last = self.idle.len().checked_sub(1)?;
-        let same = self
-            .idle
-            .iter()
-            .rposition(|slot| self.slots[*slot].gpus == gpus);
+        let same = self.idle.iter().rposition(|slot| {
+            self.slots[*slot].gpus == start.gpus && self.slots[*slot].processors == start.cpus
+        });
         Some(self.idle.remove(same.unwrap_or(last)))
     }
 
@@ -217,7 +209,6 @@ impl TaskRunner {
         let variables = self.gpus.environment(gpus);
         let shared = translate::shared_spec(start, &self.base_env, variables);
         let shared = Arc::new(SharedSpec {
-            processors: processors.clone(),
             file_access: self
                 .protection
                 .as_ref()

@@ -97,7 +97,8 @@ impl Pool {
             tasks.resources,
             definition
                 .cores_milli
-                .or_else(|| unasked(|shape| shape.cores_milli)),
+                .or_else(|| unasked(|shape| shape.cores_milli))
+                .or_else(|| Some(definition.job_shape().cores?.saturating_mul(1_000))),
         );
         let by_cores = cores.and_then(|cores| cores.checked_div(task.cores_milli));
         if task.gpus == 0 {
@@ -106,10 +107,11 @@ impl Pool {
         let gpus = definition
             .gpus
             .or_else(|| unasked(|shape| shape.gpus))
-            .or_else(|| definition.system.gpus_in_options(definition));
+            .or_else(|| definition.job_shape().gpus);
         let sharing = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu()).min(tasks.count);
         let by_gpus = u64::from(gpus.unwrap_or(0) / task.gpus) * sharing;
-        let has_fixed_cores = definition.cores_milli.is_some() || definition.fixed_limits().cores;
+        let has_fixed_cores =
+            definition.cores_milli.is_some() || definition.job_shape().fixes_cores;
         by_gpus
             .min(
                 by_cores
@@ -169,7 +171,7 @@ impl Prediction<'_> {
         let cores = self.amount(|it| it.cores_milli.into());
         let memory = self.amount(|it| it.memory_bytes);
         let has_no_gpus = asked.gpus == 0
-            && (self.definition.gpus.is_some() || !self.definition.fixed_limits().gpus);
+            && (self.definition.gpus.is_some() || !self.definition.job_shape().fixes_gpus);
         let gpus = if has_no_gpus {
             Some(0)
         } else {

@@ -207,14 +207,16 @@ impl Definition {
         let pool = GrowablePool {
             name: self.name.clone(),
             time: self.may_ask_for_time(),
-            memory: self.memory_bytes.is_none() && !self.fixed_limits().memory && has_placeholder,
+            memory: self.memory_bytes.is_none()
+                && !self.job_shape().fixes_memory
+                && has_placeholder,
         };
         (self.desired == Desired::Running && (pool.time || pool.memory)).then_some(pool)
     }
 
     /// Whether the pool chooses the time limit of each job.
     pub(crate) fn may_ask_for_time(&self) -> bool {
-        self.time_limit_ms.is_none() && !self.fixed_limits().time
+        self.time_limit_ms.is_none() && !self.job_shape().fixes_time
     }
 }
 

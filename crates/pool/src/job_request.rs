@@ -33,13 +33,13 @@ impl JobRequest {
         tasks: &WaitingTasks,
         at_once: u64,
     ) -> JobRequest {
-        let (task, fixed) = (&tasks.resources, definition.fixed_limits());
+        let (task, fixed) = (&tasks.resources, definition.job_shape());
         // Tasks that share a GPU run in one job.
         let sharing = u64::from(WHOLE_GPU / tasks.request().milli_of_each_gpu())
             .min(tasks.count)
             .max(1);
         // Without GPUs, the job gets extra cores only if the batch system adds them by default.
-        let with_cores = if task.gpus > 0 && !definition.multiplies_cores() {
+        let with_cores = if task.gpus > 0 {
             sharing.max(at_once)
         } else {
             sharing
@@ -49,9 +49,10 @@ impl JobRequest {
             .max(1)
             * 1_000;
         let needed = u32::try_from(needed).unwrap_or(u32::MAX);
-        let cores_milli = definition
-            .cores_milli
-            .unwrap_or(if fixed.cores { 0 } else { needed });
+        let cores_milli =
+            definition
+                .cores_milli
+                .unwrap_or(if fixed.fixes_cores { 0 } else { needed });
         let side_by_side = u64::from(
             cores_milli
                 .checked_div(task.cores_milli)
@@ -59,14 +60,14 @@ impl JobRequest {
                 .max(1),
         )
         .max(at_once);
-        let memory = if fixed.memory {
+        let memory = if fixed.fixes_memory {
             0
         } else {
             task.memory_bytes.saturating_mul(side_by_side)
         };
         // HTCondor's defaults are too small for a worker, and are enforced.
         let is_condor = definition.system == BatchSystem::HtCondor;
-        let memory = if is_condor && memory == 0 && !fixed.memory {
+        let memory = if is_condor && memory == 0 && !fixed.fixes_memory {
             CONDOR_BYTES_PER_CORE * u64::from(cores_milli / 1_000).max(1)
         } else {
             memory
@@ -78,11 +79,13 @@ impl JobRequest {
         } else {
             0
         };
+        // Slurm gives each of the user's tasks the same number of cores.
+        let step = fixed.ranks.unwrap_or(1).saturating_mul(1_000);
         let shape = Resources {
-            cores_milli,
+            cores_milli: cores_milli.div_ceil(step).saturating_mul(step),
             gpus: definition
                 .gpus
-                .unwrap_or(if fixed.gpus { 0 } else { task.gpus }),
+                .unwrap_or(if fixed.fixes_gpus { 0 } else { task.gpus }),
             memory_bytes: whole_mib(definition.memory_bytes.unwrap_or(memory)),
             disk_bytes: whole_mib(definition.disk_bytes.unwrap_or(disk)),
         };

@@ -53,7 +53,7 @@ pub use listing::{JobListing, ListedJob, ListedState};
 pub use plan::PoolPlan;
 pub use pool::{JobId, JobNumber, Pool, WorkerUse};
 pub use prolog::prolog_failure;
-pub use script::{JobFiles, job_script};
+pub use script::{ENVIRONMENT_FILE, JobFiles, job_script};
 pub use submit_backoff::SubmitBackoff;
 
 /// Milliseconds since 1970. A pool outlives processes and hosts.
@@ -61,3 +61,6 @@ pub type WallMs = u64;
 
 /// Ended jobs that are kept, with their scripts and outputs.
 pub const ENDED_MAX: usize = 20;
+
+/// The number in the name of a job that only tests the options. A pool does not track that job.
+pub const TRIAL_JOB: u64 = 0;

@@ -76,6 +76,9 @@ impl Pool {
             let Some(number) = definition.job_number(&listed.name).or_else(renamed) else {
                 continue;
             };
+            if number == crate::TRIAL_JOB {
+                continue;
+            }
             if let Some((job, (cores, run_time))) = self.jobs.get_mut(&number).zip(listed.granted) {
                 self.paid = self.paid.plus(job.take_unpaid(
                     now,

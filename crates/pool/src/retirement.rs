@@ -4,6 +4,9 @@
 //! went elsewhere before it started. The foreman gives the workers of a retired job no more tasks,
 //! and the pool cancels the job when they are idle. Each plan decides again, so a job returns to
 //! service if the reason disappears.
+//!
+//! A job is also retired if it has too little memory to use its cores. This happens to the first
+//! jobs on exclusive nodes, which are submitted before the pool knows the size of a node.
 
 use std::collections::BTreeSet;
 
@@ -40,6 +43,7 @@ impl Pool {
             let others = self.working_jobs().skip(1);
             let surplus = others.filter(|(_, job)| job.is_surplus(now) && !job.is_lasting);
             retired.extend(surplus.map(|(number, _)| *number));
+            retired.extend(self.undersized_jobs(now, definition, waiting));
             if self.jobs.len() >= self.jobs_max(now, definition) && !self.hold.is_on(now) {
                 self.make_way(now, definition, waiting, &mut retired);
             }
@@ -53,6 +57,56 @@ impl Pool {
                 .contains(number)
                 .then(|| job.live.retired_ms.unwrap_or(now));
         }
+    }
+
+    /// Returns the jobs whose replacement would run at least twice as many tasks on the same cores
+    /// or GPUs.
+    fn undersized_jobs(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        waiting: &[WaitingTasks],
+    ) -> Vec<u64> {
+        if self.hold.is_on(now) || definition.system.has_whole_hosts() {
+            return Vec::new();
+        }
+        let kinds = waiting.iter().filter(|tasks| tasks.count > 0);
+        let proposals = Vec::from_iter(
+            kinds.filter_map(|tasks| Some((tasks, self.propose(now, definition, tasks).ok()?))),
+        );
+        let capacity = |job: &Job, tasks: &WaitingTasks| {
+            self.take(now, definition, job, 1, &mut [tasks.clone()])
+        };
+        let is_undersized = |job: &Job| {
+            let mut served = proposals
+                .iter()
+                .filter(|(tasks, _)| capacity(job, tasks) > 0)
+                .peekable();
+            served.peek().is_some()
+                && served.all(|(tasks, proposal)| {
+                    let (request, shape) = (proposal.request, proposal.request.shape);
+                    proposal.is_larger_than(job)
+                        && shape.gpus == job.shape.gpus
+                        && (shape.cores_milli == job.shape.cores_milli || tasks.resources.gpus > 0)
+                        && self
+                            .request_holds
+                            .iter()
+                            .all(|(refused, _)| *refused != request)
+                        && self
+                            .tasks_per_job(definition, tasks)
+                            .min(capacity(&Job::new(now, request, None), tasks))
+                            >= 2 * capacity(job, tasks)
+                })
+        };
+        let smaller = self.working_jobs().filter(|(_, job)| {
+            proposals
+                .iter()
+                .any(|(_, proposal)| proposal.is_larger_than(job))
+        });
+        smaller
+            .filter(|(_, job)| is_undersized(job))
+            .map(|(number, _)| *number)
+            .collect()
     }
 
     /// Adds the jobs whose places a full pool needs for the next waiting tasks.

@@ -7,8 +7,11 @@ use muster_proto::text::shell::quote;
 use crate::prolog::{login_lines, prolog_lines};
 use crate::{BatchSystem, Definition, Job};
 
+/// The shell script in a job's directory that exports the foreman's environment.
+pub const ENVIRONMENT_FILE: &str = "environment";
+
 /// Names and files of a job, as its host sees them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobFiles {
     /// The name of the job and its worker.
     pub name: String,
@@ -38,6 +41,11 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
         quote(&format!("{}/script", files.directory))
     };
     let mut script = "#!/bin/sh\n".to_owned() + &definition.system.script_start(definition, files);
+    if definition.system.exported_names(definition).is_some() {
+        // An HTCondor job may run on a host that does not see the file.
+        let file = quote(&format!("{}/{ENVIRONMENT_FILE}", files.directory));
+        script += &format!("if [ \"${{1-}}\" != --login ] && [ -r {file} ]; then . {file}; fi\n");
+    }
     if definition.prolog.is_some() {
         script += &login_lines(&path);
     }
@@ -173,38 +181,44 @@ fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
     options
 }
 
-/// Returns the shell words that make the worker offer what its job was granted, or else what the
-/// user has set. It finds out the rest.
+/// Returns the options for the size of the worker. If the batch system reports the job's grant, the
+/// worker offers that grant, except for the sizes that the user has set.
 fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
-    let shape = &job.shape;
-    let time_limit_ms = job.time_limit_ms.or(definition.time_limit_ms);
-    let amounts = [
-        ("cores", u64::from(shape.cores_milli / 1_000), ""),
-        ("memory", shape.memory_bytes.div_ceil(1 << 20), "M"),
-        ("disk", shape.disk_bytes.div_ceil(1 << 20), "M"),
-        (
-            "time-limit",
-            time_limit_ms.unwrap_or_default().div_ceil(1_000),
-            "s",
-        ),
-    ];
-    let amounts = amounts.into_iter().filter(|(_, value, _)| *value > 0);
-    let has_own_gpus = definition.gpus.is_some()
-        || !definition.fixed_limits().gpus && !definition.has_whole_nodes();
-    let gpus = has_own_gpus.then_some(("gpus", u64::from(shape.gpus), ""));
-    let granted = definition.system.granted_variables();
-    amounts
-        .chain(gpus)
-        .map(|(name, value, unit)| match (name, granted) {
-            ("cores", Some([cores, _])) if definition.cores_milli.is_none() => {
-                format!("--cores=\"${{{cores}:-{value}}}\"")
-            }
-            ("gpus", Some([_, gpus])) if definition.gpus.is_none() => {
-                format!("--gpus=\"${{{gpus}:-{value}}}\"")
-            }
-            _ => format!("--{name}={value}{unit}"),
-        })
-        .collect()
+    let (shape, given) = (&job.shape, definition.job_shape());
+    let (cores, memory_mib) = (
+        shape.cores_milli / 1_000,
+        shape.memory_bytes.div_ceil(1 << 20),
+    );
+    let has_grant = definition.system.reports_grant();
+    let mut options = Vec::new();
+    if has_grant {
+        let stated_cores = if definition.has_whole_nodes() {
+            0
+        } else {
+            given.cores.unwrap_or(cores)
+        };
+        options.push(format!(
+            "--requested={},{memory_mib},{}",
+            cores.max(stated_cores),
+            given.gpus.unwrap_or(shape.gpus)
+        ));
+    }
+    if cores > 0 && (definition.cores_milli.is_some() || !has_grant) {
+        options.push(format!("--cores={cores}"));
+    }
+    if memory_mib > 0 && (definition.memory_bytes.is_some() || !has_grant) {
+        options.push(format!("--memory={memory_mib}M"));
+    }
+    if shape.disk_bytes > 0 {
+        options.push(format!("--disk={}M", shape.disk_bytes.div_ceil(1 << 20)));
+    }
+    if let Some(limit_ms @ 1..) = job.time_limit_ms.or(definition.time_limit_ms) {
+        options.push(format!("--time-limit={}s", limit_ms.div_ceil(1_000)));
+    }
+    if definition.gpus.is_some() || !has_grant && !given.fixes_gpus {
+        options.push(format!("--gpus={}", shape.gpus));
+    }
+    options
 }
 
 /// Returns the lines that run the worker, and then the epilog.

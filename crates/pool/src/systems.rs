@@ -9,16 +9,21 @@ mod gridengine;
 mod handler;
 mod hosts;
 mod htcondor;
+mod job_shape;
 mod options;
 mod pbs;
 mod pbs_nodes;
+pub mod pbs_record;
 mod slurm;
+mod slurm_size;
 mod templates;
 
 pub(crate) use ec2::may_be_unlisted;
 pub use ec2::sign_program_url;
-pub use handler::{FixedLimits, Handler, Signs};
+pub use handler::{Handler, Signs};
+pub use job_shape::JobShape;
 pub use slurm::SRUN_ON_EACH_NODE;
+pub use slurm_size::{SizeOption, SlurmSize};
 
 use crate::{BatchSystem, Definition, Job, JobFiles};
 

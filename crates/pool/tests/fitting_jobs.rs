@@ -113,13 +113,26 @@ fn worker_of(script: &str, node: &Node) -> WorkerLimits {
         let value = line
             .split([' ', '\''])
             .find_map(|word| word.strip_prefix(name))?;
-        // The job gets what it has asked for, which is the default of the variable.
-        value
-            .rsplit(":-")
-            .next()?
-            .trim_end_matches(['M', 's', '}', '"'])
+        value.trim_end_matches(['M', 's']).parse::<u32>().ok()
+    };
+    // The job is granted what it has requested, and otherwise the node's default.
+    let requested = |position: usize| {
+        let (_, amounts) = line.split_once("--requested=")?;
+        amounts
+            .split([',', ' '])
+            .nth(position)?
             .parse::<u32>()
             .ok()
+            .filter(|amount| *amount > 0)
+    };
+    let option = |name: &str| {
+        option(name).or_else(|| {
+            requested(
+                ["--cores=", "--memory=", "--gpus="]
+                    .iter()
+                    .position(|known| *known == name)?,
+            )
+        })
     };
     let bytes = |name: &str| option(name).map(|mib| u64::from(mib) << 20);
     let time_limit = option("--time-limit=").map(|seconds| Span::secs(seconds.into()));

@@ -2,13 +2,11 @@
 //! limit of jobs, and starts no workers that their tasks exclude (S2).
 
 use std::collections::BTreeMap;
-use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 
 use muster_pool::systems::JobSubmission;
 use muster_pool::{
     BatchSystem, Definition, Job, JobFiles, JobListing, JobRequest, ListedJob, ListedState, Pool,
-    WorkerUse, job_script,
+    WorkerUse,
 };
 use muster_proto::fit::TimeNeed;
 use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
@@ -329,34 +327,6 @@ fn a_job_of_whole_nodes_states_their_size_to_pbs() {
         words.contains("select=2:ncpus=32:mem=32768mb -l place=scatter:excl"),
         "{words}"
     );
-}
-
-#[test]
-fn a_worker_of_pbs_has_the_cores_of_the_listed_job() {
-    let listed = "Job Id: 6.h\n    exec_host = x/0*99\nJob Id: 7.h\n    exec_host = a/0*4+b/0*2+a/\n\t1*4\n    job_state = R\n";
-    for (listed, cores) in [(listed, "8\n"), ("", "2\n")] {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path().to_str().expect("a plain path");
-        for (name, text) in [
-            ("qstat", "printf %s \"$LISTED\""),
-            ("muster", "echo $NCPUS"),
-        ] {
-            let file = dir.path().join(name);
-            std::fs::write(&file, format!("#!/bin/sh\n{text}\n")).expect("a file");
-            std::fs::set_permissions(file, PermissionsExt::from_mode(0o700)).expect("a mode");
-        }
-        let definition = pbs("-l select=1:ncpus=2:ompthreads=1");
-        let job = Job::new(0, JobRequest::smallest(&definition), None);
-
-        let mut shell = Command::new("sh");
-        shell.args(["-c", &job_script(&definition, &job, &files(path))]);
-        shell.envs([("PBS_JOBID", "7.h"), ("NCPUS", "1"), ("LISTED", listed)]);
-        shell.env("PATH", format!("{path}:/usr/bin:/bin"));
-        assert!(shell.status().expect("a shell").success());
-
-        let output = std::fs::read_to_string(dir.path().join("output"));
-        assert_eq!(output.expect("an output"), cores);
-    }
 }
 
 #[test]

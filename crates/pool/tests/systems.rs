@@ -131,6 +131,13 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
         system.job_id("Memory reservation is (MB): 2048\nJob <7> is submitted"),
         Some("7".to_owned().into())
     );
+    for (printed, id) in [
+        ("ƒ2Ab3\n", "ƒ2Ab3"),
+        ("fAbC\n", "fAbC"),
+        ("warning: 2 queues\nƒAbC\n", "ƒAbC"),
+    ] {
+        assert_eq!(system.job_id(printed), Some(id.to_owned().into()));
+    }
     let mut gone = Job::new(0, request(1), None);
     (gone.id, gone.reason) = (Some("7".to_owned()), "7 me muster-p-0a-1".to_owned());
     let (jobs, pool) = (
@@ -173,12 +180,11 @@ fn a_script_becomes_its_worker_or_passes_signals_on() {
     let job = Job::new(0, request(2), None);
     let script = job_script(&definition, &job, &files);
     let exec = "exec '/my home/muster' worker head:9124 --site=campus --name=muster-p-0a-1 --identity=/d/identity \
-                --idle-timeout=300s --result-timeout=1h --hide=/keys --cores=\"${SLURM_CPUS_ON_NODE:-2}\" \
-                --time-limit=7200s --gpus=\"${SLURM_GPUS_ON_NODE:-0}\"\n";
+                --idle-timeout=300s --result-timeout=1h --hide=/keys --requested=2,0,0 --time-limit=7200s\n";
     assert!(script.ends_with(exec), "{script}");
     definition.epilog = Some("echo bye".to_owned());
     let script = job_script(&definition, &job, &files);
-    for line in [":-0}\" &", "trap 'kill -USR2 ", "echo bye\nexit"] {
+    for line in ["7200s &", "trap 'kill -USR2 ", "echo bye\nexit"] {
         assert!(script.contains(line), "{script}");
     }
 }

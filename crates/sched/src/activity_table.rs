@@ -337,6 +337,9 @@ impl ChildActivity {
 }
 
 fn add_worker(site: &mut SiteActivity, worker: &WorkerActivity) {
+    site.cores_milli = site
+        .cores_milli
+        .saturating_add(u64::from(worker.unoffered_cores) * 1_000);
     for task in &worker.tasks {
         let load = site.load_mut(task.key.master);
         if task.run_time.is_some() {

@@ -30,4 +30,4 @@ pub fn harmless_options() -> impl Iterator<Item = Arg> {
 const OPTIONS: &str = "hint= ntasks-per-socket= cores-per-socket= sockets-per-node= B,extra-node-info= S,core-spec= thread-spec= \
     m,distribution= mem-bind= gpu-bind= gpu-freq= cpu-freq= gres-flags= s,oversubscribe O,overcommit contiguous spread-job use-min-nodes \
     switches= network= w,nodelist= prefer= L,licenses= tmp= time-min= priority= k,no-kill? get-user-env? propagate? profile= acctg-freq= \
-    wait-all-nodes= ignore-pbs mcs-label= mem-per-gpu= v,verbose";
+    wait-all-nodes= ignore-pbs mcs-label= v,verbose";

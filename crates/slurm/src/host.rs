@@ -2,6 +2,7 @@
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use jiff::civil::DateTime;
@@ -11,6 +12,13 @@ use jiff::{Timestamp, ZonedDateTime};
 use muster_node::host::local_now;
 use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
+
+/// Returns the first file called `name` in the directories of `PATH`.
+pub fn search_path(name: &Path) -> Option<PathBuf> {
+    std::env::split_paths(&std::env::var_os("PATH")?)
+        .map(|dir| dir.join(name))
+        .find(|path| path.is_file())
+}
 
 /// Returns a name or argument as a text from which [`os_string`] gets all its bytes back.
 pub fn text_of(name: impl AsRef<OsStr>) -> String {

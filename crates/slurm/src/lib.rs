@@ -23,6 +23,7 @@ mod scancel;
 mod scontrol;
 mod selection;
 mod sinfo;
+mod size_args;
 mod spool;
 mod squeue;
 mod srun;

@@ -10,7 +10,8 @@ use serde::Serialize;
 use crate::harmless_options::harmless_options;
 use crate::host::{host_name, text_of, user_id, user_name};
 use crate::job::SbatchJob;
-use crate::values::{parse_gpus, parse_gres, parse_mebibytes, parse_minutes};
+use crate::size_args::SizeArgs;
+use crate::values::parse_minutes;
 
 #[derive(Args, Debug)]
 #[command(args = harmless_options())]
@@ -39,48 +40,17 @@ pub struct JobOptions {
     /// Number of nodes, which must be 1
     #[arg(short = 'N', long)]
     pub nodes: Option<String>,
-    /// Number of tasks
-    #[arg(short = 'n', long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub ntasks: Option<u32>,
-    /// Number of tasks, if --ntasks is not given
-    #[arg(long, alias = "tasks-per-node", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub ntasks_per_node: Option<u32>,
-    /// Minimum number of CPU cores for the job
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub mincpus: Option<u32>,
+    #[command(flatten)]
+    pub size: SizeArgs,
     /// Only sets the corresponding environment variable
     #[arg(long, hide = true)]
     ntasks_per_core: Option<u32>,
     /// Only sets the corresponding environment variable
     #[arg(long, hide = true)]
     threads_per_core: Option<u32>,
-    /// Tasks for each GPU
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub ntasks_per_gpu: Option<u32>,
-    /// CPU cores per task
-    #[arg(short = 'c', long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub cpus_per_task: Option<u32>,
-    /// CPU cores per GPU
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
-    pub cpus_per_gpu: Option<u32>,
-    /// Memory limit
-    #[arg(long, value_parser = parse_mebibytes, overrides_with = "mem_per_cpu")]
-    pub mem: Option<u64>,
-    /// Memory limit per CPU core
-    #[arg(long, value_parser = parse_mebibytes)]
-    pub mem_per_cpu: Option<u64>,
     /// Time limit
     #[arg(short = 't', long, value_parser = parse_minutes)]
     pub time: Option<u64>,
-    /// GPUs, as gpu[:TYPE][:COUNT]
-    #[arg(long, value_parser = parse_gres)]
-    pub gres: Option<u32>,
-    /// GPUs, as [TYPE:]COUNT
-    #[arg(short = 'G', long, alias = "gpus-per-node", value_parser = parse_gpus)]
-    pub gpus: Option<u32>,
-    /// GPUs of each task
-    #[arg(long, value_parser = parse_gpus)]
-    pub gpus_per_task: Option<u32>,
     /// Print errors only
     #[arg(short = 'Q', long)]
     pub quiet: bool,
@@ -132,23 +102,18 @@ struct Labels {
 impl JobOptions {
     /// Returns the job that the options describe, in the current directory. `command` gives its default name.
     pub fn job(&self, command: &str) -> Result<SbatchJob> {
+        let size = &self.size.0;
         let least_nodes = self
             .nodes
             .as_deref()
             .and_then(|nodes| nodes.split('-').next());
-        let is_spread = self
+        let is_spread = size
             .ntasks_per_node
-            .is_some_and(|each| self.ntasks > Some(each));
+            .is_some_and(|each| size.ntasks > Some(each));
         ensure!(
             least_nodes.is_none_or(|least| least == "1") && !is_spread,
             "--nodes: Muster runs each job on one node"
         );
-        let gpus = self.gpus.or(self.gres);
-        let for_gpus = |each: Option<u32>| Some(each?.saturating_mul(gpus?).max(1));
-        let tasks = self
-            .ntasks
-            .or(self.ntasks_per_node)
-            .or(for_gpus(self.ntasks_per_gpu));
         let labels: BTreeMap<String, Option<String>> =
             serde_json::from_value(serde_json::to_value(&self.labels)?)?;
         let mut job = SbatchJob {
@@ -166,16 +131,10 @@ impl JobOptions {
             error: self.error.clone(),
             input: self.input.clone(),
             appends: self.open_mode.as_deref() == Some("append"),
-            tasks,
-            cpus_per_task: self
-                .cpus_per_task
-                .or(for_gpus(self.cpus_per_gpu).map(|cpus| cpus.div_ceil(tasks.unwrap_or(1)))),
-            gpus: gpus.unwrap_or(
-                self.gpus_per_task
-                    .unwrap_or(0)
-                    .saturating_mul(tasks.unwrap_or(1)),
-            ),
-            cores_min: self.mincpus.unwrap_or(0),
+            tasks: size.tasks_on_node(1),
+            cpus_per_task: size.cpus_of_task(1),
+            gpus: size.gpus_on_node(1).unwrap_or(0),
+            cores_min: size.mincpus.unwrap_or(0),
             limit_minutes: self.time.filter(|minutes| *minutes > 0),
             labels: labels
                 .into_iter()
@@ -187,8 +146,8 @@ impl JobOptions {
             job.cores() <= CORES_MAX,
             "a job can have at most {CORES_MAX} cores"
         );
-        job.memory_mib = self.mem.unwrap_or(
-            self.mem_per_cpu
+        job.memory_mib = size.mem_mib.unwrap_or(
+            size.mem_per_cpu_mib
                 .unwrap_or(0)
                 .saturating_mul(job.cores().into()),
         );
@@ -197,18 +156,19 @@ impl JobOptions {
 
     /// Returns the variables that repeat options.
     pub fn variables(&self) -> impl Iterator<Item = (String, String)> {
+        let size = &self.size.0;
         let given = [
-            ("NTASKS_PER_NODE", self.ntasks_per_node),
+            ("NTASKS_PER_NODE", size.ntasks_per_node),
             ("NTASKS_PER_CORE", self.ntasks_per_core),
-            ("NTASKS_PER_GPU", self.ntasks_per_gpu),
+            ("NTASKS_PER_GPU", size.ntasks_per_gpu),
             ("THREADS_PER_CORE", self.threads_per_core),
-            ("CPUS_PER_GPU", self.cpus_per_gpu),
-            ("GPUS_PER_TASK", self.gpus_per_task),
+            ("CPUS_PER_GPU", size.cpus_per_gpu),
+            ("GPUS_PER_TASK", size.gpus_per_task),
         ];
         let given = given
             .map(|(name, value)| (name, value.map(u64::from)))
             .into_iter()
-            .chain([("MEM_PER_CPU", self.mem_per_cpu)]);
+            .chain([("MEM_PER_CPU", size.mem_per_cpu_mib)]);
         given.filter_map(|(name, value)| Some((format!("SLURM_{name}"), value?.to_string())))
     }
 

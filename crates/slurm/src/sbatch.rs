@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::env;
 use std::fs::{self, File};
 use std::io::{self, Read};
+use std::path::PathBuf;
 use std::path::{self, Path};
 
 use anyhow::{Context as _, Result, ensure};
@@ -255,7 +256,7 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
     let source: Box<dyn Read> = match (&args.wrap, args.script.first()) {
         (Some(line), _) => return Ok(os_text::decode(&format!("#!/bin/sh\n{line}\n")).into_owned()),
         (None, Some(path)) => Box::new(
-            File::open(os_string(path)).with_context(|| format!("Unable to open file {path}"))?,
+            File::open(find_script(path)).with_context(|| format!("Unable to open file {path}"))?,
         ),
         (None, None) => Box::new(io::stdin()),
     };
@@ -281,6 +282,15 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
         "Batch script contains DOS line breaks: convert it with dos2unix"
     );
     Ok(script)
+}
+
+/// Looks for a script in the working directory, and then in `PATH`.
+fn find_script(name: &str) -> PathBuf {
+    let path = PathBuf::from(os_string(name));
+    if name.contains('/') || path.exists() && !path.is_dir() {
+        return path;
+    }
+    crate::host::search_path(&path).unwrap_or(path)
 }
 
 /// Returns the options that the `#SBATCH` lines of a script give.

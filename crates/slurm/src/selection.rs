@@ -147,14 +147,14 @@ pub fn or_open(states: Vec<String>) -> Vec<String> {
     }
 }
 
-/// Reads a state of Slurm, also one that no job has here.
+/// Reads a job state. A state that Muster never uses, such as `STAGE_OUT`, matches no job.
 pub fn parse_state(text: &str) -> Result<String> {
-    const KNOWN: &str = "ALL PENDING PD RUNNING R COMPLETED CD FAILED F CANCELLED CA TIMEOUT TO OUT_OF_MEMORY OOM NODE_FAIL NF SUSPENDED S \
-        COMPLETING CG CONFIGURING CF PREEMPTED PR REQUEUED RQ RESIZING RS BOOT_FAIL BF DEADLINE DL STOPPED ST REVOKED RV";
-    let name = text.to_uppercase();
     ensure!(
-        KNOWN.split(' ').any(|known| known == name),
+        !text.is_empty()
+            && text
+                .chars()
+                .all(|letter| letter.is_ascii_alphabetic() || letter == '_'),
         "Invalid job state specified"
     );
-    Ok(name)
+    Ok(text.to_uppercase())
 }

@@ -305,9 +305,7 @@ fn task_variables(
 /// Returns a program of the search path, or else one of the working directory.
 fn find_program(name: &str) -> PathBuf {
     let name = PathBuf::from(os_string(name));
-    let is_in_path = env::split_paths(&env::var_os("PATH").unwrap_or_default())
-        .any(|dir| dir.join(&name).is_file());
-    if !is_in_path && name.is_file() {
+    if crate::host::search_path(&name).is_none() && name.is_file() {
         Path::new(".").join(name)
     } else {
         name

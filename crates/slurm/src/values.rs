@@ -51,19 +51,6 @@ pub fn parse_minutes(text: &str) -> Result<u64> {
     Ok(seconds.div_ceil(60))
 }
 
-/// Reads a size in MiB. The suffixes are K, M, G and T.
-pub fn parse_mebibytes(text: &str) -> Result<u64> {
-    let number = text.trim_end_matches(char::is_alphabetic);
-    let shift = match text[number.len()..].to_uppercase().as_str() {
-        "K" | "KB" => 0,
-        "" | "M" | "MB" => 10,
-        "G" | "GB" => 20,
-        "T" | "TB" => 30,
-        _ => bail!("use a whole number with K, M, G or T"),
-    };
-    Ok((u64::from(number.parse::<u32>()?) << shift).div_ceil(1 << 10))
-}
-
 /// Reads such as `1,3,10-20:2%4`.
 pub fn parse_array(text: &str) -> Result<ArraySpec> {
     let (list, running_max) = text.split_once('%').unwrap_or((text, "0"));
@@ -114,24 +101,6 @@ pub fn parse_signal(text: &str) -> Result<i32> {
     Ok(found.context("unknown signal")?.0)
 }
 
-/// Reads `[TYPE:]COUNT`.
-pub fn parse_gpus(text: &str) -> Result<u32> {
-    Ok(text.rsplit(':').next().unwrap_or(text).parse()?)
-}
-
-/// Returns the GPUs of `gpu[:TYPE][:COUNT]`.
-pub fn parse_gres(text: &str) -> Result<u32> {
-    let mut gpus = 0_u32;
-    for part in text.split(',').filter(|part| *part != "none") {
-        ensure!(
-            part.split(':').next() == Some("gpu"),
-            "gpu is the only generic resource that Muster supports"
-        );
-        gpus = gpus.saturating_add(parse_gpus(part).unwrap_or(1));
-    }
-    Ok(gpus)
-}
-
 /// Jobs of an array. They are submitted in one frame, so their numbers are consecutive.
 pub const ARRAY_MAX: usize = BATCH_MAX;
 /// The signals of Linux, from 1 on.
@@ -156,11 +125,7 @@ mod tests {
             times.map(|text| parse_minutes(text).unwrap()),
             [5, 2, 62, 1_560, 1_563, 1_441, 0]
         );
-        assert_eq!(
-            ["100", "2g", "1GB", "1K"].map(|text| parse_mebibytes(text).unwrap()),
-            [100, 2_048, 1_024, 1]
-        );
-        assert!(parse_minutes("1h").is_err() && parse_mebibytes("1.5G").is_err());
+        assert!(parse_minutes("1h").is_err());
     }
 
     #[test]

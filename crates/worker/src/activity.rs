@@ -17,6 +17,7 @@ use crate::{Effect, Worker};
 #[derive(Debug, Default)]
 pub(crate) struct ActivityReports {
     batch_job: String,
+    unoffered_cores: u32,
     pub debounce: Debounce,
     /// The link of the last report, and its tasks.
     sent: Option<(LinkId, Vec<ReportedTask>)>,
@@ -48,6 +49,15 @@ impl Worker {
                 .collect(),
             ..ActivityReports::default()
         }));
+        self
+    }
+
+    /// Reports cores that the job pays for but the worker does not offer, so that they count as idle.
+    #[must_use]
+    pub fn with_unoffered_cores(mut self, cores: u32) -> Self {
+        if let Some(activity) = &mut self.activity {
+            activity.unoffered_cores = cores;
+        }
         self
     }
 
@@ -116,6 +126,7 @@ impl Worker {
             },
             tasks: tasks.collect(),
             batch_job: activity.batch_job.clone(),
+            unoffered_cores: activity.unoffered_cores,
             release: env!("CARGO_PKG_VERSION").to_owned(),
             copies_bytes,
             stalled_disks: activity

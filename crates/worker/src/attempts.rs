@@ -235,7 +235,10 @@ impl Worker {
                 ..request.resources
             };
             if resources.fits(&free)
-                && let Some(grant) = self.devices.take(&request)
+                && let Some(grant) = self.devices.take(
+                    &request,
+                    self.devices.wanted_cpus(&attempt.template, &request),
+                )
             {
                 free = free.minus(&resources);
                 room -= 1;
@@ -270,9 +273,11 @@ impl Worker {
                 return;
             };
             let request = self.request_of(attempt);
-            let slot = slots
-                .iter()
-                .find(|slot| slot.resources == request.resources);
+            let cpu_count = self.devices.wanted_cpus(&attempt.template, &request);
+            let slot = slots.iter().find(|slot| {
+                slot.resources == request.resources
+                    && self.devices.cpus_of(slot.running).len() == cpu_count
+            });
             let (Some(slot), false) = (
                 slot.copied(),
                 attempt.is_start_reported() || needs_any(&request),
@@ -282,6 +287,7 @@ impl Worker {
             slots.remove(&slot);
             self.waiting.pop_first();
             let run = self.slots.enqueue(now, key, slot.running);
+            self.devices.share_cpus(slot.running, run);
             self.hand_over(now, key, run, Some(slot.last), out);
             let queued = slot.queued + 1;
             if queued < queued_max {
@@ -309,6 +315,7 @@ impl Worker {
         let spec = StartRun {
             resources: self.request_of(attempt).resources,
             gpus: self.devices.gpus_of(run),
+            cpus: self.devices.cpus_of(run).to_vec(),
             checkpoint: self.checkpoint_run(now, attempt),
             ..attempt.start_run(key, run, after)
         };
@@ -607,6 +614,7 @@ impl ActiveAttempt {
             outputs: outputs.cloned().collect(),
             resources: template.resources,
             gpus: Vec::new(),
+            cpus: Vec::new(),
             wall_max: template
                 .policy
                 .wall_max

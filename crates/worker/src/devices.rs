@@ -1,11 +1,13 @@
-//! The GPUs and counted resources of a worker, and the attempts that occupy them.
+//! Allocates a worker's CPUs, GPUs and counted resources to attempts.
 
 use std::collections::BTreeMap;
 
 use muster_proto::counted::Counted;
 use muster_proto::fit::{Request, WHOLE_GPU};
+use muster_proto::task::Template;
 
 use crate::RunId;
+use crate::{Pinning, Topology, binding};
 
 /// What the worker has, and what is in use.
 #[derive(Debug, Default)]
@@ -13,6 +15,9 @@ pub(crate) struct Devices {
     gpus: u32,
     /// The thousandths in use of each GPU that is not idle.
     gpu_use: BTreeMap<u32, u32>,
+    topology: Topology,
+    /// The number of runs, running or queued in one slot, that are pinned to each busy CPU.
+    cpu_use: BTreeMap<u32, u32>,
     pub counted: Counted,
     counted_use: Counted,
     grants: BTreeMap<RunId, DeviceGrant>,
@@ -21,6 +26,7 @@ pub(crate) struct Devices {
 /// What one run occupies.
 #[derive(Debug, Default)]
 pub(crate) struct DeviceGrant {
+    cpus: Vec<u32>,
     gpus: Vec<u32>,
     milli_of_each: u32,
     counted: Counted,
@@ -34,10 +40,35 @@ impl Devices {
         }
     }
 
+    pub fn set_topology(&mut self, mut topology: Topology) {
+        topology.cpus.sort_unstable();
+        self.topology = topology;
+    }
+
+    /// Returns the number of CPUs to which a task is pinned, which is 0 for an unpinned task.
+    pub fn wanted_cpus(&self, template: &Template, request: &Request) -> usize {
+        let Topology {
+            cpus,
+            pinning,
+            inherits_binding,
+            ..
+        } = &self.topology;
+        let is_pinned = !cpus.is_empty()
+            && (*pinning == Pinning::Always
+                || binding::is_requested(&template.environment).unwrap_or(*inherits_binding));
+        if is_pinned {
+            request.resources.cores_milli.div_ceil(1_000) as usize
+        } else {
+            0
+        }
+    }
+
     /// Allocates the devices for a request, if they are free. A fractional request goes to the
     /// fullest GPU on which it fits, so that whole GPUs stay free.
-    pub fn take(&mut self, request: &Request) -> Option<DeviceGrant> {
-        if !needs_any(request) {
+    ///
+    /// A request never waits for its `cpu_count` CPUs. If too few are free, the task runs unpinned.
+    pub fn take(&mut self, request: &Request, cpu_count: usize) -> Option<DeviceGrant> {
+        if !needs_any(request) && cpu_count == 0 {
             return Some(DeviceGrant::default());
         }
         let (wanted, milli_of_each) =
@@ -48,7 +79,14 @@ impl Devices {
             .filter(|(_, used)| **used + milli_of_each <= WHOLE_GPU);
         let fullest = shared.max_by_key(|(_, used)| **used).map(|(gpu, _)| *gpu);
         let idle = (0..self.gpus).filter(|gpu| !self.gpu_use.contains_key(gpu));
-        let gpus: Vec<u32> = fullest.into_iter().chain(idle).take(wanted).collect();
+        let (near, far): (Vec<u32>, Vec<u32>) =
+            idle.partition(|gpu| cpu_count == 0 || self.free_cpus_near(*gpu) >= cpu_count);
+        let gpus: Vec<u32> = fullest
+            .into_iter()
+            .chain(near)
+            .chain(far)
+            .take(wanted)
+            .collect();
         if gpus.len() < wanted
             || request
                 .counted
@@ -61,16 +99,51 @@ impl Devices {
             *self.gpu_use.entry(*gpu).or_default() += milli_of_each;
         }
         self.counted_use.add(&request.counted, 1);
+        let cpus = self
+            .topology
+            .choose_cpus(cpu_count, &gpus, |cpu| !self.cpu_use.contains_key(&cpu));
+        self.cpu_use.extend(cpus.iter().map(|cpu| (*cpu, 1)));
         Some(DeviceGrant {
+            cpus,
             gpus,
             milli_of_each,
             counted: request.counted.clone(),
         })
     }
 
+    fn free_cpus_near(&self, gpu: u32) -> usize {
+        let near = self
+            .topology
+            .cpus
+            .iter()
+            .filter(|cpu| Some(cpu.node) == self.topology.node_of_gpu(gpu));
+        near.filter(|cpu| !self.cpu_use.contains_key(&cpu.number))
+            .count()
+    }
+
+    /// Gives the CPUs of `running` to a run that is queued in the same slot.
+    pub fn share_cpus(&mut self, running: RunId, queued: RunId) {
+        let cpus = self.cpus_of(running).to_vec();
+        for cpu in &cpus {
+            *self.cpu_use.entry(*cpu).or_default() += 1;
+        }
+        self.assign(
+            queued,
+            DeviceGrant {
+                cpus,
+                ..DeviceGrant::default()
+            },
+        );
+    }
+
+    /// Returns the CPUs of a run, or an empty list if the run is not pinned.
+    pub fn cpus_of(&self, run: RunId) -> &[u32] {
+        self.grants.get(&run).map_or(&[], |grant| &grant.cpus)
+    }
+
     /// Notes the run that has a grant.
     pub fn assign(&mut self, run: RunId, grant: DeviceGrant) {
-        if !grant.gpus.is_empty() || !grant.counted.is_empty() {
+        if !grant.cpus.is_empty() || !grant.gpus.is_empty() || !grant.counted.is_empty() {
             self.grants.insert(run, grant);
         }
     }
@@ -80,9 +153,11 @@ impl Devices {
         self.gpu_use.len() as u32
     }
 
-    /// Whether a run occupies anything.
+    /// Returns whether a run occupies a GPU or a counted resource.
     pub fn has_grant(&self, run: RunId) -> bool {
-        self.grants.contains_key(&run)
+        self.grants
+            .get(&run)
+            .is_some_and(|grant| !grant.gpus.is_empty() || !grant.counted.is_empty())
     }
 
     /// Returns the numbers of a run's GPUs, counted from 0.
@@ -105,6 +180,10 @@ impl Devices {
                 .and_modify(|used| *used -= grant.milli_of_each);
         }
         self.gpu_use.retain(|_, used| *used > 0);
+        for cpu in grant.cpus {
+            self.cpu_use.entry(cpu).and_modify(|runs| *runs -= 1);
+        }
+        self.cpu_use.retain(|_, runs| *runs > 0);
     }
 }
 
@@ -117,21 +196,136 @@ pub(crate) fn needs_any(request: &Request) -> bool {
 #[cfg(test)]
 mod tests {
     use muster_proto::Resources;
+    use muster_proto::rng::Rng;
 
     use super::*;
+    use crate::Cpu;
 
-    fn start(devices: &mut Devices, run: u64, gpus: u32, gpu_share_milli: u32) -> Option<Vec<u32>> {
-        let request = Request {
+    fn request(gpus: u32, gpu_share_milli: u32) -> Request {
+        Request {
             resources: Resources {
                 gpus,
                 ..Resources::cores(1)
             },
             gpu_share_milli,
             counted: Counted::NONE,
-        };
-        let grant = devices.take(&request)?;
+        }
+    }
+
+    fn start(devices: &mut Devices, run: u64, gpus: u32, gpu_share_milli: u32) -> Option<Vec<u32>> {
+        let grant = devices.take(&request(gpus, gpu_share_milli), 0)?;
         devices.assign(RunId(run), grant);
         Some(devices.gpus_of(RunId(run)))
+    }
+
+    /// Returns a host with one GPU per NUMA node, and the number of threads per core.
+    fn draw_topology(rng: &mut Rng) -> (Topology, usize) {
+        let (nodes, threads) = (*rng.pick(&[1, 2, 4]), *rng.pick(&[1, 2, 4]));
+        let cores = nodes * rng.pick(&[1, 3, 8]);
+        let [has_adjacent_threads, is_interleaved, is_reversed] =
+            [(); 3].map(|()| rng.permille(500));
+        let cpus = (0..cores * threads).map(|number| {
+            let core = if has_adjacent_threads {
+                number / threads
+            } else {
+                number % cores
+            };
+            Cpu {
+                node: if is_interleaved {
+                    core % nodes
+                } else {
+                    core * nodes / cores
+                },
+                core,
+                number,
+            }
+        });
+        let gpu_nodes = (0..nodes).map(|gpu| Some(if is_reversed { nodes - 1 - gpu } else { gpu }));
+        (
+            Topology {
+                cpus: cpus.collect(),
+                gpu_nodes: gpu_nodes.collect(),
+                ..Topology::default()
+            },
+            threads as usize,
+        )
+    }
+
+    #[test]
+    fn tasks_get_separate_whole_cores_in_one_node_near_their_gpu_without_waiting() {
+        for seed in 0..300 {
+            let rng = &mut Rng::new(seed);
+            let (host, threads) = draw_topology(rng);
+            let nodes = host.gpu_nodes.len() as u32;
+            let mut devices = Devices::new(nodes);
+            devices.set_topology(host.clone());
+            let mut running: Vec<(RunId, Vec<u32>, Vec<u32>)> = Vec::new();
+            for run in (0..60).map(RunId) {
+                if !running.is_empty() && rng.permille(600) {
+                    devices.release(
+                        running
+                            .swap_remove(rng.below(running.len() as u64) as usize)
+                            .0,
+                    );
+                }
+                let free = Vec::from_iter(host.cpus.iter().filter(|cpu| {
+                    running
+                        .iter()
+                        .all(|(_, cpus, _)| !cpus.contains(&cpu.number))
+                }));
+                let idle = Vec::from_iter(
+                    (0..nodes).filter(|gpu| running.iter().all(|(.., gpus)| !gpus.contains(gpu))),
+                );
+                let (count, gpus) = (
+                    *rng.pick(&[1, 2, 3, 4, 8]),
+                    u32::from(!idle.is_empty() && rng.permille(400)),
+                );
+
+                let grant = devices
+                    .take(&request(gpus, 0), count)
+                    .expect("a task never waits for CPUs");
+
+                let own = Vec::from_iter(
+                    free.iter()
+                        .copied()
+                        .filter(|cpu| grant.cpus.contains(&cpu.number)),
+                );
+                let expected = if free.len() < count { 0 } else { count };
+                assert_eq!(
+                    (own.len(), grant.cpus.len()),
+                    (expected, expected),
+                    "seed {seed}"
+                );
+                let fits = |node: u32| free.iter().filter(|cpu| cpu.node == node).count() >= count;
+                if (0..nodes).any(fits) {
+                    let node = own[0].node;
+                    assert!(own.iter().all(|cpu| cpu.node == node), "seed {seed}");
+                    let possible = whole_cores(&free, node, threads).min(count / threads);
+                    assert_eq!(whole_cores(&own, node, threads), possible, "seed {seed}");
+                }
+                if gpus > 0
+                    && idle
+                        .iter()
+                        .any(|gpu| fits(host.gpu_nodes[*gpu as usize].unwrap()))
+                {
+                    assert_eq!(
+                        host.gpu_nodes[grant.gpus[0] as usize],
+                        Some(own[0].node),
+                        "seed {seed}"
+                    );
+                }
+                running.push((run, grant.cpus.clone(), grant.gpus.clone()));
+                devices.assign(run, grant);
+            }
+        }
+    }
+
+    fn whole_cores(cpus: &[&Cpu], node: u32, threads: usize) -> usize {
+        let is_whole = |core| cpus.iter().filter(|cpu| cpu.core == core).count() == threads;
+        cpus.iter()
+            .filter(|cpu| cpu.node == node && is_whole(cpu.core))
+            .count()
+            / threads
     }
 
     #[test]

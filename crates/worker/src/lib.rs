@@ -20,7 +20,7 @@
 //!
 //! - Downloading inputs: `staging.rs`.
 //! - Starting attempts: `attempts.rs` and `slot_queue.rs`.
-//! - GPUs and counted resources: `devices.rs`.
+//! - CPUs, GPUs and counted resources: `devices.rs`, `topology.rs` and `binding.rs`.
 //! - When a checkpoint is taken: `checkpoints.rs`.
 //! - Handling a full disk: `full_disk.rs`.
 //! - Handling a stalled disk: `stalls.rs`.
@@ -29,6 +29,7 @@
 
 mod activity;
 mod attempts;
+pub mod binding;
 mod checkpoints;
 mod devices;
 mod full_disk;
@@ -39,7 +40,9 @@ mod runner;
 mod slot_queue;
 mod staging;
 mod stalls;
+mod topology;
 
+pub use crate::topology::{Cpu, Pinning, Topology};
 pub use runner::{CheckpointRun, OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -222,6 +225,13 @@ impl Worker {
     #[must_use]
     pub fn with_resources(mut self, counted: Counted) -> Self {
         self.devices.counted = counted;
+        self
+    }
+
+    /// Sets the CPUs to which tasks may be pinned.
+    #[must_use]
+    pub fn with_topology(mut self, topology: Topology) -> Self {
+        self.devices.set_topology(topology);
         self
     }
 

@@ -90,6 +90,8 @@ pub struct StartRun {
     pub resources: Resources,
     /// The task's GPUs, as indices into the worker's list of GPUs.
     pub gpus: Vec<u32>,
+    /// The CPUs to which the task is pinned, or an empty list for an unpinned task.
+    pub cpus: Vec<u32>,
     /// The run time after which it is ended.
     pub wall_max: Option<Span>,
     /// The time that it may take to exit when it is told to.

@@ -68,6 +68,9 @@ pub struct PoolOptions {
     /// Disk space per worker [default: 100 GiB; with HTCondor, as much as waiting tasks request]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     disk: Option<u64>,
+    /// Pin each task to its own CPUs
+    #[arg(long)]
+    pin: bool,
     /// Never ask the batch system for memory
     #[arg(long, conflicts_with = "memory")]
     no_memory: bool,
@@ -143,6 +146,7 @@ impl PoolOptions {
             disk_bytes: self.disk,
             counted: counted_resources(&self.resource)?,
             no_memory: self.no_memory,
+            worker_options: Vec::from_iter(self.pin.then(|| "--pin".to_owned())),
             prolog: self.prolog.clone(),
             features: self.features.clone(),
             epilog: self.epilog.clone(),

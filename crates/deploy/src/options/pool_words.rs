@@ -59,7 +59,13 @@ pub fn pool_words(pool: &Definition, overlay: OverlayName) -> Vec<String> {
             .into_iter()
             .filter_map(|(name, value)| Some(format!("--{name}={}", value?))),
     );
-    words.extend(pool.features.iter().map(|name| format!("--feature={name}")));
+    words.extend(flags_and_lists(pool, overlay));
+    words
+}
+
+/// Returns the options that take no value or may be repeated, and the batch system's options.
+fn flags_and_lists(pool: &Definition, overlay: OverlayName) -> Vec<String> {
+    let mut words = Vec::from_iter(pool.features.iter().map(|name| format!("--feature={name}")));
     words.extend(
         pool.counted
             .iter()
@@ -67,6 +73,12 @@ pub fn pool_words(pool: &Definition, overlay: OverlayName) -> Vec<String> {
     );
     words.extend(pool.no_memory.then(|| "--no-memory".to_owned()));
     words.extend(pool.protection.clone());
+    words.extend(
+        pool.worker_options
+            .iter()
+            .find(|option| *option == "--pin")
+            .cloned(),
+    );
     if pool.overlay != overlay.worker_option() {
         let option = pool.overlay.as_deref().unwrap_or("--overlay=auto");
         words.push(option.to_owned());

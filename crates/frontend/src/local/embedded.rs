@@ -44,6 +44,8 @@ pub struct FederationPlan {
     pub has_event_log: bool,
     /// The directory for all its files. It is created if missing, readable only by the user.
     pub dir: PathBuf,
+    /// Whether the workers pin each task to its own CPUs.
+    pub is_pinned: bool,
 }
 
 /// A running federation.
@@ -342,6 +344,7 @@ impl FederationPlan {
         ]
         .map(str::to_owned)
         .into();
+        args.extend(self.is_pinned.then(|| "--pin".to_owned()));
         if let Some(memory) = self.memory_per_worker {
             args.extend(["--memory".to_owned(), format!("{memory}B")]);
         }

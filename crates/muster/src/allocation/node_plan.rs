@@ -24,6 +24,8 @@ pub struct NodePlan {
     pub parent: String,
     /// The foreman's site.
     pub site: String,
+    /// Whether the workers get `--pin`.
+    pub is_pinned: bool,
     /// The command's environment, without the variables that the batch system sets on each node.
     pub environment: Vec<(OsString, OsString)>,
 }
@@ -36,6 +38,7 @@ impl NodePlan {
         NodePlan {
             parent,
             site,
+            is_pinned: false,
             environment,
         }
     }
@@ -83,10 +86,14 @@ impl PlanDir {
     }
 
     /// Records what a node has. Returns false if another process has done so for this node.
-    pub fn claim(&self, node: &str, capacity: &HostCapacity) -> Result<bool, FileError> {
+    pub fn claim(
+        &self,
+        node: &str,
+        measure: impl FnOnce() -> HostCapacity,
+    ) -> Result<bool, FileError> {
         let path = self.0.join(NODES).join(node);
         let written = File::create_new(&path)
-            .and_then(|file| serde_json::to_writer(file, capacity).map_err(io::Error::from));
+            .and_then(|file| serde_json::to_writer(file, &measure()).map_err(io::Error::from));
         match written {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),

@@ -72,6 +72,7 @@ async fn replica_exchange(args: &DemoArgs) -> Result<ExitCode, CommandError> {
         workers: args.workers,
         cores_per_worker: 1,
         memory_per_worker: None,
+        is_pinned: false,
         has_event_log: false,
         dir: home.path().join("state"),
     })

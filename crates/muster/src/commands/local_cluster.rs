@@ -56,6 +56,7 @@ pub fn local_cluster(args: &LocalClusterArgs) -> Result<(), CommandError> {
             workers: args.workers,
             cores_per_worker: args.cores,
             memory_per_worker: args.memory_bytes,
+            is_pinned: false,
             has_event_log: false,
             dir: args.dir.clone(),
         };

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_node::daemon::{DaemonError, host_name};
+use muster_node::host::Grant;
+use muster_proto::Resources;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
@@ -41,10 +43,9 @@ pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
         .or_else(|| NODE_NUMBERS.into_iter().find_map(of_job));
     let name = format!("{}-{}", host_name(), node.unwrap_or_else(std::process::id));
     // With `mpiprocs`, pbsdsh starts several processes on a node.
-    if !dir.claim(
-        &name,
-        &HostCapacity::of_this_host().with_cores_max(args.slots),
-    )? {
+    if !dir.claim(&name, || {
+        HostCapacity::of(&Grant::of_only_worker(Resources::default())).with_cores_max(args.slots)
+    })? {
         return Ok(ExitCode::Success);
     }
     runtime()?.block_on(async {
@@ -77,6 +78,9 @@ fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::R
     let mut worker = Command::new(env::current_exe()?);
     worker.args(["worker", &plan.parent, "--site", &plan.site, "--name", name]);
     worker.args(["--share", "none", "--parent-timeout", PARENT_TIMEOUT]);
+    worker
+        .arg("--requested=0,0,0")
+        .args(plan.is_pinned.then_some("--pin"));
     worker.arg("--keys").arg(PlanDir(args.dir.clone()).keys());
     worker.envs(plan.environment).env_remove("MUSTER_CATALOG");
     if let Some(slots) = args.slots {

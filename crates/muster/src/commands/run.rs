@@ -104,6 +104,9 @@ pub struct RunArgs {
     /// Inside a Slurm, PBS or Grid Engine job, start a worker on each node of the job
     #[arg(long, conflicts_with_all = ["sites", "workers", "on", "master"])]
     all_nodes: bool,
+    /// Pin each task of a local or --all-nodes run to its own CPUs
+    #[arg(long, conflicts_with_all = ["on", "master"])]
+    pin: bool,
     /// Submit to this running project instead of starting temporary workers on this computer
     #[arg(long, value_name = "PROJECT", conflicts_with_all = ["sites", "workers"])]
     on: Option<String>,

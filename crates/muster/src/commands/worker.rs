@@ -26,7 +26,7 @@ use muster_node::daemon::{
     self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, ParentState,
     WorkerOptions,
 };
-use muster_node::host::{self, gpu_features, host_features};
+use muster_node::host::{self, Grant, Pinning, gpu_features, host_features};
 use muster_node::task_runner::{EnvSource, Gpus, TaskProtection};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::fit::usable_time;
@@ -91,6 +91,9 @@ pub struct WorkerArgs {
     /// GPUs to use [default: the batch job's GPUs, or all]
     #[arg(long, value_name = "N")]
     gpus: Option<u32>,
+    /// What the job has requested for this node, on which this is its only worker; 0 means unknown
+    #[arg(long, value_name = "CORES,MIB,GPUS", value_parser = parse_request, hide = true)]
+    requested: Option<Resources>,
     /// Amount of a counted resource that this worker has, such as licences or cards; may be repeated
     #[arg(long, value_name = "NAME=N", value_parser = parse_resource)]
     resource: Vec<(String, u32)>,
@@ -180,17 +183,17 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let parent = args.parent()?;
     let identity = args.identity(&parent)?;
     let parent_state = args.start_timers(clock, ends);
-    let gpus = Gpus::detect(args.gpus);
+    let grant = args.grant();
+    let gpus = Gpus::detect(&grant, args.gpus);
     let executable = env::current_exe().map_err(DaemonError::System)?;
     let mut fork_server = Command::new(executable);
     fork_server.arg(FORK_SERVER);
-    let shape = Resources {
-        cores_milli: args
-            .cores
-            .unwrap_or_else(|| host::cores().saturating_mul(1_000)),
-        gpus: gpus.count(),
-        memory_bytes: args.memory.unwrap_or_else(host::memory_bytes),
-        disk_bytes: args.disk.unwrap_or(WORKER_DISK_BYTES),
+    let shape = args.shape(&grant, &gpus);
+    let cores = shape.cores_milli.div_ceil(1_000);
+    let pinning = if args.pin {
+        Pinning::Always
+    } else {
+        Pinning::OnRequest
     };
     let (options, protection) = args.daemon_options(state_dir, &parent)?;
     daemon::run_worker(WorkerOptions {
@@ -207,8 +210,11 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         cache_bytes_max,
         source: args.file_source,
         features: args.all_features(gpus.count()),
+        topology: host::detect_topology(cores, &gpus, pinning),
+        unoffered_cores: args
+            .requested
+            .map_or(0, |_| grant.cores_on_node().saturating_sub(cores)),
         gpus,
-        is_pinned: args.pin,
         clock,
         ends,
         people: ServedPeople {
@@ -229,6 +235,29 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
 }
 
 impl WorkerArgs {
+    fn grant(&self) -> Grant {
+        match self.requested {
+            Some(requested) => Grant::of_only_worker(requested),
+            // A local run starts a worker for each core, and these must not all query the batch system.
+            None if self.cores.is_some() && self.memory.is_some() && self.gpus == Some(0) => {
+                Grant::default()
+            }
+            None => Grant::current().clone(),
+        }
+    }
+
+    /// Returns the resources that the worker offers.
+    fn shape(&self, grant: &Grant, gpus: &Gpus) -> Resources {
+        Resources {
+            cores_milli: self
+                .cores
+                .unwrap_or_else(|| grant.usable_cores().saturating_mul(1_000)),
+            gpus: gpus.count(),
+            memory_bytes: self.memory.unwrap_or_else(|| grant.usable_memory_bytes()),
+            disk_bytes: self.disk.unwrap_or(WORKER_DISK_BYTES),
+        }
+    }
+
     /// Creates a temporary state directory, if the worker belongs to a pool or a batch job.
     fn job_dir(&self) -> Result<Option<worker_dir::JobDir>, CommandError> {
         if let Some(base) = &self.state_below {
@@ -425,6 +454,20 @@ impl WorkerArgs {
         let projects = self.project.clone().unwrap_or_else(NamePattern::match_all);
         Ok(ParentSource::Catalog(discovery, projects))
     }
+}
+
+fn parse_request(text: &str) -> Result<Resources, &'static str> {
+    let [Ok(cores), Ok(memory_mib), Ok(gpus)] =
+        Vec::from_iter(text.split(',').map(str::parse::<u32>))[..]
+    else {
+        return Err("expected three numbers");
+    };
+    Ok(Resources {
+        cores_milli: cores.saturating_mul(1_000),
+        gpus,
+        memory_bytes: u64::from(memory_mib) << 20,
+        disk_bytes: 0,
+    })
 }
 
 fn parse_file_source(text: &str) -> Result<FileSource, String> {

@@ -30,6 +30,7 @@ pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, Com
         workers: 1,
         cores_per_worker: 1,
         memory_per_worker: None,
+        is_pinned: false,
         has_event_log: false,
         dir: dir.join("federation"),
     };

@@ -36,6 +36,7 @@ pub async fn run(
         workers: WORKERS,
         cores_per_worker: workload.cores,
         memory_per_worker: None,
+        is_pinned: false,
         has_event_log: false,
         dir: dir.join("federation"),
     };
@@ -81,6 +82,7 @@ pub async fn at_site(
         workers,
         cores_per_worker: SITE_WORKER_CORES,
         memory_per_worker: None,
+        is_pinned: false,
         has_event_log: link.is_none(),
         dir: dir.join(name),
     };

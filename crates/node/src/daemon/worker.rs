@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::recover;
 use muster_transport::runtime::stalls;
+use muster_worker::Topology;
 use muster_worker::{Worker, WorkerConfig};
 use tokio::sync::{mpsc, watch};
 
@@ -64,8 +66,10 @@ pub struct WorkerOptions {
     pub source: FileSource,
     /// The worker's GPUs. Their number matches `shape`.
     pub gpus: Gpus,
-    /// Whether each task is pinned to its own CPUs.
-    pub is_pinned: bool,
+    /// The CPUs to which tasks may be pinned.
+    pub topology: Topology,
+    /// The cores that a pool's job has on this node beyond `shape`.
+    pub unoffered_cores: u32,
     /// The clock that `ends` refers to.
     pub clock: Clock,
     /// The time at which it leaves by itself, if it does. Its parent gives it no task that would take longer.
@@ -102,22 +106,6 @@ impl WorkerOptions {
             copies_bytes_max: self.cache_bytes_max.min(free / 2),
             cores_milli: self.shape.cores_milli,
         }
-    }
-
-    /// Returns the CPUs to assign to tasks, or an empty list if tasks are not pinned.
-    fn processors(&self) -> Vec<u32> {
-        let usable = if self.is_pinned {
-            rustix::thread::sched_getaffinity(None).ok()
-        } else {
-            None
-        };
-        let usable = usable.into_iter().flat_map(|set| {
-            let all = 0..rustix::thread::CpuSet::MAX_CPU;
-            all.filter(move |processor| set.is_set(*processor))
-        });
-        usable
-            .filter_map(|processor| u32::try_from(processor).ok())
-            .collect()
     }
 }
 
@@ -248,6 +236,10 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
     let mut again = Command::new(command.get_program());
     // Tasks can read the environment of the process that starts them.
     again.args(command.get_args()).env_clear();
+    if crate::host::is_in_batch_job() {
+        // The leader of a process group stays in its session, by which PBS finds a job's processes.
+        again.process_group(0);
+    }
     let fork_server = ForkServer::start(again, config).map_err(DaemonError::System)?;
     if !muster_executor::limits_memory() {
         tracing::info!(
@@ -385,16 +377,9 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             acceptor,
             copies: None,
             observer: observe_parent(observer, options.parent_state.clone()),
-            effects: TaskRunner::new(
-                fork_server,
-                base_env,
-                options.gpus.clone(),
-                options.processors(),
-                store,
-                results,
-            )
-            .with_protection(options.protection.clone())
-            .with_overlay(options.overlay_rule()),
+            effects: TaskRunner::new(fork_server, base_env, options.gpus.clone(), store, results)
+                .with_protection(options.protection.clone())
+                .with_overlay(options.overlay_rule()),
             local_inputs,
             shutdown,
             is_drained: Worker::is_drained,
@@ -425,8 +410,10 @@ fn new_worker(
     };
     Worker::new(config, files)
         .with_resources(options.counted.clone())
+        .with_topology(options.topology.clone())
         .with_search_paths(hash_search_paths())
         .with_activity(crate::host::job_number().as_deref())
+        .with_unoffered_cores(options.unoffered_cores)
         .with_protection(options.protection.as_ref().map(|it| it.access.protection))
 }
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use muster_pool::systems::JobSubmission;
 use muster_pool::{BatchSystem, Definition, Job, JobFiles, JobId, job_script};
+use muster_pool::{ENVIRONMENT_FILE, TRIAL_JOB};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role};
 use muster_store::{FileError, create_private};
@@ -102,7 +103,7 @@ impl Submitter<'_> {
         let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
         let program = if is_instance {
             PathBuf::new()
-        } else if number == TRIAL && definition.system != BatchSystem::HtCondor {
+        } else if number == TRIAL_JOB && definition.system != BatchSystem::HtCondor {
             // A trial runs nothing, and may come before the foreman has its scratch directory.
             self.dir.place(definition).join("muster-trial")
         } else {
@@ -133,7 +134,7 @@ impl Submitter<'_> {
             name,
         };
         // A trial starts no worker.
-        let identity = if number == TRIAL {
+        let identity = if number == TRIAL_JOB {
             String::new()
         } else {
             self.issue_identities(&place, &files.name, job)?
@@ -158,6 +159,9 @@ impl Submitter<'_> {
         let write =
             |name: &str, text: &str, mode: u32| write_private(&place.join(name), text, mode);
         write(SCRIPT, &prepared.script, 0o700)?;
+        if let Some(script) = super::job_environment::export_script(self.definition) {
+            write(ENVIRONMENT_FILE, &script, 0o600)?;
+        }
         // Its host has a copy of its own.
         if !matches!(
             self.definition.system,
@@ -307,7 +311,7 @@ pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Ve
 /// Asks the batch system whether it would accept a job. Returns `None` if the system has no dry-run
 /// command.
 pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, CommandError> {
-    let prepared = submitter.prepare(TRIAL, job)?;
+    let prepared = submitter.prepare(TRIAL_JOB, job)?;
     let submission = submitter.submission(job, &prepared);
     let command = submitter.definition.system.trial(&submission);
     let mut ran = command.map(|command| run_command(&command, &submitter.definition.environment));
@@ -317,8 +321,32 @@ pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, Comman
     {
         ran.code = Some(0);
     }
+    if let Some(ran) = &ran
+        && submitter.definition.system.trial_leaves_job()
+    {
+        cancel_trial(&submission, &ran.stdout);
+    }
     fs::remove_dir_all(&prepared.files.directory).ok();
     Ok(ran)
+}
+
+/// Cancels the held job of a trial, whose ID the submit command has `printed`.
+fn cancel_trial(submission: &JobSubmission<'_>, printed: &str) {
+    let definition = submission.definition;
+    let Some(id) = definition.system.job_id(printed) else {
+        return;
+    };
+    let mut job = submission.job.clone();
+    job.id = Some(id.number);
+    for command in
+        definition
+            .system
+            .cancel(definition, &[(submission.files.name.clone(), &job)], true)
+    {
+        if let Err(error) = run_command(&command, &definition.environment).result() {
+            tracing::warn!(job = job.id, %error, "cannot delete the held job that tested the pool's options");
+        }
+    }
 }
 
 /// A command and its answer, as `muster pool log` shows them.
@@ -369,8 +397,6 @@ fn text_of(path: &Path) -> String {
 pub const SUBMISSION: &str = "submission";
 /// The file with the script of a job.
 pub const SCRIPT: &str = "script";
-/// The number of the job of a trial.
-const TRIAL: u64 = 0;
 const IDENTITY: &str = "identity";
 /// The user as whom HTCondor runs jobs of root.
 const NOBODY: u32 = 65_534;

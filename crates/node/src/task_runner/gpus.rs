@@ -1,11 +1,11 @@
 //! A worker's GPUs, and the environment variables that assign them to a task.
 
 use std::fs;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
 
-use crate::host::{is_batch_job, variable};
+use crate::host::{Grant, claim_name, is_batch_job, read_output, variable};
 
 /// Names the workers that divide the devices of a host, where no batch system does.
 const GROUP: &str = "MUSTER_GPU_GROUP";
@@ -31,37 +31,95 @@ impl Gpus {
     ///
     /// `wanted` is the number that the user requested, if any. It cannot exceed the job's
     /// allocation.
-    pub fn detect(wanted: Option<u32>) -> Gpus {
+    pub fn detect(grant: &Grant, wanted: Option<u32>) -> Gpus {
         let devices = Path::new("/dev");
         let all = Gpus::of(&variable, devices, None);
-        match variable(GROUP).filter(|_| all.count() > 0) {
-            Some(group) => all.claim(&group, wanted.unwrap_or(u32::MAX)),
-            None => Gpus::of(&variable, devices, wanted),
+        if let Some(group) = variable(GROUP)
+            && all.count() > 0
+        {
+            return all.claim(&group, wanted.unwrap_or(u32::MAX));
         }
+        let is_named = !Gpus::given(&variable, false).variables.is_empty();
+        if let Some(host) = &grant.gpu_host
+            && !is_named
+        {
+            // The batch system only counts GPUs, so the workers on a node agree on the devices.
+            let wanted = wanted.unwrap_or_else(|| Gpus::count_usable(grant));
+            let present = Gpus::of(&|_| None, devices, None).count();
+            return all
+                .with_count(if present == 0 {
+                    DEVICES_MAX
+                } else {
+                    present.max(wanted)
+                })
+                .claim(host, wanted);
+        }
+        let visible = Gpus::visible(grant);
+        let own = grant.own_gpus(visible.count());
+        if wanted > Some(own.len() as u32) {
+            return Gpus::of(&variable, devices, wanted);
+        }
+        visible.select(&Vec::from_iter(
+            own.take(wanted.unwrap_or(u32::MAX) as usize),
+        ))
     }
 
-    /// Returns at most `wanted` devices that no other process of a group has on this host. An abstract
-    /// socket marks each until the process ends.
-    fn claim(mut self, group: &str, wanted: u32) -> Gpus {
-        let bind = |at: &usize| {
-            let address = SocketAddr::from_abstract_name(format!("muster-gpu-{group}-{at}"));
-            address
-                .and_then(|it| UnixDatagram::bind_addr(&it))
-                .map(std::mem::forget)
-                .is_ok()
-        };
-        let own = Vec::from_iter(
-            (0..self.count() as usize)
-                .filter(bind)
-                .take(wanted as usize),
-        );
+    /// Returns the number of GPUs that a worker would offer by default, without claiming them.
+    pub fn count_usable(grant: &Grant) -> u32 {
+        grant.own_gpus(Gpus::visible(grant).count()).len() as u32
+    }
+
+    /// Returns the job's GPUs on this node, or outside a job the host's GPUs.
+    fn visible(grant: &Grant) -> Gpus {
+        Gpus::of(
+            &variable,
+            Path::new("/dev"),
+            Some(grant.gpus_on_node()).filter(|count| *count > 0),
+        )
+    }
+
+    /// Keeps at most `wanted` devices that no other worker of `group` has claimed on this host.
+    fn claim(self, group: &str, wanted: u32) -> Gpus {
+        let free = (0..self.count()).filter(|at| claim_name(&format!("muster-gpu-{group}-{at}")));
+        self.select(&Vec::from_iter(free.take(wanted as usize)))
+    }
+
+    fn select(mut self, positions: &[u32]) -> Gpus {
         for (_, names) in &mut self.variables {
-            *names = own
+            *names = positions
                 .iter()
-                .filter_map(|at| names.get(*at).cloned())
+                .filter_map(|at| names.get(*at as usize).cloned())
                 .collect();
         }
         self
+    }
+
+    /// Returns the NUMA node of each GPU, where it is known.
+    pub(crate) fn numa_nodes(&self) -> Vec<Option<u32>> {
+        let Some((variable, names)) = self
+            .variables
+            .first()
+            .filter(|(_, names)| !names.is_empty())
+        else {
+            return Vec::new();
+        };
+        let devices = if *variable == ROCR {
+            amd_devices()
+        } else {
+            nvidia_devices()
+        };
+        let node_of = |name: &String| {
+            let (_, dir) = match name.parse::<usize>() {
+                Ok(index) => devices.get(index)?,
+                Err(_) => devices.iter().find(|(uuid, _)| uuid.starts_with(name))?,
+            };
+            fs::read_to_string(format!("{dir}/numa_node"))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()
+        };
+        names.iter().map(node_of).collect()
     }
 
     fn of(variable: &impl Fn(&str) -> Option<String>, devices: &Path, wanted: Option<u32>) -> Gpus {
@@ -169,6 +227,39 @@ impl Gpus {
             .collect()
     }
 }
+
+/// Returns the UUID and the sysfs directory of each NVIDIA GPU that this process may open.
+fn nvidia_devices() -> Vec<(String, String)> {
+    let mut command = Command::new("nvidia-smi");
+    command.args(["--query-gpu=uuid,pci.bus_id", "--format=csv,noheader"]);
+    let printed = read_output(command, Duration::from_secs(10)).unwrap_or_default();
+    let device = |line: &str| {
+        // The PCI domain has eight digits here, and four in sysfs.
+        let (uuid, bus) = line.split_once(", 0000")?;
+        Some((
+            uuid.to_owned(),
+            format!("/sys/bus/pci/devices/{}", bus.to_lowercase()),
+        ))
+    };
+    printed.lines().filter_map(device).collect()
+}
+
+/// Returns the sysfs directory of each AMD GPU that this process may open, with an empty UUID.
+fn amd_devices() -> Vec<(String, String)> {
+    let usable = (128..128 + DEVICES_MAX)
+        .filter(|minor| fs::File::open(format!("/dev/dri/renderD{minor}")).is_ok());
+    usable
+        .map(|minor| {
+            (
+                String::new(),
+                format!("/sys/class/drm/renderD{minor}/device"),
+            )
+        })
+        .collect()
+}
+
+/// More GPUs than any host has.
+const DEVICES_MAX: u32 = 64;
 
 /// Counts the files in `dir` whose names are `prefix` and a number.
 fn count_devices(dir: &Path, prefix: &str) -> u32 {

@@ -133,12 +133,14 @@ fn write_srun(job: &str, node: &str) -> Option<TempDir> {
         "#!/bin/sh\n\
          [ \"${{SLURM_JOB_ID-}}\" = {job} ] || exec {real} \"$@\"\n\
          unset SLURM_CPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_NTASKS_PER_NODE SLURM_DISTRIBUTION SLURM_NPROCS\n\
-         unset SLURM_CPU_BIND SLURM_CPU_BIND_TYPE SLURM_CPU_BIND_LIST SLURM_CPU_BIND_VERBOSE\n\
+         unset SLURM_CPU_BIND SLURM_CPU_BIND_TYPE SLURM_CPU_BIND_LIST SLURM_CPU_BIND_VERBOSE {binding}\n\
          export SLURM_NNODES=1 SLURM_NTASKS=1 SLURM_EXPORT_ENV=ALL\n\
          for word; do case $word in --ntasks-per-n* | --tasks-per-n*) unset SLURM_NTASKS ;; esac; done\n\
          others=$({scontrol} show hostnames 2> /dev/null | grep -Fvx {node} | paste -sd, -)\n\
          exec {real} --nodes=1 --nodelist={node} ${{others:+\"--exclude=$others\"}} --cpu-bind=quiet,none \"$@\"\n",
         scontrol = quote(real.with_file_name("scontrol").to_str()?),
+        // A step runs outside the CPUs of a pinned task, so its threads must not bind.
+        binding = muster_worker::binding::VARIABLES.join(" "),
         job = quote(job),
         real = quote(real.to_str()?),
         node = quote(node)

@@ -12,6 +12,7 @@ use muster_proto::outcome::{AttemptEnd, Failure, Loss, ResourceUsage, RunResult}
 use muster_proto::task::{Argv, InputFile};
 use muster_proto::{Digest, RelPath, Resources, TaskKey, os_text};
 use muster_worker::StartRun;
+use muster_worker::binding;
 use rustix::io::Errno;
 
 use super::parallel_programs::{Launchers, THREAD_COUNTS, remove_launcher};
@@ -103,13 +104,15 @@ pub(super) fn shared_spec(
         keep_failed: start.template.keep_failed,
         prefers_bash: start.template.prefers_bash,
         cores_milli: start.resources.cores_milli,
-        processors: Vec::new(),
+        processors: start.cpus.clone(),
         // A submitter must not name a directory on the hosts of a site.
         direct_dir: (start.template.direct_dir.as_deref())
             .filter(|_| !base_env.belongs_to_site())
             .map(|text| muster_proto::os_text::decode(text).into_owned()),
         file_access: None,
     };
+    binding::confine(&mut shared.environment, &start.cpus);
+    binding::confine(&mut shared.user_environment, &start.cpus);
     // A job of Muster's own `sbatch` has Muster's `srun`.
     if start.template.batch_job.is_none() {
         base_env.launchers.extend_path(&mut shared.environment);

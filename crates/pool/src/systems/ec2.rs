@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use muster_proto::text::shell::quote;
 use serde_json::{Value, json};
 
-use super::handler::{ARRAY, FixedLimits, Handler, OWN, ids_of};
+use super::JobShape;
+use super::handler::{ARRAY, Handler, OWN, ids_of};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::plan::INSTANCE_START_MS;
 use crate::{BatchSystem, Definition, Ec2Settings, Job, JobId, ListedJob, ListedState, WallMs};
@@ -115,8 +116,8 @@ impl Handler for Ec2Settings {
         vec![line]
     }
 
-    fn fixed_limits(&self, _definition: &Definition) -> FixedLimits {
-        FixedLimits::ALL
+    fn job_shape(&self, _definition: &Definition) -> JobShape {
+        JobShape::WHOLE_HOST
     }
 
     fn has_whole_hosts(&self) -> bool {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::handler::{ARRAY, FixedLimits, Handler, OWN, Signs, ids_of};
+use super::JobShape;
+use super::handler::{ARRAY, Handler, OWN, Signs, ids_of};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, ListedJob, ListedState};
 use muster_proto::wire::JobEndCause::{self, Memory, TimeLimit};
@@ -90,14 +91,35 @@ impl Handler for GridEngine {
         )]
     }
 
-    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
-        let lists = |words: &[&str]| definition.lists_resource(words);
-        FixedLimits {
-            cores: definition.has_option(&["-pe"]),
-            memory: lists(&["h_vmem"]),
-            gpus: lists(&["gpu"]),
-            time: lists(&["h_rt"]),
+    fn job_shape(&self, definition: &Definition) -> JobShape {
+        // The slots may be a range, as in `-pe smp 4-8`.
+        let slots = definition
+            .options
+            .windows(3)
+            .rfind(|words| words[0] == "-pe");
+        let resources = definition
+            .option_values(&["-l"])
+            .flat_map(|list| list.split(','));
+        let gpus = resources
+            .filter_map(|resource| resource.split_once('='))
+            .filter(|(name, _)| ["gpu", "gpus"].contains(name));
+        JobShape {
+            fixes_cores: slots.is_some(),
+            fixes_memory: definition.lists_resource(&["h_vmem"]),
+            fixes_gpus: definition.lists_resource(&["gpu"]),
+            fixes_time: definition.lists_resource(&["h_rt"]),
+            cores: slots.and_then(|words| words[2].split('-').next()?.parse().ok()),
+            gpus: gpus.last().and_then(|(_, count)| count.parse().ok()),
+            ranks: None,
         }
+    }
+
+    fn reports_grant(&self) -> bool {
+        true
+    }
+
+    fn exported_names<'a>(&self, definition: &'a Definition) -> Option<Vec<&'a str>> {
+        Some(definition.qsub_variables())
     }
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
@@ -125,8 +147,9 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
         "qsub", "-terse", "-notify", "-S", "/bin/sh", "-j", "y", "-wd", directory, "-o", &output,
     ];
     let mut words: Vec<String> = fixed.map(str::to_owned).into();
-    let cores = submission.cores();
-    if cores > 1 && !definition.has_option(&["-pe"]) {
+    let given = definition.job_shape();
+    let cores = given.cores.unwrap_or(submission.cores()).max(1);
+    if cores > 1 && !given.fixes_cores {
         words.extend(["-pe".to_owned(), "smp".to_owned(), cores.to_string()]);
     }
     let time = submission
@@ -140,8 +163,7 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let names = submission.excluded.iter();
     let names: Vec<String> = names.map(|name| format!("{name}|{name}.*")).collect();
     let excluded = (!names.is_empty()).then(|| format!("hostname=!({})", names.join("|")));
-    let gpus =
-        Some(submission.job.shape.gpus).filter(|gpus| *gpus > 0 && !definition.fixed_limits().gpus);
+    let gpus = Some(submission.job.shape.gpus).filter(|gpus| *gpus > 0 && !given.fixes_gpus);
     let gpus = gpus.map(|gpus| format!("gpu={gpus}"));
     for resource in time.into_iter().chain(memory).chain(gpus).chain(excluded) {
         words.extend(["-l".to_owned(), resource]);

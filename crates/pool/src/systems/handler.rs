@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::wire::JobEndCause;
 
+use super::JobShape;
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob};
 
@@ -42,8 +43,8 @@ pub trait Handler {
         at_once: bool,
     ) -> Vec<CommandLine>;
 
-    /// Returns the limits that the user's options or the host decide.
-    fn fixed_limits(&self, definition: &Definition) -> FixedLimits;
+    /// Parses the user's size options.
+    fn job_shape(&self, definition: &Definition) -> JobShape;
 
     /// Returns its other names.
     fn aliases(&self) -> &'static [&'static str] {
@@ -62,9 +63,14 @@ pub trait Handler {
         })
     }
 
-    /// Returns a command that says whether a job would be accepted, and submits none.
+    /// Returns a command that says whether a job would be accepted, without running a job.
     fn trial(&self, _submission: &JobSubmission<'_>) -> Option<CommandLine> {
         None
+    }
+
+    /// Returns whether the trial submits a held job, which the caller must cancel.
+    fn trial_leaves_job(&self) -> bool {
+        false
     }
 
     /// Returns whether a trial that has failed with this message means yes.
@@ -92,8 +98,9 @@ pub trait Handler {
         &["-N"]
     }
 
-    /// Returns the GPUs of each worker that the user's options ask for.
-    fn gpus_in_options(&self, _definition: &Definition) -> Option<u32> {
+    /// Returns the variables that the user's options export to a job. Returns `None` if the pool
+    /// must not pass the foreman's environment, because the batch system or the user handles that.
+    fn exported_names<'a>(&self, _definition: &'a Definition) -> Option<Vec<&'a str>> {
         None
     }
 
@@ -132,9 +139,9 @@ pub trait Handler {
         None
     }
 
-    /// Returns the variables with the cores and GPUs of a node, if a job can get more than it asks for.
-    fn granted_variables(&self) -> Option<[&'static str; 2]> {
-        None
+    /// Returns whether a worker can find out what its job was granted.
+    fn reports_grant(&self) -> bool {
+        false
     }
 
     /// Returns the command that prints the names of all hosts, if the batch system lets a job
@@ -175,28 +182,6 @@ pub struct Signs {
     pub file: Option<&'static str>,
     /// What its commands say if they have a configuration and the server is down.
     pub outage_texts: &'static [&'static str],
-}
-
-/// The limits of a worker that its pool cannot ask for: the user's options or the host decide them.
-#[derive(Clone, Copy, Debug, Default)]
-#[allow(
-    clippy::struct_excessive_bools,
-    reason = "each limit is fixed by itself"
-)]
-pub struct FixedLimits {
-    pub(crate) cores: bool,
-    pub(crate) memory: bool,
-    pub(crate) gpus: bool,
-    pub(crate) time: bool,
-}
-
-impl FixedLimits {
-    pub(super) const ALL: FixedLimits = FixedLimits {
-        cores: true,
-        memory: true,
-        gpus: true,
-        time: true,
-    };
 }
 
 /// Finds a job's ID among the lines that wrappers may add. If two lines could be it, the list decides.

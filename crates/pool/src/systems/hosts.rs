@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use muster_proto::text::shell::quote;
 
-use super::handler::{FixedLimits, Handler};
+use super::JobShape;
+use super::handler::Handler;
 use super::{CommandInput, CommandLine, JobSubmission, ListCommand};
 use crate::ssh::SshLine;
 use crate::{BatchSystem, Definition, ENDED_MAX, Job, ListedJob, ListedState};
@@ -137,8 +138,8 @@ impl Handler for Hosts {
         scripts.into_iter().map(command).collect()
     }
 
-    fn fixed_limits(&self, _definition: &Definition) -> FixedLimits {
-        FixedLimits::ALL
+    fn job_shape(&self, _definition: &Definition) -> JobShape {
+        JobShape::WHOLE_HOST
     }
 
     fn has_whole_hosts(&self) -> bool {

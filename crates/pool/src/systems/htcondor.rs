@@ -6,8 +6,9 @@ use std::fmt::Write as _;
 
 use muster_proto::wire::JobEndCause::{self, Memory, Preempted, TimeLimit};
 
+use super::JobShape;
 use super::end_causes::find;
-use super::handler::{ARRAY, FixedLimits, Handler, Signs, ids_of, is_number, only_job_id};
+use super::handler::{ARRAY, Handler, Signs, ids_of, is_number, only_job_id};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobId, ListedJob, ListedState};
 
@@ -110,19 +111,37 @@ impl Handler for HtCondor {
         vec![line]
     }
 
-    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
-        let sets = |name: &str| {
-            definition
-                .options
-                .iter()
-                .any(|option| option.to_lowercase().contains(name))
-        };
-        FixedLimits {
-            cores: sets("request_cpus"),
-            memory: sets("request_memory"),
-            gpus: sets("request_gpus"),
-            time: true,
+    fn job_shape(&self, definition: &Definition) -> JobShape {
+        let (cores, gpus) = (
+            setting(definition, "requestcpus"),
+            setting(definition, "requestgpus"),
+        );
+        JobShape {
+            fixes_cores: cores.is_some(),
+            fixes_memory: setting(definition, "requestmemory").is_some(),
+            fixes_gpus: gpus.is_some(),
+            fixes_time: true,
+            cores: cores.and_then(|count| count.parse().ok()),
+            gpus: gpus.and_then(|count| count.parse().ok()),
+            ranks: None,
         }
+    }
+
+    fn reports_grant(&self) -> bool {
+        true
+    }
+
+    fn exported_names<'a>(&self, definition: &'a Definition) -> Option<Vec<&'a str>> {
+        if setting(definition, "getenv").is_some() {
+            return None;
+        }
+        let list = setting(definition, "environment").or_else(|| setting(definition, "env"));
+        let entries = list.unwrap_or_default().split([' ', ';', '"', '\'']);
+        Some(
+            entries
+                .filter_map(|entry| Some(entry.split_once('=')?.0))
+                .collect(),
+        )
     }
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
@@ -164,6 +183,18 @@ impl Handler for HtCondor {
     }
 }
 
+/// Returns the value of the user's `NAME=VALUE` option. `name` is in lower case and has no
+/// underscores, because HTCondor accepts both `request_cpus` and `RequestCpus`.
+fn setting<'a>(definition: &'a Definition, name: &str) -> Option<&'a str> {
+    let mut settings = definition
+        .options
+        .iter()
+        .filter_map(|option| option.split_once('='));
+    let (_, value) =
+        settings.rfind(|(key, _)| key.trim().replace('_', "").eq_ignore_ascii_case(name))?;
+    Some(value.trim())
+}
+
 /// Returns the description of a job.
 fn description(submission: &JobSubmission<'_>) -> String {
     let directory = &submission.files.directory;
@@ -172,16 +203,24 @@ fn description(submission: &JobSubmission<'_>) -> String {
         "universe = vanilla\ninitialdir = {directory}\nexecutable = {directory}/script\n\
          transfer_input_files = {program},{directory}/identity\nshould_transfer_files = YES\n\
          when_to_transfer_output = ON_EXIT\ntransfer_output_files = \"\"\n\
-         output = output\nerror = output\nrequest_cpus = {}\n",
-        submission.cores()
+         output = output\nerror = output\n"
     );
+    // This file would override the same settings among the user's options.
+    let given = HtCondor.job_shape(submission.definition);
+    if !given.fixes_cores {
+        text += &format!("request_cpus = {}\n", submission.cores());
+    }
     // Writing to a String cannot fail.
-    if let Some(memory) = submission.memory_mib() {
+    if let Some(memory) = submission.memory_mib()
+        && !given.fixes_memory
+    {
         let _written = writeln!(text, "request_memory = {memory}M");
     }
     let disk_kib = (submission.job.shape.disk_bytes >> 10) + WORKER_DISK_KIB;
-    let _written = writeln!(text, "request_disk = {disk_kib}");
-    if submission.job.shape.gpus > 0 {
+    if setting(submission.definition, "requestdisk").is_none() {
+        let _written = writeln!(text, "request_disk = {disk_kib}");
+    }
+    if submission.job.shape.gpus > 0 && !given.fixes_gpus {
         let _written = writeln!(text, "request_gpus = {}", submission.job.shape.gpus);
     }
     if !submission.excluded.is_empty() {

@@ -1,17 +1,15 @@
 //! Interprets the options that the user passes to the batch system's submit command.
 
-use super::FixedLimits;
+use super::JobShape;
 use crate::{BatchSystem, Definition};
 
 impl Definition {
-    /// Returns the limits that its jobs cannot ask for.
-    pub(crate) fn fixed_limits(&self) -> FixedLimits {
-        let fixed = self.system.fixed_limits(self);
-        FixedLimits {
-            cores: fixed.cores || self.has_whole_nodes(),
-            memory: fixed.memory || self.no_memory || self.has_whole_nodes(),
-            ..fixed
-        }
+    /// Returns the part of a job's size that the pool cannot choose.
+    pub(crate) fn job_shape(&self) -> JobShape {
+        let mut shape = self.system.job_shape(self);
+        shape.fixes_cores |= self.has_whole_nodes();
+        shape.fixes_memory |= self.no_memory || self.has_whole_nodes();
+        shape
     }
 
     /// Returns why the pool could not keep track of jobs with these options.
@@ -39,6 +37,7 @@ impl Definition {
     pub(crate) fn has_whole_nodes(&self) -> bool {
         let has_cores = self.cores_milli.is_some()
             || self.has_nodes_of_options
+            || self.pbs_resource("ncpus=").is_some()
             || self.given_chunks().is_some_and(|it| it.cores.is_some());
         self.nodes.is_some() && !has_cores
     }
@@ -92,12 +91,12 @@ impl Definition {
             .any(|list| words.iter().any(|word| list.to_lowercase().contains(word)))
     }
 
-    /// Returns whether the options ask for several of Slurm's tasks, each with the requested cores.
-    pub(crate) fn multiplies_cores(&self) -> bool {
-        self.system == BatchSystem::Slurm
-            && self
-                .option_values(&["-n", "--ntasks", "--ntasks-per-node"])
-                .any(|count| count != "1")
+    /// Returns the variables that `qsub -v NAME=VALUE,NAME` exports.
+    pub(super) fn qsub_variables(&self) -> Vec<&str> {
+        let entries = self.option_values(&["-v"]).flat_map(|list| list.split(','));
+        entries
+            .filter_map(|entry| entry.trim().split('=').next())
+            .collect()
     }
 
     /// Whether the options have one of these.

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use muster_proto::text::shell::quote;
 use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
 
+use super::JobShape;
 use super::end_causes::find;
-use super::handler::{ARRAY, FixedLimits, Handler, OWN, Signs, ids_of, is_number, only_job_id};
-use super::pbs_nodes::attribute;
+use super::handler::{ARRAY, Handler, OWN, Signs, ids_of, is_number, only_job_id};
+use super::pbs_record::attribute;
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};
 
@@ -32,47 +33,21 @@ impl Handler for Pbs {
     }
 
     fn submit(&self, submission: &JobSubmission<'_>, _version: &str) -> Vec<CommandLine> {
-        let definition = submission.definition;
-        let mut line = CommandLine::new([
-            "qsub",
-            "-S",
-            "/bin/sh",
-            "-r",
-            "n",
-            "-j",
-            "oe",
-            "-o",
-            &submission.path("pbs-output"),
-        ]);
-        let select = (definition.given_chunks().is_none()).then(|| select(submission));
-        let sharing = if definition.has_whole_nodes() {
-            ":excl"
-        } else {
-            ""
-        };
-        let place = definition
-            .nodes
-            .filter(|_| definition.pbs_resource("place=").is_none())
-            .map(|_| format!("place=scatter{sharing}"));
-        let time = submission
-            .seconds()
-            .map(|s| format!("walltime={:02}:{:02}:{:02}", s / 3_600, s / 60 % 60, s % 60));
-        for resource in select.into_iter().chain(place).chain(time) {
-            line.words.extend(["-l".to_owned(), resource]);
-        }
-        line.words.extend(definition.options.iter().cloned());
-        // The last name counts.
-        line.words.extend([
-            "-N".to_owned(),
-            submission.files.name.clone(),
-            submission.path("script"),
-        ]);
-        vec![line]
+        vec![submit(submission, &[])]
     }
 
+    /// PBS has no dry run, but it checks a held job like any other job.
     fn trial(&self, submission: &JobSubmission<'_>) -> Option<CommandLine> {
-        // It has no dry run. The list shows that its server answers.
-        Some(list(submission.definition))
+        Some(submit(submission, &["-h", "-m", "n"]))
+    }
+
+    fn trial_leaves_job(&self) -> bool {
+        true
+    }
+
+    /// A full queue says nothing about the options.
+    fn is_consent(&self, message: &str) -> bool {
+        crate::BatchSystem::is_job_limit(message)
     }
 
     fn job_id(&self, printed: &str) -> Option<JobId> {
@@ -105,6 +80,7 @@ impl Handler for Pbs {
             let (state, word) = match state {
                 "Q" if comment.starts_with("Can Never Run") => (ListedState::Stuck, "queued"),
                 "Q" | "W" | "T" | "M" => (ListedState::Waiting, "queued"),
+                "S" | "U" => (ListedState::Running, "suspended"),
                 "H" => (ListedState::Waiting, "held"),
                 "F" | "X" | "C" => (ListedState::Ended, "finished"),
                 _ => (ListedState::Running, "runs"),
@@ -136,14 +112,29 @@ impl Handler for Pbs {
         )]
     }
 
-    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
-        let selects = definition.lists_resource(&["select=", "nodes="]);
-        FixedLimits {
-            cores: selects,
-            memory: selects,
-            gpus: selects,
-            time: definition.lists_resource(&["walltime"]),
+    fn job_shape(&self, definition: &Definition) -> JobShape {
+        let chunks = definition.given_chunks();
+        let fixes = |name| chunks.is_some() || definition.pbs_resource(name).is_some();
+        let per_node = |name| {
+            Some(definition.pbs_resource(name)?.parse::<u32>().ok()? / definition.workers_per_job())
+        };
+        JobShape {
+            fixes_cores: fixes("ncpus="),
+            fixes_memory: fixes("mem="),
+            fixes_gpus: fixes("ngpus="),
+            fixes_time: definition.lists_resource(&["walltime"]),
+            cores: chunks.map_or_else(|| per_node("ncpus="), |chunks| chunks.cores),
+            gpus: chunks.map_or_else(|| per_node("ngpus="), |chunks| chunks.gpus),
+            ranks: None,
         }
+    }
+
+    fn reports_grant(&self) -> bool {
+        true
+    }
+
+    fn exported_names<'a>(&self, definition: &'a Definition) -> Option<Vec<&'a str>> {
+        Some(definition.qsub_variables())
     }
 
     fn refused_options(&self) -> &'static [(&'static [&'static str], &'static str)] {
@@ -163,15 +154,6 @@ impl Handler for Pbs {
     fn script_start(&self, definition: &Definition, files: &JobFiles) -> String {
         let directory = quote(&files.directory);
         let mut lines = format!("cd {directory} && exec >> output 2>&1 || exit 1\n");
-        let has_own_cores = definition.cores_milli.is_some() || definition.has_whole_nodes();
-        let chunks = definition.given_chunks().filter(|_| !has_own_cores);
-        if chunks.is_some() {
-            // A line for each node, with the cores that the job has there.
-            lines += &format!(
-                "[ $# -gt 0 ] || timeout 10 qstat -f \"$PBS_JOBID\" 2> /dev/null | awk -v job=\"$PBS_JOBID\" {} > cores\n",
-                quote(include_str!("pbs_cores.awk"))
-            );
-        }
         if definition.nodes.is_some() {
             // With `mpiprocs`, pbsdsh starts the script several times on a node.
             lines += &format!(
@@ -179,16 +161,8 @@ impl Handler for Pbs {
             );
         }
         if definition.has_whole_nodes() {
-            // It has the one core of the chunk.
+            // If the node cannot query PBS, the worker must not fall back to the size of the chunk.
             lines += "unset NCPUS\n";
-        }
-        if let Some(chunks) = chunks {
-            // PBS sets it to `ompthreads`, and counts one chunk.
-            lines += &format!(
-                "for cores in {} $(sed -n \"$((${{PBS_NODENUM:-0}} + 1))p\" cores 2> /dev/null); do\n  \
-             [ \"$cores\" -gt \"${{NCPUS:-0}}\" ] && export NCPUS=\"$cores\"\ndone\n",
-                chunks.cores.unwrap_or(1)
-            );
         }
         lines
     }
@@ -210,20 +184,76 @@ impl Handler for Pbs {
     }
 }
 
-/// Returns the request of one chunk for each node.
-fn select(submission: &JobSubmission<'_>) -> String {
-    let (definition, shape) = (submission.definition, &submission.job.shape);
+fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
+    let output = submission.path("pbs-output");
+    let mut line = CommandLine::new([
+        "qsub", "-S", "/bin/sh", "-r", "n", "-j", "oe", "-o", &output,
+    ]);
+    let time = submission
+        .seconds()
+        .map(|s| format!("walltime={:02}:{:02}:{:02}", s / 3_600, s / 60 % 60, s % 60));
+    for resource in size_resources(submission).into_iter().chain(time) {
+        line.words.extend(["-l".to_owned(), resource]);
+    }
+    line.words
+        .extend(submission.definition.options.iter().cloned());
+    line.words
+        .extend(more.iter().map(|word| (*word).to_owned()));
+    // The last name takes precedence.
+    line.words.extend([
+        "-N".to_owned(),
+        submission.files.name.clone(),
+        submission.path("script"),
+    ]);
+    line
+}
+
+/// Returns the values of `-l` for the part of a job's size that the user has left open.
+fn size_resources(submission: &JobSubmission<'_>) -> Vec<String> {
+    let (definition, wanted) = (submission.definition, &submission.job.shape);
     // A chunk without a size may get one core and 256 MB, even on an exclusive node.
     let node = definition.node_size.unwrap_or_default();
-    let cores = shape.cores_milli.max(node.cores_milli) / 1_000;
-    let node_memory = Some(node.memory_bytes >> 20).filter(|it| *it > 0 && !definition.no_memory);
-    let memory = submission.memory_mib().or(node_memory);
-    let mut parts = vec![format!("select={}", definition.workers_per_job())];
-    parts.extend((cores > 0).then(|| format!("ncpus={cores}")));
-    parts.extend(memory.map(|memory| format!("mem={memory}mb")));
-    parts.extend((shape.gpus > 0).then(|| format!("ngpus={}", shape.gpus)));
-    parts.join(":")
+    let node_memory = if definition.no_memory {
+        0
+    } else {
+        node.memory_bytes >> 20
+    };
+    let amounts = [
+        (
+            "ncpus=",
+            u64::from(wanted.cores_milli.max(node.cores_milli) / 1_000),
+            "",
+        ),
+        ("mem=", submission.memory_mib().unwrap_or(node_memory), "mb"),
+        ("ngpus=", wanted.gpus.into(), ""),
+    ];
+    let is_given = |name: &str| definition.pbs_resource(name).is_some();
+    let open = amounts
+        .into_iter()
+        .filter(|(name, amount, _)| *amount > 0 && !is_given(name));
+    let (nodes, mut resources) = (u64::from(definition.workers_per_job()), Vec::new());
+    if definition.given_chunks().is_none() {
+        if CHUNK_RESOURCES.split(' ').any(is_given) {
+            return open
+                .map(|(name, amount, unit)| format!("{name}{}{unit}", amount * nodes))
+                .collect();
+        }
+        let chunk = open.map(|(name, amount, unit)| format!(":{name}{amount}{unit}"));
+        resources.push(format!("select={nodes}{}", String::from_iter(chunk)));
+    }
+    if definition.nodes.is_some() && !is_given("place=") && !is_given("nodes=") {
+        let sharing = if definition.has_whole_nodes() {
+            ":excl"
+        } else {
+            ""
+        };
+        resources.push(format!("place=scatter{sharing}"));
+    }
+    resources
 }
+
+/// If one of these resources is requested for the whole job, PBS refuses `select` and `place`.
+const CHUNK_RESOURCES: &str = "ncpus= mem= ngpus= vmem= host= vnode= arch=";
 
 /// Reads `NUMBER.SERVER`.
 fn job_id(line: &str) -> Option<JobId> {
@@ -232,7 +262,8 @@ fn job_id(line: &str) -> Option<JobId> {
 }
 
 /// Returns the command that describes the user's jobs. Only `qstat -f` prints whole names, and it
-/// cannot select a user itself.
+/// cannot select a user itself. It exits with status 35 or 153 if a job has ended meanwhile, but
+/// still prints the other jobs.
 fn list(definition: &Definition) -> CommandLine {
     let server = definition
         .option_values(&["-q"])
@@ -242,7 +273,9 @@ fn list(definition: &Definition) -> CommandLine {
     let script = r#"command -v qselect > /dev/null || exec qstat -f "$@"
 jobs=$(qselect -u "$(id -un)" ${1:+-q "$1"}) || exit
 set -f
-[ -z "$jobs" ] || exec qstat -f $jobs"#;
+[ -z "$jobs" ] || qstat -f $jobs
+status=$?
+case $status in 35 | 153) ;; *) exit $status ;; esac"#;
     let mut line = CommandLine::new(["sh", "-c", script, "qstat"]);
     line.words.extend(server);
     line

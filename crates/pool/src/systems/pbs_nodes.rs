@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::Resources;
 
 use super::CommandLine;
+use super::pbs_record::{attribute, chunk_value, node_size};
 use crate::{BatchSystem, Definition, Pool};
 
 /// What a statement such as `select=2:ncpus=4+1:ncpus=8` or `nodes=3:ppn=4` asks for.
@@ -14,20 +15,31 @@ pub(super) struct Chunks {
     pub count: u32,
     /// The cores of the smallest, if all state theirs.
     pub cores: Option<u32>,
+    /// The smallest number of GPUs in a chunk, if all chunks state a number.
+    pub gpus: Option<u32>,
 }
 
 impl Chunks {
     fn parse(statement: &str) -> Chunks {
         let count = |chunk: &str| chunk.split(':').next()?.parse::<u32>().ok();
-        let cores = |chunk: &str| {
-            let mut parts = chunk.split(':').filter_map(|it| it.split_once('='));
-            let (_, cores) = parts.find(|(name, _)| ["ncpus", "ppn"].contains(name))?;
-            cores.parse::<u32>().ok()
+        let amount = |chunk: &str, names: [&str; 2]| {
+            names
+                .iter()
+                .find_map(|name| chunk_value(chunk, name))?
+                .parse::<u32>()
+                .ok()
         };
         let chunks = || statement.trim_matches(['"', '\'']).split('+');
         Chunks {
             count: (chunks().map(|it| count(it).unwrap_or(1))).fold(0, u32::saturating_add),
-            cores: chunks().map(cores).min().flatten(),
+            cores: chunks()
+                .map(|chunk| amount(chunk, ["ncpus", "ppn"]))
+                .min()
+                .flatten(),
+            gpus: chunks()
+                .map(|chunk| amount(chunk, ["ngpus", "gpus"]))
+                .min()
+                .flatten(),
         }
     }
 }
@@ -49,7 +61,10 @@ impl Definition {
     /// Parses the output of `node_size_command`. Returns the cores and the memory that every node
     /// has.
     pub fn smallest_node(printed: &str) -> Option<Resources> {
-        let sizes = Vec::from_iter(printed.split("\n\n").filter_map(node_size));
+        // The parent of several virtual nodes has no resources itself.
+        let sizes = printed.split("\n\n").map(node_size);
+        let sizes =
+            Vec::from_iter(sizes.filter(|size| size.cores_milli > 0 && size.memory_bytes > 0));
         Some(Resources {
             cores_milli: sizes.iter().map(|it| it.cores_milli).min()?,
             memory_bytes: sizes.iter().map(|it| it.memory_bytes).min()?,
@@ -100,26 +115,4 @@ fn listed_nodes(printed: &str) -> BTreeMap<String, u32> {
         Some((name, u32::try_from(hosts.len()).ok()?))
     };
     printed.split("Job Id:").filter_map(job).collect()
-}
-
-fn node_size(text: &str) -> Option<Resources> {
-    let cores: u32 = attribute(text, "resources_available.ncpus")?.parse().ok()?;
-    let memory = attribute(text, "resources_available.mem")?;
-    let unit = memory.trim_start_matches(|it: char| it.is_ascii_digit());
-    let power = ["b", "kb", "mb", "gb", "tb"]
-        .iter()
-        .position(|it| *it == unit)?;
-    let amount: u64 = memory.strip_suffix(unit)?.parse().ok()?;
-    let size = Resources {
-        cores_milli: cores.checked_mul(1_000)?,
-        memory_bytes: amount.checked_mul(1 << (10 * power))?,
-        ..Resources::default()
-    };
-    // The parent of several virtual nodes has nothing itself.
-    (cores > 0 && amount > 0).then_some(size)
-}
-
-/// Returns the value of a line `NAME = VALUE`.
-pub(super) fn attribute<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    (text.lines()).find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(" = "))
 }

@@ -6,8 +6,10 @@ use muster_proto::Span;
 use muster_proto::text::shell::quote;
 use muster_proto::wire::JobEndCause::{self, Memory, NodeFailure, Preempted, TimeLimit};
 
+use super::JobShape;
+use super::SlurmSize;
 use super::end_causes::find;
-use super::handler::{ARRAY, FixedLimits, Handler, Signs, is_number, only_job_id};
+use super::handler::{ARRAY, Handler, Signs, is_number, only_job_id};
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};
 
@@ -127,16 +129,31 @@ impl Handler for Slurm {
         Some(line)
     }
 
-    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
-        let has = |names: &[&str]| definition.has_option(names);
-        FixedLimits {
-            cores: has(&["-c", "--cpus-per-task", "--cpus-per-gpu", "--exclusive"]),
-            memory: has(&["--mem", "--mem-per-cpu", "--mem-per-gpu"]),
-            gpus: has(&["-G", "--gpus", "--gpus-per-node", "--gpus-per-task"])
+    fn job_shape(&self, definition: &Definition) -> JobShape {
+        let (size, nodes) = (
+            SlurmSize::parse(&definition.options),
+            definition.workers_per_job(),
+        );
+        let (ranks, gpus) = (size.tasks_on_node(nodes), size.gpus_on_node(nodes));
+        let cores = size
+            .cpus_of_task(nodes)
+            .map(|cpus| cpus.saturating_mul(ranks.unwrap_or(1)));
+        JobShape {
+            fixes_cores: size.cpus_per_task.or(size.cpus_per_gpu).is_some()
                 || definition
-                    .option_values(&["--gres"])
-                    .any(|list| list.contains("gpu")),
-            time: has(&["-t", "--time"]),
+                    .options
+                    .iter()
+                    .any(|option| option == "--exclusive"),
+            fixes_memory: size
+                .mem_mib
+                .or(size.mem_per_cpu_mib)
+                .or(size.mem_per_gpu_mib)
+                .is_some(),
+            fixes_gpus: gpus.is_some(),
+            fixes_time: definition.has_option(&["-t", "--time"]),
+            cores: cores.or(ranks).max(size.mincpus),
+            gpus,
+            ranks,
         }
     }
 
@@ -158,25 +175,6 @@ impl Handler for Slurm {
         &["-J", "--job-name"]
     }
 
-    fn gpus_in_options(&self, definition: &Definition) -> Option<u32> {
-        // Each form ends in its count, as in `--gres=gpu:a100:2` and `--gpus=a100:2`.
-        let count = |text: &str| text.rsplit(':').next()?.parse::<u32>().ok();
-        let listed = definition
-            .option_values(&["--gres"])
-            .flat_map(|list| list.split(','))
-            .filter(|entry| entry.starts_with("gpu"));
-        let of_node = listed
-            .chain(definition.option_values(&["--gpus-per-node", "--gpus-per-task"]))
-            .last();
-        let of_job = || {
-            Some(
-                count(definition.option_values(&["-G", "--gpus"]).last()?)?
-                    .div_ceil(definition.workers_per_job()),
-            )
-        };
-        of_node.and_then(count).or_else(of_job)
-    }
-
     fn script_start(&self, definition: &Definition, files: &JobFiles) -> String {
         let script = quote(&format!("{}/script", files.directory));
         let launch = |nodes| {
@@ -192,8 +190,8 @@ impl Handler for Slurm {
         Some("SLURM_NODEID")
     }
 
-    fn granted_variables(&self) -> Option<[&'static str; 2]> {
-        Some(["SLURM_CPUS_ON_NODE", "SLURM_GPUS_ON_NODE"])
+    fn reports_grant(&self) -> bool {
+        true
     }
 
     fn accounting(&self, _definition: &Definition, job: &Job) -> Option<CommandLine> {
@@ -246,40 +244,46 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     CommandLine::new(words)
 }
 
+/// Returns the options for the part of a job's size that the user has left open.
 fn size_options(submission: &JobSubmission<'_>) -> Vec<String> {
-    let (definition, shape) = (submission.definition, &submission.job.shape);
-    let mut words = match definition.nodes {
-        // The job goes on when a node fails.
-        Some(nodes) => vec![
-            format!("--nodes={nodes}"),
-            "--ntasks-per-node=1".to_owned(),
-            "--no-kill".to_owned(),
-        ],
-        // The worker could not use the cores of these tasks on other nodes.
-        None if definition.has_option(&["-n", "--ntasks"]) => vec!["--nodes=1".to_owned()],
-        // Some sites refuse a job without a number of nodes.
-        None if definition.has_option(&["--ntasks-per-node"]) => vec!["--nodes=1".to_owned()],
-        None => vec!["--nodes=1".to_owned(), "--ntasks=1".to_owned()],
-    };
-    if shape.cores_milli > 0 {
-        words.push(format!("--cpus-per-task={}", submission.cores()));
-    } else if definition.has_whole_nodes() {
-        words.push("--exclusive".to_owned());
+    let (definition, wanted) = (submission.definition, &submission.job.shape);
+    let (given, size) = (
+        Slurm.job_shape(definition),
+        SlurmSize::parse(&definition.options),
+    );
+    // Without a node count, Slurm may put cores on nodes that have no worker.
+    let mut words = vec![format!("--nodes={}", definition.workers_per_job())];
+    if given.ranks.or(size.ntasks_per_gpu).is_none() {
+        words.push(
+            definition
+                .nodes
+                .map_or("--ntasks=1", |_| "--ntasks-per-node=1")
+                .to_owned(),
+        );
     }
-    if !definition.no_memory && !definition.has_option(&["--mem", "--mem-per-cpu", "--mem-per-gpu"])
-    {
-        // Zero is all memory of a node.
+    // The job continues when a node fails.
+    words.extend(definition.nodes.map(|_| "--no-kill".to_owned()));
+    if definition.has_whole_nodes() {
+        words.push("--exclusive".to_owned());
+    } else if wanted.cores_milli > 0 && size.cpus_per_task.or(size.cpus_per_gpu).is_none() {
+        let cpus = submission.cores().div_ceil(given.ranks.unwrap_or(1));
+        words.push(format!("--cpus-per-task={cpus}"));
+    }
+    if !definition.no_memory && !given.fixes_memory {
+        // Zero requests all the memory of a node.
         let memory = submission
             .memory_mib()
             .or(definition.has_whole_nodes().then_some(0));
         words.extend(memory.map(|memory| format!("--mem={memory}M")));
     }
-    if shape.gpus > 0 && !definition.fixed_limits().gpus {
-        let others = definition.option_values(&["--gres"]).last();
-        // A later `--gres` would replace this one.
-        words.push(others.map_or(format!("--gres=gpu:{}", shape.gpus), |_| {
-            format!("--gpus-per-node={}", shape.gpus)
-        }));
+    if wanted.gpus > 0 && !given.fixes_gpus {
+        // The user's `--gres` would replace the pool's.
+        let option = if size.gres.is_empty() {
+            "--gres=gpu:"
+        } else {
+            "--gpus-per-node="
+        };
+        words.push(format!("{option}{}", wanted.gpus));
     }
     words
 }

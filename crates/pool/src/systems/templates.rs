@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use muster_proto::text::shell::quote;
 use muster_proto::wire::JobEndCause::{self};
 
+use super::JobShape;
 use super::end_causes::{IN_OUTPUTS, find};
-use super::handler::{FixedLimits, Handler};
+use super::handler::Handler;
 use super::{CommandLine, JobSubmission, ListCommand};
 use crate::{BatchSystem, Definition, Job, JobId, ListedJob, ListedState};
 
@@ -46,14 +47,20 @@ impl Handler for Templates {
     /// The first word with a digit: `123.head`, `Submitted batch job 123`, `Job <123> is submitted`.
     /// Among several lines, one that has only a number or speaks of a job comes first.
     fn job_id(&self, printed: &str) -> Option<JobId> {
-        let has_digit = |text: &&str| text.contains(|c: char| c.is_ascii_digit());
+        let is_one_word = printed.split_whitespace().count() == 1;
+        // Flux's IDs, such as `ƒAbC`, may have no digit.
+        let may_be_id = |text: &&str| {
+            is_one_word
+                || text.starts_with('ƒ')
+                || text.contains(|letter: char| letter.is_ascii_digit())
+        };
         let rank = |line: &&str| {
             let is_about_job = line.to_lowercase().split_whitespace().any(|it| it == "job");
             (line.split_whitespace().count() > 1, !is_about_job)
         };
-        let line = printed.lines().filter(has_digit).min_by_key(rank)?;
-        let word = line.split_whitespace().find(has_digit)?;
-        let id = word.trim_matches(|c: char| !c.is_ascii_alphanumeric());
+        let line = printed.trim().lines().filter(may_be_id).min_by_key(rank)?;
+        let word = line.split_whitespace().find(may_be_id)?;
+        let id = word.trim_matches(|letter: char| letter.is_ascii_punctuation());
         Some(id.to_owned().into())
     }
 
@@ -134,12 +141,12 @@ impl Handler for Templates {
             .collect()
     }
 
-    fn fixed_limits(&self, definition: &Definition) -> FixedLimits {
+    fn job_shape(&self, definition: &Definition) -> JobShape {
         let [submit, _, _] = commands(definition);
-        FixedLimits {
-            gpus: !submit.contains("{gpus}"),
-            time: !submit.contains("{minutes}") && !submit.contains("{seconds}"),
-            ..FixedLimits::default()
+        JobShape {
+            fixes_gpus: !submit.contains("{gpus}"),
+            fixes_time: !submit.contains("{minutes}") && !submit.contains("{seconds}"),
+            ..JobShape::default()
         }
     }
 

@@ -39,12 +39,15 @@ pub struct WorkerActivity {
     pub stalled_disks: Vec<crate::space::StalledDisk>,
     /// The costs of running attempts and unacknowledged results. A restarted foreman cannot know them.
     pub costs: Vec<(TaskKey, crate::usage::RunCost)>,
+    /// The cores of the worker's batch job that the worker does not offer, for example because of
+    /// `--cores`.
+    pub unoffered_cores: u32,
 }
 
 tagged_fields!(WorkerActivity {
     fixed: [used, tasks, batch_job],
     required: [],
-    ignorable: [copies_bytes, release, stalled_disks, costs],
+    ignorable: [copies_bytes, release, stalled_disks, costs, unoffered_cores],
 });
 
 /// A task that runs or is staged at a worker.

@@ -31,6 +31,7 @@ const PHASES: PhaseCounts = PhaseCounts {
 /// Returns the samples of one kind.
 pub fn of(kind: FrameKind) -> Vec<Frame> {
     let worker = WorkerActivity {
+        unoffered_cores: 0,
         costs: Vec::new(),
         stalled_disks: Vec::new(),
         copies_bytes: 0,

@@ -112,6 +112,7 @@ async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
         workers: args.workers,
         cores_per_worker: cores,
         memory_per_worker: None,
+        is_pinned: false,
         has_event_log: false,
         dir: scratch.path().join("federation"),
     };

@@ -20,6 +20,7 @@ use muster_frontend::records::dirs;
 use muster_frontend::{Client, FileError};
 use muster_node::catalog::addresses::{addresses_for_nodes, any_address};
 use muster_node::daemon::DaemonError;
+use muster_node::host::Pinning;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_transport::clock::Clock;
@@ -46,6 +47,7 @@ impl NodeWorkers {
     pub async fn start(
         allocation: &Allocation,
         dir: PathBuf,
+        pinning: Pinning,
     ) -> Result<(EmbeddedFederation, NodeWorkers), CommandError> {
         let (log, ip) = (dir.join("nodes.log"), any_address(0).ip());
         let plan = FederationPlan {
@@ -53,6 +55,7 @@ impl NodeWorkers {
             workers: 0,
             cores_per_worker: 1,
             memory_per_worker: None,
+            is_pinned: false,
             has_event_log: true,
             dir,
         };
@@ -60,7 +63,10 @@ impl NodeWorkers {
         let federation = EmbeddedFederation::start_with_foremen_at(plan, ip).await?;
         let addresses = federation.foreman_ports().iter();
         let addresses = addresses.flat_map(|port| addresses_for_nodes(SocketAddr::new(ip, *port)));
-        let plan = NodePlan::new(Vec::from_iter(addresses).join(","), site_name(0));
+        let plan = NodePlan {
+            is_pinned: pinning == Pinning::Always,
+            ..NodePlan::new(Vec::from_iter(addresses).join(","), site_name(0))
+        };
         // MUSTER_SCRATCH may name a disk of this node.
         let base = dirs::state()?.join("nodes");
         let scratch =

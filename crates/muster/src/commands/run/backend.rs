@@ -10,6 +10,7 @@ use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::left_results::DIRECT_DIR;
 use muster_frontend::run::RunPlan;
 use muster_frontend::{Client, MasterUse};
+use muster_node::host::Pinning;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Template;
 use muster_report::amounts::counted;
@@ -55,6 +56,7 @@ impl RunArgs {
         // Several workers hold tasks in advance, so these do not start exactly in order.
         tasks.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
         let plan = FederationPlan {
+            is_pinned: self.pin,
             dir: scratch.path().join("federation"),
             ..plan
         };
@@ -68,7 +70,12 @@ impl RunArgs {
         scratch: &Scratch,
     ) -> Result<Backend, CommandError> {
         let dir = scratch.path().join("federation");
-        let (federation, workers) = NodeWorkers::start(allocation, dir).await?;
+        let pinning = if self.pin {
+            Pinning::Always
+        } else {
+            Pinning::OnRequest
+        };
+        let (federation, workers) = NodeWorkers::start(allocation, dir, pinning).await?;
         match workers.wait_for_start(federation.client(), ensemble).await {
             Ok(_) if self.quiet => {}
             Ok(count) => eprintln!(

@@ -296,7 +296,7 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
     };
     let is_explained = status.problems().any(|problem| problem.kind.is_fault);
     (!is_explained && phases.queued > 0 && used > 0 && phases.staging == 0 && used <= granted / 2).then(|| {
-        format!("{} of {granted} {what} idle while tasks are queued: the workers may lack {other}, or a limit such as -j applies", granted - used)
+        format!("{} of {granted} {what} idle while tasks are queued: the workers may lack {other}, or a limit such as -j or a pool's --cores applies", granted - used)
     })
 }
 

@@ -1,0 +1,86 @@
+//! Finds the CPUs to which a worker may pin tasks, with their cores and NUMA nodes.
+
+use std::fs;
+
+use muster_worker::{Cpu, Pinning, Topology, binding};
+use rustix::thread::{CpuSet, sched_getaffinity};
+
+use super::{claim_name, first_number, variable};
+use crate::task_runner::Gpus;
+
+/// Returns the CPUs that belong to a worker with `cores` cores, and the location of its GPUs.
+///
+/// Several workers may share a host without CPU sets, so a worker claims its CPUs. Unless it pins
+/// all tasks, it gets CPUs only if it offers exactly the CPUs on which it may run.
+pub fn detect_topology(cores: u32, gpus: &Gpus, pinning: Pinning) -> Topology {
+    let allowed = sched_getaffinity(None).unwrap_or_else(|_| CpuSet::new());
+    let numbers =
+        Vec::from_iter((0..CpuSet::MAX_CPU as u32).filter(|cpu| allowed.is_set(*cpu as usize)));
+    let claim = |cpu: &u32| claim_name(&format!("muster-cpu-{cpu}"));
+    // CPU sets of jobs do not overlap, so the first CPU identifies the set.
+    let owns_all = || {
+        numbers.len() == cores as usize
+            && numbers
+                .first()
+                .is_some_and(|cpu| claim_name(&format!("muster-cpus-from-{cpu}")))
+    };
+    if pinning == Pinning::OnRequest && !owns_all() {
+        return Topology::default();
+    }
+    let mut cpus = Vec::from_iter(numbers.into_iter().map(locate));
+    let is_uniform = cpus.windows(2).all(|pair| pair[0].node == pair[1].node);
+    let gpu_nodes = if is_uniform {
+        Vec::new()
+    } else {
+        gpus.numa_nodes()
+    };
+    if cpus.len() > cores as usize {
+        cpus.sort_unstable_by_key(|cpu| (!gpu_nodes.contains(&Some(cpu.node)), *cpu));
+        cpus = cpus
+            .into_iter()
+            .filter(|cpu| claim(&cpu.number))
+            .take(cores as usize)
+            .collect();
+    }
+    let inherited = Vec::from_iter(
+        binding::VARIABLES
+            .into_iter()
+            .filter_map(|name| Some((name.to_owned(), variable(name)?))),
+    );
+    Topology {
+        cpus,
+        gpu_nodes,
+        pinning,
+        inherits_binding: binding::is_requested(&inherited) == Some(true),
+    }
+}
+
+/// Returns the number of the host's online CPUs, whether or not this process may use them.
+pub(super) fn online_count() -> u32 {
+    let list = fs::read_to_string("/sys/devices/system/cpu/online").unwrap_or_default();
+    let count = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some(first_number(last)?.checked_sub(first_number(first)?)? as u32 + 1)
+    };
+    list.split(',').filter_map(count).sum()
+}
+
+fn locate(number: u32) -> Cpu {
+    let dir = format!("/sys/devices/system/cpu/cpu{number}");
+    let siblings =
+        fs::read_to_string(format!("{dir}/topology/thread_siblings_list")).unwrap_or_default();
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let node = entries.find_map(|entry| {
+        entry
+            .file_name()
+            .to_str()?
+            .strip_prefix("node")?
+            .parse()
+            .ok()
+    });
+    Cpu {
+        node: node.unwrap_or(0),
+        core: first_number(&siblings).map_or(number, |first| first as u32),
+        number,
+    }
+}

@@ -1,0 +1,382 @@
+//! Asks the batch system for the cores, memory and GPUs that this process may use on its node.
+//!
+//! Workers of pools, of `--all-nodes` and of hand-written jobs all get their size here.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use muster_pool::systems::pbs_record::HostAllocation;
+use muster_proto::Resources;
+
+use super::{cpus, first_number, memory_limit_bytes, read_output, variable};
+
+/// The resources that a batch job gives to this process. Outside a job, all are unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Grant {
+    /// The job's resources on this node. An unknown amount is 0.
+    size: Resources,
+    /// The cores that the pool has requested. The worker offers them even if it sees fewer CPUs.
+    requested_cores: u32,
+    /// Set if a launcher such as `srun` has started several processes on this node.
+    rank: Option<LocalRank>,
+    /// Whether the launcher has already given each of these processes its own GPUs.
+    has_bound_gpus: bool,
+    /// The node's name, if the batch system may count GPUs without assigning devices.
+    pub(crate) gpu_host: Option<String>,
+}
+
+/// The position of this process among the processes that share the job's part of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct LocalRank {
+    index: u32,
+    count: u32,
+}
+
+type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+impl Grant {
+    /// Returns the grant of a process that the user has started. The batch system is asked once.
+    pub fn current() -> &'static Grant {
+        static GRANT: LazyLock<Grant> = LazyLock::new(|| Grant::read(&variable, None));
+        &GRANT
+    }
+
+    /// Returns the grant of a worker that Muster has started as the job's only worker on this node.
+    /// `requested` replaces the amounts that the batch system does not report.
+    pub fn of_only_worker(requested: Resources) -> Grant {
+        Grant::read(&variable, Some(requested))
+    }
+
+    fn read(variable: Variables<'_>, requested: Option<Resources>) -> Grant {
+        let mut grant = read_slurm(variable)
+            .or_else(|| read_grid_engine(variable))
+            .or_else(|| read_pbs(variable, requested))
+            .or_else(|| read_htcondor(variable))
+            .unwrap_or_default();
+        if let Some(requested) = requested {
+            let size = &mut grant.size;
+            if size.cores_milli == 0 {
+                size.cores_milli = requested.cores_milli;
+            }
+            if size.memory_bytes == 0 {
+                size.memory_bytes = requested.memory_bytes;
+            }
+            if size.gpus == 0 {
+                size.gpus = requested.gpus;
+            }
+            (grant.rank, grant.requested_cores) = (None, requested.cores_milli / 1_000);
+        }
+        grant
+    }
+
+    /// Returns the cores that the job has on this node, or 0 if that is unknown.
+    pub fn cores_on_node(&self) -> u32 {
+        self.size.cores_milli / 1_000
+    }
+
+    /// Returns the cores of this process, within its CPU affinity and cgroup.
+    pub fn usable_cores(&self) -> u32 {
+        let allowed = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
+        let granted = self.share_of(self.cores_on_node()).len().max(1) as u32;
+        if self.cores_on_node() == 0 {
+            allowed
+        } else if allowed < cpus::online_count() {
+            granted.min(allowed.max(self.requested_cores))
+        } else {
+            // A site may declare more cores than a node has.
+            granted
+        }
+    }
+
+    /// Returns the memory of this process, within its cgroup and resource limits.
+    pub fn usable_memory_bytes(&self) -> u64 {
+        let processes = self.rank.map_or(1, |rank| u64::from(rank.count));
+        match self.size.memory_bytes {
+            0 => memory_limit_bytes() / processes,
+            granted => (granted / processes).min(memory_limit_bytes()),
+        }
+    }
+
+    /// Returns the GPUs that the job has on this node.
+    pub(crate) fn gpus_on_node(&self) -> u32 {
+        self.size.gpus
+    }
+
+    /// Returns the positions of this process's GPUs among the `visible` GPUs.
+    pub(crate) fn own_gpus(&self, visible: u32) -> std::ops::Range<u32> {
+        if self.has_bound_gpus {
+            0..visible
+        } else {
+            self.share_of(visible)
+        }
+    }
+
+    fn share_of(&self, total: u32) -> std::ops::Range<u32> {
+        self.rank.map_or(0..total, |LocalRank { index, count }| {
+            total.saturating_mul(index).div_ceil(count)
+                ..total.saturating_mul(index + 1).div_ceil(count)
+        })
+    }
+}
+
+impl LocalRank {
+    fn new(index: u32, count: u32) -> Option<LocalRank> {
+        (count > 1).then(|| LocalRank {
+            index: index % count,
+            count,
+        })
+    }
+}
+
+fn read_slurm(variable: Variables<'_>) -> Option<Grant> {
+    let number = |name| parse_count(&variable(name)?);
+    let cores = number("SLURM_CPUS_ON_NODE")?;
+    let memory_mib = number("SLURM_MEM_PER_NODE")
+        .or_else(|| Some(number("SLURM_MEM_PER_CPU")?.saturating_mul(cores)))
+        .or_else(|| {
+            Some(number("SLURM_MEM_PER_GPU")?.saturating_mul(number("SLURM_GPUS_ON_NODE")?))
+        });
+    // For example, `2(x3),1` means two tasks on each of three nodes, and one on the fourth.
+    let layout = variable("SLURM_STEP_TASKS_PER_NODE").unwrap_or_default();
+    let mut tasks = layout.split(',').flat_map(|entry| {
+        let nodes = entry
+            .split_once("(x")
+            .and_then(|(_, nodes)| parse_count(nodes));
+        std::iter::repeat_n(parse_count(entry).unwrap_or(1), nodes.unwrap_or(1) as usize)
+    });
+    let tasks = tasks
+        .nth(number("SLURM_NODEID").unwrap_or(0) as usize)
+        .unwrap_or(1);
+    let bindings = [
+        "SLURM_GPU_BIND",
+        "SLURM_TRES_BIND",
+        "SLURM_GPUS_PER_TASK",
+        "SLURM_NTASKS_PER_GPU",
+    ];
+    Some(Grant {
+        size: resources(cores, memory_mib, number("SLURM_GPUS_ON_NODE")),
+        rank: LocalRank::new(number("SLURM_LOCALID").unwrap_or(0), tasks),
+        has_bound_gpus: bindings
+            .into_iter()
+            .find_map(variable)
+            .is_some_and(|binding| !binding.ends_with("none")),
+        ..Grant::default()
+    })
+}
+
+fn read_grid_engine(variable: Variables<'_>) -> Option<Grant> {
+    let slots = parse_count(&variable("JOB_ID").and(variable("NSLOTS"))?)?;
+    // `NSLOTS` counts the slots on all hosts. The file has lines of `HOST SLOTS QUEUE`.
+    let (hosts, own) = (
+        read_named_file(variable, "PE_HOSTFILE"),
+        variable("HOSTNAME").unwrap_or_default(),
+    );
+    let lines = hosts.lines().filter_map(|line| line.split_once(' '));
+    let lines = lines.filter(|(host, _)| host.split('.').next() == own.split('.').next());
+    let local = lines
+        .filter_map(|(_, rest)| parse_count(rest))
+        .reduce(u32::saturating_add);
+    Some(Grant {
+        size: resources(slots.min(local.unwrap_or(slots)), None, None),
+        gpu_host: Some(own),
+        ..Grant::default()
+    })
+}
+
+fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Grant> {
+    let job = variable("PBS_JOBID")?;
+    let number = |name| parse_count(&variable(name)?);
+    // The file has a line for each MPI rank.
+    let (hosts, index) = (
+        read_named_file(variable, "PBS_NODEFILE"),
+        number("PBS_NODENUM").unwrap_or(0) as usize,
+    );
+    let mut seen = BTreeSet::new();
+    let own = hosts
+        .lines()
+        .filter(|host| seen.insert(*host))
+        .nth(index)
+        .unwrap_or_default();
+    let ranks = hosts.lines().filter(|host| *host == own).count() as u32;
+    // Without the server, only a lower bound is known: `NCPUS` counts the threads of one rank.
+    let least = number("NCPUS")
+        .or_else(|| number("PBS_NUM_PPN"))
+        .map_or(0, |threads| threads.max(ranks));
+    // Thousands of tasks that run Muster themselves must not each query the server.
+    let is_task = requested.is_none() && variable("MUSTER_CORES").is_some();
+    let reported = if is_task {
+        None
+    } else {
+        query_pbs(variable, &job, index)
+    };
+    // The job script is task 1. `pbsdsh` starts a further task for each rank, numbered in hexadecimal.
+    let task = variable("PBS_TASKNUM").and_then(|task| u32::from_str_radix(&task, 16).ok());
+    let rank = reported
+        .and(task)
+        .filter(|task| *task > 1)
+        .and_then(|task| LocalRank::new(task, ranks));
+    let size = reported.unwrap_or_else(|| {
+        resources(
+            least.max(requested.unwrap_or_default().cores_milli / 1_000),
+            None,
+            None,
+        )
+    });
+    Some(Grant {
+        size,
+        rank,
+        gpu_host: Some(own.to_owned()),
+        ..Grant::default()
+    })
+}
+
+fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Resources> {
+    // A process that `pbsdsh` has started has only the system's directories in `PATH`.
+    let search_path =
+        Vec::from_iter(["PATH", "PBS_O_PATH"].into_iter().filter_map(variable)).join(":");
+    let run = |program: &str, option: &str, names: &BTreeSet<String>| {
+        let mut command = Command::new(program);
+        command.env("PATH", &search_path).arg(option).args(names);
+        read_output(command, PBS_TIMEOUT).unwrap_or_default()
+    };
+    let Some(mut allocation) = HostAllocation::parse(
+        &run("qstat", "-f", &[job.to_owned()].into()),
+        job,
+        host_index,
+    ) else {
+        tracing::info!(
+            job,
+            "qstat does not describe this job, so its size comes from its request and variables"
+        );
+        return None;
+    };
+    if allocation.vnodes.is_empty() {
+        // Torque may list a range of cores as one chunk.
+        let per_node = variable("PBS_NUM_PPN").and_then(|cores| parse_count(&cores));
+        return Some(per_node.map_or(allocation.size, |cores| resources(cores, None, None)));
+    }
+    let nodes = run("pbsnodes", "-v", &allocation.vnodes);
+    allocation.add_exclusive_nodes(&nodes);
+    if allocation.is_exclusive && nodes.is_empty() {
+        allocation.size.cores_milli = allocation
+            .size
+            .cores_milli
+            .max(cpus::online_count() * 1_000);
+    }
+    Some(allocation.size)
+}
+
+fn read_htcondor(variable: Variables<'_>) -> Option<Grant> {
+    // The description of the job's slot has lines such as `Cpus = 4`.
+    let slot = read_named_file(variable, "_CONDOR_MACHINE_AD");
+    let number = |name: &str| {
+        let mut lines = slot.lines().filter_map(|line| line.split_once('='));
+        parse_count(
+            lines
+                .find(|(known, _)| known.trim().eq_ignore_ascii_case(name))?
+                .1
+                .trim(),
+        )
+    };
+    Some(Grant {
+        size: resources(number("Cpus")?, number("Memory"), number("GPUs")),
+        ..Grant::default()
+    })
+}
+
+fn resources(cores: u32, memory_mib: Option<u32>, gpus: Option<u32>) -> Resources {
+    Resources {
+        cores_milli: cores.saturating_mul(1_000),
+        memory_bytes: u64::from(memory_mib.unwrap_or(0)) << 20,
+        gpus: gpus.unwrap_or(0),
+        disk_bytes: 0,
+    }
+}
+
+fn parse_count(text: &str) -> Option<u32> {
+    first_number(text)?.try_into().ok()
+}
+
+/// Returns the contents of the file whose path is in the variable `name`, or an empty string.
+fn read_named_file(variable: Variables<'_>, name: &str) -> String {
+    variable(name)
+        .and_then(|path| fs::read_to_string(path).ok())
+        .unwrap_or_default()
+}
+
+/// How long a busy PBS server may delay a worker's start with each query.
+const PBS_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::tests::among;
+
+    fn grant(variables: &str, requested: Option<Resources>) -> Grant {
+        let variables = Vec::from_iter(
+            variables
+                .split(' ')
+                .filter_map(|entry| entry.split_once('=')),
+        );
+        Grant::read(&among(&variables), requested)
+    }
+
+    #[test]
+    fn each_batch_system_reports_the_size() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (variables, contents, cores, memory_mib) in [
+            ("SLURM_CPUS_ON_NODE=4 SLURM_MEM_PER_NODE=512", "", 4, 512),
+            ("SLURM_CPUS_ON_NODE=4 SLURM_MEM_PER_CPU=100", "", 4, 400),
+            ("SLURM_CPUS_ON_NODE=4 SLURM_MEM_PER_NODE=0", "", 4, 0),
+            ("JOB_ID=7 NSLOTS=2", "", 2, 0),
+            (
+                "JOB_ID=7 NSLOTS=9 HOSTNAME=b PE_HOSTFILE=@",
+                "a.org 6 q\nb.org 3 q\n",
+                3,
+                0,
+            ),
+            ("PBS_JOBID=7.head NCPUS=1 PBS_NODEFILE=@", "a\na\nb\n", 2, 0),
+            (
+                "_CONDOR_MACHINE_AD=@",
+                "TotalCpus = 16\nCpus = 3\nMemory = 2048\n",
+                3,
+                2_048,
+            ),
+            ("NSLOTS=2", "", 0, 0),
+        ] {
+            fs::write(&file, contents).unwrap();
+            let found = grant(&variables.replace('@', file.path().to_str().unwrap()), None);
+            assert_eq!(
+                found.size,
+                resources(cores, Some(memory_mib), None),
+                "{variables}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_request_replaces_a_pbs_server_that_cannot_be_queried() {
+        let requested = resources(8, Some(500), Some(2));
+        assert_eq!(
+            grant("PBS_JOBID=7.head NCPUS=1", Some(requested)).size,
+            requested
+        );
+    }
+
+    #[test]
+    fn the_tasks_of_a_step_divide_their_node() {
+        let step = "SLURM_CPUS_ON_NODE=2 SLURM_MEM_PER_NODE=600 SLURM_STEP_TASKS_PER_NODE=4(x2),2 SLURM_NODEID=2";
+        let shares = [0, 1].map(|rank| {
+            let own = grant(&format!("{step} SLURM_LOCALID={rank}"), None);
+            (
+                own.usable_cores(),
+                own.usable_memory_bytes() >> 20,
+                own.own_gpus(3),
+            )
+        });
+        assert_eq!(shares, [(1, 300, 0..2), (1, 300, 2..3)]);
+    }
+}

@@ -1,0 +1,71 @@
+//! Passes the foreman's environment to jobs on batch systems that do not export it.
+//!
+//! The variables travel in a private file, because other users can read a job's attributes.
+
+use std::collections::BTreeMap;
+use std::{env, fs};
+
+use muster_pool::Definition;
+use muster_proto::text::shell::quote;
+
+use super::{is_job_variable, is_secret};
+use crate::host::is_in_batch_job;
+
+/// Returns a shell script that sets this process's variables and umask, if the pool's jobs need it.
+pub(super) fn export_script(definition: &Definition) -> Option<String> {
+    let exported_by_user = definition.system.exported_names(definition)?;
+    let own = env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let mut variables = BTreeMap::from_iter(own);
+    variables.extend(definition.environment.clone());
+    if is_in_batch_job() {
+        variables.retain(|name, _| !is_job_variable(name));
+    }
+    variables
+        .retain(|name, value| is_shell_name(name) && !is_secret(name, value) && !is_of_host(name));
+    let mut script = String::new();
+    for (name, value) in variables {
+        if exported_by_user.contains(&name.as_str()) || may_be_set_by_job(&name) {
+            script += &format!("[ \"${{{name}+set}}\" ] || ");
+        }
+        script += &format!("export {name}={}\n", quote(&value));
+    }
+    if !definition
+        .options
+        .iter()
+        .any(|option| option.contains("umask="))
+        && let Some(mask) = read_umask()
+    {
+        script += &format!("umask {mask}\n");
+    }
+    Some(script)
+}
+
+fn is_shell_name(name: &str) -> bool {
+    name.starts_with(|first: char| !first.is_ascii_digit())
+        && name
+            .chars()
+            .all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
+}
+
+/// Returns whether a variable is only valid on the foreman's host, or is maintained by the shell.
+fn is_of_host(name: &str) -> bool {
+    const NAMES: &str = "_ PWD OLDPWD SHLVL IFS OPTIND UID EUID PPID SHELLOPTS BASHOPTS BASH_VERSINFO \
+        HOSTNAME TMPDIR NCPUS XDG_RUNTIME_DIR DBUS_SESSION_BUS_ADDRESS DISPLAY SSH_AUTH_SOCK \
+        GPU_DEVICE_ORDINAL ZE_AFFINITY_MASK";
+    NAMES.split(' ').any(|known| name == known) || name.ends_with("_VISIBLE_DEVICES")
+}
+
+/// Returns whether the job's own value of a variable takes precedence, if the job has a value.
+fn may_be_set_by_job(name: &str) -> bool {
+    const PREFIXES: &str = "PBS_ SGE_ CONDOR_ _CONDOR_ KRB5CCNAME X509_USER_PROXY";
+    is_job_variable(name) || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
+}
+
+/// Reads the umask in octal. The system call would briefly change it for all threads.
+fn read_umask() -> Option<String> {
+    let status = fs::read_to_string("/proc/self/status").ok()?;
+    status
+        .lines()
+        .find_map(|line| Some(line.strip_prefix("Umask:")?.trim().to_owned()))
+}

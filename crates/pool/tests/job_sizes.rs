@@ -1,0 +1,150 @@
+//! Tests the size that a pool requests beside the user's options, and the size that PBS reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_pool::systems::JobSubmission;
+use muster_pool::systems::pbs_record::HostAllocation;
+use muster_pool::{BatchSystem, Definition, JobFiles, Pool, WorkerUse};
+use muster_proto::Resources;
+use muster_proto::fit::WorkerLimits;
+use muster_proto::wire::WaitingTasks;
+
+#[test]
+fn slurm_jobs_add_only_what_the_options_leave_open() {
+    for (options, task_cores, added) in [
+        ("-p long", 2, "--ntasks=1 --cpus-per-task=2 --mem=100M"),
+        ("--ntasks-per-node=4", 2, "--cpus-per-task=1 --mem=200M"),
+        ("--tasks-per-node 4", 1, "--cpus-per-task=1 --mem=400M"),
+        ("-n2", 3, "--cpus-per-task=2 --mem=100M"),
+        ("-n 2 --cpus-per-t=3", 1, "--mem=600M"),
+        ("-Hc4 --mem-per-cpu 1G", 1, "--ntasks=1"),
+        (
+            "--exclusive=user --mem=1G",
+            2,
+            "--ntasks=1 --cpus-per-task=2",
+        ),
+    ] {
+        let line = submit_line(BatchSystem::Slurm, options, task_cores);
+        assert!(
+            line.contains(&format!("--nodes=1 {added} {options} ")),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn qsub_jobs_add_only_what_the_options_leave_open() {
+    for (system, options, added) in [
+        (
+            BatchSystem::Pbs,
+            "-q long",
+            " -l select=1:ncpus=1:mem=100mb",
+        ),
+        (BatchSystem::Pbs, "-l ncpus=2,mem=1gb", ""),
+        (BatchSystem::Pbs, "-l mem=1gb", " -l ncpus=1"),
+        (BatchSystem::Pbs, "-lncpus=4", " -l mem=400mb"),
+        (BatchSystem::GridEngine, "-pe smp 4", " -l h_vmem=228M"),
+    ] {
+        let line = submit_line(system, options, 1);
+        assert!(
+            line.contains(&format!("output{added} {options} ")),
+            "{line}"
+        );
+    }
+}
+
+#[test]
+fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
+    for (cores, retired) in [(1, 0), (4, 1)] {
+        let (definition, mut pool) = (definition(BatchSystem::Slurm, "-p whole"), Pool::default());
+        pool.plan(NOW, &definition, &[tasks(1)]);
+        pool.submitted(1, Ok("7".to_owned().into()));
+        let limits = WorkerLimits {
+            shape: tasks(cores).resources,
+            counted: Default::default(),
+            features: BTreeSet::new(),
+            time: None,
+            unseen_places: BTreeSet::new(),
+        };
+        pool.observe(
+            NOW,
+            &definition,
+            &BTreeMap::from([(
+                definition.job_name(1),
+                WorkerUse {
+                    slots: cores,
+                    tasks: 1,
+                },
+            )]),
+        );
+        pool.learn(NOW, &definition, &[(definition.job_name(1), limits)]);
+
+        pool.plan(NOW + 10_000, &definition, &[tasks(1)]);
+
+        assert_eq!(pool.retired_jobs().count(), retired);
+    }
+}
+
+#[test]
+fn real_pbs_records_give_the_chunk_or_the_exclusive_node() {
+    let record = include_str!("../../../tests/batch/pbs-samples/qstat-f.txt");
+    for (place, cores, gpus) in [("scatter", 2, 0), ("scatter:excl", 4, 2)] {
+        let mut allocation =
+            HostAllocation::parse(&record.replace("scatter", place), "12.head", 1).unwrap();
+        allocation.add_exclusive_nodes(include_str!(
+            "../../../tests/batch/pbs-samples/pbsnodes-a.txt"
+        ));
+        assert_eq!(
+            allocation.size,
+            Resources {
+                memory_bytes: 200 << 20,
+                gpus,
+                ..Resources::cores(cores)
+            }
+        );
+    }
+}
+
+#[test]
+fn pbs_chunks_on_one_host_add_up() {
+    let record = "Job Id: 7.h\n    exec_host = a/0*4+b/0*2+a/\n\t1*4\n    exec_vnode = (a[0]:ncpus=3+a[1]:ncpus=1)+(b:ncpus=2)+(a[1]:ncpus=4)\n";
+    let sizes = [0, 1].map(|host| HostAllocation::parse(record, "7.h.org", host).unwrap().size);
+    assert_eq!(sizes, [8, 2].map(Resources::cores));
+}
+
+fn definition(system: BatchSystem, options: &str) -> Definition {
+    Definition {
+        options: options.split(' ').map(str::to_owned).collect(),
+        max_workers: 1,
+        ..Definition::new("p", "0a", system)
+    }
+}
+
+fn tasks(cores: u32) -> WaitingTasks {
+    WaitingTasks {
+        resources: Resources {
+            memory_bytes: 100 << 20,
+            ..Resources::cores(cores)
+        },
+        count: 99,
+        ..WaitingTasks::default()
+    }
+}
+
+/// Returns the command that submits the first job for tasks of 100 MiB.
+fn submit_line(system: BatchSystem, options: &str, task_cores: u32) -> String {
+    let (definition, mut pool) = (definition(system, options), Pool::default());
+    pool.plan(NOW, &definition, &[tasks(task_cores)]);
+    let submission = JobSubmission {
+        definition: &definition,
+        job: &pool.jobs[&1],
+        files: &JobFiles::default(),
+        script: "",
+        identity: "",
+        excluded: &[],
+        machine: "",
+    };
+    definition.system.submit(&submission, "")[0].words.join(" ")
+}
+
+const NOW: u64 = 1_700_000_000_000;
