@@ -72,8 +72,17 @@ def workflow(draw: Random) -> str:
 
 
 def json_workflow(draw: Random, rules: list[tuple[str, list[str], str, str]]) -> str:
-    extras = [{}, {"environment": {"W": "rule"}}, {"category": "c"}, {"resources": {"cores": 1, "memory": 5}}, {"local_job": True}, {"x": 1}]
-    listed = [{"command": before + command, "inputs": inputs, "outputs": [out], **draw.choice(extras)} for out, inputs, before, command in rules]
+    extras = [
+        {},
+        {"environment": {"W": "rule"}},
+        {"category": "c"},
+        {"resources": {"cores": 1, "memory": 5}},
+        {"local_job": True},
+        {"x": 1},
+    ]
+    listed = [
+        {"command": before + command, "inputs": inputs, "outputs": [out], **draw.choice(extras)} for out, inputs, before, command in rules
+    ]
     return json.dumps({"environment": {"W": "all"}, "categories": {"c": {"environment": {"W": "category"}}}, "rules": listed})
 
 

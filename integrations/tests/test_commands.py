@@ -74,7 +74,9 @@ def test_steps_run_within_their_job():
 
 def test_exclusive_steps_wait_for_free_cores():
     step = "mkdir one || mkdir two || touch third; sleep 0.5; rmdir two || rmdir one; echo >> ended"
-    submit(f"""--wait -n 2 --mem-per-cpu=500 --wrap 'for i in 1 2 3 4; do srun --exclusive -n 1 sh -c "{step}" & done; wait; wc -l ended'""")
+    submit(
+        f"""--wait -n 2 --mem-per-cpu=500 --wrap 'for i in 1 2 3 4; do srun --exclusive -n 1 sh -c "{step}" & done; wait; wc -l ended'"""
+    )
     assert read("ended") == "" and Path("ended").stat().st_size == 4 and not Path("third").exists()
 
 

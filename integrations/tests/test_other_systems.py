@@ -20,6 +20,18 @@ def test_the_program_of_the_manual_runs(page, number):
     assert sh("python program.py") == "[0, 1, 4, 9]"
 
 
+def test_batchtools_runs_the_program_of_the_manual():
+    text = read(EXAMPLES.parents[1] / "docs" / "workflow-systems" / "batchtools.md")
+    Path("squares.R").write_text(re.findall("```r\n(.*?)```", text, re.S)[0])
+    assert sh("Rscript squares.R").splitlines()[-1] == "[1]  1  4  9 16"
+
+
+def test_disbatch_runs_its_tasks_around_a_barrier():
+    Path("Tasks").write_text("echo 1 > a\necho 2 > b\n#DISBATCH BARRIER\ncat a b > both\n")
+    sh("sbatch --wait -n 2 disBatch Tasks")
+    assert read("both") == "1\n2"
+
+
 @pytest.mark.parametrize("shared_fs", [False, True])
 def test_apps_of_parsl_have_files_resources_and_errors_at_muster(shared_fs):
     import parsl

@@ -86,7 +86,13 @@ def links(project: Project) -> dict[str, str]:
     project.call("report", "pages", "-o", "report.html")
     link = project.start("web", "--project", "pages")
     base = link.partition("?")[0]
-    pages = {"overview": link, "tasks": f"{base}tasks?state=failed", "failure": f"{base}task?id=10", "sites": f"{base}sites", "files": f"{base}files"}
+    pages = {
+        "overview": link,
+        "tasks": f"{base}tasks?state=failed",
+        "failure": f"{base}task?id=10",
+        "sites": f"{base}sites",
+        "files": f"{base}files",
+    }
     pages |= {"workers": f"{base}workers", "running": f"{base}task?id=62", "federation": f"{base}federation"}
     return {**pages, "report": (project.home / "report.html").as_uri()}
 

@@ -54,4 +54,6 @@ def write_script(path, text):
 
 
 def run(checkout, command):
-    return subprocess.run(command, shell=True, cwd=checkout, env={"PATH": str(checkout / "bin")}, capture_output=True, text=True, check=False)
+    return subprocess.run(
+        command, shell=True, cwd=checkout, env={"PATH": str(checkout / "bin")}, capture_output=True, text=True, check=False
+    )
