@@ -77,7 +77,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     let (sets, comparison) = read_sets(options)?;
     let format = options.output.as_deref().and_then(MatrixFormat::of);
     let lines = match (&options.output, format) {
-        (Some(output), Some(_)) => Some(lines_beside(output)),
+        (Some(output), Some(_)) => Some(partial_results_path(output)),
         (output, _) => output.clone(),
     };
     let (mut results, mut known) = ResultWriter::open(lines.as_deref())?;
@@ -134,7 +134,7 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     };
     let exit = run.run()?;
     if let (ExitCode::Success, Some(output), Some(format)) = (exit, &options.output, format) {
-        let lines = lines_beside(output);
+        let lines = partial_results_path(output);
         let text = fs::read(&lines).map_err(|source| FileError::new(&lines, source))?;
         matrix(&sets, &text, options.symmetric).write(output, format)?;
         fs::remove_file(&lines).map_err(|source| FileError::new(&lines, source))?;
@@ -149,8 +149,8 @@ fn read_sets(options: &AllPairsOptions) -> Result<(Sets, CompareFunction), FileE
     Ok((sets, comparison))
 }
 
-/// Where the lines are until the table is complete.
-fn lines_beside(output: &Path) -> PathBuf {
+/// Returns the path of the file that collects result lines until the matrix is complete.
+fn partial_results_path(output: &Path) -> PathBuf {
     let mut name = output.as_os_str().to_owned();
     name.push(".lines");
     name.into()
@@ -191,7 +191,7 @@ struct Run<'a> {
     open: usize,
     pairs: Pairs,
     running: BTreeMap<u64, PairBlock>,
-    /// What a comparison takes.
+    /// The estimated duration of one comparison.
     seconds: Option<f64>,
     /// Pairs without a result.
     missing: usize,
@@ -245,7 +245,8 @@ impl Run<'_> {
         Ok(ExitCode::Failed)
     }
 
-    /// The size of the next block: a quarter of a second here, a minute at workers.
+    /// Returns the width and height of the next block, aiming for a quarter of a second locally or
+    /// a minute on a worker.
     fn block_size(&self) -> (usize, usize) {
         let (target, least) = if self.options.place.is_local() {
             (0.25, 0.0)
@@ -276,10 +277,10 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The job that computes a block at a worker, by this program.
+    /// Builds the job that computes a block on a worker with a copy of this executable.
     fn job(&self, program: &Path, block: &PairBlock) -> WorkflowJob {
         let mut inputs = vec![JobFile::path(program, "muster")];
-        // Only members of the block are sent, and numbers count these.
+        // Only the block's members are uploaded, so they are renumbered from 0.
         let used = members_of(block);
         for set in [0, 1] {
             let mut list = String::new();
@@ -330,7 +331,7 @@ impl Run<'_> {
         WorkflowJob::of_block(command, inputs, "allpairs")
     }
 
-    /// Writes a result so that no later line of it is taken for the result of a pair.
+    /// Appends a result, escaping continuation lines that could be mistaken for another result.
     fn write_result(&self, result: &[u8], text: &mut Vec<u8>) {
         let has_table = self
             .options
@@ -396,7 +397,7 @@ impl Run<'_> {
     }
 }
 
-/// Returns the members of both sets that a block has, in their order.
+/// Returns the sorted indices of the members that a block uses from each set.
 fn members_of(block: &PairBlock) -> [Vec<usize>; 2] {
     let mut members = [Vec::new(), Vec::new()];
     for (column, row) in cells(block) {
@@ -410,13 +411,13 @@ fn members_of(block: &PairBlock) -> [Vec<usize>; 2] {
     members
 }
 
-/// What stands for a line end within a result, until the table is written.
+/// Replaces newlines within a result until the matrix is written.
 const LINE_MARK: u8 = 0x1e;
-/// Pairs of one command; each takes a byte.
+/// The maximum number of pairs in one run. Each pair takes a byte of memory.
 const PAIRS_MAX: usize = 1_000_000_000;
 /// Pairs in a block before anything is measured.
 const FIRST_PAIRS: f64 = 9.0;
-/// Blocks before anything is measured.
+/// The maximum number of concurrent blocks until the first timing is known.
 const FIRST_BLOCKS: usize = 8;
-/// A block has at most this share of all pairs.
+/// The pairs are split into at least this many blocks, unless remote blocks would get too short.
 const SHARES: f64 = 200.0;

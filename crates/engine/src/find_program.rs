@@ -19,7 +19,7 @@ pub fn find_program(name: &str) -> Result<PathBuf, FileError> {
     if let Some(found) = places.find(is_program) {
         return Ok(found);
     }
-    // A path without a slash would be sought on `PATH` again.
+    // Without a slash, the path would be looked up in `PATH` again.
     let here = Path::new(if name.starts_with('/') { "" } else { "." }).join(name);
     match access(&here, Access::EXEC_OK) {
         Ok(()) => Ok(here),

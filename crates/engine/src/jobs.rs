@@ -26,42 +26,39 @@ pub use signals::send_interrupts;
 /// A shell command with its files.
 #[derive(Clone, Debug, Default)]
 pub struct WorkflowJob {
-    /// The caller's number.
+    /// An identifier chosen by the caller.
     pub number: u64,
     /// The command, for a shell.
     pub command: String,
     /// Environment variables to add to this process's environment.
     pub environment: Arc<[(String, String)]>,
-    /// The files that it reads.
     pub inputs: Vec<JobFile>,
-    /// The files that it must make.
+    /// The files that the job must create.
     pub outputs: Vec<JobFile>,
     /// The sandbox names of the outputs that stay at the site if the job succeeds.
     pub staying: Vec<String>,
-    /// Whether it writes files that are not among its outputs.
+    /// Whether the job writes files other than its outputs.
     pub has_side_effects: bool,
-    /// Whether it runs in a directory of its own even on this host.
+    /// Whether the job gets a sandbox even when it runs locally.
     pub is_apart: bool,
-    /// The user's directory, if it runs there at a worker.
+    /// The user's directory, if a worker runs the job there instead of in a sandbox.
     pub in_place: Option<InPlace>,
-    /// Options for the batch system, if it needs a batch job of its own with these.
+    /// Batch system options, if the job needs a dedicated batch job.
     pub batch_options: Option<String>,
-    /// What it occupies.
     pub resources: Resources,
-    /// The time after which it is ended.
+    /// The wall time limit.
     pub wall_max: Option<Span>,
-    /// The number of times that it is tried again at workers.
+    /// How many times a failed job is retried on workers.
     pub retries: u16,
-    /// Jobs of one category are alike.
+    /// Groups jobs with similar run times and resource usage.
     pub category: String,
 }
 
-/// A file of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobFile {
-    /// Its path on this host, or what it contains.
+    /// The local path or contents.
     pub here: JobSource,
-    /// Its name where the job runs.
+    /// The name in the job's sandbox.
     pub there: String,
 }
 
@@ -103,18 +100,16 @@ impl JobFile {
 /// Where a job's file is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobSource {
-    /// At this path.
     Path(PathBuf),
     /// In memory. Only for inputs.
     Bytes(Arc<[u8]>),
-    /// Nowhere yet: this job makes it, under the same name. Only for inputs at workers.
+    /// An output of the job with this number, under the same name. Only for inputs of remote jobs.
     Made(u64),
 }
 
-/// What happens to jobs.
+/// An event that a workflow's main loop waits for.
 #[derive(Debug)]
 pub enum WorkflowJobEvent {
-    /// One has ended.
     Ended(JobEnd),
     /// The user interrupts the command.
     Interrupted,
@@ -122,40 +117,37 @@ pub enum WorkflowJobEvent {
     ManagerFailed(QueueFailed),
 }
 
-/// Why a job has not run.
+/// Why a job has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Skipped {
-    /// One failed whose file it needs.
+    /// A job that produces one of the inputs failed.
     Dependency,
-    /// It has, but an earlier process received its outcome.
+    /// The job ran, but an earlier process received its outcome.
     Delivered,
 }
 
 /// A job that has ended.
 #[derive(Debug, Default)]
 pub struct JobEnd {
-    /// The caller's number.
+    /// The `number` of the `WorkflowJob`.
     pub number: u64,
-    /// Its number at the master, which keeps its result until that is accepted.
+    /// The task at the master, which keeps the result until the caller accepts it.
     pub task: Option<TaskId>,
-    /// Why it did not succeed, if so.
+    /// Why the job failed, or `None` if it succeeded.
     pub failure: Option<String>,
-    /// Whether it has not run.
+    /// Set if the job was skipped.
     pub skipped: Option<Skipped>,
-    /// Whether it has failed because its outputs are too many or too large.
+    /// Whether the job failed because its outputs are too many or too large.
     pub has_too_much_output: bool,
-    /// Whether it has failed because one of its inputs could not be had.
+    /// Whether the job failed because an input was unavailable.
     pub lacks_input: bool,
-    /// Whether it has failed because one of its outputs could not be brought here.
+    /// Whether the job failed because an output could not be downloaded.
     pub lacks_output: bool,
-    /// The checksum of the outputs that stay at its site, if any do.
+    /// The checksum of the outputs that stay at the job's site, if any.
     pub site_checksum: Option<String>,
-    /// Whether it was cancelled.
     pub is_cancelled: bool,
-    /// What it wrote to standard output.
     pub stdout: Vec<u8>,
-    /// What it wrote to standard error.
     pub stderr: Vec<u8>,
-    /// How long it ran.
+    /// The job's run time.
     pub wall: Span,
 }

@@ -55,9 +55,7 @@ pub use source::{Language, read_workflow};
     reason = "each is an option of the command"
 )]
 pub struct MakeflowOptions {
-    /// The workflow's file.
     pub file: PathBuf,
-    /// The language of that file.
     pub language: Language,
     /// The log of this run and earlier ones.
     pub log: PathBuf,
@@ -69,44 +67,43 @@ pub struct MakeflowOptions {
     pub collection: Collection,
     /// The bytes that the workflow's files may take at a time.
     pub storage_limit: Option<u64>,
-    /// Whether each local rule runs in a directory of its own.
+    /// Whether each local rule runs in a sandbox.
     pub sandbox: bool,
-    /// Commands around each rule's own, the innermost first.
+    /// Commands that wrap each rule's command, innermost first.
     pub wrappers: Vec<String>,
     /// Files that the wrappers need at workers; `%%` is the rule's number.
     pub wrapper_inputs: Vec<String>,
-    /// Files that they make.
+    /// Files that the wrappers create.
     pub wrapper_outputs: Vec<String>,
     /// Whether rules at workers run in this directory.
     pub in_place: bool,
-    /// Whether the program has the name of the original, and so its defaults.
+    /// Whether Muster was invoked as `makeflow`, and therefore uses Makeflow's defaults.
     pub has_original_name: bool,
-    /// Whether a rule fails that leaves an output empty.
+    /// Whether an empty output fails its rule.
     pub refuses_empty_outputs: bool,
     /// The cores that rules on this host may occupy together.
     pub local_cores: u64,
-    /// The same for memory, in megabytes.
+    /// The memory that local rules may use together, in megabytes.
     pub local_memory: u64,
 }
 
 /// A workflow that cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum MakeflowError {
-    /// The text is wrong.
+    /// The workflow file is invalid.
     #[error("{file}: {message}")]
     Invalid {
-        /// The file.
         file: String,
         /// What is wrong, and where.
         message: String,
     },
-    /// Files are missing.
+    /// Missing source files, each with the first output of a rule that needs it.
     #[error("{}", missing_text(.0))]
     Missing(Vec<(String, String)>),
-    /// Another run has the log.
+    /// Another run has locked the log.
     #[error("the workflow is already running: another process has locked its log {0}")]
     Running(String),
-    /// The storage does not suffice.
+    /// The workflow cannot run within the storage limit.
     #[error(transparent)]
     Storage(#[from] StorageError),
 }
@@ -173,8 +170,8 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     }
 }
 
-/// Runs the rules that the log does not have as complete. Returns no exit code if rules have become
-/// outdated meanwhile.
+/// Runs the rules that are not logged as complete. Returns `None` if rules became outdated
+/// meanwhile, so that another pass is needed.
 fn run_pass(
     options: &MakeflowOptions,
     makeflow: &Makeflow,
@@ -185,7 +182,11 @@ fn run_pass(
 ) -> Result<Option<ExitCode>, CommandError> {
     let (mut log, outputs, statuses) = resume::open_log(&options.log, makeflow, graph, &nesting)?;
     site_files.tasks = log.take_site_tasks();
-    let complete = Vec::from_iter(statuses.iter().map(|it| *it == RuleStatus::UpToDate));
+    let complete = Vec::from_iter(
+        statuses
+            .iter()
+            .map(|status| *status == RuleStatus::UpToDate),
+    );
     let mut schedule = Schedule::new(makeflow, graph, &complete, options.collection);
     if let Some(limit) = options.storage_limit {
         let limited = schedule.limit_storage(makeflow, graph, limit);
@@ -265,7 +266,7 @@ fn check_inputs(makeflow: &Makeflow, graph: &Graph) -> Result<(), MakeflowError>
     }
 }
 
-/// Reads the rules of a workflow and their order.
+/// Builds the dependency graph of a workflow.
 fn graph_of(file: &Path, makeflow: &Makeflow) -> Result<Graph, MakeflowError> {
     Graph::of(makeflow).map_err(|error: GraphError| invalid(file, &error))
 }
@@ -284,5 +285,5 @@ pub fn default_log(path: &Path) -> PathBuf {
     name.into()
 }
 
-/// Missing files that are named.
+/// The maximum number of missing files listed in an error.
 const MISSING_SHOWN_MAX: usize = 10;

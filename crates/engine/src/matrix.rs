@@ -7,7 +7,7 @@ use std::path::Path;
 use muster_frontend::FileError;
 use muster_proto::text::csv;
 
-/// The format of a file by its name.
+/// An output format, selected by file extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MatrixFormat {
     /// `.csv`: text, with names in the first row and column.
@@ -17,7 +17,7 @@ pub enum MatrixFormat {
 }
 
 impl MatrixFormat {
-    /// Returns the format of a file, if its name says one.
+    /// Returns the format for the extension of `path`, if it is supported.
     pub fn of(path: &Path) -> Option<MatrixFormat> {
         match path.extension()?.to_str()? {
             "csv" => Some(MatrixFormat::Csv),
@@ -30,9 +30,9 @@ impl MatrixFormat {
 /// A table of results.
 #[derive(Clone, Debug)]
 pub struct Matrix {
-    /// The names of its rows and of its columns.
+    /// The row names and the column names.
     pub names: [Vec<String>; 2],
-    /// Its cells, row by row.
+    /// The cells in row-major order.
     pub cells: Vec<Option<String>>,
 }
 
@@ -65,7 +65,8 @@ impl Matrix {
         csv::file([header].into_iter().chain(rows.map(row)))
     }
 
-    /// Version 1.0 of the format: a header in Python's syntax, filled up to 64 bytes, then the numbers.
+    /// Encodes NPY version 1.0: a Python-syntax header padded to a multiple of 64 bytes, then the
+    /// numbers.
     fn npy(&self) -> io::Result<Vec<u8>> {
         let [rows, columns] = self.names.each_ref().map(Vec::len);
         let mut header =
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_no_formula_in_a_spreadsheet() {
+    fn csv_escapes_formulas() {
         let text = matrix(["-1.5", "=2", "", "x"]).csv();
         assert_eq!(text, ",'=a,b\r\n'=a,-1.5,'=2\r\nb,,x\r\n");
     }

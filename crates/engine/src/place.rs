@@ -20,7 +20,6 @@ use crate::jobs::{JobManager, ManagerPlace, WorkflowJobEvent, write_port};
 /// Where the jobs of a workflow run, and how many at a time.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// The workers that run jobs.
     pub workers: Workers,
     /// The number of jobs that run on this host at a time.
     pub max_local: usize,
@@ -51,7 +50,7 @@ pub enum Workers {
     Batch {
         /// The name of the system, such as `slurm`.
         system: String,
-        /// Options for its submit command.
+        /// Options for the batch system's submit command.
         options: Option<String>,
     },
 }
@@ -92,8 +91,8 @@ impl Place {
         } else {
             (None, Some(name))
         };
-        // Without -C, a master of this host counts if the catalog of the environment lacks its
-        // project. Otherwise only the catalog knows whether a standby has taken over.
+        // Without `-C`, use a local master if the environment's catalog does not list the project.
+        // Otherwise ask the catalog, because only it knows whether a standby has taken over.
         let is_here = self.catalog.is_none()
             && project
                 .as_ref()
@@ -112,7 +111,7 @@ impl Place {
         Some(master)
     }
 
-    /// Opens the queue for jobs that run at workers, if they do.
+    /// Opens the queue for remote jobs. Returns `None` if all jobs run locally.
     pub(crate) fn open_manager(
         &self,
         events: &Sender<WorkflowJobEvent>,
@@ -120,7 +119,7 @@ impl Place {
     ) -> Result<Option<JobManager>, CommandError> {
         if let Some(master) = self.master() {
             let address = runtime()?.block_on(async {
-                // The queue would bear with an absent master for much longer.
+                // Fail early, because the queue would wait much longer for an unreachable master.
                 let client = master.connect(CONNECT_TIMEOUT).await?;
                 let address = client.address();
                 client.close().await;

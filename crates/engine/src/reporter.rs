@@ -3,7 +3,7 @@
 /// Shows the messages and the progress of a workflow. Control characters in the messages are
 /// already escaped.
 pub trait Reporter {
-    /// Shows a message that stays.
+    /// Prints a message that later progress lines do not overwrite.
     fn message(&self, text: &str);
 
     /// Returns whether progress is shown. If not, an engine need not compute it.

@@ -17,7 +17,7 @@ use crate::Reporter;
 pub struct ResultWriter {
     file: Option<File>,
     path: PathBuf,
-    /// When an earlier run last wrote to it.
+    /// The file's modification time when it was opened.
     written: Option<SystemTime>,
 }
 
@@ -70,8 +70,8 @@ impl ResultWriter {
         ))
     }
 
-    /// Begins again if one of the files that the `known` results have `used` has changed. The
-    /// results then move to `FILE.outdated`. `sources` are all files that this run reads.
+    /// Discards the `known` results if any of the files in `used` has changed, saving them as
+    /// `FILE.outdated`. `sources` are all files that this run reads.
     ///
     /// # Errors
     /// Fails if the file cannot be copied or emptied.
@@ -86,12 +86,12 @@ impl ResultWriter {
             return Ok(());
         };
         let versions = ResultSources::read(&self.path, sources).ok();
-        // A file from the future would void the results at each start.
+        // Ignore timestamps in the future, which would invalidate the results at every start.
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms() + 1);
         let is_newer = |source: &Path| {
             let found = fs::metadata(source).ok().filter(fs::Metadata::is_file);
             found
-                .and_then(|it| it.modified().ok())
+                .and_then(|metadata| metadata.modified().ok())
                 .is_some_and(|at| written < at && at <= now)
         };
         // Results of an earlier release or of another computer have no fingerprints, so times decide.
@@ -134,7 +134,7 @@ impl ResultWriter {
         Ok(())
     }
 
-    /// Adds text at the end.
+    /// Appends text to the results.
     ///
     /// # Errors
     /// Fails if the file cannot be written.

@@ -114,7 +114,7 @@ struct Run<'a> {
     table: WavefrontTable,
     results: Option<ResultWriter>,
     running: BTreeMap<u64, WavefrontBlock>,
-    /// What a cell takes.
+    /// The measured duration of one cell.
     seconds: Option<f64>,
     first_failure: Option<String>,
 }
@@ -195,7 +195,7 @@ impl Run<'_> {
         Ok(ExitCode::Success)
     }
 
-    /// The columns and rows of the next block. Processes of this host take one cell each.
+    /// Returns the side length of the next block. Local blocks are single cells.
     fn side(&self) -> usize {
         if self.options.place.is_local() {
             return 1;
@@ -228,7 +228,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The job that computes a block at a worker, by this program.
+    /// Builds the job that computes a block on a worker with a copy of this executable.
     fn job(&self, block: WavefrontBlock) -> Result<WorkflowJob, CommandError> {
         let program = std::env::current_exe().map_err(SystemError)?;
         let function = self.function.program();
@@ -274,7 +274,7 @@ impl Run<'_> {
     }
 }
 
-/// Cells of one command; each takes some tens of bytes.
+/// The maximum number of cells in one run. Each takes some tens of bytes.
 const CELLS_MAX: usize = 100_000_000;
-/// What a block takes at a worker.
+/// The target duration of a block on a worker.
 const BLOCK_SECONDS: f64 = 10.0;

@@ -15,7 +15,7 @@ use crate::jobs::Calls;
 /// A function of two files.
 #[derive(Debug)]
 pub struct CompareFunction {
-    /// None counts different bytes.
+    /// `None` selects the built-in function `BITWISE`, which counts differing bytes.
     program: Option<PathBuf>,
     words: Vec<String>,
     files: [Vec<PathBuf>; 2],
@@ -38,7 +38,7 @@ impl CompareFunction {
         })
     }
 
-    /// The program, if the function is none of ours.
+    /// Returns the external program, or `None` for the built-in function.
     pub fn program(&self) -> Option<&Path> {
         self.program.as_deref()
     }
@@ -102,7 +102,7 @@ pub fn frames(mut output: &[u8]) -> impl Iterator<Item = (usize, usize, &[u8])> 
 pub fn write_block(block: &PairBlock) -> Vec<u8> {
     let mut text = String::new();
     for (row, Range { start, end }) in block {
-        // Text takes everything.
+        // Writing to a `String` cannot fail.
         writeln!(text, "{row} {start} {end}").ok();
     }
     text.into_bytes()

@@ -9,28 +9,26 @@ use muster_frontend::FileError;
 use muster_frontend::describe::arguments::plain_text;
 use muster_frontend::describe::sandbox_path::local_path;
 
-/// Two sets.
+/// The two sets of files to compare.
 #[derive(Debug)]
 pub struct Sets {
-    /// Their members.
     pub members: [Vec<SetMember>; 2],
-    /// The members of each name. A list may have a file several times.
+    /// Member indices by name. A set may list a file several times.
     numbers: [BTreeMap<Vec<u8>, Vec<usize>>; 2],
 }
 
-/// A member of a set.
 #[derive(Clone, Debug)]
 pub struct SetMember {
-    /// Its file.
     pub path: PathBuf,
-    /// Its name in results.
+    /// The name shown in results.
     pub name: String,
-    /// The name of its file at a worker.
+    /// The file name in a worker's sandbox.
     pub there: String,
 }
 
 impl Sets {
-    /// Reads two sets. Members are named by their files alone, unless two files of a set have one name or `has_whole_names`.
+    /// Reads two sets. Members are named by base name, unless base names collide within the set or
+    /// `has_whole_names` is set.
     pub fn read(files: [&Path; 2], has_whole_names: bool) -> Result<Sets, FileError> {
         let lists = [read_list(files[0])?, read_list(files[1])?];
         // At workers all files are in one directory.
@@ -71,7 +69,7 @@ impl Sets {
         Ok(Sets { members, numbers })
     }
 
-    /// Returns the results that lines have: both members and the text.
+    /// Parses result lines into the indices of both members and the result text.
     pub fn results<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = (usize, usize, &'a [u8])> {
         let lines = text.split(|byte| *byte == b'\n').filter_map(|line| {
             let mut fields = line.splitn(3, |byte| *byte == b'\t');
@@ -98,7 +96,7 @@ impl Sets {
         Vec::from_iter(members.filter_map(|(member, has)| has.then_some(member.path.as_path())))
     }
 
-    /// Returns for each member the first place of its file in the other set, if it is there too.
+    /// Returns, for each member, the first index of the same file in the other set, if any.
     pub fn places_in_other(&self) -> [Vec<Option<usize>>; 2] {
         [0, 1].map(|set| {
             let others = self.members[1 - set].iter().enumerate().rev();
@@ -136,5 +134,5 @@ fn base_name(path: &str) -> &str {
         .unwrap_or(path)
 }
 
-/// Names of other files at a worker.
+/// Sandbox names that the job uses for its own files.
 const RESERVED: [&str; 4] = ["muster", "A.list", "B.list", "pairs"];

@@ -8,10 +8,10 @@ use std::process::{Child, Command, Stdio};
 use muster_proto::counted::Counted;
 use muster_proto::text::shell::quote;
 
-/// Begins the names of the counted resources that tie jobs to their factories.
+/// The name prefix of the counted resources that tie jobs to their factories.
 pub const OPTIONS_RESOURCE: &str = "options-";
 
-/// The factories of a workflow. Dropped, it waits until they have cancelled their jobs.
+/// The factories of a workflow. Dropping this waits until they have cancelled their batch jobs.
 #[derive(Debug)]
 pub struct BatchWorkers {
     system: String,
@@ -20,7 +20,7 @@ pub struct BatchWorkers {
     master_port: u16,
     /// The directory of the master's keys.
     master_keys: PathBuf,
-    /// By the options that their jobs have beside the common ones.
+    /// Keyed by the batch options that are added to `common_options`.
     factories: BTreeMap<Option<String>, Factory>,
     leaving: Vec<Child>,
     started: u64,
@@ -29,7 +29,8 @@ pub struct BatchWorkers {
 #[derive(Debug)]
 struct Factory {
     process: Child,
-    /// What its workers have once, so that each runs one of its jobs at a time and no others.
+    /// A resource of which each worker has one unit, so that it runs only this factory's jobs, one
+    /// at a time.
     counted: Counted,
     open_jobs: usize,
 }
@@ -59,11 +60,12 @@ impl BatchWorkers {
         let others = self
             .factories
             .iter()
-            .filter(|(known, it)| it.open_jobs > 0 && known.as_deref() != options);
+            .filter(|(known, factory)| factory.open_jobs > 0 && known.as_deref() != options);
         others.count() < FACTORIES_MAX
     }
 
-    /// Notes a job, and starts its factory if there is none. Returns what the job needs of its worker.
+    /// Counts a new job and starts its factory if necessary. Returns the counted resource that the
+    /// job must request.
     pub fn add_job(&mut self, options: Option<&str>) -> io::Result<Counted> {
         let key = options.map(str::to_owned);
         let mut factory = self
@@ -83,7 +85,7 @@ impl BatchWorkers {
         }
     }
 
-    /// Fails if a factory has ended by itself. It has printed the reason.
+    /// Fails if a factory has exited unexpectedly. The factory has already printed the reason.
     pub fn check(&mut self) -> io::Result<()> {
         self.leaving
             .retain_mut(|process| matches!(process.try_wait(), Ok(None)));
@@ -102,7 +104,7 @@ impl BatchWorkers {
         let idle = self
             .factories
             .iter()
-            .find(|(_, it)| it.open_jobs == 0 && self.factories.len() >= FACTORIES_MAX);
+            .find(|(_, factory)| factory.open_jobs == 0 && self.factories.len() >= FACTORIES_MAX);
         if let Some(mut idle) = idle
             .map(|(key, _)| key.clone())
             .and_then(|key| self.factories.remove(&key))
@@ -159,7 +161,7 @@ impl Drop for BatchWorkers {
         self.leaving.extend(
             std::mem::take(&mut self.factories)
                 .into_values()
-                .map(|it| it.process),
+                .map(|factory| factory.process),
         );
         self.leaving
             .iter_mut()
@@ -170,5 +172,5 @@ impl Drop for BatchWorkers {
     }
 }
 
-/// Sets of options for which jobs are submitted at a time.
+/// The maximum number of concurrent factories, and so of distinct sets of batch options.
 const FACTORIES_MAX: usize = 10;

@@ -14,10 +14,10 @@ use rustix::process::Signal;
 use super::{Calls, JobEnd, JobManager, WorkflowJob, WorkflowJobEvent, send_interrupts};
 use crate::{Place, Reporter};
 
-/// A computation on this host. What it returns is the block's output, and why some of it is missing.
+/// A local computation. Returns the block's output, and an error message if it is incomplete.
 pub type Compute = Box<dyn FnOnce(&Calls) -> (Vec<u8>, Option<String>) + Send>;
 
-/// Blocks that are computed.
+/// Executes blocks on a local thread pool or on workers.
 pub struct Blocks {
     compute: Sender<(u64, Compute)>,
     calls: Arc<Calls>,
@@ -27,12 +27,10 @@ pub struct Blocks {
     limit: usize,
 }
 
-/// What happened to blocks.
 #[derive(Debug)]
 pub enum BlockEvent {
-    /// One has ended.
     Ended(JobEnd),
-    /// Nothing for a while.
+    /// No block ended within `WAIT`.
     Nothing,
     /// The user has interrupted the command, and no block runs any more.
     Interrupted,
@@ -73,7 +71,7 @@ impl Blocks {
             thread.spawn(work).map_err(SystemError)?;
         }
         let limit = match &manager {
-            // So that no thread waits for its next block.
+            // Keep a block queued for each thread, so that no thread idles.
             None => 2 * threads,
             Some(_) => place.max_remote.unwrap_or(REMOTE_MAX),
         };
@@ -97,9 +95,9 @@ impl Blocks {
         self.running < self.limit && !self.calls.is_ended()
     }
 
-    /// Computes a block here.
+    /// Queues a block for a local thread.
     pub fn compute(&mut self, number: u64, compute: Compute) {
-        // The threads end after this.
+        // The receiving threads outlive `self`.
         self.compute.send((number, compute)).ok();
         self.running += 1;
     }
@@ -194,7 +192,7 @@ fn compute_blocks(
     }
 }
 
-/// Blocks that workers have at a time if the user says nothing.
+/// The default limit on blocks submitted to workers at once.
 const REMOTE_MAX: usize = 1_000;
-/// The time after which the caller can show its progress.
+/// How long `next` waits before it returns so that the caller can show progress.
 const WAIT: Duration = Duration::from_millis(500);

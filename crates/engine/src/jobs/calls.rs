@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::local::describe;
 
-/// The programs that run.
+/// Tracks running child processes so that they can be stopped on an interrupt.
 #[derive(Debug, Default)]
 pub struct Calls {
     running: Mutex<Vec<Pid>>,
@@ -35,7 +35,7 @@ impl Calls {
             .args(words)
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
-        // A signal from the terminal must not end it half way.
+        // A separate process group keeps terminal signals from killing the program midway.
         command.process_group(0);
         if let Some(directory) = directory {
             command.current_dir(directory);
@@ -63,16 +63,16 @@ impl Calls {
         }
     }
 
-    /// Ends all programs. Later ones are ended as well.
+    /// Sends `signal` to all running programs. Programs started later get SIGTERM at once.
     pub fn end(&self, signal: Signal) {
         self.is_ended.store(true, Ordering::SeqCst);
         for pid in self.lock().iter() {
-            // It may have ended.
+            // The process may have exited already.
             kill_process_group(*pid, signal).ok();
         }
     }
 
-    /// Whether the programs were ended.
+    /// Whether `end` has been called.
     pub fn is_ended(&self) -> bool {
         self.is_ended.load(Ordering::SeqCst)
     }

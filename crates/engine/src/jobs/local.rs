@@ -32,7 +32,7 @@ struct Slot {
     started: Sender<Started>,
     stdout: File,
     stderr: File,
-    /// The job that it has, and its process.
+    /// The number and process of the job in this slot.
     running: Option<(u64, Pid)>,
 }
 
@@ -41,13 +41,13 @@ struct Slot {
 struct Started {
     child: Child,
     job: WorkflowJob,
-    /// Its own directory, if it has one.
+    /// The job's sandbox, if any.
     directory: Option<TempDir>,
     at: Time,
 }
 
 impl LocalJobs {
-    /// Prepares so many slots, whose jobs' ends are sent to `events`.
+    /// Creates `slots` slots. Job completions are sent to `events`.
     ///
     /// # Errors
     /// Fails if a thread or a file cannot be created.
@@ -93,7 +93,7 @@ impl LocalJobs {
         self.running() < self.slots.len()
     }
 
-    /// Starts a job in a free slot. Returns the number of its process.
+    /// Starts a job in a free slot. Returns its process ID.
     ///
     /// # Errors
     /// Fails if the process cannot be started.
@@ -125,7 +125,7 @@ impl LocalJobs {
             directory,
             at,
         };
-        // The thread ends only after this.
+        // The receiving thread outlives the slot.
         slot.started.send(started).ok();
         Ok(process)
     }
@@ -142,7 +142,7 @@ impl LocalJobs {
     /// Sends a signal to all jobs.
     pub fn signal(&self, signal: Signal) {
         for (_, process) in self.slots.iter().filter_map(|slot| slot.running) {
-            // It may have ended.
+            // The process may have exited already.
             kill_process_group(process, signal).ok();
         }
     }
@@ -152,7 +152,7 @@ fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
     std::os::unix::ffi::OsStrExt::from_bytes(bytes)
 }
 
-/// Makes a directory with the inputs of a job under their names there.
+/// Creates a sandbox that contains the job's inputs.
 fn own_directory(job: &WorkflowJob) -> io::Result<TempDir> {
     let here = std::env::current_dir()?;
     let directory = tempfile::Builder::new()
@@ -218,7 +218,8 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
     }
 }
 
-/// Returns why a success does not count, if the current directory has no space (W4).
+/// Returns a failure message if the current directory's disk is full, because the outputs may then
+/// be truncated (W4).
 fn describe_full_disk() -> Option<String> {
     let dir = File::open(".").ok()?;
     muster_store::FileSystem::of(&dir)
@@ -227,7 +228,7 @@ fn describe_full_disk() -> Option<String> {
     Some(describe_failure(&Failure::DirectoryFull))
 }
 
-/// Waits for a process, and ends it at a time. Returns none if that was necessary.
+/// Waits for a process. If it is still running at `end`, kills it and returns `None`.
 fn wait_until(child: &mut Child, clock: &Clock, end: Time) -> io::Result<Option<ExitStatus>> {
     while clock.now() < end {
         if let Some(status) = child.try_wait()? {
@@ -241,7 +242,7 @@ fn wait_until(child: &mut Child, clock: &Clock, end: Time) -> io::Result<Option<
     child.wait().map(|_| None)
 }
 
-/// Moves the outputs to their places, and names one that is missing.
+/// Moves the outputs out of the sandbox. Returns a message about the first missing output.
 fn missing_output(started: &Started) -> Option<String> {
     let mut missing = None;
     for output in &started.job.outputs {
@@ -316,5 +317,5 @@ fn take(file: &mut File) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The time between two looks at a process with a time limit.
+/// The polling interval for a process with a time limit.
 const STEP: Duration = Duration::from_millis(10);

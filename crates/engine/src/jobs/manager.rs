@@ -38,23 +38,21 @@ use super::{JobEnd, JobSource, Skipped, WorkflowJob, WorkflowJobEvent};
 pub enum ManagerPlace {
     /// In this process, for workers that connect to this address.
     Here {
-        /// The address.
         listen: SocketAddr,
-        /// The project's name.
         project: String,
-        /// Replicas of the catalog in which it registers.
+        /// The catalog replicas to register with.
         catalog: Vec<String>,
     },
     /// In another process.
     Remote {
-        /// Its project, or `HOST:PORT`.
+        /// The project name, or `HOST:PORT`.
         name: String,
-        /// Replicas of the catalog in which it is looked up, with commas.
+        /// The comma-separated catalog replicas in which to look up the name.
         catalog: String,
     },
 }
 
-/// A queue of jobs at a master. Dropped, it closes the connection; its own master ends.
+/// A queue of jobs at a master. Dropping it closes the connection and stops an embedded master.
 #[derive(Debug)]
 pub struct JobManager {
     batch: Option<BatchWorkers>,
@@ -65,7 +63,7 @@ pub struct JobManager {
 }
 
 impl JobManager {
-    /// Opens a queue whose jobs' ends are sent to `events`. The jobs get the policy and the
+    /// Opens a queue that sends job completions to `events`. The jobs get the policy and the
     /// excluded hosts of `settings`.
     ///
     /// # Errors
@@ -147,7 +145,7 @@ impl JobManager {
             .map_err(SystemError)?)
     }
 
-    /// Whether a worker has not found the directory of a job in place.
+    /// Whether a worker could not find the directory of an in-place job.
     pub fn has_missed_directory(&self) -> bool {
         let losses = self
             .queue
@@ -208,7 +206,7 @@ impl JobManager {
             .to_vec())
     }
 
-    /// Waits until the master has all jobs that were begun. `note` gets their ids as they come.
+    /// Waits until the master has all submitted jobs, passing task IDs to `note` as they arrive.
     ///
     /// # Errors
     /// Fails if the master cannot be reached any more, or `note` has failed.
@@ -294,7 +292,7 @@ impl JobManager {
         let prepared = self.queue.prepare(number_of(job.number), &template, task);
         let mut prepared = prepared.map_err(command_error)?;
         let outputs = prepared.body.outputs.iter_mut();
-        for output in outputs.filter(|it| it.when != ReturnWhen::Failure) {
+        for output in outputs.filter(|output| output.when != ReturnWhen::Failure) {
             // A job must make each of its files, also one whose name looks like a pattern.
             output.need = OutputNeed::Required;
         }
@@ -363,7 +361,7 @@ fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
     let mut dependencies = Vec::new();
     for input in &job.inputs {
         if let JobSource::Made(maker) = input.here {
-            // The queue puts the master's number there.
+            // The queue translates this number to the master's task ID.
             let (first, last) = (TaskId(number_of(maker)), TaskId(number_of(maker)));
             let kind = DependencyKind::Output(name_there(&input.there)?);
             dependencies.push(Dependency { first, last, kind });
@@ -372,12 +370,12 @@ fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
     Ok(dependencies)
 }
 
-/// The number of a job at its queue, which counts from 1.
+/// Converts a job number to the queue's numbering, which starts at 1.
 fn number_of(job: u64) -> u64 {
     job + 1
 }
 
-/// The job with a number at the queue.
+/// The inverse of `number_of`.
 fn job_of(number: u64) -> u64 {
     number - 1
 }
@@ -385,7 +383,7 @@ fn job_of(number: u64) -> u64 {
 /// How often ids are noted while jobs are submitted.
 const IDS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Returns the outputs of a job, with the places to which they go.
+/// Returns the outputs of a job, with their local destinations.
 fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
     let mut outputs = Vec::with_capacity(job.outputs.len());
     for output in &job.outputs {
@@ -393,7 +391,7 @@ fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
             continue;
         };
         let name = name_there(&output.there)?.as_str().to_owned();
-        // Downloads begin at the root.
+        // Download destinations must be absolute.
         let path = std::path::absolute(here).map_err(SystemError)?;
         let mut declared = NewOutput::required(name, path);
         if job.staying.contains(&output.there) {
@@ -418,14 +416,14 @@ fn site_checksum(ended: &EndedTask) -> Option<String> {
     for (name, reference) in staying {
         hasher.update(format!("{name}\0{reference}\0").as_bytes());
     }
-    // An archive has times, so a directory with links differs from run to run.
+    // Archives contain timestamps, so a directory with symbolic links differs from run to run.
     let layout = &ended.downloaded.site_layout;
     hasher.update(layout.join("\0").as_bytes());
     (!staying.is_empty() || !layout.is_empty())
         .then(|| hasher.finalize().to_hex()[..CHECKSUM_DIGITS].to_owned())
 }
 
-/// Hexadecimal digits of such a checksum.
+/// The length of a site checksum in hexadecimal digits.
 const CHECKSUM_DIGITS: usize = 16;
 
 fn name_there(name: &str) -> Result<RelPath, CommandError> {
@@ -454,7 +452,7 @@ fn command_error(error: CallError) -> CommandError {
     }
 }
 
-/// Passes ended jobs on until the connection is closed.
+/// Forwards job completions to `events` until the connection is closed.
 fn pass_on(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
     loop {
         match state.wait_for_ended(WAIT) {
@@ -474,7 +472,7 @@ fn pass_on(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
 }
 
 fn end_of(ended: EndedTask) -> JobEnd {
-    // These have the words of a job that runs on this host.
+    // Use the same wording as for local jobs.
     let failure = match ended.failure() {
         Some(Failure::Exit(code)) => Some(format!("ended with exit code {code}")),
         Some(Failure::OutputMissing(name) | Failure::OutputUnchanged(name)) => {
@@ -483,7 +481,7 @@ fn end_of(ended: EndedTask) -> JobEnd {
         Some(Failure::TimeLimit) => Some("ran longer than its time limit".to_owned()),
         _ => ended.error.as_ref().map(ToString::to_string),
     };
-    // What cannot be read any more is lost with the job's directory.
+    // A stream is unreadable only if it was deleted with the job's directory.
     let read = |stream: &muster_frontend::StreamContents| stream.read().unwrap_or_default();
     let mut stderr = read(&ended.downloaded.stderr);
     for name in &ended.downloaded.left_out {
@@ -522,7 +520,7 @@ fn end_of(ended: EndedTask) -> JobEnd {
     }
 }
 
-/// Writes a port to a file, whole or not at all.
+/// Writes a port number to a file atomically.
 ///
 /// # Errors
 /// Fails if the file cannot be written.
@@ -534,5 +532,5 @@ pub fn write_port(path: &Path, port: u16) -> Result<(), FileError> {
 
 /// The kind of program, as status pages show it.
 const PROGRAM: &str = "workflow";
-/// The time after which the thread looks whether anyone still listens.
+/// The timeout of each wait for job completions.
 const WAIT: Duration = Duration::from_secs(1);

@@ -52,9 +52,12 @@ impl Engine<'_> {
             self.is_at_project[*number as usize] = true;
         }
         self.site_files.adopted = adopted.keys().copied().collect();
-        self.site_files.identities = adopted.iter().map(|(rule, it)| (*rule, it.task)).collect();
-        self.pass_over_unneeded();
-        // Their readers decide which files stay at sites.
+        self.site_files.identities = adopted
+            .iter()
+            .map(|(rule, entry)| (*rule, entry.task))
+            .collect();
+        self.skip_unneeded_rules();
+        // Plan first, because a file's consumers determine whether it stays at its site.
         let planned = self.plan_ahead();
         let jobs = adopted.iter().map(|(number, adopted)| {
             let mut job = WorkflowJob {
@@ -82,8 +85,9 @@ impl Engine<'_> {
         self.submit_planned(planned)
     }
 
-    /// Completes the rules that would make removed files again only for tasks that have them.
-    fn pass_over_unneeded(&mut self) {
+    /// Skips rules that would recreate garbage-collected files whose consumers are all complete or
+    /// adopted.
+    fn skip_unneeded_rules(&mut self) {
         for number in self.graph.order().into_iter().rev() {
             let is_served =
                 |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
@@ -100,9 +104,11 @@ impl Engine<'_> {
     /// Returns a digest of what a task is made from, except the files that other rules make.
     pub fn task_key(&self, rule: &Rule, job: &WorkflowJob, inputs: &[InputFile]) -> String {
         let (sources, made): (Vec<&RuleFile>, _) =
-            rule.inputs.iter().partition(|it| self.is_source(it));
+            rule.inputs.iter().partition(|input| self.is_source(input));
         let made = made.iter().map(|input| self.name_there(input));
-        let made: BTreeSet<RelPath> = made.filter_map(|it| parse_sandbox_path(it).ok()).collect();
+        let made: BTreeSet<RelPath> = made
+            .filter_map(|name| parse_sandbox_path(name).ok())
+            .collect();
         let made: BTreeSet<&str> = made.iter().map(RelPath::as_str).collect();
         let mut hasher = blake3::Hasher::new();
         let mut add = |text: &str| {
@@ -139,16 +145,16 @@ impl Engine<'_> {
         let own = logged
             .values()
             .filter_map(|task| identify(task, &numbering));
-        let own: TaskSet = own.map(|it| (it.task, it.task)).collect();
+        let own: TaskSet = own.map(|identity| (identity.task, identity.task)).collect();
         client.rely_on(&own);
         let pending = client.pending(&own).await?.unwrap_or(own);
         let adopted = self.choose(logged, &numbering, &pending)?;
         self.replace_logged_tasks(logged, &adopted)?;
         let kept: TaskSet = adopted
             .values()
-            .map(|it| (it.task.task, it.task.task))
+            .map(|entry| (entry.task.task, entry.task.task))
             .collect();
-        let outdated = pending.ranges().flat_map(|it| kept.absent_in(it));
+        let outdated = pending.ranges().flat_map(|range| kept.absent_in(range));
         client.discard(&outdated.collect()).await?;
         let remote = (0..)
             .zip(&self.makeflow.rules)
@@ -156,7 +162,7 @@ impl Engine<'_> {
         let open = remote.filter(|(number, _)| self.schedule.is_waiting(*number));
         let new = open.count().saturating_sub(adopted.len());
         client.check_room(QueueSize::of(new as u64, 0)).await?;
-        // Earlier releases do not tell which outputs they have computed again.
+        // Older masters do not report which outputs they have recomputed.
         self.site_files.is_supported = client.keeps_submits();
         Ok(adopted)
     }
@@ -174,7 +180,8 @@ impl Engine<'_> {
             let Some(entry) = logged.get(&fingerprint(self.makeflow, rule)) else {
                 continue;
             };
-            let Some(task) = identify(entry, numbering).filter(|it| pending.contains(it.task))
+            let Some(task) =
+                identify(entry, numbering).filter(|identity| pending.contains(identity.task))
             else {
                 continue;
             };
@@ -195,7 +202,7 @@ impl Engine<'_> {
         Ok(adopted)
     }
 
-    /// Returns the key of a rule, if its logged task was made from the present files.
+    /// Returns the key of a rule, if the inputs of its logged task are unchanged.
     fn unchanged_key(&self, number: u32, entry: &RuleTask) -> Result<Option<String>, CommandError> {
         let (rule, Some(manager)) = (&self.makeflow.rules[number as usize], &self.manager) else {
             return Ok(None);
@@ -206,7 +213,7 @@ impl Engine<'_> {
         if job.in_place.is_none() {
             let made = self.job_files(&rule.inputs, false);
             job.inputs
-                .retain(|input| made.iter().all(|it| it.there != input.there));
+                .retain(|input| made.iter().all(|file| file.there != input.there));
             job.inputs.splice(0..0, self.job_files(&sources, false));
         }
         let key = self.task_key(rule, &job, &manager.hash_inputs(&job)?);
@@ -246,7 +253,7 @@ impl Engine<'_> {
     }
 }
 
-/// Returns a task as the log has it.
+/// Builds the log entry for a task.
 pub fn logged_task(task: TaskIdentity, key: String) -> RuleTask {
     RuleTask {
         task: task.task.0,
@@ -256,7 +263,7 @@ pub fn logged_task(task: TaskIdentity, key: String) -> RuleTask {
     }
 }
 
-/// Returns the identity of a logged task, if the master has this very task.
+/// Returns the identity of a logged task, if its incarnation matches the master's.
 pub fn identify(logged: &RuleTask, numbering: &Numbering) -> Option<TaskIdentity> {
     let found = numbering.identify(TaskId(logged.task))?;
     (logged_task(found, String::new()).incarnation == logged.incarnation).then_some(found)

@@ -26,7 +26,7 @@ use super::{MakeflowOptions, read_workflow};
 /// What is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CleanWhat {
-    /// All that rules have made.
+    /// Every file that a rule creates.
     All,
     /// Files that no rule needs.
     Outputs,
@@ -36,7 +36,8 @@ pub enum CleanWhat {
     Cache,
 }
 
-/// Removes files that rules make, and the log if all of them go. Returns their number.
+/// Removes generated files, and with `CleanWhat::All` also the log. Returns the number of outputs
+/// removed.
 ///
 /// # Errors
 /// Fails if a file cannot be removed, or the workflow is running.
@@ -63,13 +64,13 @@ pub fn clean(options: &MakeflowOptions, what: CleanWhat) -> Result<usize, Comman
     for (number, rule) in makeflow.rules.iter().enumerate() {
         for output in &rule.outputs {
             let is_intermediate = is_needed[output.file as usize];
-            let goes = match what {
+            let is_selected = match what {
                 CleanWhat::All => true,
                 CleanWhat::Outputs => !is_intermediate,
                 CleanWhat::Intermediates => is_intermediate,
                 CleanWhat::Cache => false,
             };
-            if goes && graph.maker_of(makeflow, output.file).is_some() {
+            if is_selected && graph.maker_of(makeflow, output.file).is_some() {
                 count += usize::from(remove(&local_path(makeflow.name(output)))?);
             }
         }
@@ -180,7 +181,7 @@ fn make_all_writable(directory: &Path) {
     while let Some(directory) = open.pop() {
         make_writable(&directory);
         let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
-        let below = entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir()));
-        open.extend(below.map(|it| it.path()));
+        let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        open.extend(below.map(|entry| entry.path()));
     }
 }

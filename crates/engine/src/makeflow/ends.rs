@@ -89,7 +89,7 @@ impl Engine<'_> {
         self.log_change(number, state)
     }
 
-    /// Notes what a rule has made, and moves back what was set aside for it.
+    /// Logs the files that a rule created, and restores the files that were moved aside for it.
     pub fn close_outputs(&mut self, number: u32, has_succeeded: bool) -> Result<(), FileError> {
         self.log.write(&self.outputs.end(number, has_succeeded))?;
         self.outputs.restore(number);
@@ -113,8 +113,8 @@ impl Engine<'_> {
         Ok(self.log.add(number, state, 0, self.counts(), "")?)
     }
 
-    /// Whether a rule has failed because a directory was made for it, or was not. It then gets one
-    /// attempt the other way.
+    /// Whether a rule failed because Muster created a directory that the rule creates itself, or
+    /// the reverse. The rule is then retried once with the opposite choice.
     fn has_misjudged_directories(
         &self,
         number: u32,
@@ -137,7 +137,7 @@ impl Engine<'_> {
                 && running
                     .dirs_left_to_rule
                     .iter()
-                    .any(|it| running.has_sandbox || !local_path(it).exists())
+                    .any(|directory| running.has_sandbox || !local_path(directory).exists())
         }
     }
 
@@ -181,7 +181,7 @@ impl Engine<'_> {
         Ok(self.void_rules()?)
     }
 
-    /// Keeps what a failed rule has written. Returns where it is.
+    /// Saves the streams and outputs of a failed rule. Returns the directory that holds them.
     fn keep_failed(&self, number: u32, end: &JobEnd) -> Result<String, FileError> {
         let directory = failed_directory(number as usize);
         let failed = |source| FileError::new(&directory, source);
@@ -199,7 +199,7 @@ impl Engine<'_> {
                 if fs::symlink_metadata(&kept).is_ok() {
                     kept.push(format!(".{at}"));
                 }
-                // What cannot be moved is removed before the rule runs again.
+                // An output that cannot be moved is removed before the rule runs again.
                 move_path(&path, kept.as_ref()).ok();
             }
         }

@@ -50,7 +50,7 @@ pub struct Engine<'a> {
     /// The number of times that each rule has failed.
     pub tries: Vec<u16>,
     pub failures: Failures,
-    /// Rules that workers have.
+    /// The number of unfinished rules submitted to workers.
     pub at_workers: usize,
     /// Whether each rule is a task at a running master.
     pub is_at_project: Vec<bool>,
@@ -103,7 +103,7 @@ impl Engine<'_> {
                         self.ended(end)?;
                     }
                     self.accept_result(number, task);
-                    // Other rules and second tries would descend again, from every level.
+                    // Stop now: other rules and retries would recurse again at every nesting level.
                     if is_too_deep {
                         self.stop_local_jobs();
                         self.log.end("FAILED")?;
@@ -123,18 +123,18 @@ impl Engine<'_> {
         }
     }
 
-    /// Whether a rule runs by a process of this host.
+    /// Whether a rule runs as a local process.
     pub fn is_local(&self, number: u32) -> bool {
         self.manager.is_none() || self.makeflow.rules[number as usize].is_local
     }
 
-    /// The numbers of rules that wait, run, are complete, have failed and were ended.
+    /// Returns the numbers of waiting, running, complete, failed and aborted rules.
     pub fn counts(&self) -> [usize; 5] {
         let [waiting, running, complete, failed] = self.schedule.counts();
         [waiting, running, complete, failed, 0]
     }
 
-    /// Names a rule for people.
+    /// Describes a rule for use in messages.
     pub fn describe(&self, number: u32) -> String {
         let rule = &self.makeflow.rules[number as usize];
         let made = self.first_output(number);
@@ -192,7 +192,7 @@ impl Engine<'_> {
         )
     }
 
-    /// Ends all processes.
+    /// Sends SIGTERM to local jobs, then SIGKILL after `GRACE` or another interrupt.
     fn stop_local_jobs(&mut self) {
         self.reporter.clear_progress();
         self.local.signal(Signal::TERM);
@@ -216,7 +216,7 @@ impl Engine<'_> {
     fn interrupt(mut self) -> Result<ExitCode, CommandError> {
         self.stop_local_jobs();
         if !self.has_project() {
-            // This ends the rules at workers.
+            // Dropping the manager kills the rules on workers.
             self.manager = None;
         }
         let local = self
@@ -243,7 +243,7 @@ impl Engine<'_> {
         Ok(ExitCode::Interrupted)
     }
 
-    /// Shows how far each category is.
+    /// Shows the progress of each category.
     fn show_progress(&self) {
         if !self.reporter.shows_progress() {
             return;

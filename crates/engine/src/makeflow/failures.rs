@@ -29,7 +29,7 @@ impl FailurePattern {
 /// The failed rules of one run, by pattern.
 #[derive(Debug, Default)]
 pub struct Failures {
-    /// The rule that speaks for each pattern, in attempts that are retried.
+    /// For each pattern, the one rule whose retries are reported.
     retried: BTreeMap<FailurePattern, u32>,
     /// The index of each pattern in `groups`.
     indices: BTreeMap<FailurePattern, usize>,
@@ -108,7 +108,9 @@ mod tests {
         assert_eq!(retries, [true, false, true]);
         assert_eq!(ends, [true, true, false]);
         let groups = failures.groups().iter();
-        let groups: Vec<_> = groups.map(|it| (it.first, it.others.clone())).collect();
+        let groups: Vec<_> = groups
+            .map(|group| (group.first, group.others.clone()))
+            .collect();
         assert_eq!(groups, [(4, vec![5]), (6, vec![])]);
     }
 

@@ -28,7 +28,7 @@ pub struct FileLog {
     site_tasks: BTreeMap<u64, RuleAtSite>,
 }
 
-/// Returns how the workflow of a log spells decimals.
+/// Returns the decimal format recorded in a workflow's log.
 pub fn decimals_of(log: &Path) -> Decimals {
     log::decimals(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()))
 }
@@ -46,7 +46,7 @@ pub fn lock(file: &File, path: &Path) -> Result<(), MakeflowError> {
 }
 
 impl FileLog {
-    /// Opens the log, and ends the processes that a killed run has left. Returns also what it says.
+    /// Opens and parses the log, and kills any processes left by a killed run.
     ///
     /// # Errors
     /// Fails if the log cannot be read or written, or another run has locked it.
@@ -76,9 +76,9 @@ impl FileLog {
             return Err(super::invalid(path, &reason).into());
         }
         let mut logged = log::read(&text);
-        // In the log of a workflow above, the running jobs include this process.
+        // If the log is shared with an enclosing workflow, its running jobs include this process.
         if !nesting.shares_log() {
-            end_left_jobs(makeflow, &logged, nesting);
+            kill_orphaned_jobs(makeflow, &logged, nesting);
         }
         let mut log = FileLog {
             path: path.to_owned(),
@@ -92,7 +92,7 @@ impl FileLog {
         Ok((log, logged))
     }
 
-    /// Removes and returns the task that each rule was, by fingerprint.
+    /// Removes and returns the logged task of each rule, by fingerprint.
     pub fn take_tasks(&mut self) -> BTreeMap<u64, RuleTask> {
         std::mem::take(&mut self.tasks)
     }
@@ -102,7 +102,7 @@ impl FileLog {
         std::mem::take(&mut self.site_tasks)
     }
 
-    /// Notes that a rule has another state. `more` are further lines, before it.
+    /// Logs a rule's state change, followed by the lines in `more`.
     ///
     /// # Errors
     /// Fails if the log cannot be written.
@@ -130,7 +130,7 @@ impl FileLog {
         self.write(&format!("# {how} {}\n", now_us()))
     }
 
-    /// Writes text at the end.
+    /// Appends text to the log.
     ///
     /// # Errors
     /// Fails if the log cannot be written.
@@ -145,21 +145,24 @@ pub fn now_us() -> u64 {
     wall_ms() * 1_000
 }
 
-/// Ends processes of rules that a killed run has left.
-fn end_left_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
+/// Kills the rule processes left by a killed run.
+fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
     for (rule, job) in &logged.running {
         let read = |name: &str| fs::read(format!("/proc/{job}/{name}")).unwrap_or_default();
-        // Earlier releases gave no variable to a rule.
+        // Earlier releases set no marker variable, so also compare the command line.
         let words = makeflow
             .rules
             .get(*rule as usize)
             .map(|rule| [b"/bin/sh\0-c\0", &*os_text::decode(&rule.command()), b"\0"].concat());
-        let is_its = || nesting.is_of_own_rule(&read("environ")) || Some(read("cmdline")) == words;
+        let is_rule_process =
+            || nesting.is_of_own_rule(&read("environ")) || Some(read("cmdline")) == words;
         let process = i32::try_from(*job).ok().and_then(Pid::from_raw);
-        if let Some(process) = process.filter(|it| is_its() && getpgid(Some(*it)) == Ok(*it)) {
-            // It may end by itself.
+        if let Some(process) =
+            process.filter(|pid| is_rule_process() && getpgid(Some(*pid)) == Ok(*pid))
+        {
+            // The process may have exited already.
             kill_process_group(process, Signal::KILL).ok();
-            while is_its() {
+            while is_rule_process() {
                 thread::park_timeout(Duration::from_millis(5));
             }
         }

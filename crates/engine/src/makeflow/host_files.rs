@@ -22,7 +22,7 @@ pub struct HostFiles<'a> {
     directories: BTreeMap<String, DirectoryState>,
 }
 
-/// What the workflow itself writes.
+/// The files that the workflow itself writes: rule outputs and the log.
 struct OwnFiles<'a> {
     names: BTreeSet<&'a str>,
     /// The device and inode of each existing file, because a directory may have several names.
@@ -62,13 +62,16 @@ impl Files for HostFiles<'_> {
         let makeflow = self.makeflow;
         let own = self.own.get_or_insert_with(|| {
             let outputs = makeflow.rules.iter().flat_map(|rule| &rule.outputs);
-            let names = BTreeSet::from_iter(outputs.map(|it| plain_name(makeflow.name(it))));
+            let names =
+                BTreeSet::from_iter(outputs.map(|output| plain_name(makeflow.name(output))));
             let paths = names
                 .iter()
-                .map(|it| local_path(it))
+                .map(|name| local_path(name))
                 .chain([self.log.clone()]);
-            let found = paths.filter_map(|it| fs::metadata(it).ok());
-            let inodes = found.map(|it| (it.dev(), it.ino())).collect();
+            let found = paths.filter_map(|path| fs::metadata(path).ok());
+            let inodes = found
+                .map(|metadata| (metadata.dev(), metadata.ino()))
+                .collect();
             OwnFiles { names, inodes }
         });
         *self
@@ -95,12 +98,11 @@ pub fn changed_us(name: &str) -> Option<u64> {
     modified_us(&fs::metadata(local_path(name)).ok()?)
 }
 
-/// The same for a file that was looked at.
+/// Returns the modification time in microseconds since 1970.
 pub fn modified_us(found: &Metadata) -> Option<u64> {
     u64::try_from(state_of(found).modified_ns / 1_000).ok()
 }
 
-/// Returns the state of a file that was looked at.
 pub fn state_of(found: &Metadata) -> FileState {
     FileState {
         bytes: found.len(),
@@ -109,7 +111,7 @@ pub fn state_of(found: &Metadata) -> FileState {
     }
 }
 
-/// Reads a source directory. It follows links, and reads each directory once.
+/// Scans a source directory, following symbolic links and visiting each directory once.
 fn directory_state(top: &str, own: &OwnFiles<'_>) -> DirectoryState {
     let mut state = DirectoryState::default();
     let (mut seen, mut open) = (BTreeSet::new(), vec![plain_name(top).to_owned()]);
@@ -136,17 +138,23 @@ fn directory_state(top: &str, own: &OwnFiles<'_>) -> DirectoryState {
         if found.is_dir() && seen.insert(inode) {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
             below.extend(
-                entries.map(|it| format!("{name}/{}", os_text::encode(it.file_name().as_bytes()))),
+                entries.map(|entry| {
+                    format!("{name}/{}", os_text::encode(entry.file_name().as_bytes()))
+                }),
             );
             below.index_sort();
         }
-        // The time of a directory shows that a file is gone, unless rules write there.
-        if name == "." || below.iter().any(|it| own.names.contains(plain_name(it))) {
+        // A directory's modification time reveals deleted files, unless rules write there.
+        if name == "."
+            || below
+                .iter()
+                .any(|child| own.names.contains(plain_name(child)))
+        {
             is_written = true;
         } else {
             state.modified_us = state.modified_us.max(modified_us(found).unwrap_or(0));
         }
-        // A directory counts by its files, since rules may add theirs.
+        // Hash only the leaves, because rules may add files to the directories.
         if below.is_empty() && !own.has_below(&name) {
             let hashes = state_of(found).hashes(&name);
             state.hashes = [0, 1].map(|at| state.hashes[at].wrapping_add(hashes[at]));

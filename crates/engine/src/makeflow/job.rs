@@ -27,7 +27,7 @@ impl Engine<'_> {
         place: &RunningRule<'_>,
     ) -> Result<WorkflowJob, CommandError> {
         let (needs, is_local) = (self.makeflow.resources(rule), self.is_local(number));
-        // The original lets a rule on this host run for as long as it takes.
+        // Makeflow does not enforce time limits on local rules.
         let wall_time = needs
             .wall_time
             .filter(|_| !(is_local && self.options.has_original_name));
@@ -42,11 +42,12 @@ impl Engine<'_> {
                 .shared
                 .as_ref()
                 .filter(|_| place.is_in_place)
-                .map(|it| it.place.clone()),
+                .map(|shared| shared.place.clone()),
             batch_options: self.batch_options(rule),
             resources: self.resources(needs),
             wall_max: wall_time.map(Span::secs),
-            // What waits for the task at a project must not see a failure that is tried again.
+            // A project's master does the retries, so that dependent tasks see only a final
+            // failure.
             retries: if self.has_project() {
                 self.options.retries
             } else {
@@ -124,13 +125,15 @@ impl Engine<'_> {
     /// Whether a rule writes outside its sandbox.
     pub fn has_side_effects(&self, number: u32) -> bool {
         let mut outputs = self.makeflow.rules[number as usize].outputs.iter();
-        outputs.any(|it| self.name_there(it).starts_with('/'))
+        outputs.any(|output| self.name_there(output).starts_with('/'))
     }
 
-    /// Returns the names at workers of the outputs of a rule that stay at their site.
+    /// Returns the sandbox names of the rule's outputs that stay at their site.
     pub fn staying_names(&self, number: u32) -> Vec<String> {
         let staying = self.staying_outputs(number).into_iter();
-        staying.map(|it| self.name_there(it).to_owned()).collect()
+        staying
+            .map(|output| self.name_there(output).to_owned())
+            .collect()
     }
 
     fn resources(&self, needs: RuleResources) -> Resources {
@@ -209,7 +212,7 @@ impl Engine<'_> {
             if !self.is_local(number) && (running.is_in_place || name.starts_with('/')) {
                 let is_new = self.outputs.is_all_own(number, name)
                     && local_path(name).symlink_metadata().is_err();
-                // Nothing is known of a directory that only the worker sees.
+                // Never delete recursively in a directory that only the worker sees.
                 let flags = if running.is_in_place { "-rf" } else { "-f" };
                 before += &if is_new {
                     format!("rm {flags} -- {quoted} 2> /dev/null; ")
@@ -223,8 +226,8 @@ impl Engine<'_> {
             if self.options.refuses_empty_outputs {
                 after += &format!(" && {{ [ -s {quoted} ] || ! echo left {quoted} empty >&2; }}");
             }
-            let own =
-                directories_above(name).skip_while(|it| !running.dirs_left_to_rule.contains(it));
+            let own = directories_above(name)
+                .skip_while(|directory| !running.dirs_left_to_rule.contains(directory));
             for directory in Vec::from_iter(own.filter(|_| running.has_sandbox))
                 .into_iter()
                 .rev()
@@ -238,10 +241,10 @@ impl Engine<'_> {
         format!("{before}/bin/sh -c {}{after}", quote(command))
     }
 
-    /// Returns files of a rule as a job has them.
+    /// Converts a rule's files to job files.
     pub fn job_files(&self, files: &[RuleFile], is_local: bool) -> Vec<JobFile> {
         let named = files.iter().map(|file| (self.makeflow.name(file), file));
-        // Workers see what has an absolute path, or the rule says by which other name they get it.
+        // Absolute paths are assumed to be visible on workers, and are transferred only if renamed.
         let sent = named
             .filter(|(name, file)| is_local || file.name_there.is_some() || !name.starts_with('/'));
         let file = |(name, file): (&str, &RuleFile)| JobFile {
@@ -251,7 +254,7 @@ impl Engine<'_> {
         sent.map(file).collect()
     }
 
-    /// Returns the command of a rule with what is around it.
+    /// Returns a rule's command with the wrappers applied.
     fn command(&self, number: u32, rule: &Rule, is_local: bool) -> Result<String, CommandError> {
         let mut command = if matches!(rule.action, Action::Workflow { .. }) {
             let program = if is_local {

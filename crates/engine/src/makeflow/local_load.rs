@@ -2,14 +2,14 @@
 
 use muster_workflow::makeflow::RuleResources;
 
-/// What this host has, and what the running rules occupy.
+/// This host's cores and memory, and the amounts that running rules use.
 #[derive(Debug, Default)]
 pub struct LocalLoad {
     cores_max: u64,
     memory_max: u64,
     cores: u128,
     memory: u128,
-    /// The running rules that state their cores.
+    /// The number of running rules that request cores explicitly.
     stated: usize,
 }
 
@@ -22,8 +22,8 @@ impl LocalLoad {
         }
     }
 
-    /// Whether a rule may start. One that is larger than the host runs alone. While no rule states
-    /// its cores, only `-j` limits their number.
+    /// Whether a rule may start. A rule larger than the host runs alone. While no rule requests
+    /// cores, only `-j` limits concurrency.
     pub fn has_room(&self, needs: &RuleResources) -> bool {
         let (cores, memory) = amounts(needs);
         let has_cores = self.stated == 0 && needs.cores.is_none()

@@ -26,18 +26,18 @@ pub fn count_nested(makeflow: &Makeflow) -> NestedUses<'_> {
     counts
 }
 
-/// Returns the words that start this command on this host.
+/// Returns the arguments that start `muster makeflow` on this host.
 pub fn own_program() -> io::Result<Vec<String>> {
     let program = std::env::current_exe()?;
     let mut words = vec![program.display().to_string()];
-    // The copy at a worker is the subcommand by its name.
+    // An executable named `makeflow`, such as the copy on a worker, needs no subcommand.
     if !program.ends_with("makeflow") {
         words.push("makeflow".to_owned());
     }
     Ok(words)
 }
 
-/// Returns the command of a rule. One that runs a workflow begins with `words`.
+/// Returns the command of a rule. For a nested workflow, the command begins with `words`.
 pub fn nested_command(
     mut words: Vec<String>,
     makeflow: &Makeflow,
@@ -53,7 +53,7 @@ pub fn nested_command(
             arguments,
         } => (file, directory, arguments),
     };
-    // Two runs cannot have one log.
+    // Rules that run the same workflow file need separate logs.
     if uses[&(file.as_str(), directory.as_deref())] > 1 {
         let first = rule.outputs.first();
         let own = first.map_or(number.into(), |output| name_hash(makeflow.name(output)));

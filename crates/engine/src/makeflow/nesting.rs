@@ -12,13 +12,13 @@ use muster_workflow::makeflow::limits::WORKFLOW_DEPTH;
 
 use super::MakeflowError;
 
-/// The place of this workflow among nested ones.
+/// This workflow's position in a chain of nested workflows.
 #[derive(Clone)]
 pub struct Nesting {
     file: PathBuf,
-    /// The hashes of the workflows above, outermost first.
+    /// The hashes of the enclosing workflows, outermost first.
     parents: Vec<String>,
-    /// A hash of the path of its log, a dot, and a hash of its first commands.
+    /// Identifies this workflow: a hash of its log path, a dot, and a hash of its first commands.
     own: String,
 }
 
@@ -57,14 +57,16 @@ impl Nesting {
             .any(|parent| parent.split('.').next() == self.own.split('.').next())
     }
 
-    /// Returns whether the environment of a process is that of a rule of a run with this log.
+    /// Returns whether a process's environment shows that a run with this log started it.
     pub fn is_of_own_rule(&self, environment: &[u8]) -> bool {
         let text = String::from_utf8_lossy(environment);
         let mut values = text
             .split('\0')
-            .filter_map(|it| it.strip_prefix(PARENTS_VARIABLE)?.strip_prefix('='));
-        let parent = values.next().and_then(|it| it.split_whitespace().last());
-        parent.is_some_and(|it| it.split('.').next() == self.own.split('.').next())
+            .filter_map(|variable| variable.strip_prefix(PARENTS_VARIABLE)?.strip_prefix('='));
+        let parent = values
+            .next()
+            .and_then(|parents| parents.split_whitespace().last());
+        parent.is_some_and(|parent| parent.split('.').next() == self.own.split('.').next())
     }
 
     /// Returns the environment variable for rules that may start a workflow.
@@ -75,17 +77,17 @@ impl Nesting {
         )
     }
 
-    /// Returns the variable that tells such a workflow the hash of its rule's variables and context.
+    /// Returns the variable that passes a rule's context hash to its nested workflow.
     pub fn context_variable(hash: u64) -> (String, String) {
         (CONTEXT_VARIABLE.to_owned(), format!("{hash:x}"))
     }
 
-    /// Returns that hash of the rule that has started this workflow.
+    /// Returns the context hash of the rule that started this workflow.
     pub fn context_above() -> Option<String> {
         std::env::var(CONTEXT_VARIABLE).ok()
     }
 
-    /// Returns whether the standard error of a failed rule has the refusal of a workflow below.
+    /// Returns whether a rule's standard error contains a nested workflow's depth limit error.
     pub fn is_refusal(stderr: &[u8]) -> bool {
         String::from_utf8_lossy(stderr).contains(&WORKFLOW_DEPTH.message())
     }

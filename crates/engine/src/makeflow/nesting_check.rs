@@ -28,7 +28,7 @@ pub fn is_too_deep(makeflow: &Makeflow, depth: usize) -> bool {
     )
 }
 
-/// All that decides the rules of a nested workflow.
+/// Everything that determines the rules of a nested workflow.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Invocation {
     dir: PathBuf,
@@ -44,7 +44,7 @@ struct Search {
     stack: Vec<Invocation>,
     /// The invocations that were already read, with their depths.
     visited: BTreeSet<(usize, Invocation)>,
-    /// Outputs of rules, and new names of inputs. A rule will see other contents there.
+    /// Rule outputs and renamed inputs, whose contents will differ at run time.
     generated: BTreeSet<PathBuf>,
 }
 
@@ -74,7 +74,7 @@ impl Search {
         nested.any(|inner| self.stack.contains(&inner) || self.visit(&inner, depth + 1))
     }
 
-    /// Reads a nested workflow, and returns whether it leads too deep.
+    /// Reads a nested workflow, and returns whether it exceeds the depth limit.
     fn visit(&mut self, inner: &Invocation, depth: usize) -> bool {
         if self.visited.len() >= VISITED_MAX || !self.visited.insert((depth, inner.clone())) {
             return false;
@@ -168,5 +168,5 @@ impl External for SourceFiles<'_> {
 }
 
 const MAY_CHANGE: &str = "rules may change it";
-/// Nested workflows that one process reads ahead.
+/// The maximum number of nested workflows that one process checks in advance.
 const VISITED_MAX: usize = 1_000;

@@ -24,9 +24,9 @@ use super::host_files::{entries_below, modified_us, state_of};
 pub struct Outputs<'a> {
     makeflow: &'a Makeflow,
     graph: &'a Graph,
-    /// By the hash of an output's name.
+    /// The files that belong to each output, keyed by the hash of the output's name.
     pub owned: BTreeMap<u64, Owned>,
-    /// The rule of each output. Only directories need it.
+    /// The rule that produces each output. Built lazily, because only directories need it.
     makers: OnceCell<BTreeMap<&'a str, u32>>,
 }
 
@@ -53,8 +53,8 @@ impl<'a> Outputs<'a> {
             .map(|output| plain_name(makeflow.name(output)))
     }
 
-    /// Takes over the outputs of a rule that the original or an earlier release has run. Of a
-    /// directory, the rule has made what was written within `period_us`. Returns lines for the log.
+    /// Takes ownership of the outputs of a rule that Makeflow or an earlier release ran. In a
+    /// directory, the rule owns the files written within `period_us`. Returns lines for the log.
     pub fn inherit(&mut self, rule: u32, period_us: [u64; 2]) -> String {
         let is_within = |found: &Metadata| {
             let created = found
@@ -83,7 +83,8 @@ impl<'a> Outputs<'a> {
                     .entries(rule, name)
                     .into_iter()
                     .chain([(name.to_owned(), found)]);
-                let names = entries.filter(|(_, found)| is_within(found) && !holds_workflow(name));
+                let names =
+                    entries.filter(|(_, found)| is_within(found) && !contains_current_dir(name));
                 Owned::only(0, names.map(|(path, _)| name_hash(&path)).collect())
             };
             lines += &self.note(name, owned);
@@ -91,8 +92,8 @@ impl<'a> Outputs<'a> {
         lines
     }
 
-    /// Removes what a rule has made. Returns a file that stays in one of its directories, though no
-    /// rule names it.
+    /// Removes the files that a rule created. Returns an example of an unrelated file that remains
+    /// in one of the rule's directories.
     pub fn remove(&self, rule: u32, schedule: &Schedule) -> Result<Option<String>, FileError> {
         let mut other = None;
         for name in self.names(rule) {
@@ -124,7 +125,7 @@ impl<'a> Outputs<'a> {
             let is_former = self
                 .owned
                 .get(&name_hash(above))
-                .is_some_and(|it| it.is_file)
+                .is_some_and(|owned| owned.is_file)
                 && self.makeflow.files.find(above).is_none();
             if is_former && path.is_file() {
                 fs::remove_file(&path).map_err(|source| FileError::new(&path, source))?;
@@ -142,27 +143,31 @@ impl<'a> Outputs<'a> {
         let is_former = |path: &str| {
             let mut former = directories_above(path)
                 .chain([path])
-                .filter(|it| !self.makers().contains_key(it));
+                .filter(|ancestor| !self.makers().contains_key(ancestor));
             former.any(|output| {
                 let owned = self.owned.get(&name_hash(output));
-                owned.is_some_and(|it| it.is_file && output == path || it.is_listed && it.has(path))
+                owned.is_some_and(|owned| {
+                    owned.is_file && output == path || owned.is_listed && owned.has(path)
+                })
             })
         };
         let mut entries = self.entries(rule, name);
         entries.insert(0, (name.to_owned(), found));
         entries.retain(|(path, _)| is_former(path) && !self.is_source(path));
-        let has_any = !entries.is_empty() && !holds_workflow(name);
+        let has_any = !entries.is_empty() && !contains_current_dir(name);
         for (path, found) in entries.iter().rev().filter(|_| has_any) {
             let path = local_path(path);
             if found.is_dir() {
-                // It stays if it has other files.
+                // Fails harmlessly if the directory contains other files.
                 fs::remove_dir(&path).ok();
             } else {
                 fs::remove_file(&path).map_err(|source| FileError::new(&path, source))?;
             }
         }
         if has_any {
-            let above = directories_above(name).rev().take_while(|it| is_former(it));
+            let above = directories_above(name)
+                .rev()
+                .take_while(|directory| is_former(directory));
             for directory in [name].into_iter().chain(above) {
                 fs::remove_dir(local_path(directory)).ok();
             }
@@ -193,7 +198,7 @@ impl<'a> Outputs<'a> {
         let (command, mut other) = (self.makeflow.rules[rule as usize].command(), None);
         for (path, found) in entries.into_iter().rev() {
             if owned.has(&path) && found.is_dir() {
-                // It stays if it has other files.
+                // Fails harmlessly if the directory contains other files.
                 fs::remove_dir(local_path(&path)).ok();
             } else if owned.has(&path) {
                 fs::remove_file(local_path(&path))?;
@@ -229,7 +234,7 @@ impl<'a> Outputs<'a> {
                 Ok(found) if found.is_file() => {
                     owned.names.insert(state_of(&found).hashes(name)[0]);
                 }
-                Ok(_) if holds_workflow(name) => owned.is_listed = true,
+                Ok(_) if contains_current_dir(name) => owned.is_listed = true,
                 Ok(found) => {
                     let paths = self
                         .entries(rule, name)
@@ -238,7 +243,7 @@ impl<'a> Outputs<'a> {
                     let was_own = self
                         .owned
                         .get(&name_hash(name))
-                        .is_some_and(|it| it.has(name) && found.is_dir());
+                        .is_some_and(|previous| previous.has(name) && found.is_dir());
                     owned.names = paths.chain((!was_own).then(|| name_hash(name))).collect();
                 }
                 Err(_) => {
@@ -253,12 +258,16 @@ impl<'a> Outputs<'a> {
         lines
     }
 
-    /// Notes what a rule that has ended has made, so that later files do not count as its own.
-    /// Returns lines for the log.
+    /// Records the files that a finished rule created, so that later files are not attributed to
+    /// it. Returns lines for the log.
     pub fn end(&mut self, rule: u32, has_succeeded: bool) -> String {
         let mut lines = String::new();
         for name in self.names(rule) {
-            let Some(owned) = self.owned.get(&name_hash(name)).filter(|it| !it.is_listed) else {
+            let Some(owned) = self
+                .owned
+                .get(&name_hash(name))
+                .filter(|owned| !owned.is_listed)
+            else {
                 continue;
             };
             let top = top_of(name, owned);
@@ -268,10 +277,12 @@ impl<'a> Outputs<'a> {
                 Ok(found) if found.is_file() => Owned::only(owned.levels, BTreeSet::new()),
                 Ok(_) => {
                     let entries = self.entries(rule, top).into_iter().map(|(path, _)| path);
-                    let paths = entries.chain([top.to_owned()]).filter(|it| owned.has(it));
-                    Owned::only(owned.levels, paths.map(|it| name_hash(&it)).collect())
+                    let paths = entries
+                        .chain([top.to_owned()])
+                        .filter(|entry| owned.has(entry));
+                    Owned::only(owned.levels, paths.map(|entry| name_hash(&entry)).collect())
                 }
-                // A shared file system may show it later.
+                // On a shared file system, the output may become visible later.
                 Err(_) if has_succeeded => continue,
                 // Files that were moved aside are restored in a directory that belongs to the rule.
                 Err(_) => {
@@ -293,14 +304,18 @@ impl<'a> Outputs<'a> {
     /// Moves back what was set aside for a rule. The log must have the lines of [`Outputs::end`].
     pub fn restore(&self, rule: u32) {
         for name in self.names(rule) {
-            if let Some(owned) = self.owned.get(&name_hash(name)).filter(|it| it.is_listed) {
+            if let Some(owned) = self
+                .owned
+                .get(&name_hash(name))
+                .filter(|owned| owned.is_listed)
+            {
                 let path = local_path(top_of(name, owned));
                 move_back(&aside(&path), &path);
             }
         }
     }
 
-    /// Whether all that is, or will be, at the place of an output is of this run of its rule.
+    /// Whether everything at an output's path, now or later, comes from this run of its rule.
     pub fn is_all_own(&self, rule: u32, name: &str) -> bool {
         let mut below = self
             .makers()
@@ -312,7 +327,7 @@ impl<'a> Outputs<'a> {
         };
         self.owned
             .get(&name_hash(name))
-            .is_some_and(|it| !it.is_listed && is_own(it))
+            .is_some_and(|owned| !owned.is_listed && is_own(owned))
             && below.all(|(other, maker)| *maker == rule || !other[name.len()..].starts_with('/'))
     }
 
@@ -320,8 +335,8 @@ impl<'a> Outputs<'a> {
     pub fn has_other_files(&self, name: &str) -> bool {
         let name = plain_name(name);
         let mut outputs = directories_above(name).chain([name]).rev();
-        let output = outputs.find(|it| self.makers().contains_key(it));
-        let Some(owned) = output.and_then(|it| self.owned.get(&name_hash(it))) else {
+        let output = outputs.find(|path| self.makers().contains_key(path));
+        let Some(owned) = output.and_then(|output| self.owned.get(&name_hash(output))) else {
             return output != Some(name);
         };
         let entries = entries_below(name, |path| !self.makers().contains_key(path));
@@ -332,7 +347,7 @@ impl<'a> Outputs<'a> {
     pub fn made_directory<'n>(&self, name: &'n str) -> Option<&'n str> {
         self.owned
             .get(&name_hash(name))
-            .filter(|it| it.levels > 0)
+            .filter(|owned| owned.levels > 0)
             .map(|owned| top_of(name, owned))
     }
 
@@ -347,7 +362,7 @@ impl<'a> Outputs<'a> {
         entries_below(directory, |path| self.other_maker(rule, path).is_none())
     }
 
-    /// Whether rules read a file that none makes.
+    /// Whether `path` is an input that no rule produces.
     fn is_source(&self, path: &str) -> bool {
         let file = self.makeflow.files.find(path);
         file.is_some_and(|file| self.graph.maker_of(self.makeflow, file).is_none())
@@ -370,7 +385,7 @@ impl<'a> Outputs<'a> {
     }
 }
 
-/// Whether what is at the place of an output is a file or link that its rule has made.
+/// Whether an output is a file or symbolic link that its rule created.
 fn is_own_file(name: &str, found: &Metadata, owned: &Owned) -> bool {
     let is_open = !owned.is_listed && owned.has(name) && !is_untouched(name, found, owned);
     (found.is_file() || found.is_symlink()) && (owned.is_file || is_open)
@@ -391,7 +406,7 @@ fn top_of<'n>(name: &'n str, owned: &Owned) -> &'n str {
 }
 
 /// Whether a directory is the current one, or above it.
-fn holds_workflow(name: &str) -> bool {
+fn contains_current_dir(name: &str) -> bool {
     let both = fs::canonicalize(local_path(name))
         .ok()
         .zip(std::env::current_dir().ok());
@@ -405,7 +420,7 @@ fn aside(directory: &Path) -> PathBuf {
     name.into()
 }
 
-/// Moves files to their former places. One whose name is taken stays where it is.
+/// Restores files that were moved aside, skipping any whose name is now taken.
 fn move_back(from: &Path, to: &Path) {
     let is_directory = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
     if fs::symlink_metadata(to).is_err() {

@@ -20,7 +20,8 @@ impl Engine<'_> {
         self.options.place.project().is_some()
     }
 
-    /// Returns the rules whose missing files are made by rules of the project, and marks them as such.
+    /// Marks and returns the rules that can be submitted now, because their inputs exist or will be
+    /// produced by other tasks at the master.
     pub fn plan_ahead(&mut self) -> Vec<u32> {
         let mut planned = self.graph.order();
         planned.retain(|number| self.has_project() && self.plan_at_project(*number));
@@ -33,7 +34,8 @@ impl Engine<'_> {
         self.note_tasks()
     }
 
-    /// Starts a rule that is ready. At a project, the rules that can follow it there go with it.
+    /// Starts a ready rule. With a project, also submits the successors that can wait at the
+    /// master.
     pub fn start_with_followers(&mut self, number: u32) -> Result<(), CommandError> {
         let mut planned = vec![number];
         let may_add = self.has_project() && self.options.place.max_remote.is_none();
@@ -50,7 +52,8 @@ impl Engine<'_> {
         planned.into_iter().try_for_each(|rule| self.start(rule))
     }
 
-    /// Marks a rule as one of the project if it can be submitted now. Returns whether it is new.
+    /// Marks a rule for submission to the project, if possible. Returns whether it was newly
+    /// marked.
     fn plan_at_project(&mut self, number: u32) -> bool {
         let rule = &self.makeflow.rules[number as usize];
         let is_nested = matches!(rule.action, Action::Workflow { .. });
@@ -66,7 +69,8 @@ impl Engine<'_> {
         is_new
     }
 
-    /// Writes down which tasks rules are, as soon as the master has them: a rule may be complete before the last one is submitted.
+    /// Logs each rule's task ID as soon as the master assigns it, because a rule may complete
+    /// before the last rule is submitted.
     pub fn note_tasks(&mut self) -> Result<(), CommandError> {
         let Some(manager) = self.manager.as_ref().filter(|_| !self.task_keys.is_empty()) else {
             return Ok(());
@@ -76,7 +80,7 @@ impl Engine<'_> {
             for (job, task) in new {
                 let Some((number, key)) = u32::try_from(job)
                     .ok()
-                    .and_then(|it| self.task_keys.remove_entry(&it))
+                    .and_then(|rule| self.task_keys.remove_entry(&rule))
                 else {
                     continue;
                 };
@@ -86,28 +90,28 @@ impl Engine<'_> {
             }
             Ok(self.log.write(&lines)?)
         })?;
-        // The master has refused the others.
+        // The master rejected the remaining rules.
         self.task_keys.clear();
         Ok(())
     }
 
     /// The rule that makes a file and is not complete.
-    fn open_maker(&self, input: &RuleFile) -> Option<u32> {
+    fn unfinished_producer(&self, input: &RuleFile) -> Option<u32> {
         let maker = self.graph.maker_of(self.makeflow, input.file);
         maker.filter(|maker| !self.schedule.is_complete(*maker))
     }
 
     fn is_here(&self, input: &RuleFile) -> bool {
-        self.open_maker(input).is_none()
+        self.unfinished_producer(input).is_none()
     }
 
     /// Whether a task at the project makes a file under the name that another one needs.
     fn is_coming(&self, input: &RuleFile) -> bool {
-        let travels = self.shared.is_none()
+        let is_transferred = self.shared.is_none()
             && (input.name_there.is_some() || !self.makeflow.name(input).starts_with('/'));
         let maker = self
-            .open_maker(input)
-            .filter(|maker| travels && self.is_at_project[*maker as usize]);
+            .unfinished_producer(input)
+            .filter(|maker| is_transferred && self.is_at_project[*maker as usize]);
         let outputs = maker.map(|maker| &self.makeflow.rules[maker as usize].outputs);
         let mut outputs = outputs.into_iter().flatten();
         outputs.any(|output| output.file == input.file && output.name_there == input.name_there)
@@ -115,7 +119,9 @@ impl Engine<'_> {
 
     /// Where a job at the project gets a file.
     pub fn source_at_project(&self, input: &RuleFile) -> Option<JobSource> {
-        let maker = self.open_maker(input).filter(|_| self.is_coming(input))?;
+        let maker = self
+            .unfinished_producer(input)
+            .filter(|_| self.is_coming(input))?;
         Some(JobSource::Made(u64::from(maker)))
     }
 
@@ -123,12 +129,12 @@ impl Engine<'_> {
     pub fn skip(&mut self, number: u32, skipped: Skipped) {
         self.is_at_project[number as usize] = false;
         let mut needed = self.graph.needed[number as usize].iter();
-        // What an earlier run has received is not here, or not as it was.
+        // Outputs that an earlier run received are missing or modified, so the rule must run again.
         let is_ready =
             skipped == Skipped::Delivered && needed.all(|rule| self.schedule.is_complete(*rule));
         let mut inputs = self.makeflow.rules[number as usize].inputs.iter();
-        let is_missing = |it: &RuleFile| {
-            local_path(self.makeflow.name(it))
+        let is_missing = |input: &RuleFile| {
+            local_path(self.makeflow.name(input))
                 .symlink_metadata()
                 .is_err()
         };
@@ -143,8 +149,8 @@ impl Engine<'_> {
     }
 }
 
-/// Inputs of a rule that is submitted with a later one that it follows. One with more waits until
-/// it is ready, because they would be looked at once for each of them.
+/// The maximum number of inputs of a rule that is submitted together with a predecessor. Larger
+/// rules wait until they are ready, because checking all inputs per predecessor is quadratic.
 const FOLLOWER_INPUTS_MAX: usize = 64;
 /// The maximum number of inputs of a rule that is submitted before its producers finish. The master
 /// adds each input's name and digest to the task, which must fit in a frame.

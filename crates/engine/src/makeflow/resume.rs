@@ -14,7 +14,7 @@ use super::host_files::HostFiles;
 use super::nesting::Nesting;
 use super::outputs::Outputs;
 
-/// Opens the log, and notes the start of a run. Returns it with what the rules have made, and their statuses.
+/// Opens the log and records the start of a run. Also returns the rules' outputs and statuses.
 ///
 /// # Errors
 /// Fails if the log cannot be read or written, or another run has locked it.
@@ -44,7 +44,7 @@ pub fn open_log<'a>(
     Ok((log, outputs, statuses))
 }
 
-/// Returns the lines by which this release knows what the original or an earlier one has done.
+/// Returns log lines that restate, in the current format, what Makeflow or an earlier release did.
 fn inherit(
     makeflow: &Makeflow,
     graph: &Graph,
@@ -56,11 +56,12 @@ fn inherit(
     let (mut lines, inherited) = (String::new(), &logged.inherited);
     let outdated = statuses
         .iter()
-        .filter(|it| **it == RuleStatus::Outdated)
+        .filter(|status| **status == RuleStatus::Outdated)
         .count();
     for number in graph.order() {
         let rule = &makeflow.rules[number as usize];
-        let success = last_success(makeflow, logged, number).filter(|it| it.stamp.is_none());
+        let success =
+            last_success(makeflow, logged, number).filter(|success| success.stamp.is_none());
         let is_known = outputs
             .names(number)
             .any(|name| outputs.owned.contains_key(&name_hash(name)));
@@ -81,7 +82,7 @@ fn inherit(
             };
             let period_us = [
                 inherited.since_us.unwrap_or_else(now_us),
-                success.map_or(last_us, |it| it.at_us),
+                success.map_or(last_us, |success| success.at_us),
             ];
             lines += &outputs.inherit(number, period_us);
         }

@@ -8,11 +8,11 @@ use super::MakeflowOptions;
 use super::engine::Engine;
 use crate::{Reporter, Workers};
 
-/// The user's directory as the place of rules.
+/// The user's directory, marked so that workers can recognise it.
 #[derive(Debug)]
 pub struct SharedDirectory {
     pub place: InPlace,
-    /// Whether a worker has not found it. Rules get sandboxes then.
+    /// Whether a worker could not find the directory. Rules then run in sandboxes.
     pub is_unseen: bool,
     _marker: DirectoryMarker,
 }
@@ -56,8 +56,8 @@ impl SharedDirectory {
 }
 
 impl Engine<'_> {
-    /// Fails if no jobs are submitted for the workers. Takes back the rules that wait for a directory
-    /// which workers do not see; a running master may have other workers that do.
+    /// Fails if a batch factory has exited. Cancels waiting in-place rules if a worker cannot see
+    /// the directory, except at a separate master, whose other workers may see it.
     pub fn look_after_workers(&mut self) -> Result<(), CommandError> {
         let has_project = self.has_project();
         let Some(manager) = &mut self.manager else {

@@ -32,22 +32,22 @@ pub struct SiteFiles {
     pub is_supported: bool,
     /// The task of each rule at the project, until it has succeeded.
     pub identities: BTreeMap<u32, TaskIdentity>,
-    /// The tasks that have made some, by the fingerprints of their rules.
+    /// The tasks that left files at a site, by rule fingerprint.
     pub tasks: BTreeMap<u64, RuleAtSite>,
     /// Rules whose outputs are too many to stay at a site.
     pub too_many: BTreeSet<u32>,
-    /// Rules that have run again because their files were lost for good. That happens once.
+    /// Rules that were rerun because their files were permanently lost. A rule is rerun only once.
     pub lost: BTreeSet<u32>,
-    /// Rules whose collected files were made again with other bytes, in any pass.
+    /// Rules whose garbage-collected files were recomputed with different contents, in any pass.
     varying: BTreeSet<u32>,
-    /// Whether that has happened to one of them a second time. They have common readers then, and
-    /// would void each other in turn unless they run in one pass.
+    /// Whether a rule in `varying` changed a second time. Those rules then share consumers, and
+    /// would keep invalidating each other unless they run in the same pass.
     has_varied_again: bool,
     /// Rules whose tasks an earlier run has submitted.
     pub adopted: BTreeSet<u32>,
     /// The results that the master keeps, each with the number of readers that are not complete.
     held: BTreeMap<u32, (TaskId, usize)>,
-    /// Rules whose results are void, each with what has happened to its file.
+    /// Rules whose results are invalid, each with the reason.
     changed: BTreeMap<u32, &'static str>,
     /// Whether rules are left for another pass.
     pub needs_pass: bool,
@@ -66,8 +66,8 @@ impl SiteFiles {
 }
 
 impl Engine<'_> {
-    /// Returns the outputs of a rule at the project that need not come here: they would be removed,
-    /// and all their readers get them from its task.
+    /// Returns the outputs that need no download, because they would be garbage-collected and all
+    /// their consumers get them from the rule's task.
     pub fn staying_outputs(&self, number: u32) -> Vec<&RuleFile> {
         let is_served =
             |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
@@ -78,18 +78,19 @@ impl Engine<'_> {
             && !self.site_files.too_many.contains(&number)
             && self.graph.followers[number as usize].iter().all(is_served);
         let outputs = self.makeflow.rules[number as usize].outputs.iter();
-        // A file that is here already would be taken for the new one.
-        let is_absent = |it: &RuleFile| {
-            local_path(self.makeflow.name(it))
+        // An existing local file would be mistaken for the new output.
+        let is_absent = |output: &RuleFile| {
+            local_path(self.makeflow.name(output))
                 .symlink_metadata()
                 .is_err()
         };
-        let staying =
-            outputs.filter(|it| may_stay && self.schedule.is_collected(it.file) && is_absent(it));
+        let staying = outputs.filter(|output| {
+            may_stay && self.schedule.is_collected(output.file) && is_absent(output)
+        });
         staying.collect()
     }
 
-    /// Notes what a rule that has succeeded has left at its site. Returns lines for the log.
+    /// Records the files that a successful rule left at its site. Returns lines for the log.
     pub fn note_site_files(&mut self, number: u32, end: &JobEnd) -> String {
         let rule = &self.makeflow.rules[number as usize];
         let key = fingerprint(self.makeflow, rule);
@@ -99,7 +100,7 @@ impl Engine<'_> {
                 || self.site_files.adopted.contains(rule)
         };
         let is_changed = self.statuses[number as usize] == RuleStatus::Collected
-            && earlier.is_some_and(|it| it.task.key != end.site_checksum)
+            && earlier.is_some_and(|earlier| earlier.task.key != end.site_checksum)
             && self.graph.followers[number as usize].iter().any(has_read);
         if is_changed {
             self.site_files.has_varied_again |= !self.site_files.varying.insert(number);
@@ -115,7 +116,7 @@ impl Engine<'_> {
         };
         let mut lines = task.line(key);
         self.site_files.tasks.insert(key, task);
-        let names = rule.outputs.iter().map(|it| self.makeflow.name(it));
+        let names = rule.outputs.iter().map(|output| self.makeflow.name(output));
         for name in names.filter(|name| local_path(name).symlink_metadata().is_err()) {
             lines += &FileLog::removal_line(name);
         }
@@ -144,7 +145,7 @@ impl Engine<'_> {
         let key = fingerprint(self.makeflow, &self.makeflow.rules[number as usize]);
         let followers = self.graph.followers[number as usize].iter();
         let readers = followers
-            .filter(|it| !self.schedule.is_complete(**it))
+            .filter(|follower| !self.schedule.is_complete(**follower))
             .count();
         let is_held =
             readers > 0 && held.len() < HELD_MAX && self.site_files.tasks.contains_key(&key);
@@ -154,8 +155,8 @@ impl Engine<'_> {
         }
     }
 
-    /// Makes the rules outdated whose files a job has missed, if these were at a site. The master
-    /// could not make them again. Returns whether the job is left for another pass.
+    /// Invalidates the rules whose site files a job could not get and the master could not
+    /// recompute. Returns whether the job is left for another pass.
     pub fn void_lost_rules(&mut self, number: u32, end: &JobEnd) -> Result<bool, FileError> {
         let own = end.lacks_output.then_some(&number);
         let makers = self.graph.needed[number as usize].iter();
@@ -173,13 +174,13 @@ impl Engine<'_> {
         Ok(has_lost && self.site_files.needs_pass)
     }
 
-    /// Makes the rules outdated whose files were made again with other bytes after they were used.
-    /// Returns whether another pass has to follow.
+    /// Invalidates the rules whose files were recomputed with different contents after being used.
+    /// Returns whether another pass is needed.
     pub fn void_changed_rules(&mut self) -> Result<bool, CommandError> {
         let recomputed = self.recomputed_rules()?;
         for (number, how) in &recomputed {
             let mut outputs = self.makeflow.rules[*number as usize].outputs.iter();
-            let has_kept = outputs.any(|it| !self.schedule.is_collected(it.file));
+            let has_kept = outputs.any(|output| !self.schedule.is_collected(output.file));
             // A lost chain is made again as a whole.
             let is_reader_new = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
             if has_kept || *how == ChangedOutputs::Read && !is_reader_new {
@@ -208,7 +209,7 @@ impl Engine<'_> {
             let mut lines = begin_line(self.makeflow, rule) + &self.outputs.lines(number);
             let key = fingerprint(self.makeflow, rule);
             if let Some(earlier) = self.site_files.tasks.remove(&key) {
-                // With the checksum for its key, the task is not taken over.
+                // Logging the checksum as the task's key prevents its adoption.
                 lines += &earlier.task.line(key);
             }
             self.log.write(&lines)?;
@@ -217,7 +218,7 @@ impl Engine<'_> {
         Ok(())
     }
 
-    /// Returns the complete rules whose lost files the master has computed again with other bytes.
+    /// Returns the complete rules whose lost files the master recomputed with different contents.
     fn recomputed_rules(&self) -> Result<BTreeMap<u32, ChangedOutputs>, CommandError> {
         let rules = (0..).zip(&self.makeflow.rules);
         let unchecked = rules.filter_map(|(number, rule)| {
@@ -228,7 +229,7 @@ impl Engine<'_> {
             (!found.is_checked && self.schedule.is_complete(number))
                 .then_some((number, &found.task))
         });
-        let has_any = self.site_files.tasks.values().any(|it| !it.is_checked);
+        let has_any = self.site_files.tasks.values().any(|task| !task.is_checked);
         let Some(master) = self.options.place.master().filter(|_| has_any) else {
             return Ok(BTreeMap::new());
         };
@@ -243,8 +244,9 @@ impl Engine<'_> {
             client.close().await;
             let changed = states
                 .iter()
-                .filter(|it| it.changed != ChangedOutputs::None);
-            let changed = changed.flat_map(|it| tasks_of(it.range).map(|task| (task, it.changed)));
+                .filter(|state| state.changed != ChangedOutputs::None);
+            let changed =
+                changed.flat_map(|state| tasks_of(state.range).map(|task| (task, state.changed)));
             Ok(changed
                 .filter_map(|(task, how)| Some((*rules.get(&task)?, how)))
                 .collect())
@@ -253,5 +255,6 @@ impl Engine<'_> {
 }
 
 const OTHER_BYTES: &str = "was recomputed with different contents";
-/// Results that the master keeps for their readers. It sends no more while too many are unanswered.
+/// The maximum number of results held at the master for their consumers. The master stops sending
+/// outcomes while too many are unacknowledged.
 const HELD_MAX: usize = OUTCOMES_OUT_MAX / 4;

@@ -30,18 +30,18 @@ pub struct Language {
     pub jx_define: Vec<String>,
 }
 
-/// Reads a workflow in the language that is named, or that its first character shows. Its
-/// log says how it spells decimals.
+/// Reads a workflow, detecting the language from its first character unless `language` forces JX.
+/// The log determines the format of decimal numbers.
 pub fn read_workflow(
     file: &Path,
     language: &Language,
     log: &Path,
 ) -> Result<(Makeflow, Graph), CommandError> {
     let bytes = read_file(file).map_err(|source| FileError::new(file, source))?;
-    // A last line without an end is complete.
+    // Accept a last line without a newline.
     let text = plain_text(&bytes) + "\n";
     let is_json = text.trim_start().starts_with('{');
-    // JX has all of JSON.
+    // JX is a superset of JSON.
     let makeflow = if language.is_jx || is_json {
         let decimals = decimals_of(log);
         let value = jx::evaluate(&text, &variables(language, decimals)?, &Files, decimals);
@@ -103,7 +103,7 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
         let (name, value) = definition
             .split_once('=')
             .ok_or_else(|| invalid(place, &"expected NAME=VALUE"))?;
-        // A word without quotes is a text.
+        // A value that is not valid JX, such as an unquoted word, is a string.
         let value = match jx::evaluate(value, &variables, &Files, decimals) {
             Ok(value) => value,
             Err(error) if error.is_over_limit => {

@@ -14,16 +14,15 @@ use muster_workflow::makeflow::up_to_date::{RuleStatus, stamp_of_directories, st
 use super::engine::Engine;
 use super::file_log::now_us;
 
-/// What is known of a rule from its start.
+/// The state recorded when a rule starts.
 #[derive(Debug, Default)]
 pub struct RunningRule<'a> {
-    /// The stamps of its inputs, and their time.
+    /// The stamp of the rule's inputs, taken at `read_us`.
     pub inputs: [u64; 2],
     pub directories: [u64; 2],
     pub read_us: u64,
-    /// Whether it runs at a worker in the user's directory.
+    /// Whether a worker runs the rule in the user's directory.
     pub is_in_place: bool,
-    /// Whether it runs in a directory of its own.
     pub has_sandbox: bool,
     /// The parent directories of the rule's outputs that Muster created, outermost first.
     pub created_dirs: Vec<&'a str>,
@@ -43,10 +42,9 @@ impl<'a> Engine<'a> {
                     has_local && self.load.has_room(&self.makeflow.resources(rule))
                 } else {
                     has_remote
-                        && self
-                            .manager
-                            .as_ref()
-                            .is_some_and(|it| it.has_room_for(self.batch_options(rule).as_deref()))
+                        && self.manager.as_ref().is_some_and(|manager| {
+                            manager.has_room_for(self.batch_options(rule).as_deref())
+                        })
                 }
             };
             // Looking further would take long if many wait for a slot.
@@ -57,7 +55,7 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Starts a rule, after the log has said that its earlier results are void.
+    /// Logs that a rule's earlier results are invalid, then starts the rule.
     pub fn start(&mut self, number: u32) -> Result<(), CommandError> {
         self.schedule.start(number);
         let (rule, is_local) = (&self.makeflow.rules[number as usize], self.is_local(number));
@@ -107,7 +105,7 @@ impl<'a> Engine<'a> {
             self.is_local(number),
         );
         let is_in_place =
-            !is_local && !renames && self.shared.as_ref().is_some_and(|it| !it.is_unseen);
+            !is_local && !renames && self.shared.as_ref().is_some_and(|shared| !shared.is_unseen);
         let has_sandbox = if is_local {
             renames || self.options.sandbox
         } else {
@@ -150,7 +148,7 @@ impl<'a> Engine<'a> {
             names.iter().copied().filter(|name| {
                 directories_above(name)
                     .next_back()
-                    .is_some_and(|it| is_missing(&it))
+                    .is_some_and(|parent| is_missing(&parent))
             })
         };
         let mut left = Vec::from_iter(in_missing().filter_map(guess));
@@ -161,13 +159,14 @@ impl<'a> Engine<'a> {
         }
         left.dedup();
         let own_directory = |name: &'a str| {
-            directories_above(name).find(|it| !running.has_sandbox && left.contains(it))
+            directories_above(name)
+                .find(|directory| !running.has_sandbox && left.contains(directory))
         };
         let mut made = Vec::new();
         for name in in_missing() {
             let own = own_directory(name);
             for directory in directories_above(name)
-                .take_while(|it| Some(*it) != own)
+                .take_while(|directory| Some(*directory) != own)
                 .filter(is_missing)
             {
                 let path = local_path(directory);
@@ -175,7 +174,7 @@ impl<'a> Engine<'a> {
                 made.push(directory);
             }
         }
-        // Its followers stay up to date when it only makes again what was removed to save space.
+        // Successors stay up to date if the rule only recreates garbage-collected files.
         let is_again = self.statuses[number as usize] == RuleStatus::Collected;
         let begin = if is_again {
             String::new()
@@ -189,7 +188,7 @@ impl<'a> Engine<'a> {
     }
 }
 
-/// Rules that workers have at a time if the user says nothing.
+/// The default limit on rules submitted to workers at once.
 const REMOTE_MAX: usize = 10_000;
 /// How many ready rules are searched for a rule that fits the free resources.
 const LOOK_AHEAD: usize = 100;

@@ -32,7 +32,7 @@ pub struct AlignOptions {
     pub kernel: KernelOptions,
     /// A program that aligns instead of the built-in kernel.
     pub program: Option<PathBuf>,
-    /// The arguments of that program, or `kernel` as arguments of `muster sand align-kernel`.
+    /// The arguments of `program`, or `kernel` as arguments of `muster sand align-kernel`.
     pub arguments: String,
     /// Where blocks are computed.
     pub place: Place,
@@ -94,10 +94,10 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
     run_blocks(&options.place, &mut source, &output, reporter)
 }
 
-/// The pairs in lists of a limited length.
+/// Splits the candidate pairs into lists of at most `block_size` pairs.
 struct Lists<'a> {
     options: &'a AlignOptions,
-    /// This program.
+    /// The path of the running executable.
     own: PathBuf,
     reads: HashMap<Vec<u8>, Read>,
     pairs: BufReader<fs::File>,
@@ -130,7 +130,7 @@ impl BlockSource for Lists<'_> {
         ))))
     }
 
-    /// Takes the brackets away that are around the overlaps of a block.
+    /// Strips the brackets around a block's overlaps.
     fn result(&self, stdout: Vec<u8>) -> Result<Vec<u8>, String> {
         if matches!(
             self.options.kernel.format,
@@ -198,7 +198,7 @@ impl Lists<'_> {
                 if !last.is_empty() {
                     list.extend(b">>\n");
                 }
-                // Memory takes everything.
+                // Writing to a `Vec` cannot fail.
                 write_packed(&mut list, first, Some(b"")).ok();
                 last.clone_from(&first.name);
             }

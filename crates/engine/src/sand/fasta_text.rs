@@ -6,7 +6,7 @@ use flate2::bufread::MultiGzDecoder;
 use muster_frontend::describe::arguments::plain_text;
 use muster_proto::os_text;
 
-/// Returns the plain text of a file. Only UTF-16 is read at once.
+/// Returns a reader of the decoded text. All input is streamed, except UTF-16.
 pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
     let (mut start, mut input) = peek(input)?;
     if start.starts_with(b"\x1f\x8b") {
@@ -28,7 +28,7 @@ pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
     )))
 }
 
-/// Returns the first three bytes, and the input with them.
+/// Returns the first three bytes, and a reader that still yields the whole input.
 fn peek(mut input: Box<dyn BufRead>) -> io::Result<(Vec<u8>, Box<dyn BufRead>)> {
     let mut start = Vec::new();
     input.by_ref().take(3).read_to_end(&mut start)?;

@@ -36,9 +36,9 @@ pub struct FilterOptions {
 /// Which k-mers of reads are compared.
 #[derive(Debug)]
 pub struct PieceOptions {
-    /// Their length in bases.
+    /// The k-mer length in bases.
     pub k: u32,
-    /// The number of neighbouring k-mers of which one is compared.
+    /// The number of consecutive k-mers from which one minimizer is chosen.
     pub window: u32,
     /// A file with k-mers that are ignored.
     pub repeats: Option<PathBuf>,
@@ -79,7 +79,7 @@ pub fn compare_files(
 fn find(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<u8> {
     let found = candidates(first, second, pieces);
     let mut output = Vec::new();
-    // Memory takes everything.
+    // Writing to a `Vec` cannot fail.
     write_candidates(&mut output, &found, [first, second], pieces).ok();
     output
 }
@@ -129,7 +129,7 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
     run_blocks(&options.place, &mut source, &output, reporter)
 }
 
-/// Says which file this is, and when it was changed.
+/// Returns a file's path, size and modification time as one string.
 pub(super) fn file_stamp(path: &Path) -> Result<String, FileError> {
     let found = fs::metadata(path).map_err(|source| FileError::new(path, source))?;
     let changed = found.modified().ok();
@@ -145,7 +145,7 @@ pub(super) fn file_stamp(path: &Path) -> Result<String, FileError> {
 fn pack(reads: &[Read]) -> Arc<[u8]> {
     let mut packed = BufWriter::new(Vec::new());
     for read in reads {
-        // Memory takes everything.
+        // Writing to a `Vec` cannot fail.
         write_packed(&mut packed, read, None).ok();
     }
     packed.flush().ok();
@@ -157,9 +157,9 @@ struct Groups<'a> {
     options: &'a FilterOptions,
     pieces: Arc<Pieces>,
     groups: Vec<Arc<[Read]>>,
-    /// The same, as they are sent to workers.
+    /// The groups in the packed format, for upload to workers.
     packed: Vec<Arc<[u8]>>,
-    /// A group and an earlier one, or twice the same.
+    /// The indices of the next two groups to compare. The second is at most the first.
     next: (usize, usize),
     program: PathBuf,
 }

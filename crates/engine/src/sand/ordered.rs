@@ -26,7 +26,7 @@ pub trait BlockSource {
     }
 }
 
-/// A block.
+/// A unit of work whose result is appended to the output.
 pub enum Block {
     /// Computed here.
     Here(Compute),
@@ -36,11 +36,10 @@ pub enum Block {
 
 /// Where the result goes.
 pub struct OrderedOutput<'a> {
-    /// The file.
     pub path: &'a Path,
-    /// The file beside it, if it has another name than usual.
+    /// The progress file. Defaults to `path` with the suffix `.progress`.
     pub progress: Option<&'a Path>,
-    /// What says whether an earlier run did the same.
+    /// Identifies the inputs and options. A run resumes only if this string is unchanged.
     pub inputs: String,
     /// What is written after the last block.
     pub end: &'a [u8],
@@ -52,7 +51,7 @@ struct Writer {
     length: u64,
     progress_path: PathBuf,
     progress: File,
-    /// Blocks that are written.
+    /// The number of blocks written.
     written: u64,
     /// Results that wait for earlier ones.
     waiting: BTreeMap<u64, Vec<u8>>,
@@ -70,7 +69,7 @@ impl Writer {
             Path::to_owned,
         );
         let before = fs::read_to_string(&progress_path).unwrap_or_default();
-        // A last line that is cut does not count.
+        // Ignore a truncated last line.
         let mut lines = before
             .split_inclusive('\n')
             .filter_map(|line| line.strip_suffix('\n'));
@@ -179,7 +178,7 @@ pub fn run_blocks(
     }
     reporter.clear_progress();
     writer.write(output.end)?;
-    // It has no further use.
+    // A leftover progress file is harmless.
     fs::remove_file(&writer.progress_path).ok();
     reporter.message(&format!(
         "{} computed",
@@ -188,7 +187,7 @@ pub fn run_blocks(
     Ok(ExitCode::Success)
 }
 
-/// Returns the result of a block. Says why there is none.
+/// Returns the result of a block, or reports its failure and returns `None`.
 fn result_of(source: &impl BlockSource, end: &JobEnd, reporter: &dyn Reporter) -> Option<Vec<u8>> {
     let failure = match &end.failure {
         None => match source.result(end.stdout.clone()) {

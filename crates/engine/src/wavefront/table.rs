@@ -15,7 +15,7 @@ use crate::matrix::Matrix;
 #[derive(Debug)]
 pub struct WavefrontTable {
     size: [usize; 2],
-    /// The numbers that the first column and row beside the borders have.
+    /// The coordinates of the first cell that is not on a border.
     start: [usize; 2],
     pub values: Values,
 }
@@ -23,7 +23,7 @@ pub struct WavefrontTable {
 /// Where values are.
 #[derive(Debug)]
 pub enum Values {
-    /// Here, row by row.
+    /// In row-major order.
     Memory(Vec<Option<Box<[u8]>>>),
     /// In files `R.X.Y`.
     Files,
@@ -45,7 +45,7 @@ impl WavefrontTable {
         })
     }
 
-    /// Reads the borders, and what is known.
+    /// Reads the borders from `input` and adds the `known` results.
     pub fn read(
         input: &Path,
         known: &[u8],
@@ -63,7 +63,6 @@ impl WavefrontTable {
         Ok(table)
     }
 
-    /// Whether a value is known.
     pub fn is_known(&self, x: usize, y: usize) -> bool {
         match &self.values {
             Values::Memory(values) => values[self.place(x, y)].is_some(),
@@ -124,7 +123,7 @@ impl WavefrontTable {
         lines.collect::<Vec<_>>().concat()
     }
 
-    /// Returns the values beside the borders.
+    /// Returns the values without the borders.
     pub fn matrix(&self) -> Matrix {
         let name = |number: usize| number.to_string();
         let cells = (1..=self.size[0]).flat_map(|x| {
@@ -153,7 +152,6 @@ impl CellFunction {
         CellFunction { program, start }
     }
 
-    /// The program.
     pub fn program(&self) -> &Path {
         &self.program
     }
