@@ -29,22 +29,22 @@ pub use json::{InvalidWorkflow, from_json};
 pub use parse::parse;
 pub use schedule::{Collection, Schedule, StorageError};
 
-/// A workflow.
+/// A parsed workflow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Makeflow {
     /// The rules, as they are written.
     pub rules: Vec<Rule>,
-    /// The names of all files that rules name. Rules refer to them by their place here.
+    /// All file names that rules mention. Rules refer to files by index into this table.
     pub files: FileNames,
-    /// What the rules of a category need.
+    /// The default resources of each category.
     pub categories: BTreeMap<Arc<str>, RuleResources>,
-    /// The files that the user wants in the end, if the workflow says so.
+    /// The final outputs, if the workflow declares them with `MAKEFLOW_OUTPUTS`.
     pub outputs: Option<Vec<u32>>,
-    /// Estimated sizes of files.
+    /// Estimated sizes in bytes, by file index.
     pub sizes: BTreeMap<u32, u64>,
-    /// What its text has that is accepted and has no effect.
+    /// Messages about parts of the workflow that are accepted but ignored.
     pub warnings: Vec<String>,
-    /// What the command that runs it adds to all rules.
+    /// Settings from the command line and enclosing workflows that apply to all rules.
     pub context: RuleContext,
 }
 
@@ -57,24 +57,20 @@ pub struct RuleContext {
     pub files: Vec<String>,
 }
 
-/// A rule.
+/// A command or nested workflow, with its input and output files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// The line on which it begins; 0 if it has none.
+    /// The rule's first line in the source, or 0 for a JSON workflow.
     pub line: u32,
-    /// What it does.
     pub action: Action,
-    /// The files that it reads.
     pub inputs: Vec<RuleFile>,
-    /// The files that it makes.
     pub outputs: Vec<RuleFile>,
-    /// Whether it runs on the user's host.
+    /// Whether the rule must run on the user's host.
     pub is_local: bool,
-    /// Its category.
     pub category: Arc<str>,
-    /// What it needs beside what its category says.
+    /// Overrides of the category's resources.
     pub resources: RuleResources,
-    /// Variables of its process.
+    /// The environment variables of the rule's process.
     pub environment: Arc<[(String, String)]>,
 }
 
@@ -85,11 +81,10 @@ pub enum Action {
     Command(String),
     /// Another workflow.
     Workflow {
-        /// Its file.
         file: String,
-        /// The directory in which it runs, if not in that of this one.
+        /// The working directory, if it differs from the enclosing workflow's.
         directory: Option<String>,
-        /// Variables for it, as JSON.
+        /// JX variables for the nested workflow, as JSON.
         arguments: Option<String>,
     },
 }
@@ -97,26 +92,23 @@ pub enum Action {
 /// A file of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleFile {
-    /// Its place in [`Makeflow::files`].
+    /// An index into [`Makeflow::files`].
     pub file: u32,
-    /// The name that it has where the command runs, if that is another.
+    /// The name in the sandbox, if the file is renamed.
     pub name_there: Option<Box<str>>,
 }
 
 /// The resources that a rule requests. Each is optional.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RuleResources {
-    /// Cores.
     pub cores: Option<u64>,
     /// Memory in megabytes.
     pub memory: Option<u64>,
     /// Disk in megabytes.
     pub disk: Option<u64>,
-    /// The number of GPUs.
     pub gpus: Option<u64>,
     /// Run time in seconds.
     pub wall_time: Option<u64>,
-    /// MPI processes.
     pub mpi_processes: Option<u64>,
 }
 
@@ -223,7 +215,7 @@ impl Rule {
         found.map(|(_, value)| value.as_str())
     }
 
-    /// Whether a file has another name where the command runs.
+    /// Whether any of the rule's files has a different name in the sandbox.
     pub fn renames(&self) -> bool {
         let mut files = self.inputs.iter().chain(&self.outputs);
         files.any(|file| file.name_there.is_some())

@@ -13,7 +13,7 @@ pub struct Pairs {
     next: usize,
 }
 
-/// Cells that are computed together: of each row, some columns.
+/// Cells that are computed together, as rows with ranges of columns.
 pub type PairBlock = Vec<(usize, Range<usize>)>;
 
 impl Pairs {

@@ -24,7 +24,7 @@ use std::fmt;
 /// The parameters of an ensemble.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ExchangePlan {
-    /// The temperatures; there are as many replicas.
+    /// The temperatures, with one replica for each.
     pub ladder: Ladder,
     /// The seed of all random numbers.
     pub seed: u64,
@@ -169,7 +169,6 @@ impl Exchange {
         }
     }
 
-    /// Returns the plan.
     pub fn plan(&self) -> &ExchangePlan {
         &self.plan
     }
@@ -210,13 +209,12 @@ pub struct RoundTask {
     pub rung: usize,
     /// The replica, named by the rung it started on.
     pub replica: usize,
-    /// Of the rung.
     pub temperature: f64,
-    /// Of the run's noise: no two tasks of an ensemble share one.
+    /// The seed of the simulation's noise, distinct for each task of an ensemble.
     pub seed: u64,
-    /// The name of the state this replica left in the round before; none in the first round.
+    /// The state file from this replica's previous round, or `None` in the first round.
     pub state_in: Option<String>,
-    /// The name of the state to leave.
+    /// The state file that the task must write.
     pub state_out: String,
 }
 
@@ -238,33 +236,29 @@ pub struct Swaps {
 pub struct Swap {
     /// The colder rung of the pair.
     pub rung: usize,
-    /// The replica on it before the swap.
+    /// The replica on the colder rung before the swap.
     pub replica_cold: usize,
     /// The replica on the next rung before the swap.
     pub replica_hot: usize,
-    /// Of acceptance, by Metropolis' rule.
+    /// The acceptance probability by the Metropolis criterion.
     pub probability: f64,
-    /// The result.
     pub result: SwapResult,
 }
 
-/// The result of a swap.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SwapResult {
     /// The replicas change places.
     Accepted,
-    /// They stay.
+    /// The replicas keep their rungs.
     Refused,
 }
 
 /// The swaps counted between a rung and the next.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Pair {
-    /// Swaps tried.
     pub tried: u32,
-    /// Of these, accepted.
     pub accepted: u32,
-    /// The sum of their probabilities.
+    /// The sum of the acceptance probabilities of all tried swaps.
     pub probability_sum: f64,
 }
 
@@ -298,7 +292,7 @@ pub enum InvalidRound {
     },
     /// The task of this rung reported no finite number.
     NotFinite {
-        /// The first such rung.
+        /// The first rung with a non-finite energy.
         rung: usize,
     },
 }

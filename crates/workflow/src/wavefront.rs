@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// Which cells are computed. Row 0 and column 0 are the borders; they are given.
+/// Tracks which cells are computed. Row 0 and column 0 are the borders, which are inputs.
 #[derive(Clone, Debug)]
 pub struct Wavefront {
     width: usize,
@@ -15,18 +15,16 @@ pub struct Wavefront {
 /// Cells that are computed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WavefrontBlock {
-    /// Its first column.
+    /// The first column.
     pub x: usize,
-    /// Its first row.
+    /// The first row.
     pub y: usize,
-    /// The number of its columns.
     pub width: usize,
-    /// The number of its rows.
     pub height: usize,
 }
 
 impl Wavefront {
-    /// A table with these columns and rows beside the borders, of which some cells are known.
+    /// Creates a table of `width` by `height` cells, not counting the borders.
     pub fn new(width: usize, height: usize, is_known: impl Fn(usize, usize) -> bool) -> Wavefront {
         let known = |y| {
             let known = (0..=width).take_while(|x| is_known(*x, y)).count();
@@ -50,7 +48,7 @@ impl Wavefront {
         while let Some(y) = self.ready.pop_first() {
             let (x, taken) = self.rows[y];
             let end = self.rows[y - 1].0.min(self.width + 1).min(x + side);
-            // The left neighbour of its first cell is known.
+            // Skip the row unless its next cell has known left and lower neighbours.
             if x == 0 || taken != x || end <= x {
                 continue;
             }
@@ -101,7 +99,7 @@ mod tests {
                     assert!(block.width.max(block.height) <= side);
                     running.push_back(block);
                 }
-                // Not in the order in which they started.
+                // Complete the blocks out of order.
                 let turn = known.len() % running.len().max(1);
                 running.rotate_left(turn);
                 let Some(block) = running.pop_front() else {

@@ -14,8 +14,8 @@ pub fn directories_above(name: &str) -> impl DoubleEndedIterator<Item = &str> {
         .filter(|above| !above.is_empty())
 }
 
-/// Returns the outermost directory above an output that the command makes, if its words show that:
-/// by `mkdir` without `-p`, or as the copy of another directory.
+/// Returns the outermost ancestor of `output` that the command appears to create, either with
+/// `mkdir` without `-p` or as the target of `cp`, `mv` or `ln`.
 pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
     let makes = |directory: &str, simple: &str| {
         let words = simple
@@ -28,7 +28,9 @@ pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
         match (program, &operands[..]) {
             (Some("mkdir"), _) => {
                 options.iter().all(|option| !option.contains('p'))
-                    && operands.iter().any(|it| plain_name(it) == directory)
+                    && operands
+                        .iter()
+                        .any(|operand| plain_name(operand) == directory)
             }
             (Some("cp" | "mv" | "ln"), [source, target]) => {
                 let inside = format!(

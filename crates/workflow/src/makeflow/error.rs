@@ -9,11 +9,11 @@ pub struct SyntaxError {
     pub line: usize,
     /// The column, from 1, in characters.
     pub column: usize,
-    /// That line.
+    /// The offending line, shortened if it is long.
     pub text: String,
     /// What is wrong, in one sentence.
     pub message: String,
-    /// Whether the text is right, but exceeds one of the [limits](super::limits).
+    /// Whether the text is valid but exceeds one of the [limits](super::limits).
     pub is_over_limit: bool,
 }
 
@@ -83,7 +83,7 @@ impl SyntaxError {
     }
 }
 
-/// The last place up to `at` at which a character begins.
+/// Returns the last character boundary at or before `at`.
 pub(super) fn floor_boundary(text: &str, at: usize) -> usize {
     let mut at = at.min(text.len());
     while !text.is_char_boundary(at) {

@@ -20,7 +20,7 @@ pub(super) struct Scope<'a> {
     pub workflow: &'a BTreeMap<String, String>,
     /// Looks up a variable in the process's environment.
     pub process: &'a dyn Fn(&str) -> Option<String>,
-    /// Counts what their values add.
+    /// Limits the bytes that variable expansion adds.
     pub budget: &'a ExpansionBudget,
 }
 
@@ -54,7 +54,7 @@ impl ExpansionBudget {
     }
 }
 
-/// A part of a workflow's text: its first byte, and the one behind its last.
+/// The byte range `start..end` of a workflow's text.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Part<'a> {
     pub text: &'a str,
@@ -65,7 +65,6 @@ pub(super) struct Part<'a> {
 /// A word of a list of files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Word {
-    /// A name.
     Name(String),
     /// `->`
     Arrow,
@@ -83,7 +82,7 @@ impl<'a> Part<'a> {
         SyntaxError::at(self.text, offset, message)
     }
 
-    /// The first unquoted place of one of these characters, before a comment.
+    /// Returns the offset of the first unquoted character in `wanted`, ignoring comments.
     pub fn find(self, wanted: &[char]) -> Option<usize> {
         let mut quote = Quote::None;
         let mut chars = self.text[self.start..self.end].char_indices();
@@ -155,7 +154,8 @@ impl<'a> Part<'a> {
         self.error(at, message)
     }
 
-    /// Reads the name of a variable behind a `$`. Returns it and where its end is. None if what follows is for the shell.
+    /// Reads the variable name after a `$`. Returns the name and its end offset, or `None` if the
+    /// `$` is meant for the shell.
     fn variable(self, at: usize) -> Option<(&'a str, usize)> {
         let rest = &self.text[at..self.end];
         let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
@@ -198,7 +198,7 @@ impl Quote {
     }
 }
 
-/// What an escaped character stands for. An escaped end of a line goes.
+/// Returns the character that an escape stands for. An escaped newline is dropped.
 fn unescape(quote: Quote, c: char) -> Option<char> {
     match (quote, c) {
         (_, '\n') => None,
@@ -213,7 +213,7 @@ fn unescape(quote: Quote, c: char) -> Option<char> {
     }
 }
 
-/// Words so far.
+/// Accumulates the words of a file list.
 #[derive(Default)]
 struct Words {
     found: Vec<Word>,
@@ -230,7 +230,7 @@ impl Words {
         self.found.extend(name.map(Word::Name));
     }
 
-    /// Adds the words of a text. Outside of quotes the value of a variable is divided as well.
+    /// Adds the words of a text. The values of unquoted variables are split into words too.
     fn add(&mut self, part: Part<'_>, scope: Option<Scope<'_>>) -> Result<(), SyntaxError> {
         let mut quote = (Quote::None, part.start);
         let mut at = part.start;
@@ -277,7 +277,7 @@ impl Words {
                         self.push(c);
                     } else {
                         quote = (after, at);
-                        // An empty name is one that is left out.
+                        // A quote starts a word. The word is dropped if it stays empty.
                         self.open.get_or_insert_default();
                     }
                 }

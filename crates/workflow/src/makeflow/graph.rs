@@ -11,9 +11,9 @@ pub struct Graph {
     makers: Vec<Option<u32>>,
     /// Files that a rule reads in its own output directory. No rule makes them.
     sources: BTreeSet<u32>,
-    /// The rules that need a file which each rule makes.
+    /// The direct successors of each rule.
     pub followers: Vec<Vec<u32>>,
-    /// The rules that make the files which each rule needs.
+    /// The direct predecessors of each rule.
     pub needed: Vec<Vec<u32>>,
 }
 
@@ -23,11 +23,8 @@ pub enum GraphError {
     /// Two rules make a file.
     #[error("{file} is made by two rules: {first} and {second}")]
     MadeTwice {
-        /// The file.
         file: String,
-        /// One rule.
         first: String,
-        /// The other.
         second: String,
     },
     /// Rules need each other's files.
@@ -170,7 +167,7 @@ impl Graph {
     }
 }
 
-/// Names a rule for people.
+/// Names a rule for use in messages.
 fn describe(makeflow: &Makeflow, rule: u32) -> String {
     let rule = &makeflow.rules[rule as usize];
     let made = rule

@@ -12,7 +12,7 @@ use super::{Action, DEFAULT_CATEGORY, Makeflow, Rule, RuleFile, RuleResources};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {message}")]
 pub struct InvalidWorkflow {
-    /// Where it is, such as `rules[3].outputs`.
+    /// The path to the value, such as `rules[3].outputs`.
     pub place: String,
     /// What is wrong, in one sentence.
     pub message: String,
@@ -63,7 +63,7 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     let rules = workflow.get("rules").and_then(Value::as_array);
     let rules = rules.ok_or_else(|| invalid("rules", "there must be a list of rules"))?;
     let budget = ExpansionBudget::default();
-    // The own variables of each category's last rule, and the environment that the next may share.
+    // Per category, the last rule's variables and environment, which the next rule may share.
     let mut last = BTreeMap::new();
     for (number, value) in rules.iter().enumerate() {
         let place = format!("rules[{number}]");

@@ -70,7 +70,7 @@ pub fn evaluate(
 /// Evaluates one file.
 struct Evaluator<'a> {
     text: &'a str,
-    /// The place of the last variable, operator or loop, at which an exceeded limit is reported.
+    /// The offset of the last variable, operator or loop, where an exceeded limit is reported.
     at: usize,
     external: &'a dyn External,
     decimals: Decimals,
@@ -175,7 +175,7 @@ impl Evaluator<'_> {
             right,
         } in operations
         {
-            // The right side may make sense only if the left one holds.
+            // Short-circuit, because the right operand may be invalid unless it is needed.
             if let ("and", Value::Bool(false)) | ("or", Value::Bool(true)) = (*operator, &left) {
                 break;
             }
@@ -203,7 +203,7 @@ impl Evaluator<'_> {
                 self.usage.held_bytes += text.len() as u64;
                 text.into()
             };
-            // Of fields with one name the first counts, as in the original.
+            // For duplicate keys the first wins, as in Makeflow.
             let value = self.value(value)?;
             object.entry(name).or_insert(value);
         }
@@ -224,7 +224,7 @@ impl Evaluator<'_> {
         self.count_result(self.at, Ok(list.into()))
     }
 
-    /// Adds the values of an item of a list, once for each turn of its loops. Returns their size.
+    /// Appends a list item's value for each iteration of its loops. Returns the bytes added.
     fn add_items(
         &mut self,
         item: &Expression,
@@ -287,8 +287,8 @@ impl Evaluator<'_> {
         Ok(value)
     }
 
-    /// Notes that only `value` is left of what was created since `before` bytes were held, and
-    /// checks its limits.
+    /// Releases the temporaries counted since usage was `before`, keeping only `value`, and checks
+    /// the limits.
     fn keep_only(&mut self, before: u64, value: &Value) -> Result<(), SyntaxError> {
         self.usage.held_bytes = (self.usage.held_bytes + SLOT_BYTES).min(before + value.bytes());
         self.check(JX_DEPTH, value.depth().into())?;

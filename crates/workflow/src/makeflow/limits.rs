@@ -6,7 +6,6 @@ use super::error::Problem;
 /// An upper limit on one quantity in a workflow.
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
-    /// The amount.
     pub max: u64,
     /// What is counted, as it follows the number in a message.
     unit: &'static str,
@@ -37,7 +36,7 @@ impl Limit {
     }
 }
 
-/// Workflows below the one that the user starts. Each is a process.
+/// The nesting depth of workflows. Each level is a process.
 pub const WORKFLOW_DEPTH: Limit = Limit::new(64, "levels of nested workflows");
 /// The length of a file that is read.
 pub const FILE_BYTES: Limit = Limit::new(1 << 30, "bytes in a workflow's file");
@@ -47,7 +46,7 @@ pub(super) const TEXT_BYTES: Limit =
 
 /// What variables add to the rules and to other variables: 1 KiB for each of a million rules.
 pub(super) const EXPANDED_BYTES: Limit = Limit::new(1 << 30, "bytes of variable expansion");
-/// The same with values that were replaced since. `A=$(A) x` copies `A` each time.
+/// Like `EXPANDED_BYTES`, but including overwritten values. `A=$(A) x` copies `A` each time.
 pub(super) const COPIED_BYTES: Limit = Limit::new(64 << 30, "bytes copied by variable expansion");
 /// The inputs or outputs of one rule in Make syntax.
 pub(super) const RULE_FILES: Limit = Limit::new(5_000_000, "files in one list");
@@ -60,7 +59,7 @@ pub(super) const JX_RECURSION: Limit = Limit::new(1_000, "levels of nested JX ev
 pub(super) const JX_FETCH_DEPTH: Limit = Limit::new(64, "levels of nested fetch()");
 /// The length of a list or range.
 pub(super) const JX_ITEMS: Limit = Limit::new(10_000_000, "items in a JX list");
-/// The estimated size of one value, and of all that are held at once. A rule has 500 to 1 000.
+/// The estimated size of one value, and of all live values. A rule takes 500 to 1 000 bytes.
 pub(super) const JX_BYTES: Limit = Limit::new(1_536 << 20, "bytes of JX values");
 /// Evaluated expressions and copied items: a matter of seconds.
 pub(super) const JX_STEPS: Limit = Limit::new(200_000_000, "steps of JX evaluation");

@@ -25,18 +25,13 @@ use super::directories::plain_name;
 use super::jx::Decimals;
 use super::{Makeflow, Rule};
 
-/// A state of a rule.
+/// The state of a rule, with its number in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleState {
-    /// It waits.
     Waiting = 0,
-    /// It runs.
     Running = 1,
-    /// It has succeeded.
     Complete = 2,
-    /// It has failed.
     Failed = 3,
-    /// It was ended.
     Aborted = 4,
 }
 
@@ -47,13 +42,13 @@ pub struct Logged {
     pub done: BTreeMap<u64, Success>,
     /// The last line at which a rule has begun to make each file.
     pub begun: BTreeMap<u64, u64>,
-    /// What rules have made, by their outputs.
+    /// The files that each rule created, by output.
     pub owned: BTreeMap<u64, Owned>,
-    /// What the original or an earlier release has logged since this one last ran.
+    /// What Makeflow or an earlier release logged since this release last ran.
     pub inherited: Inherited,
     /// Jobs that ran when the log ended, by their rules.
     pub running: BTreeMap<u32, u64>,
-    /// Tasks at the master of a project, by the fingerprints of their rules. They may go on without the command.
+    /// Tasks at a project's master, by rule fingerprint. They may outlive the command.
     pub tasks: BTreeMap<u64, RuleTask>,
     /// The tasks that have left outputs at their sites, by the fingerprints of their rules.
     pub site_tasks: BTreeMap<u64, RuleAtSite>,
@@ -63,7 +58,7 @@ pub struct Logged {
     pub removed: BTreeSet<u64>,
 }
 
-/// The parts of a log that lack what this release writes.
+/// Log entries from Makeflow or an earlier release, which lack this release's extra lines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inherited {
     /// The time of the first start, in microseconds since 1970.
@@ -74,9 +69,9 @@ pub struct Inherited {
     pub is_of_this_release: bool,
     /// The numbers of rules that have run.
     pub rules: BTreeSet<u32>,
-    /// The numbers of rules that the original has completed.
+    /// The rules that Makeflow completed, by rule number.
     pub complete: BTreeMap<u32, Success>,
-    /// The outputs that the original has named, each with its success if that is the last news of it.
+    /// The outputs that Makeflow logged, each with its success unless it was started again later.
     pub files: BTreeMap<u64, Option<Success>>,
 }
 
@@ -85,9 +80,9 @@ pub struct Inherited {
 pub struct Success {
     /// Microseconds since 1970.
     pub at_us: u64,
-    /// The number of its line. Clocks may jump, so lines give the order.
+    /// The line number in the log, which orders events even if the clock jumps.
     pub line: u64,
-    /// The state of its files. The original and earlier releases did not log it.
+    /// The state of the rule's files. Makeflow and earlier releases did not log it.
     pub stamp: Option<RuleStamp>,
 }
 
@@ -95,13 +90,13 @@ pub struct Success {
 /// whole seconds, which is all that `tar` and `scp -p` keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RuleStamp {
-    /// Its variables and arguments, and the sizes and times of the files that no rule makes.
+    /// Covers the rule's variables and arguments, and the sizes and times of its source files.
     pub inputs: [u64; 2],
-    /// The sizes and times of its outputs.
+    /// Covers the sizes and times of the outputs.
     pub outputs: [u64; 2],
-    /// The names, sizes and times of the files in its source directories.
+    /// Covers the names, sizes and times of the files in source directories.
     pub directories: [u64; 2],
-    /// The rule has not seen later changes in its directories.
+    /// When the rule read its directories. It has not seen later changes.
     pub read_us: u64,
 }
 
@@ -109,14 +104,14 @@ pub struct RuleStamp {
 /// runs again.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owned {
-    /// The rule has made the directory so many levels above the output, too.
+    /// How many ancestor directories of the output the rule also created.
     pub levels: usize,
-    /// Whether it has made just `names`, or everything there except them.
+    /// If true, the rule created only `names`. If false, it created everything except `names`.
     pub is_listed: bool,
-    /// Whether it has made a file or link. A directory that takes its place is not the rule's.
+    /// Whether the output is a file or symbolic link. A directory that replaces it is not owned.
     pub is_file: bool,
-    /// Paths, as the workflow would write them. A file that was there before the rule is listed by the
-    /// hash of its state, so that it becomes the rule's when it changes.
+    /// Hashes of paths as the workflow would write them. A pre-existing file is listed by the hash
+    /// of its state, so that it becomes the rule's when it changes.
     pub names: BTreeSet<u64>,
 }
 
@@ -204,10 +199,10 @@ pub fn release_line(decimals: Decimals) -> &'static str {
     }
 }
 
-/// Returns how the workflow of a log spells decimals: as JSON if a release of wire version 8 began it.
+/// Returns a log's decimal format, which is JSON's if a release with wire version 8 started it.
 pub fn decimals(text: &str) -> Decimals {
     let is_earlier = |line: &str| {
-        // The original counts microseconds, and begins with another line.
+        // Makeflow has microsecond timestamps, and its logs start with a different line.
         let has_whole_milliseconds =
             text.starts_with(line) && line.starts_with("# STARTED ") && line.ends_with("000");
         has_whole_milliseconds || line.starts_with("# DONE ") || line.starts_with("# TASK ")
@@ -234,13 +229,13 @@ fn from_hex(words: &[&str]) -> Option<Vec<u64>> {
 /// The task of a rule at a running master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleTask {
-    /// Its number.
+    /// The task ID at the master.
     pub task: u64,
     /// The incarnation that issued the number; in logs without keys, the master's id.
     pub incarnation: String,
-    /// The digest of its command, variables and source files. Earlier releases wrote none.
+    /// The digest of the task's command, variables and source files. Earlier releases wrote none.
     pub key: Option<String>,
-    /// The time of the last change of a rule before its line.
+    /// The time of the last rule state change logged before this entry.
     pub at_us: u64,
 }
 
@@ -255,12 +250,12 @@ impl RuleTask {
     }
 }
 
-/// The task by which a rule has succeeded, and whose outputs have stayed at its site.
+/// The successful task of a rule whose outputs stayed at a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleAtSite {
     /// The task. Its key is the checksum of these outputs.
     pub task: RuleTask,
-    /// Whether a run has completed since, so that the master computes them no more.
+    /// Whether a run has completed since, so that the master no longer recomputes the outputs.
     pub is_checked: bool,
 }
 
@@ -274,15 +269,15 @@ impl RuleAtSite {
 /// The line that voids the tasks before it.
 pub const FORGET_TASKS: &str = "# FORGET TASKS\n";
 
-/// What ends a line that was cut, so that it stays void.
+/// Appended to a truncated last line, so that readers keep ignoring it.
 pub const CUT: &str = " (this line was cut)\n";
 
-/// Whether a text is empty or has a line of a log.
+/// Whether a text looks like a log: it has a recognised line, or no complete line.
 pub fn is_log(text: &str) -> bool {
     let is_known = |line: &str| {
         let mut words = line.split_ascii_whitespace();
         line.starts_with("# ")
-            || words.clone().count() == 10 && words.all(|it| it.parse::<u64>().is_ok())
+            || words.clone().count() == 10 && words.all(|word| word.parse::<u64>().is_ok())
     };
     let mut lines = whole_lines(text).peekable();
     lines.peek().is_none() || lines.any(is_known)
@@ -298,7 +293,7 @@ pub fn read(text: &str) -> Logged {
     let mut reader = Reader::default();
     for line in whole_lines(text) {
         reader.line += 1;
-        // A line that cannot be parsed says nothing.
+        // Malformed lines are ignored.
         let _parsed = reader.read_line(line.trim_end_matches(['\r', '\n']));
     }
     reader.logged
@@ -388,7 +383,7 @@ impl Reader {
     fn mark_checked(&mut self) {
         for rule in std::mem::take(&mut self.unchecked) {
             let task = self.logged.site_tasks.entry(rule);
-            task.and_modify(|it| it.is_checked = true);
+            task.and_modify(|entry| entry.is_checked = true);
         }
     }
 
@@ -464,7 +459,7 @@ pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
     for line in text.lines() {
         if let Some((rule, us)) = line
             .strip_prefix("# RAN ")
-            .and_then(|it| it.split_once(' '))
+            .and_then(|rest| rest.split_once(' '))
             && let (Ok(rule), Ok(us)) = (rule.parse::<u32>(), us.parse::<u64>())
         {
             started.remove(&rule);

@@ -65,7 +65,7 @@ pub fn parse(
 struct Parser<'a> {
     text: &'a str,
     at: usize,
-    /// The number of the last line that was read, and of the lines up to its end.
+    /// The line number at which the last logical line starts. `lines` is where it ends.
     line: u32,
     lines: u32,
     process: &'a dyn Fn(&str) -> Option<String>,
@@ -74,21 +74,20 @@ struct Parser<'a> {
     /// The variables that processes get.
     exported: BTreeSet<String>,
     category: Arc<str>,
-    /// That of the last rule, which most others share.
+    /// The previous rule's environment, which the next rule usually shares.
     last_environment: Arc<[(String, String)]>,
     makeflow: Makeflow,
 }
 
-/// A variable that gets a value.
 struct Assignment<'a> {
     name: &'a str,
-    /// Whether the value follows the one that it has.
+    /// Whether the operator is `+=`.
     adds: bool,
     value: Part<'a>,
 }
 
 impl<'a> Parser<'a> {
-    /// Returns the next line, which goes on behind a backslash at its end.
+    /// Returns the next logical line. A trailing backslash continues a line.
     fn next_line(&mut self) -> Option<Part<'a>> {
         let start = self.at;
         if start >= self.text.len() {
@@ -104,7 +103,7 @@ impl<'a> Parser<'a> {
         self.line = self.lines + 1;
         let breaks = bytes[start..end].iter().filter(|byte| **byte == b'\n');
         self.lines = self.line + u32::try_from(breaks.count()).unwrap_or(u32::MAX);
-        // Saved on Windows.
+        // Accept CRLF line endings.
         let end = match bytes[start..end].last() {
             Some(b'\r') => end - 1,
             _ => end,
@@ -198,7 +197,7 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// Sets what the rules of the category need, if `name` is a resource. Returns whether it is.
+    /// Sets a resource of the current category. Returns whether `name` is a resource.
     fn set_resource(&mut self, name: &str, value: &str) -> bool {
         let amount = self.amount(name, value);
         let category = Arc::clone(&self.category);
@@ -210,7 +209,8 @@ impl<'a> Parser<'a> {
         true
     }
 
-    /// Reads the amount of a resource, if `name` is one. The original takes any text.
+    /// Parses an amount if `name` is a resource. An invalid value only warns, as Makeflow accepts
+    /// it.
     fn amount(&mut self, name: &str, value: &str) -> Option<u64> {
         if !RuleResources::NAMES.contains(&name) {
             return None;
@@ -256,7 +256,7 @@ impl<'a> Parser<'a> {
         self.combine(assignment, before.into_owned(), &added)
     }
 
-    /// Returns the value that an assignment of the expanded text `added` makes of `before`.
+    /// Returns a variable's new value, given its old value `before` and the expanded text `added`.
     fn combine(
         &self,
         assignment: &Assignment<'a>,
@@ -297,7 +297,8 @@ impl<'a> Parser<'a> {
                 return self.set_size(part, &file, words.next().unwrap_or_default());
             }
             name => {
-                // Unlike a variable, a directive with another value is refused by the original too.
+                // Makeflow also rejects a non-numeric directive, although it accepts such a
+                // variable.
                 if RuleResources::NAMES.contains(&name) && self.amount(name, value).is_none() {
                     return Err(self.error(part.start, NO_NUMBER));
                 }
@@ -440,13 +441,15 @@ impl<'a> Parser<'a> {
         for name in self
             .exported
             .iter()
-            .chain(Some(&options).filter(|it| is_set && !self.exported.contains(*it)))
+            .chain(Some(&options).filter(|variable| is_set && !self.exported.contains(*variable)))
         {
             let value = own.get(name).or_else(|| self.variables.get(name));
             let value = value.map(|value| unquoted(value).to_owned());
             let value = value.or_else(|| (self.process)(name));
             let length = value.as_ref().map_or(0, String::len);
-            self.budget.charge(length).map_err(|it| it.message)?;
+            self.budget
+                .charge(length)
+                .map_err(|problem| problem.message)?;
             bytes += length;
             environment.extend(value.map(|value| (name.clone(), value)));
         }
@@ -459,7 +462,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// Reads the words that say where a command runs, and that it is a workflow.
+/// Parses the `LOCAL` and `MAKEFLOW` prefixes. Returns whether the rule is local, and its action.
 fn action(text: &str) -> (bool, Action) {
     let after = |text: &str, word: &str| {
         let rest = text.strip_prefix(word)?;

@@ -8,32 +8,32 @@ use std::collections::BTreeSet;
 
 use super::{Graph, Makeflow};
 
-/// Whether files that no rule needs any more are removed.
+/// The garbage collection policy for files that no rule needs any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Collection {
-    /// None is.
+    /// Keep all files.
     None,
-    /// They are as soon as there are so many.
+    /// Remove unneeded files once this many have accumulated.
     AtCount(u32),
 }
 
 /// Tracks a workflow's remaining rules, and decides which may start.
 #[derive(Debug)]
 pub struct Schedule {
-    /// The place of each rule in the order.
+    /// The index of each rule in `order`.
     places: Vec<u32>,
     order: Vec<u32>,
     states: Vec<State>,
-    /// The rules that each rule still waits for.
+    /// The number of incomplete predecessors of each rule.
     missing: Vec<u32>,
     ready: BTreeSet<u32>,
-    /// The first place of a rule that has not ended.
+    /// The index in `order` of the first rule that has not ended.
     first: usize,
     collection: Collection,
     /// How many rules still need each file, or `None` for files that are kept.
     uses: Vec<Option<u32>>,
     unneeded: Vec<u32>,
-    /// Bytes that rules out of turn may write.
+    /// The bytes available to rules that run out of order, if storage is limited.
     spare: Option<u64>,
     /// Bytes of the outputs of each rule, if storage is limited.
     sizes: Vec<u64>,
@@ -56,9 +56,8 @@ enum State {
     "the files of this workflow need {needed} bytes at a time; --storage-limit is {limit} bytes"
 )]
 pub struct StorageError {
-    /// The bytes that it needs if its rules run one after the other.
+    /// The peak storage in bytes if the rules run one at a time.
     pub needed: u64,
-    /// The limit.
     pub limit: u64,
 }
 
@@ -103,7 +102,7 @@ impl Schedule {
             schedule.ready.remove(&schedule.places[rule as usize]);
             schedule.complete(makeflow, graph, rule);
         }
-        // What a killed run has not removed is of no harm.
+        // Files that a killed run did not remove are harmless.
         schedule.unneeded.clear();
         schedule
     }
@@ -247,7 +246,7 @@ impl Schedule {
         self.counts[state as usize] += 1;
     }
 
-    /// Whether a file is of no use when the rules that read it are complete.
+    /// Whether a file may be garbage-collected once its consumers are complete.
     pub fn is_collected(&self, file: u32) -> bool {
         self.uses[file as usize].is_some()
     }
@@ -259,13 +258,12 @@ impl Schedule {
         self.unneeded.clear();
     }
 
-    /// Whether a rule is complete.
     pub fn is_complete(&self, rule: u32) -> bool {
         self.states[rule as usize] == State::Complete
     }
 }
 
-/// Returns how many rules need each file that may go then: one that a rule makes, and that is not wanted in the end.
+/// Returns how many rules read each intermediate file. Source files and final outputs get `None`.
 pub(super) fn uses_of_files(makeflow: &Makeflow, graph: &Graph) -> Vec<Option<u32>> {
     let mut uses = vec![None; makeflow.files.len()];
     for rule in &makeflow.rules {
@@ -282,7 +280,7 @@ pub(super) fn uses_of_files(makeflow: &Makeflow, graph: &Graph) -> Vec<Option<u3
     uses
 }
 
-/// Notes that one rule less needs a file. Returns whether it was the last.
+/// Decrements a file's use count. Returns whether that was its last use.
 fn release(uses: &mut [Option<u32>], file: u32) -> bool {
     let uses = &mut uses[file as usize];
     match uses {

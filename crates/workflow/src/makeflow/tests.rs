@@ -68,7 +68,7 @@ fn rules_that_need_each_other_are_refused() {
 }
 
 #[test]
-fn a_failed_rule_keeps_those_that_need_it_and_no_others() {
+fn failed_rule_blocks_only_its_dependents() {
     let text = "a:\n\ttouch a\nb: a\n\ttouch b\nc:\n\ttouch c\n";
     let makeflow = read(text).expect("a workflow");
     let graph = Graph::of(&makeflow).expect("a graph");
@@ -82,7 +82,7 @@ fn a_failed_rule_keeps_those_that_need_it_and_no_others() {
     assert_eq!(schedule.counts(), [1, 0, 1, 1]);
 }
 
-/// Texts made of what workflows are made of, in any order.
+/// Generates random sequences of workflow tokens.
 fn odd_text() -> impl Strategy<Value = String> {
     let parts = [
         "a",

@@ -11,7 +11,7 @@ pub trait Files {
     /// Returns the state of a file, if it is there.
     fn state(&mut self, name: &str) -> Option<FileState>;
 
-    /// Returns the state of all below a directory, apart from what the workflow writes.
+    /// Returns the state of a directory tree, excluding the files that the workflow writes.
     fn directory_state(&mut self, directory: &str) -> DirectoryState;
 
     /// Returns the paths below a directory, in order, with their states.
@@ -21,11 +21,10 @@ pub trait Files {
 /// The attributes used to detect that a file has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileState {
-    /// Its size.
     pub bytes: u64,
     /// The time of its last change, in nanoseconds since 1970.
     pub modified_ns: i128,
-    /// Whether it is a directory. Its size and time say nothing then.
+    /// For a directory, the size and time are ignored.
     pub is_directory: bool,
 }
 
@@ -36,18 +35,17 @@ pub struct DirectoryState {
     pub hashes: [u64; 2],
     /// The latest modification time, in microseconds since 1970.
     pub modified_us: u64,
-    /// The latest change of an inode, which no program can set back. None if rules write there.
+    /// The latest inode change time, which programs cannot backdate. `None` if rules write there.
     pub changed_us: Option<u64>,
 }
 
 /// Whether a rule has to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleStatus {
-    /// It need not.
     UpToDate,
-    /// It is up to date, but another rule needs an output that was removed to save space.
+    /// The rule is up to date, but another rule needs an output that was garbage-collected.
     Collected,
-    /// It has never succeeded, or would give another result now.
+    /// The rule has never succeeded, or may give a different result now.
     Outdated,
 }
 
@@ -63,8 +61,8 @@ pub enum RuleStatus {
 /// 6. Its outputs have the sizes and times that they had when it ended, or were removed to save
 ///    space and are still not wanted in the end. Of a directory, this concerns what the rule has put there.
 ///
-/// The original and earlier releases did not log the states of 4 to 6. For their successes, no file
-/// of the rule may be newer than the success instead. The original did not log commands either.
+/// Makeflow and earlier releases did not log the state for conditions 4 to 6. For their entries, no
+/// file of the rule may be newer than the success instead. Makeflow did not log commands either.
 pub fn up_to_date(
     makeflow: &Makeflow,
     graph: &Graph,
@@ -98,11 +96,11 @@ pub fn up_to_date(
         let mut wanted = rule
             .outputs
             .iter()
-            .filter(|it| uses[it.file as usize].is_none());
+            .filter(|output| uses[output.file as usize].is_none());
         if begun < Some(success.line)
-            && wanted.all(|it| {
-                !logged.removed.contains(&name_hash(makeflow.name(it)))
-                    || files.state(makeflow.name(it)).is_some()
+            && wanted.all(|output| {
+                !logged.removed.contains(&name_hash(makeflow.name(output)))
+                    || files.state(makeflow.name(output)).is_some()
             })
             && graph.needed[number as usize].iter().all(is_made_before)
             && has_same_inputs(makeflow, graph, number, &success, files)
@@ -129,7 +127,7 @@ pub fn up_to_date(
 /// Returns a rule's last success, whether Muster or the original Makeflow logged it.
 pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option<Success> {
     let (rule, inherited) = (&makeflow.rules[number as usize], &logged.inherited);
-    // Numbers shift when rules are added, so the names of outputs count where the log has them.
+    // Rule numbers shift when rules are added, so match by output name if the log has names.
     let of_original = if inherited.files.is_empty() || rule.outputs.is_empty() {
         inherited.complete.get(&number).copied()
     } else {
@@ -138,10 +136,12 @@ pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option
             .iter()
             .map(|output| *inherited.files.get(&name_hash(makeflow.name(output)))?);
         made.collect::<Option<Vec<_>>>()
-            .and_then(|made| made.into_iter().max_by_key(|it| it.line))
+            .and_then(|made| made.into_iter().max_by_key(|success| success.line))
     };
     let own = logged.done.get(&fingerprint(makeflow, rule)).copied();
-    own.into_iter().chain(of_original).max_by_key(|it| it.line)
+    own.into_iter()
+        .chain(of_original)
+        .max_by_key(|success| success.line)
 }
 
 fn has_same_inputs(
@@ -158,12 +158,13 @@ fn has_same_inputs(
             .inputs
             .iter()
             .filter_map(|input| files.state(makeflow.name(input)));
-        return states.all(|it| it.is_directory || it.is_older_than(success.at_us))
+        return states.all(|state| state.is_directory || state.is_older_than(success.at_us))
             && directories
                 .iter()
-                .all(|it| it.modified_us <= success.at_us + SLACK_US);
+                .all(|state| state.modified_us <= success.at_us + SLACK_US);
     };
-    let is_untouched = |it: &DirectoryState| it.changed_us.is_some_and(|at| at <= stamp.read_us);
+    let is_untouched =
+        |state: &DirectoryState| state.changed_us.is_some_and(|at| at <= stamp.read_us);
     stamp
         .inputs
         .contains(&stamp_of_inputs(makeflow, graph, number, files)[0])
@@ -283,7 +284,7 @@ pub fn stamp_of_directories(
     [0, 1].map(|at| {
         states
             .iter()
-            .fold(0, |sum: u64, it| sum.wrapping_add(it.hashes[at]))
+            .fold(0, |sum: u64, state| sum.wrapping_add(state.hashes[at]))
     })
 }
 
@@ -313,7 +314,7 @@ pub fn stamp_of_outputs(
         add_state(&mut hashes, state);
         let owned = owned
             .get(&name_hash(name))
-            .filter(|it| it.is_listed && state.is_some_and(|it| it.is_directory));
+            .filter(|owned| owned.is_listed && state.is_some_and(|file| file.is_directory));
         if let Some(owned) = owned {
             for (_, state) in files
                 .entries(name)
@@ -329,8 +330,8 @@ pub fn stamp_of_outputs(
 
 fn add_state([exact, coarse]: &mut [TextHash; 2], state: Option<FileState>) {
     let (bytes, time) = state
-        .filter(|it| !it.is_directory)
-        .map_or((0, 0), |it| (it.bytes, it.modified_ns));
+        .filter(|state| !state.is_directory)
+        .map_or((0, 0), |state| (state.bytes, state.modified_ns));
     exact.add(&format!("{bytes} {time}"));
     coarse.add(&format!(
         "{bytes} {}",
@@ -368,5 +369,5 @@ impl FileState {
     }
 }
 
-/// Files have the time of a coarser clock.
+/// The tolerance for timestamp comparisons, because file times come from a coarser clock.
 pub const SLACK_US: u64 = 10_000;

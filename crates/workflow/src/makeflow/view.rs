@@ -9,7 +9,7 @@ use super::{Action, Graph, Makeflow, Rule, RuleFile};
 
 /// Returns a graph for Graphviz: ellipses for rules, boxes for files.
 pub fn to_dot(makeflow: &Makeflow) -> String {
-    // Files are numbered as the last rules meet them.
+    // Files are numbered in order of first use, starting from the last rule.
     let mut numbers = BTreeMap::new();
     let rules = || (0..makeflow.rules.len()).rev();
     for rule in rules() {
@@ -124,11 +124,10 @@ fn resources_json(resources: super::RuleResources) -> Value {
 /// A workflow's depth and width: how many rules run in sequence, and how many can run in parallel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shape {
-    /// Rules.
     pub rules: usize,
-    /// Rules that follow each other at most.
+    /// The length of the longest dependency chain.
     pub depth: usize,
-    /// Rules that can run at the same time at most, if all take as long.
+    /// The maximum number of concurrent rules, assuming equal run times.
     pub width: usize,
 }
 

@@ -11,7 +11,7 @@ pub enum Purpose {
     Swap { round: u32, rung: usize },
 }
 
-/// Draws a word.
+/// Returns 64 random bits.
 pub fn word(seed: u64, purpose: Purpose) -> u64 {
     let next = |seed| Rng::new(seed).next();
     let (kind, round, place) = match purpose {

@@ -24,7 +24,7 @@ impl Ladder {
         let temperatures: Vec<f64> = (0..rungs)
             .map(|rung| coldest * ratio.powf(rung as f64 / last))
             .collect();
-        // Ends so near that a float cannot hold the rungs between them are as bad as equal ends.
+        // If the ends are too close, rounding makes neighbouring temperatures equal.
         if !temperatures.is_sorted_by(|cold, hot| cold < hot) {
             return Err(InvalidLadder::Ends { coldest, hottest });
         }
@@ -41,17 +41,9 @@ impl Ladder {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum InvalidLadder {
     /// Fewer than two rungs, or more than [`RUNGS_MAX`].
-    Rungs {
-        /// As asked for.
-        rungs: usize,
-    },
+    Rungs { rungs: usize },
     /// The temperatures are not finite, above zero and rising.
-    Ends {
-        /// As asked for.
-        coldest: f64,
-        /// As asked for.
-        hottest: f64,
-    },
+    Ends { coldest: f64, hottest: f64 },
 }
 
 impl fmt::Display for InvalidLadder {
@@ -76,5 +68,5 @@ impl fmt::Display for InvalidLadder {
 
 impl std::error::Error for InvalidLadder {}
 
-/// A replica is a task in flight; a round of more than this is a mistake.
+/// The maximum number of temperatures. Each is a concurrent task, so more is probably a mistake.
 pub const RUNGS_MAX: usize = 10_000;

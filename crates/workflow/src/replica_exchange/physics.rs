@@ -2,7 +2,7 @@
 
 use super::{Pair, Statistics};
 
-/// Returns what is against physics, a sentence each.
+/// Returns one sentence for each failed check.
 pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> Vec<String> {
     let mut faults = Vec::new();
     if energies.iter().any(|energy| energy.count() < COUNT_MIN) {
@@ -25,7 +25,9 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> 
     faults
 }
 
-/// The slope of the mean energy with T is the variance of the energy over T^2: it rises unless nothing moves at all.
+/// Returns a message unless the mean energy rises from `cold` to `hot` by more than `errors_wanted`
+/// standard errors. Its slope is the energy's variance over T^2, so it must rise unless the system
+/// is frozen.
 fn fall(
     temperatures: &[f64],
     energies: &[Statistics],
@@ -49,7 +51,8 @@ fn fall(
     })
 }
 
-/// Neighbours that never swap are two ensembles; neighbours that always swap are one temperature.
+/// Returns a message if neighbours never swap, which splits the ensemble, or always swap, which
+/// means that their temperatures are effectively equal.
 fn stuck(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
     let word = match (pair.tried, pair.accepted) {
         (0, _) => "were never tried",
@@ -64,11 +67,13 @@ fn stuck(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
     ))
 }
 
-/// A spread needs two numbers, and says something of ten.
+/// The minimum number of rounds for a meaningful standard deviation.
 const COUNT_MIN: u32 = 10;
 
-/// Between neighbours: chance exceeds two standard errors once in forty times even if the means were equal.
+/// The tolerated fall between neighbours, in standard errors. Equal means exceed it by chance once
+/// in 40 times.
 const FALL_ERRORS_MAX: f64 = 2.0;
 
-/// From end to end: chance alone does this once in 30 000 times.
+/// The required rise from coldest to hottest, in standard errors. Equal means reach it by chance
+/// once in 30 000 times.
 const RISE_ERRORS_MIN: f64 = 4.0;

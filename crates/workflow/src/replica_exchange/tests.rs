@@ -156,7 +156,7 @@ fn equilibration_swaps_but_does_not_count() {
 }
 
 #[test]
-fn energies_that_are_no_round_change_nothing() {
+fn invalid_energies_leave_the_state_unchanged() {
     let mut exchange = Exchange::new(plan(1.0, 2.0, 2, 1, 0));
     let before = exchange.clone();
     let short = exchange.finish_round(&[1.0]).unwrap_err();

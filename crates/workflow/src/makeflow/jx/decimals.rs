@@ -17,7 +17,7 @@ pub(super) fn with_exponent(number: f64, precision: usize) -> String {
     format!("{digits}e{exponent:+03}")
 }
 
-/// Writes a number as `%g` of C does, with so many significant digits.
+/// Formats a number like C's `%g`, with `significant` significant digits.
 pub(super) fn general(number: f64, significant: usize) -> String {
     let precision = significant.max(1) - 1;
     let (digits, exponent) = split_exponent(number, precision);

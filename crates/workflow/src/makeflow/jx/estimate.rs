@@ -8,7 +8,7 @@ use super::functions::range_numbers;
 use super::parse::{Expression, Item};
 use super::value::{SLOT_BYTES, Value};
 
-/// The least that an item adds to its list.
+/// A lower bound on what an item adds to its list.
 pub(super) struct LeastSize {
     pub items: u64,
     pub bytes: u64,

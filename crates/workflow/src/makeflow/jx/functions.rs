@@ -42,12 +42,12 @@ impl Evaluator<'_> {
                     .map_err(|error| format!("{directory}: {error}").into())
             }
             ("fetch", [Value::String(file)]) => return self.fetch(at, file),
-            _ => of_texts(name, &values, self.decimals)
-                .or_else(|| of_lists(name, &values, self.decimals))
+            _ => call_string_function(name, &values, self.decimals)
+                .or_else(|| call_collection_function(name, &values, self.decimals))
                 .unwrap_or_else(|| Err(mismatch(name, &values).into())),
         };
         let result = self.count_result(at, result)?;
-        // Its items may be new as well.
+        // Count the deep size, because the result's items may be newly allocated too.
         self.usage.held_bytes += result.bytes();
         if let Value::Array(items) = &result {
             self.usage.steps += items.len() as u64;
@@ -55,7 +55,8 @@ impl Evaluator<'_> {
         Ok(result)
     }
 
-    /// Evaluates an expression with the fields of each item as variables: keeps the items for which it holds, or its values.
+    /// Evaluates `each` with every item's fields bound as variables. Returns the results if
+    /// `keeps_values` is set, and otherwise the items for which `each` is true.
     fn for_each(
         &mut self,
         at: usize,
@@ -131,7 +132,7 @@ impl Evaluator<'_> {
         while let Some((before, after)) = rest.split_once(['{', '}']) {
             let brace = &rest[before.len()..=before.len()];
             text += before;
-            // Two are one.
+            // A doubled brace is a literal brace.
             if let Some(after) = after.strip_prefix(brace) {
                 text += brace;
                 rest = after;
@@ -151,7 +152,7 @@ impl Evaluator<'_> {
     }
 }
 
-/// Says why there is no result.
+/// Returns the error message for an unknown function or wrong argument types.
 fn mismatch(name: &str, values: &[Value]) -> String {
     let kinds: Vec<&str> = values.iter().map(kind_of).collect();
     if FUNCTIONS.contains(&name) {
@@ -164,8 +165,12 @@ fn mismatch(name: &str, values: &[Value]) -> String {
     }
 }
 
-/// The functions of texts and numbers. None if it is none, or has other arguments.
-fn of_texts(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<Value, Problem>> {
+/// Calls a string or number function. Returns `None` if the name or arguments do not match.
+fn call_string_function(
+    name: &str,
+    values: &[Value],
+    decimals: Decimals,
+) -> Option<Result<Value, Problem>> {
     Some(match (name, values) {
         ("format", [Value::String(pattern), rest @ ..]) => format(pattern, rest, decimals),
         ("basename", [Value::String(path), suffix @ ..]) => {
@@ -209,8 +214,12 @@ fn of_texts(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<V
     })
 }
 
-/// The functions of lists and objects. None if it is none, or has other arguments.
-fn of_lists(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<Value, Problem>> {
+/// Calls a list or object function. Returns `None` if the name or arguments do not match.
+fn call_collection_function(
+    name: &str,
+    values: &[Value],
+    decimals: Decimals,
+) -> Option<Result<Value, Problem>> {
     Some(match (name, values) {
         ("range", _) => range(values),
         ("join", [Value::Array(list), separator @ ..]) => join(list, separator.first(), decimals),
@@ -271,7 +280,7 @@ fn schema(list: &[Value]) -> Value {
 }
 
 fn join(list: &[Value], separator: Option<&Value>, decimals: Decimals) -> Result<Value, Problem> {
-    let separator = separator.map_or(Ok(" ".into()), |it| text_of(it, decimals))?;
+    let separator = separator.map_or(Ok(" ".into()), |given| text_of(given, decimals))?;
     let mut text = String::new();
     for (at, item) in list.iter().enumerate() {
         if at > 0 {
@@ -383,5 +392,5 @@ fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result
     })
 }
 
-/// The places of a formatted value.
+/// The maximum width and precision in a format.
 const WIDTH_MAX: usize = 1_000;

@@ -63,7 +63,7 @@ pub(super) fn binary(
             JX_ITEMS.check(left.len() + right.len())?;
             Ok(left.iter().chain(right.iter()).cloned().collect())
         }
-        // A text takes up anything that stands beside it.
+        // If either operand is a string, the other is converted and concatenated.
         ("+", Value::String(_), _) | ("+", _, Value::String(_)) => {
             let mut text = text_of(left, decimals)?.into_owned();
             append_text(&mut text, &text_of(right, decimals)?)?;
@@ -119,7 +119,7 @@ fn equals(left: &Value, right: &Value) -> bool {
     }
 }
 
-/// Returns the place of an index, which counts from the end if it is negative.
+/// Resolves an index. A negative index counts from the end.
 fn place(index: &Value, length: usize) -> Option<i64> {
     let index = index.as_i64()?;
     let length = i64::try_from(length).ok()?;

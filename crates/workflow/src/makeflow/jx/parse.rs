@@ -9,10 +9,10 @@ use crate::makeflow::SyntaxError;
 use crate::makeflow::error::Problem;
 use crate::makeflow::limits::{JX_DEPTH, JX_RECURSION};
 
-/// An expression. Numbers are places in the text, for errors.
+/// A syntax tree node. The `usize` fields are byte offsets for error messages.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Expression {
-    /// A value.
+    /// A literal.
     Value(Value),
     /// A variable.
     Name(usize, String),
@@ -43,22 +43,19 @@ pub(super) struct Operation {
 /// An item of a list, with its loops.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Item {
-    /// The item.
     pub value: Expression,
-    /// For what it is repeated.
+    /// The item's `for` clauses, outermost first.
     pub loops: Vec<Loop>,
 }
 
 /// `for name in list if condition`
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Loop {
-    /// Where it is.
+    /// The byte offset of `for`.
     pub at: usize,
     /// The variable.
     pub name: Rc<str>,
-    /// Its values.
     pub list: Expression,
-    /// Whether a value counts.
     pub condition: Option<Expression>,
 }
 
@@ -90,7 +87,7 @@ struct Parser<'a> {
     deepest: usize,
 }
 
-/// The operators between two values, loosest first.
+/// The binary operators, lowest precedence first.
 const LEVELS: [&[&str]; 5] = [
     &["or"],
     &["and"],
@@ -98,7 +95,7 @@ const LEVELS: [&[&str]; 5] = [
     &["+", "-"],
     &["*", "/", "%"],
 ];
-/// The level before whose operators `not` stands.
+/// The index of the comparisons in `LEVELS`. `not` has the next lower precedence.
 const COMPARISON: usize = 2;
 
 impl Parser<'_> {
@@ -410,8 +407,8 @@ impl Parser<'_> {
     }
 }
 
-/// Rewrites a quoted text for JSON. Lines and tabs may stand as they are, and a backslash before a
-/// character without an escape is dropped.
+/// Converts a JX string literal to JSON. Escapes raw newlines and tabs, and drops the backslash of
+/// an unknown escape.
 fn as_json(quoted: &str) -> String {
     let (mut json, mut is_escaped) = (String::with_capacity(quoted.len()), false);
     for c in quoted.chars() {

@@ -20,7 +20,7 @@ pub(super) enum Value {
     Number(Number),
     String(Rc<str>),
     Array(Rc<Container<Value>>),
-    /// Its fields are sorted by name.
+    /// The fields are sorted by name.
     Object(Rc<Container<(Rc<str>, Value)>>),
 }
 
@@ -38,7 +38,7 @@ pub(super) const SLOT_BYTES: u64 = size_of::<Value>() as u64;
 const ALLOCATION_BYTES: u64 = 32;
 
 impl Value {
-    /// Estimates the memory that it would take without sharing.
+    /// Estimates the value's memory use as if nothing were shared.
     pub fn bytes(&self) -> u64 {
         SLOT_BYTES
             + match self {
@@ -49,7 +49,7 @@ impl Value {
             }
     }
 
-    /// Estimates its memory without what its items refer to.
+    /// Estimates the value's memory use, excluding the allocations of its items.
     pub fn shallow_bytes(&self) -> u64 {
         let slots = match self {
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
@@ -61,7 +61,7 @@ impl Value {
         2 * ALLOCATION_BYTES + SLOT_BYTES * (1 + slots as u64)
     }
 
-    /// Returns the levels of its lists and objects.
+    /// Returns the nesting depth of lists and objects.
     pub fn depth(&self) -> u32 {
         match self {
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
@@ -128,7 +128,7 @@ impl Value {
         }
     }
 
-    /// Converts it, and frees each part that is not shared as soon as that is converted.
+    /// Converts the value to JSON, freeing each unshared part as soon as it is converted.
     pub fn into_json(mut self) -> Json {
         if let Value::Array(list) = &mut self
             && let Some(list) = Rc::get_mut(list)
@@ -222,7 +222,7 @@ impl From<String> for Value {
     }
 }
 
-/// Returns a value as a part of a text.
+/// Formats a value for insertion into a string.
 pub(super) fn text_of(value: &Value, decimals: Decimals) -> Result<Cow<'_, str>, Problem> {
     if let (Value::Number(number), Decimals::AsMakeflow) = (value, decimals)
         && let Some(number) = number.as_f64().filter(|_| number.is_f64())
