@@ -83,7 +83,7 @@ fn three_digits(number: f64) -> String {
     group_digits(&format!("{number:.decimals$}"))
 }
 
-/// Formats a share of one as a percentage.
+/// Formats a fraction as a percentage.
 pub fn percent(share: f64) -> String {
     if share.is_finite() {
         format!("{:.1} %", share * 100.0)
@@ -133,7 +133,7 @@ fn group_digits(written: &str) -> String {
     grouped + rest
 }
 
-/// Stands for a missing number.
+/// The placeholder for a missing number.
 pub const UNKNOWN: &str = "-";
 
 const HOUR_S: f64 = 3600.0;

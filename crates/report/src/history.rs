@@ -30,53 +30,47 @@ pub use muster_proto::logs::event::Event;
 pub use pools::{PoolSizes, pool_label};
 pub use run_times::RunTimes;
 
-/// Parses a line of an event log; none if it is no event.
+/// Parses a line of an event log. Returns `None` if the line is not an event.
 pub fn parse_event(line: &str) -> Option<Event> {
     serde_json::from_str(line).ok()
 }
 
-/// The fold of an event log.
+/// The aggregated contents of an event log.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// Tasks submitted.
     pub submitted: u64,
     /// Tasks that succeeded.
     pub done: u64,
-    /// Tasks that failed.
     pub failed: u64,
-    /// Tasks that were cancelled.
     pub cancelled: u64,
     /// Cancelled tasks that had no attempt.
     pub cancelled_unassigned: u64,
-    /// Failed tasks that no worker has had.
+    /// Failed tasks that had no attempt.
     pub failed_unassigned: u64,
-    /// The number after the last task of a submit.
+    /// One more than the highest task ID in any submit.
     next_task: u64,
     /// Attempts at the tasks that have ended.
     pub attempts: u64,
     /// Attempts that were followed by another attempt, by reason.
     pub repeated: BTreeMap<String, u64>,
-    /// Core time of the runs that counted, in seconds.
+    /// The core time of each ended task's last attempt, in seconds.
     pub core_s: f64,
-    /// What happened when.
+    /// Task counts over time.
     pub buckets: Buckets,
     /// The samples of the load. Logs of earlier releases have none.
     pub load: LoadHistory,
-    /// Slots that came and left.
+    /// The available slots over time.
     pub slots: Slots,
     /// The workers of each pool over time.
     pub pools: PoolSizes,
-    /// The work of each site.
     pub sites: BTreeMap<String, Work>,
-    /// The work of each person.
     pub people: people::People,
-    /// The work of each category.
     pub categories: BTreeMap<String, Work>,
-    /// Equal failures, by what they have in common.
+    /// Failed tasks, grouped by failure pattern.
     pub failures: FailureGroups,
-    /// The tasks that ran longest, the shortest of them first.
+    /// A min-heap of the slowest tasks: run time in milliseconds, task ID and description.
     slowest: BinaryHeap<Reverse<(u64, u64, String)>>,
-    /// Lines that were no events.
+    /// The number of lines that could not be parsed.
     pub unreadable: u64,
 }
 
@@ -85,32 +79,30 @@ pub struct History {
 pub struct Work {
     /// Tasks that succeeded.
     pub done: u64,
-    /// Tasks that failed.
     pub failed: u64,
-    /// Core time of their last runs, in seconds.
+    /// The core time of the tasks' last attempts, in seconds.
     pub core_s: f64,
     /// The run times of successful tasks.
     pub run_times: RunTimes,
-    /// The most memory that one had, in bytes.
+    /// The highest peak memory of any task.
     pub memory_bytes: u64,
-    /// Bytes of their inputs, each counted for every task that had it.
+    /// The total input size. A shared input is counted once per task.
     pub input_bytes: u64,
-    /// Bytes of their outputs.
+    /// The total output size.
     pub output_bytes: u64,
-    /// The share of the mean run time from which the latest of them counted as a straggler.
+    /// The straggler threshold of the latest task, as a percentage of the mean run time.
     pub fast_abort_percent: Option<u32>,
-    /// Workers that ran them, as many as are told apart.
+    /// The hosts that ran the tasks, up to `HOSTS_MAX`.
     pub hosts: BTreeSet<String>,
 }
 
 /// A task that ran long.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlowTask {
-    /// Its number.
     pub task: u64,
-    /// Its run time in milliseconds.
+    /// The run time in milliseconds.
     pub wall_ms: u64,
-    /// Where it ran, and what.
+    /// The site, host and command.
     pub what: String,
 }
 
@@ -135,7 +127,6 @@ impl History {
         }
     }
 
-    /// Adds an event.
     pub fn add(&mut self, event: &Event) {
         match event {
             Event::TaskEnded(record) => self.add_ended(record),
@@ -212,7 +203,7 @@ impl History {
     pub fn add_ended(&mut self, record: &TaskRecord) {
         self.attempts += u64::from(record.attempts);
         let wall_s = record.wall.as_secs_f64();
-        // Event logs of earlier releases do not say it.
+        // Event logs of earlier releases do not record cores, so assume one.
         let cores_milli = match record.cores_milli {
             0 => 1_000,
             known => known,
@@ -273,7 +264,11 @@ impl History {
 
     /// Says which tasks the counts and tables lack.
     pub fn notes(&self) -> Vec<String> {
-        let open = self.load.samples().last().map_or(0, |it| it.phases.open());
+        let open = self
+            .load
+            .samples()
+            .last()
+            .map_or(0, |sample| sample.phases.open());
         let open = open.min(self.submitted.saturating_sub(self.ended()));
         let dropped = self.dropped();
         let mut notes = Vec::new();
@@ -333,7 +328,9 @@ impl History {
     /// The number of ended tasks that the log has dropped.
     fn dropped(&self) -> u64 {
         let last = self.load.samples().last();
-        last.map_or(0, |it| it.phases.ended().saturating_sub(self.ended()))
+        last.map_or(0, |sample| {
+            sample.phases.ended().saturating_sub(self.ended())
+        })
     }
 
     /// The number of tasks that have ended.
@@ -350,7 +347,7 @@ impl History {
         all
     }
 
-    /// The workers that have run tasks.
+    /// Returns the number of hosts that have run tasks.
     pub fn hosts(&self) -> usize {
         self.sites.values().map(|site| site.hosts.len()).sum()
     }
@@ -377,7 +374,7 @@ impl Work {
     }
 }
 
-/// Returns the entry of a key; that of `others` if there are as many entries as may be.
+/// Returns the entry for `key`, or the shared `OTHERS` entry if the map has reached `most` keys.
 fn bounded<V: Default>(map: &mut BTreeMap<String, V>, key: String, most: usize) -> &mut V {
     let key = if map.len() < most || map.contains_key(&key) {
         key
@@ -387,13 +384,13 @@ fn bounded<V: Default>(map: &mut BTreeMap<String, V>, key: String, most: usize) 
     map.entry(key).or_default()
 }
 
-/// The name of what is counted together.
+/// The key under which groups beyond a limit are counted together.
 const OTHERS: &str = "(others)";
-/// Sites, categories and kinds of failure that are told apart.
+/// The maximum number of distinct sites, categories, pools or people.
 const GROUPS_MAX: usize = 200;
-/// Reasons for another attempt that are told apart.
+/// The maximum number of distinct causes of repeated attempts.
 const CAUSES_MAX: usize = 50;
-/// Workers of a site that are counted.
+/// The maximum number of hosts counted per site or category.
 const HOSTS_MAX: usize = 20_000;
 /// Tasks that are listed as the slowest.
 const SLOWEST_MAX: usize = 15;

@@ -24,7 +24,6 @@ use crate::amounts::{about, count, number};
 /// The project state that a live view displays.
 #[derive(Clone, Debug, Default)]
 pub struct LiveProject {
-    /// The project.
     pub name: String,
     /// The latest overview. All counts come from it.
     pub overview: Overview,
@@ -38,7 +37,7 @@ pub struct LiveProject {
     pub superseded_failures: u64,
     /// What each submit of the overview runs, by its first task.
     pub commands: BTreeMap<TaskId, String>,
-    /// Why the master does not answer, if it does not.
+    /// The error of the last request, if the master does not answer.
     pub trouble: Option<String>,
     /// The notes of the full status that an overview lacks.
     site_notes: Vec<Sentence<Note>>,
@@ -83,7 +82,8 @@ impl LiveProject {
     /// Replaces the full status.
     pub fn set_status(&mut self, status: StatusReply) {
         let own = &self.overview.status.notes;
-        let further = (status.notes.iter()).filter(|note| !own.iter().any(|it| it.is_like(note)));
+        let further =
+            (status.notes.iter()).filter(|note| !own.iter().any(|known| known.is_like(note)));
         self.site_notes = further.cloned().collect();
         self.status = status;
     }
@@ -99,7 +99,7 @@ impl LiveProject {
             .status
             .activity
             .as_ref()
-            .map_or(&[], |it| &it.sites)
+            .map_or(&[], |activity| &activity.sites)
     }
 
     /// Returns the problems of the master and its sites.
@@ -164,7 +164,7 @@ impl LiveProject {
         Some(ended as f64 * 1e3 / age_ms as f64)
     }
 
-    /// Says the rate and the expected end.
+    /// Formats the task rate and the estimated time remaining.
     pub fn progress(&self) -> String {
         let rate = self.rate().map_or_else(|| "-".to_owned(), number);
         let end = self
@@ -173,8 +173,8 @@ impl LiveProject {
         format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
-    /// Returns the seconds until all tasks have ended, at the present rate. None while tasks may
-    /// wait for ever: none is at a worker or site, or no worker can run some of them.
+    /// Estimates the seconds until all tasks have ended, at the current rate. Returns `None` if
+    /// tasks may wait forever, because no task is at a worker or site, or some fit no worker.
     pub fn expected_s(&self) -> Option<f64> {
         let is_working = self.overview.status.can_progress();
         let is_blocked = self.overview.queues.iter().any(|queue| queue.is_blocked);
@@ -212,7 +212,7 @@ impl LiveProject {
 /// Says how many tasks are in each phase.
 pub fn describe_phases(phases: &PhaseCounts) -> String {
     // "0 waiting for tasks, 35 queued" would seem to contradict itself.
-    let shown = phases.shown().filter(|it| *it != (Phase::Waiting, 0));
+    let shown = phases.shown().filter(|entry| *entry != (Phase::Waiting, 0));
     let shown = shown.map(|(phase, tasks)| (phase.label(), tasks));
     let forgotten = (phases.forgotten > 0).then_some((FORGOTTEN, phases.forgotten));
     let parts = shown
@@ -221,15 +221,15 @@ pub fn describe_phases(phases: &PhaseCounts) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-/// The name of ended tasks whose end is not known.
+/// The label for ended tasks whose outcome is no longer known.
 const FORGOTTEN: &str = "ended with an unknown result";
 /// A silent peer is noticed by the third request, which is within two seconds.
 const INTERVAL_MIN_MS: u64 = 400;
 /// 500 links get a request every 50 s.
 const LINKS_SQUARED_PER_MS: u64 = 5;
 const INTERVAL_MAX_MS: u64 = 120_000;
-/// The longest time that one overview stands for: twice the interval of a master's samples.
+/// The longest interval that one overview covers: twice the master's sampling interval.
 const SPAN_MAX_MS: u64 = 120_000;
-/// The least time and the least tasks over which the rate is measured.
+/// The rate is measured over at least this long and at least `RATE_TASKS` tasks.
 const RATE_MS: u64 = 60_000;
 const RATE_TASKS: u64 = 10;

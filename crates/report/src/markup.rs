@@ -43,7 +43,7 @@ pub fn all(children: impl IntoIterator<Item = Markup>) -> Markup {
 
 /// Formats a coordinate, rounded to a tenth of a pixel.
 pub fn px(at: f64) -> String {
-    // Adding zero makes of a negative zero a plain one.
+    // Adding zero turns -0.0 into 0.0.
     format!("{}", (at * 10.0).round() / 10.0 + 0.0)
 }
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_from_outside_stays_text() {
+    fn text_and_attributes_are_escaped() {
         let hostile = "</td><script>alert('x' & \"y\")</script>\u{1b}[2J";
         let cell = tag("td").with("title", hostile).text(hostile);
         let escaped = "&lt;/td&gt;&lt;script&gt;alert(&#39;x&#39; &amp; &quot;y&quot;)&lt;/script&gt;\u{fffd}[2J";

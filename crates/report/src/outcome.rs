@@ -4,7 +4,8 @@ use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::Failure;
 pub use muster_proto::text::failure_text::{describe_failure, describe_outcome};
 
-/// Describes why a group of tasks has failed, of which this is the first. They may have waited for different tasks.
+/// Describes why a group of tasks failed, given its first task. A cause that names a predecessor is
+/// marked as an example, because the other tasks may have different predecessors.
 pub fn describe_group(first: &TaskRecord, tasks: u64) -> String {
     let why = first
         .failure

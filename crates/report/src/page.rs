@@ -40,7 +40,8 @@ fn meta(name: &str, content: &str) -> Markup {
         .empty()
 }
 
-/// Returns a page that a server draws: `navigation` above the sections, and the script `/live.js`, which brings the latest ones.
+/// Returns a server-rendered page with `navigation` above the sections. The script `/live.js` keeps
+/// the sections up to date.
 ///
 /// The server sends the content security policy.
 pub fn live_page(title: &str, navigation: Markup, sections: Markup) -> String {
@@ -105,12 +106,9 @@ pub fn checks<'a>(sentences: impl IntoIterator<Item = (CheckResult, &'a str)>) -
     tag("ul").with("class", "checks").holding(items)
 }
 
-/// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckResult {
-    /// The check passed.
     Ok,
-    /// The check failed.
     NotOk,
     /// The data do not suffice for a result.
     Open,

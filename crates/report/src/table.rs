@@ -10,7 +10,6 @@ use crate::text_table::{Align, align_columns};
 /// A table: its first column names the rows, the others hold numbers.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Table {
-    /// The caption.
     pub caption: String,
     /// The names of the columns.
     pub columns: Vec<String>,
@@ -43,7 +42,7 @@ impl Table {
         self.links.insert((row, column), address);
     }
 
-    /// What a column has.
+    /// Classifies a column by its contents.
     fn kind(&self, column: usize) -> ColumnKind {
         let cells = || self.rows.iter().filter_map(|row| row.get(column));
         let is_number = |cell: &String| {
@@ -92,14 +91,14 @@ impl Table {
             tag("thead").holding([head]),
             tag("tbody").holding([all(rows)]),
         ]);
-        // A table wider than a telephone scrolls by itself; a region that scrolls must be reachable by keyboard.
+        // Wide tables scroll on small screens, and a scrollable region needs keyboard focus.
         tag("div")
             .with("class", "table")
             .with("tabindex", "0")
             .holding([table])
     }
 
-    /// Returns the table as comma-separated values, in which a spreadsheet takes text for text.
+    /// Returns the table as CSV, escaping text that a spreadsheet would treat as a formula.
     pub fn csv(&self) -> String {
         let rows = [&self.columns].into_iter().chain(&self.rows);
         csv::file(rows.map(|row| row.iter().cloned().map(csv::text_cell).collect()))
@@ -132,7 +131,7 @@ impl Table {
     }
 }
 
-/// What a column of a table has.
+/// The kind of content in a column, which determines its alignment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ColumnKind {
     /// Aligned right.
@@ -152,7 +151,7 @@ impl ColumnKind {
     }
 }
 
-/// Letters that no number with its unit has.
+/// A cell with more characters than this is prose, not a number with a unit.
 const WORDS_MIN: usize = 24;
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ struct Run {
 }
 
 impl Timeline {
-    /// Adds a line of an event log. All but the ends of tasks are skipped.
+    /// Adds a line of an event log. Only `task_ended` events are used.
     pub fn add_line(&mut self, line: &str) {
         let Some(Event::TaskEnded(record)) = parse_event(line) else {
             return;

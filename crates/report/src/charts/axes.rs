@@ -26,12 +26,12 @@ impl Axes {
         (self.x_at(x), self.y_at(y))
     }
 
-    /// Converts a number of the bottom scale to pixels.
+    /// Converts an x value to pixels.
     pub fn x_at(&self, x: f64) -> f64 {
         self.left + self.width * self.x.share(x)
     }
 
-    /// Converts a number of the left scale to pixels.
+    /// Converts a y value to pixels.
     pub fn y_at(&self, y: f64) -> f64 {
         self.top + self.height * (1.0 - self.y.share(y))
     }

@@ -11,13 +11,10 @@ use crate::table::Table;
 /// Means with error bars, joined by a line.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ErrorBarPlot {
-    /// The title, in a few words.
     pub title: String,
     /// A description of the chart in a sentence or two.
     pub description: String,
-    /// The title of the bottom axis.
     pub x_title: String,
-    /// The title of the left axis.
     pub y_title: String,
     /// From left to right.
     pub points: Vec<Point>,
@@ -26,16 +23,13 @@ pub struct ErrorBarPlot {
 /// A mean with its standard deviation.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Point {
-    /// The position on the bottom scale.
     pub x: f64,
-    /// The mean.
     pub mean: f64,
     /// The standard deviation.
     pub deviation: f64,
 }
 
 impl ErrorBarPlot {
-    /// Draws the chart.
     pub fn draw(&self, id: &'static str) -> Figure {
         let ends = |point: &Point| [point.mean - point.deviation, point.mean + point.deviation];
         let xs = || self.points.iter().map(|point| point.x);
@@ -120,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn no_points_can_be_drawn() {
+    fn plot_without_points_renders() {
         let figure = ErrorBarPlot::default().draw("none").html();
         assert!(
             !figure.as_str().contains("NaN") && !figure.as_str().contains("inf"),

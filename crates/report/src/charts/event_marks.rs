@@ -4,10 +4,10 @@ use super::axes::Axes;
 use super::style;
 use crate::markup::{Markup, all, tag, text};
 
-/// An event at a position of the bottom scale.
+/// An event marked on the x axis.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct EventMark {
-    /// The position on the bottom scale.
+    /// The x value.
     pub at: f64,
     /// One or two letters.
     pub label: String,

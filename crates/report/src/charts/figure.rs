@@ -8,7 +8,6 @@ use crate::table::Table;
 pub struct Figure {
     /// Identifies the figure within its page.
     pub id: &'static str,
-    /// The title, in a few words.
     pub title: String,
     /// A description of the figure, for the caption and for screen readers.
     pub description: String,
@@ -18,7 +17,7 @@ pub struct Figure {
     pub height: f64,
     /// The SVG elements, from back to front.
     pub elements: Vec<Markup>,
-    /// The numbers that it shows, for readers who cannot see it.
+    /// The plotted data, as an accessible alternative to the drawing.
     pub values: Table,
 }
 
@@ -30,7 +29,7 @@ impl Figure {
             text(" "),
             text(&self.description),
         ]);
-        // A drawing that is unreadable at a telephone's width scrolls; a region that scrolls takes the keyboard's focus.
+        // Wide drawings scroll on small screens, and a scrollable region needs keyboard focus.
         let frame = tag("div");
         let frame = if self.width > SHRINK_WIDTH_MAX_PX {
             frame.with("class", "drawing wide").with("tabindex", 0)
@@ -78,7 +77,7 @@ impl Figure {
 
 const RULES: &str = include_str!("figure.css");
 
-/// Wider drawings scroll on a telephone instead of shrinking to its width.
+/// Wider drawings scroll on small screens instead of shrinking.
 const SHRINK_WIDTH_MAX_PX: f64 = 600.0;
 
 #[cfg(test)]

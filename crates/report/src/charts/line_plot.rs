@@ -8,12 +8,10 @@ use crate::amounts::number;
 use crate::markup::tag;
 use crate::table::Table;
 
-/// Lines over one number.
+/// Several series plotted against one variable.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LinePlot {
-    /// The title of the bottom axis.
     pub x_title: String,
-    /// The title of the left axis.
     pub y_title: String,
     /// Each line with its name, from left to right.
     pub lines: Vec<(String, Vec<IntervalPoint>)>,
@@ -22,25 +20,23 @@ pub struct LinePlot {
 /// A mean with its interval.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct IntervalPoint {
-    /// The position on the bottom scale.
     pub x: f64,
-    /// The mean.
     pub mean: f64,
     /// Half the width of the interval.
     pub half_width: f64,
 }
 
-/// A scale of numbers, or of their logarithms.
+/// A linear or logarithmic axis.
 struct Axis {
     scale: Scale,
     is_logarithmic: bool,
 }
 
 impl Axis {
-    /// Makes the axis of `means`, which also shows `ends`.
+    /// Chooses a scale for `means` that also covers the upper interval bounds in `ends`.
     fn of(means: impl Iterator<Item = f64>, ends: impl Iterator<Item = f64>) -> Axis {
-        let (low, high) = means.fold((f64::INFINITY, 0.0_f64), |all, it| {
-            (all.0.min(it), all.1.max(it))
+        let (low, high) = means.fold((f64::INFINITY, 0.0_f64), |all, mean| {
+            (all.0.min(mean), all.1.max(mean))
         });
         let (is_logarithmic, top) = (
             low > 0.0 && high >= LOGARITHMIC_RATIO * low,
@@ -76,19 +72,18 @@ impl Axis {
 }
 
 impl LinePlot {
-    /// Draws the chart.
     pub fn draw(&self, id: &'static str) -> Figure {
-        let points = || self.lines.iter().flat_map(|it| &it.1);
-        let x = Axis::of(points().map(|it| it.x), std::iter::empty());
-        let tops = points().map(|it| it.mean + it.half_width);
-        let y = Axis::of(points().map(|it| it.mean), tops);
+        let points = || self.lines.iter().flat_map(|line| &line.1);
+        let x = Axis::of(points().map(|point| point.x), std::iter::empty());
+        let tops = points().map(|point| point.mean + point.half_width);
+        let y = Axis::of(points().map(|point| point.mean), tops);
         let named = self
             .lines
             .iter()
             .enumerate()
-            .filter(|(_, it)| !it.0.is_empty());
-        let entries = Vec::from_iter(named.map(|(n, it)| LegendEntry {
-            label: it.0.clone(),
+            .filter(|(_, line)| !line.0.is_empty());
+        let entries = Vec::from_iter(named.map(|(n, line)| LegendEntry {
+            label: line.0.clone(),
             style: SeriesStyle::Line(n),
         }));
         let (legend, legend_height) = style::legend(id, &entries, 80.0, 4.0, 840.0);
@@ -117,8 +112,9 @@ impl LinePlot {
             )
         };
         for (n, (name, points)) in self.lines.iter().enumerate() {
-            elements
-                .push(SeriesStyle::Line(n).line(style::path(points.iter().map(|it| at(it, 0.0)))));
+            elements.push(
+                SeriesStyle::Line(n).line(style::path(points.iter().map(|point| at(point, 0.0)))),
+            );
             for point in points {
                 let bar = tag("path").with("class", format!("line {}", style::color_class(n)));
                 elements.push(
@@ -150,5 +146,5 @@ impl LinePlot {
     }
 }
 
-/// The ratio of the greatest to the least number from which an axis is logarithmic.
+/// An axis is logarithmic if its maximum is at least this many times its minimum.
 const LOGARITHMIC_RATIO: f64 = 16.0;

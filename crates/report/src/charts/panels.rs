@@ -14,32 +14,25 @@ use crate::amounts::number;
 use crate::markup::{Markup, all};
 use crate::table::Table;
 
-/// Rows of the table that stands for the chart.
+/// The maximum number of rows in the chart's data table.
 const TABLE_ROWS_MAX: usize = 24;
 
 /// Panels with one bottom axis, from top to bottom.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Panels {
-    /// The title, in a few words.
     pub title: String,
     /// A description of the chart in a sentence or two.
     pub description: String,
-    /// The title of the bottom axis.
     pub x_title: String,
-    /// The panels.
     pub panels: Vec<Panel>,
     /// The events, from left to right.
     pub events: Vec<EventMark>,
 }
 
-/// One panel.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Panel {
-    /// The title of the left axis.
     pub y_title: String,
-    /// The style of the series.
     pub style: PanelStyle,
-    /// The series.
     pub series: Vec<Series>,
 }
 
@@ -53,7 +46,7 @@ pub enum PanelStyle {
     Lines,
     /// Dashed lines with a marker at each point.
     LinesAndMarkers,
-    /// Dashed lines of numbers of tasks. A series with the name of a phase has its colour.
+    /// Dashed lines of task counts. A series named after a phase uses that phase's colour.
     Phases,
 }
 
@@ -67,7 +60,6 @@ pub struct Series {
 }
 
 impl Panels {
-    /// Draws the chart.
     pub fn draw(&self, id: &'static str) -> Figure {
         let entries = self.entries();
         let (legend, legend_height) = match entries.len() {

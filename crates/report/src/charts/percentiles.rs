@@ -11,11 +11,9 @@ use crate::table::Table;
 /// A row of markers for each distribution, on a logarithmic scale.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PercentileChart {
-    /// The title, in a few words.
     pub title: String,
     /// A description of the chart in a sentence or two.
     pub description: String,
-    /// The title of the bottom axis.
     pub x_title: String,
     /// The names of the percentiles, in ascending order.
     pub names: Vec<String>,
@@ -35,7 +33,6 @@ pub struct PercentileRow {
 }
 
 impl PercentileChart {
-    /// Draws the chart.
     pub fn draw(&self, id: &'static str) -> Figure {
         let letters = self.rows.iter().map(|row| row.name.chars().count()).max();
         let left = 40.0 + letters.unwrap_or(0) as f64 * style::CHARACTER_WIDTH_PX;
@@ -165,7 +162,7 @@ fn draw(axes: &Axes, row: &PercentileRow, y: f64) -> Markup {
 const FULL_PX: f64 = 1020.0;
 const ROW_PX: f64 = 30.0;
 
-/// From microseconds to a hundred thousand years.
+/// The axis is clamped to this power of ten in both directions.
 const EXPONENT_MAX: f64 = 12.0;
 
 #[cfg(test)]
@@ -203,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_can_be_drawn() {
+    fn empty_chart_renders() {
         let figure = PercentileChart::default().draw("r").html();
         assert!(!figure.as_str().contains("inf"), "{}", figure.as_str());
     }

@@ -10,7 +10,6 @@ use crate::table::Table;
 /// Replicas on ranks, one on each rank in every round.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RankPlot {
-    /// The title, in a few words.
     pub title: String,
     /// A description of the chart in a sentence or two.
     pub description: String,
@@ -212,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn no_replicas_can_be_drawn() {
+    fn plot_without_replicas_renders() {
         assert!(
             !RankPlot::default()
                 .draw("none")

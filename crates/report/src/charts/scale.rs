@@ -3,7 +3,6 @@
 /// The range of numbers that an axis shows.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Scale {
-    /// The number at the low end.
     pub low: f64,
     /// The number at the high end, greater than `low`.
     pub high: f64,
@@ -107,7 +106,7 @@ impl Ticks {
             };
         }
         let decimals = self.decimals;
-        // Adding zero makes of a negative zero a plain one.
+        // Adding zero turns -0.0 into 0.0.
         let written = format!("{:.decimals$}", number + 0.0);
         written.replace('-', "\u{2212}")
     }

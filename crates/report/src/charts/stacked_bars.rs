@@ -11,11 +11,9 @@ use crate::table::Table;
 /// Stacked horizontal bars on one scale.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StackedBarChart {
-    /// The title, in a few words.
     pub title: String,
     /// A description of the chart in a sentence or two.
     pub description: String,
-    /// The title of the bottom axis.
     pub x_title: String,
     /// The names of the segments, from left to right. A single one needs no legend.
     pub segments: Vec<String>,
@@ -23,7 +21,6 @@ pub struct StackedBarChart {
     pub rows: Vec<StackedBar>,
 }
 
-/// One bar.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StackedBar {
     /// The name left of the bar.
@@ -35,7 +32,6 @@ pub struct StackedBar {
 }
 
 impl StackedBarChart {
-    /// Draws the chart.
     pub fn draw(&self, id: &'static str) -> Figure {
         let entries: Vec<LegendEntry> = self
             .segments
@@ -190,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_and_nonsense_can_be_drawn() {
+    fn empty_and_nan_bars_render() {
         let odd = StackedBarChart {
             rows: vec![StackedBar {
                 lengths: vec![f64::NAN, 0.0],

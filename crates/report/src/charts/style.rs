@@ -124,12 +124,9 @@ pub fn legend(
     (all(elements), y + LEGEND_ROW_PX / 2.0 - top)
 }
 
-/// An entry of a legend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LegendEntry {
-    /// The name of the series.
     pub label: String,
-    /// The look of the series.
     pub style: SeriesStyle,
 }
 
@@ -149,7 +146,7 @@ pub enum SeriesStyle {
 }
 
 impl SeriesStyle {
-    /// Returns the line of the tasks that are `done` or `failed`, or else of the open ones.
+    /// Returns the line style for `done` or `failed` tasks. Any other name means open tasks.
     pub fn of_phase(name: &str) -> SeriesStyle {
         match name {
             "done" => SeriesStyle::ColoredLine("done", 0),

@@ -7,24 +7,23 @@ use std::collections::BTreeMap;
 pub struct Buckets {
     /// The beginning, in milliseconds since 1970; 0 before the first event.
     pub begin_ms: u64,
-    /// The length of a span in milliseconds.
+    /// The width of a bucket in milliseconds.
     pub span_ms: u64,
     /// The time of the last event.
     pub end_ms: u64,
-    /// The spans from the beginning on.
+    /// Consecutive buckets, starting at `begin_ms`.
     pub spans: Vec<Bucket>,
 }
 
 /// The activity in one time interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bucket {
-    /// Tasks submitted.
     pub submitted: u64,
     /// Tasks that succeeded.
     pub done: u64,
-    /// Tasks that ended otherwise.
+    /// Tasks that failed or were cancelled.
     pub not_done: u64,
-    /// Milliseconds for which tasks ran, all together.
+    /// The total run time of all tasks within this interval.
     pub running_ms: u64,
 }
 
@@ -38,7 +37,7 @@ impl Bucket {
 }
 
 impl Buckets {
-    /// Notes that something happened at a time.
+    /// Extends the time range to include `at_ms`, merging buckets if there would be too many.
     pub fn begin(&mut self, at_ms: u64) {
         if self.begin_ms == 0 {
             (self.begin_ms, self.span_ms) = (at_ms, SPAN_MIN_MS);
@@ -55,7 +54,6 @@ impl Buckets {
         }
     }
 
-    /// Adds submitted tasks.
     pub fn add_submitted(&mut self, at_ms: u64, count: u64) {
         self.begin(at_ms);
         self.at(at_ms).submitted += count;
@@ -91,22 +89,21 @@ impl Buckets {
 #[derive(Clone, Debug, Default)]
 pub struct Slots {
     present: BTreeMap<(String, String), u32>,
-    /// The slots of a site from a time on, in order.
+    /// The changes in chronological order.
     pub changes: Vec<SlotChange>,
     /// Changes that were left out, because there were too many.
     pub skipped: u64,
 }
 
-/// The slots of a site from a time on.
+/// A change in the number of slots at a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotChange {
     /// The time in milliseconds since 1970.
     pub at_ms: u64,
-    /// The site.
     pub site: String,
-    /// The worker or foreman that has come, left or changed.
+    /// The worker or foreman that joined, left or changed size.
     pub name: String,
-    /// Its slots before and after.
+    /// The slots of the worker or foreman before and after the change.
     pub own: (u32, u32),
     /// The slots of the whole site.
     pub slots: u64,
@@ -150,9 +147,9 @@ impl Slots {
     }
 }
 
-/// The shortest span.
+/// The initial bucket width.
 const SPAN_MIN_MS: u64 = 250;
-/// The most spans: twice as many as a figure can show.
+/// The maximum number of buckets: twice as many as a figure can show.
 const SPANS_MAX: u64 = 800;
 /// Changes that are kept: a month of a thousand workers that come and leave each day.
 const CHANGES_MAX: usize = 60_000;

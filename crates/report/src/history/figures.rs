@@ -149,10 +149,11 @@ fn bucket_steps(history: &History) -> Steps {
     }
 }
 
-/// More steps than there are buckets.
+/// A bound on the number of steps, above the maximum number of buckets.
 const SAMPLED_STEPS_MAX: u64 = 1_000;
 
-/// Draws the workers of each pool; the slots of each site if one has named no pools, as earlier releases do not.
+/// Draws the workers of each pool. Falls back to slots per site if any site reported no pools, as
+/// is the case with earlier releases.
 fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> {
     let (pools, changes) = (&history.pools, &history.slots.changes);
     let end = time(history.buckets.end_ms);
@@ -297,7 +298,7 @@ pub fn run_times(history: &History) -> PercentileChart {
     }
 }
 
-/// Returns for the largest categories the run time from which a task is a straggler, and words for it.
+/// Returns the straggler thresholds of the largest categories, and a caption for each.
 fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
     let mut categories: Vec<_> = history
         .categories
@@ -318,15 +319,15 @@ fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
     limits.unzip()
 }
 
-/// The share of the mean run time from which a task is shown as a straggler, unless it has one of its own.
+/// The default straggler threshold, as a percentage of the mean run time.
 const STRAGGLER_PERCENT: u32 = 300;
 /// Categories whose stragglers are marked.
 const LIMITS_MAX: usize = 3;
-/// The shares of tasks whose longest run times are shown.
+/// The run time percentiles to show, with their labels.
 pub const SHARES: [(f64, &str); 4] = [(0.5, "50 %"), (0.9, "90 %"), (0.99, "99 %"), (1.0, "all")];
-/// Steps of the slots that a figure shows.
+/// The maximum number of steps in a plot of slots.
 const STEPS_MAX: usize = 1_000;
-/// Letters in a figure.
+/// The maximum number of lettered events in a figure.
 const EVENTS_MAX: usize = 26;
 /// Sites in a figure.
 const SITES_MAX: usize = 25;

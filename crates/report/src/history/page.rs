@@ -62,7 +62,7 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&Predictio
     page(title, &lead, sections)
 }
 
-/// Makes a section of tables; of a note if all are empty.
+/// Builds a section from the non-empty tables, or with a note if all are empty.
 fn tables_or_note(heading: &str, tables: &[Table]) -> Markup {
     let full = tables.iter().filter(|table| !table.rows.is_empty());
     let full: Vec<Markup> = full.map(Table::html).collect();

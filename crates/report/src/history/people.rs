@@ -14,7 +14,7 @@ use crate::table::Table;
 #[derive(Clone, Debug, Default)]
 pub struct People {
     by_name: BTreeMap<String, Person>,
-    /// The submitter of the tasks from each number on.
+    /// The submitter of each range of tasks, keyed by the range's first task.
     submitters: BTreeMap<TaskId, String>,
 }
 

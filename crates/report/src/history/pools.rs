@@ -11,9 +11,9 @@ use super::GROUPS_MAX;
 pub struct PoolSizes {
     /// Each pool in the order of its first event: its label, and its size now.
     pub pools: Vec<(String, PoolSize)>,
-    /// The workers of each of them from a time on. Pools that came later are missing at the end.
+    /// The worker count of each pool, by time. A step omits pools that appeared later.
     pub steps: BTreeMap<u64, Vec<u32>>,
-    /// The most hosts at once. A host with workers of two pools counts twice.
+    /// The peak number of hosts. A host with workers of two pools counts twice.
     pub hosts_max: u64,
     /// Changes within this time make one step.
     step_ms: u64,

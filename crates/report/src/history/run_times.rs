@@ -6,16 +6,13 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default)]
 pub struct RunTimes {
     counts: BTreeMap<i32, u64>,
-    /// Their number.
     pub count: u64,
     sum: f64,
     squares: f64,
-    /// The longest.
     pub longest: f64,
 }
 
 impl RunTimes {
-    /// Adds a run time.
     pub fn add(&mut self, seconds: f64) {
         *self.counts.entry(step_of(seconds)).or_default() += 1;
         self.count += 1;
@@ -35,7 +32,7 @@ impl RunTimes {
         self.longest = self.longest.max(other.longest);
     }
 
-    /// The mean; 0 without any.
+    /// Returns the mean, or 0 if the histogram is empty.
     pub fn mean(&self) -> f64 {
         self.sum / self.count.max(1) as f64
     }
@@ -46,7 +43,7 @@ impl RunTimes {
         variance.max(0.0).sqrt()
     }
 
-    /// The run time that this share of all does not exceed, up to a twentieth.
+    /// Returns the quantile for `share` (0 to 1), accurate to 5 %.
     pub fn percentile(&self, share: f64) -> f64 {
         let wanted = (share * self.count as f64).ceil() as u64;
         let mut seen = 0;

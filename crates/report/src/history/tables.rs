@@ -161,7 +161,7 @@ pub fn attempts(history: &History) -> Table {
     table
 }
 
-/// Equal failures, the most frequent first.
+/// Lists groups of similar failures, most frequent first.
 pub fn failures(history: &History) -> Table {
     let mut table = Table::new(
         "Failures, grouped by message",
@@ -233,5 +233,5 @@ pub(crate) fn cut(text: &str) -> String {
     }
 }
 
-/// Letters of a command or message in a table.
+/// The maximum number of characters in a table cell.
 const CELL_MAX: usize = 100;

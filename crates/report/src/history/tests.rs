@@ -96,7 +96,7 @@ fn the_page_shows_when_workers_came_and_left_and_text_stays_text() {
 }
 
 #[test]
-fn a_month_and_a_second_have_as_many_spans_as_a_figure_needs() {
+fn a_month_of_events_fits_in_bounded_buckets() {
     let mut buckets = Buckets::default();
     for minute in 0..45_000_u64 {
         buckets.add_ended(1_000_000 + 60_000 * minute, 30_000, true);

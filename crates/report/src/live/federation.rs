@@ -16,11 +16,11 @@ pub struct CatalogView {
     pub projects: BTreeSet<String>,
     /// The sites, with their workers and cores.
     pub sites: BTreeMap<String, SiteActivity>,
-    /// Sites that it listed earlier, and lists no more.
+    /// Sites that the catalog no longer lists.
     pub gone_sites: BTreeSet<String>,
     /// The name of each replica, and its role in Raft if it answers.
     pub replicas: Vec<(String, Option<&'static str>)>,
-    /// Why it does not answer, if it does not.
+    /// The error of the last request, if the catalog does not answer.
     pub trouble: Option<String>,
 }
 
@@ -29,7 +29,6 @@ pub struct CatalogView {
 pub struct Federation<'a> {
     /// The catalog, if one is known.
     pub catalog: Option<&'a CatalogView>,
-    /// The projects.
     pub projects: Vec<&'a LiveProject>,
     /// The sites by name.
     pub sites: BTreeMap<&'a str, Site<'a>>,
@@ -38,40 +37,34 @@ pub struct Federation<'a> {
 /// A site with the projects that it serves.
 #[derive(Debug)]
 pub struct Site<'a> {
-    /// Its summary, from a master that hears it or else from the catalog.
+    /// The summary from a master connected to the site, or else from the catalog.
     pub summary: &'a SiteActivity,
-    /// The projects that it is linked to, by their position, with their tasks there.
+    /// The load of each project that is connected to the site.
     pub shares: Vec<Share<'a>>,
 }
 
 /// The tasks of one project at one site.
 #[derive(Debug)]
 pub struct Share<'a> {
-    /// The position of the project.
+    /// An index into `Federation::projects`.
     pub project: usize,
-    /// The site through which they come; empty if the link is direct.
+    /// The site that forwards the tasks, or empty if the link is direct.
     pub parent_site: &'a str,
-    /// The tasks.
     pub load: Load,
 }
 
 /// Something that an operator should look at.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Warning {
-    /// What it is about.
     pub subject: Subject,
-    /// The sentence.
     pub text: String,
 }
 
 /// What a warning is about.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// The catalog.
     Catalog,
-    /// The project of this name.
     Project(String),
-    /// The site of this name.
     Site(String),
 }
 
@@ -91,7 +84,7 @@ impl<'a> Federation<'a> {
         let answering = projects
             .iter()
             .enumerate()
-            .filter(|(_, it)| it.trouble.is_none());
+            .filter(|(_, project)| project.trouble.is_none());
         for (project, live) in answering {
             for summary in live.sites() {
                 let known = sites.entry(&summary.site).or_insert_with(|| site(summary));
@@ -133,7 +126,7 @@ impl<'a> Federation<'a> {
             for site in catalog
                 .gone_sites
                 .iter()
-                .filter(|it| !self.sites.contains_key(it.as_str()))
+                .filter(|site| !self.sites.contains_key(site.as_str()))
             {
                 warn(
                     Subject::Site(site.clone()),
@@ -145,7 +138,9 @@ impl<'a> Federation<'a> {
             for text in project_warnings(project) {
                 warn(Subject::Project(project.name.clone()), text);
             }
-            let notes = project.warnings().filter(|it| !self.is_of_paused_pool(it));
+            let notes = project
+                .warnings()
+                .filter(|note| !self.is_of_paused_pool(note));
             for note in notes.filter(|_| project.trouble.is_none()) {
                 let subject = self.site_of_note(&note);
                 let subject = subject.unwrap_or_else(|| Subject::Project(project.name.clone()));
@@ -189,9 +184,13 @@ fn project_warnings(project: &LiveProject) -> Vec<String> {
     let standby = status
         .standby
         .iter()
-        .filter(|it| it.state != StandbyState::InSync);
-    let standby =
-        standby.map(|it| format!("The standby of {name} is out of sync: {}", it.describe()));
+        .filter(|standby| standby.state != StandbyState::InSync);
+    let standby = standby.map(|standby| {
+        format!(
+            "The standby of {name} is out of sync: {}",
+            standby.describe()
+        )
+    });
     let left = [status.certificates_left, project.status.certificates_left]
         .into_iter()
         .flatten()

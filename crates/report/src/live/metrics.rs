@@ -44,7 +44,7 @@ impl MetricsFormat {
 /// The name and the value of a sample's label.
 type Label<'a> = (&'a str, &'a str);
 
-/// A metric under construction.
+/// Builds the text of a metrics response.
 struct Writer {
     text: String,
     format: MetricsFormat,
@@ -179,7 +179,7 @@ fn write_attempts(writer: &mut Writer, project: Label<'_>, status: &StatusReply)
         "muster_attempts_lost",
         "Attempts without a result since the master started.",
     );
-    // A counter that begins above zero hides its first increase.
+    // Export every cause from zero, or Prometheus would miss a counter's first increase.
     let mut losses: BTreeMap<&str, u64> = Loss::ALL.iter().map(|(_, cause)| (*cause, 0)).collect();
     losses.extend(
         status
@@ -244,7 +244,7 @@ fn write_standby(writer: &mut Writer, project: Label<'_>, status: &StatusReply) 
     let standby = status.standby.as_ref();
     let name = "muster_standby_in_sync";
     writer.begin(name, "gauge", "1 if a standby would take over.");
-    let is_in_sync = standby.is_some_and(|it| it.state == StandbyState::InSync);
+    let is_in_sync = standby.is_some_and(|standby| standby.state == StandbyState::InSync);
     writer.sample(name, &[project], is_in_sync.into());
     if let Some(standby) = standby {
         let name = "muster_standby_lag_records";
@@ -254,14 +254,18 @@ fn write_standby(writer: &mut Writer, project: Label<'_>, status: &StatusReply) 
 }
 
 fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
-    let pools = live.status.pools.iter().filter(|it| !it.name.is_empty());
+    let pools = live
+        .status
+        .pools
+        .iter()
+        .filter(|pool| !pool.name.is_empty());
     let is_paused = |pool: &PoolSummary| {
         let mut sites = live.sites().iter();
-        sites.any(|it| it.site == pool.site && it.paused_pools.contains(&pool.name))
+        sites.any(|site| site.site == pool.site && site.paused_pools.contains(&pool.name))
     };
     let is_idle = |pool: &PoolSummary| {
         let mut notes = live.status.notes.iter();
-        notes.any(|it| it.is_about_pool(&pool.site, &pool.name))
+        notes.any(|note| note.is_about_pool(&pool.site, &pool.name))
     };
     let mut write = |name, help, value: &dyn Fn(&PoolSummary) -> u64| {
         writer.begin(name, "gauge", help);
@@ -276,22 +280,22 @@ fn write_pools(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
     write(
         "muster_pool_workers",
         "Connected workers of a pool.",
-        &|it| it.size.workers.into(),
+        &|pool| pool.size.workers.into(),
     );
     write(
         "muster_pool_queued_jobs",
         "Jobs of a pool that wait in the batch system.",
-        &|it| it.queued_jobs.into(),
+        &|pool| pool.queued_jobs.into(),
     );
     write(
         "muster_pool_paused",
         "1 if an operator has paused a pool.",
-        &|it| is_paused(it).into(),
+        &|pool| is_paused(pool).into(),
     );
     write(
         "muster_pool_blocked",
         "1 if tasks wait and a pool starts no workers for them.",
-        &|it| is_idle(it).into(),
+        &|pool| is_idle(pool).into(),
     );
 }
 
@@ -310,7 +314,7 @@ fn write_catalog(writer: &mut Writer, catalog: &CatalogView) {
     writer.sample(name, &[], (2 * answering > catalog.replicas.len()).into());
     let name = "muster_catalog_replica_up";
     writer.begin(name, "gauge", "1 if a replica answers.");
-    // Hosts at several sites may have one name.
+    // Replicas at different sites may have the same host name.
     let mut replicas = BTreeMap::new();
     for (replica, role) in &catalog.replicas {
         *replicas.entry(replica.as_str()).or_insert(true) &= role.is_some();

@@ -22,7 +22,7 @@ pub use workers::{WorkerChoice, workers};
 use super::LiveProject;
 use crate::markup::{Markup, tag, text};
 
-/// The links on the page of a project that has this name.
+/// Renders a project's navigation bar, highlighting the page `current`.
 pub fn navigation(current: &str) -> Markup {
     let links = PAGES.map(|(page, name)| choice(&format!("./{page}"), name, page == current));
     let links = links.into_iter().chain([link("/federation", "Federation")]);
@@ -53,7 +53,7 @@ pub fn trouble(project: &LiveProject) -> Markup {
         })
 }
 
-/// Makes a paragraph that needs attention.
+/// Renders a highlighted warning paragraph.
 pub fn alert(words: &str) -> Markup {
     tag("p").with("class", "alert").text(words)
 }

@@ -75,7 +75,7 @@ impl Replay {
         }
     }
 
-    /// Returns the status. The log has no bytes and delays of links.
+    /// Returns the reconstructed status. Link traffic and latency are zero, as they are not logged.
     pub fn status(&self) -> StatusReply {
         let history = &self.history;
         let mut leased: BTreeMap<&ChildName, u32> = BTreeMap::new();

@@ -12,11 +12,9 @@ use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
 /// Equal steps of time.
 #[derive(Clone, Copy, Debug)]
 pub struct Steps {
-    /// The beginning of the first, in milliseconds since 1970.
+    /// The start of the first step, in milliseconds since 1970.
     pub begin_ms: u64,
-    /// The length of each.
     pub step_ms: u64,
-    /// Their number.
     pub count: usize,
 }
 
@@ -37,7 +35,7 @@ impl Steps {
         let begin_ms = window_ms.map_or(first.begin_ms(), |window| now_ms.saturating_sub(window));
         let length_ms = end_ms.saturating_sub(begin_ms).max(1_000);
         let step_ms = length_ms.div_ceil(count.max(1) as u64);
-        // The last step is whole, so that its mean does not fall short.
+        // Align the steps to the end, because a partial last step would have too low a mean.
         let begin_ms = (begin_ms + length_ms).saturating_sub(step_ms * count as u64);
         Some(Steps {
             begin_ms,
@@ -51,7 +49,7 @@ impl Steps {
         let mut sites: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
         for sample in samples
             .iter()
-            .filter(|it| it.at_ms > self.begin_ms && it.span_ms > 0)
+            .filter(|sample| sample.at_ms > self.begin_ms && sample.span_ms > 0)
         {
             let first = sample.begin_ms().saturating_sub(self.begin_ms) / self.step_ms;
             for step in first as usize..self.count {
@@ -106,11 +104,11 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
             let known = samples.partition_point(|sample| sample.at_ms <= steps.begin_of(step));
             let first = samples
                 .iter()
-                .find(|it| it.phases != PhaseCounts::default());
-            let begun = first.filter(|it| it.begin_ms() <= steps.begin_of(step + 1));
+                .find(|sample| sample.phases != PhaseCounts::default());
+            let begun = first.filter(|sample| sample.begin_ms() <= steps.begin_of(step + 1));
             let sample = samples[..known]
                 .last()
-                .filter(|it| it.phases != PhaseCounts::default());
+                .filter(|sample| sample.phases != PhaseCounts::default());
             let tasks = sample.or(begun).map_or(0, |sample| of(&sample.phases));
             (time(step), tasks as f64)
         };
@@ -158,5 +156,5 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
 
 /// The steps of the figure.
 const STEPS: usize = 120;
-/// Samples of a busy project follow each other more closely.
+/// A longer gap between samples of a busy project means that the master was down.
 const GAP_MIN_MS: u64 = 2_000;

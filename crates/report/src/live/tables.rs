@@ -152,7 +152,7 @@ pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Str
             worker.time_left.map(|left| left.as_secs_f64().floor()),
             Some(worker.running().count() as f64),
         ];
-        let numbers = numbers.map(|it| it.map(|it| it.to_string()).unwrap_or_default());
+        let numbers = numbers.map(|cell| cell.map(|number| number.to_string()).unwrap_or_default());
         table.push(names.map(str::to_owned).into_iter().chain(numbers));
     }
     table.csv()
@@ -170,7 +170,7 @@ pub fn worker_matches(worker: &WorkerInfo, words: &str) -> bool {
         .all(|word| texts.iter().any(|text| text.contains(word)))
 }
 
-/// Names the release of a worker. One before 0.4.0 is known only by its wire version.
+/// Names the release of a worker. Releases before 0.4.0 report only a wire version.
 fn release_of(worker: &WorkerInfo) -> String {
     if worker.release.is_empty() && worker.wire_version != 0 {
         format!("wire version {}", worker.wire_version)
@@ -214,16 +214,13 @@ pub fn describe_tasks(worker: &WorkerInfo) -> String {
         .join(", ")
 }
 
-/// Some open tasks that do not run, for one reason.
+/// Open tasks that are waiting for the same reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitingGroup {
-    /// Their phase.
     pub phase: Phase,
-    /// Their number.
     pub tasks: u64,
-    /// The reason.
     pub why: String,
-    /// A task of their queue at the master, if they have one.
+    /// A task that identifies the group's queue at the master, if there is a queue.
     pub queue: Option<TaskId>,
 }
 
@@ -238,7 +235,7 @@ pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
     });
     let in_queues = queues
         .clone()
-        .map(|it| it.tasks)
+        .map(|group| group.tasks)
         .fold(0, u64::saturating_add);
     let others = [
         (
@@ -320,7 +317,7 @@ pub fn cores(cores_milli: u64) -> String {
     }
 }
 
-/// Stands for a value that there is not.
+/// The placeholder for a missing value.
 const DASH: &str = "\u{2013}";
 /// Tasks that the row of a worker names.
 const TASKS_NAMED_MAX: usize = 4;

@@ -187,8 +187,13 @@ fn a_month_shows_the_mean_of_each_site_and_nothing_while_it_was_idle() {
     let steps = stream::Steps::of(&project, None, 3).expect("there are samples");
     let running = steps.running(project.history.samples());
 
-    let rounded =
-        |site: &str| Vec::from_iter(running[site].iter().map(|it| (it * 100.0).round() / 100.0));
+    let rounded = |site: &str| {
+        Vec::from_iter(
+            running[site]
+                .iter()
+                .map(|mean| (mean * 100.0).round() / 100.0),
+        )
+    };
     assert_eq!(rounded("a"), [30.0, 0.0, 30.0]);
     assert_eq!(rounded("b"), [0.5, 0.0, 0.5]);
 }

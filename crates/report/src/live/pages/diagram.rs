@@ -13,7 +13,6 @@ use crate::table::Table;
 /// The upper left corner of a box.
 type Corner = (f64, f64);
 
-/// Returns the diagram.
 pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>) -> Figure {
     let is_warned = |subject: Subject| warnings.iter().any(|warning| warning.subject == subject);
     let replicas = federation
@@ -44,7 +43,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
         );
         let standby = standby
             .as_ref()
-            .map(|it| format!("standby {}", it.state.as_str().replace('_', " ")));
+            .map(|standby| format!("standby {}", standby.state.as_str().replace('_', " ")));
         let lines = [
             project.name.clone(),
             state,
@@ -91,7 +90,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
 fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, Corner> {
     let parent_of = |name: &str| {
         let shares = &federation.sites.get(name)?.shares;
-        let parents = shares.iter().map(|it| it.parent_site);
+        let parents = shares.iter().map(|share| share.parent_site);
         parents
             .min()
             .filter(|parent| federation.sites.contains_key(parent))

@@ -66,10 +66,13 @@ fn projects(federation: &Federation<'_>) -> Table {
                 "\u{2013}".to_owned()
             }
         });
-        let standby = status
-            .standby
-            .as_ref()
-            .map(|it| format!("{}: {}", it.host, it.state.as_str().replace('_', " ")));
+        let standby = status.standby.as_ref().map(|standby| {
+            format!(
+                "{}: {}",
+                standby.host,
+                standby.state.as_str().replace('_', " ")
+            )
+        });
         let names = [
             project.name.clone(),
             status.owner.as_deref().unwrap_or_default().to_owned(),
@@ -93,7 +96,7 @@ fn projects(federation: &Federation<'_>) -> Table {
     table
 }
 
-/// The cores of each site by project, and what the sites say that each is due.
+/// Renders each project's use of each site, and the sites' notes about entitled shares.
 fn shares(federation: &Federation<'_>) -> [Markup; 2] {
     let columns = [
         "site",
@@ -112,7 +115,7 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
             count(summary.workers),
             cores(summary.cores_milli),
         ];
-        let busy = site.shares.iter().filter(|it| it.load.running > 0);
+        let busy = site.shares.iter().filter(|share| share.load.running > 0);
         for part in busy.clone() {
             let (row, project) = (table.rows.len(), &federation.projects[part.project].name);
             let used = percent(share(

@@ -169,7 +169,7 @@ fn reasons(project: &LiveProject) -> Markup {
             .queue
             .map(|task| task.0.to_string())
             .unwrap_or_default();
-        // No list has exactly the queued tasks that are in none of the queues above.
+        // No link, because no task filter selects exactly the remaining queued tasks.
         if reason.phase == Phase::Queued && queue.is_empty() && row > 0 {
             continue;
         }
@@ -208,7 +208,7 @@ fn losses(project: &LiveProject) -> Markup {
     }
 }
 
-/// The times that the figure can show: the name in the address, the words, and the length.
+/// The chart's time windows: query value, label, and length in milliseconds.
 const WINDOWS: [(&str, &str, Option<u64>); 4] = [
     ("", "all", None),
     ("day", "last day", Some(86_400_000)),

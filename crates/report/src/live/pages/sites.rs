@@ -143,9 +143,9 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
     }
 }
 
-/// Lists what projects use of sites and are due, once for each site and project.
+/// Lists actual and entitled shares, once for each site and project.
 pub(super) fn share_list<'a>(notes: impl Iterator<Item = &'a Sentence<Note>>) -> Markup {
-    // Each master has its own copy of a site's note, perhaps of another moment.
+    // Each master has its own copy of a site's note, possibly from a different time.
     let mut distinct: Vec<&Sentence<Note>> = Vec::new();
     for note in notes {
         distinct.retain(|known| !known.is_like(note));

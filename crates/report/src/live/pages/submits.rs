@@ -13,10 +13,10 @@ use crate::live::tables::{describe_end, tasks_of};
 use crate::markup::{Markup, tag};
 use crate::page::section;
 
-/// Returns a bar for each submit: the open ones by size, then the others from the latest on.
+/// Renders a progress bar for each submit: open submits by size, then the rest, newest first.
 pub(super) fn submits(project: &LiveProject) -> Markup {
     let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
-    // The order does not change with each task that ends.
+    // Sort by total size, so that the order is stable as tasks end.
     submits.index_sort_by_key(|submit| Reverse((submit.open > 0).then(|| tasks_of(submit))));
     let shown = submits
         .iter()
@@ -70,7 +70,7 @@ fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
     ]))
 }
 
-/// Draws the share of each end. A task that was submitted again counts once.
+/// Draws the share of each outcome. A resubmitted task counts once.
 fn bar(submit: &SubmitProgress) -> Markup {
     let total = tasks_of(submit) as f64;
     let failed = submit.failed.saturating_sub(submit.retried);

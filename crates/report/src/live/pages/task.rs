@@ -11,12 +11,10 @@ use crate::outcome::describe_failure;
 use crate::page::section;
 use crate::table::Table;
 
-/// The last that a running task has written.
+/// The tails of a running task's standard streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LiveOutput {
-    /// To its standard output.
     pub stdout: String,
-    /// To its standard error.
     pub stderr: String,
 }
 

@@ -11,7 +11,7 @@ use crate::live::tables::{place_of, run_time_of};
 use crate::markup::{Markup, all, tag, text};
 use crate::table::Table;
 
-/// The choice of tasks on their page.
+/// The filter of the task list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskChoice {
     /// Selects tasks of this kind.
@@ -33,10 +33,9 @@ pub struct TaskChoice {
     pub queue: Option<TaskId>,
 }
 
-/// A choice of tasks by their phase.
+/// A filter on the phase of tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TaskKind {
-    /// All tasks.
     All,
     /// Tasks without an outcome.
     Open,
@@ -61,7 +60,7 @@ impl TaskKind {
 }
 
 impl TaskChoice {
-    /// Reads the query of an address.
+    /// Parses a URL query string.
     pub fn of_query(query: &str) -> TaskChoice {
         let value = |name| value_of(query, name).unwrap_or_default();
         let task = |name| value(name).parse().ok().map(TaskId);
@@ -98,7 +97,7 @@ impl TaskChoice {
             && (self.words.split_whitespace()).all(|word| texts().any(|text| text.contains(word)))
     }
 
-    /// Returns the fields of its query, with the words last.
+    /// Returns the query parameters, with `words` last.
     fn fields(&self) -> [(&'static str, String); 7] {
         let task = |task: Option<TaskId>| task.map(|task| task.0.to_string()).unwrap_or_default();
         [
@@ -173,7 +172,7 @@ impl TaskChoice {
     }
 }
 
-/// A part of the tasks. `next` is the first task of the next part, if there is one.
+/// Renders one page of tasks. `next` is the first task of the next page, if any.
 pub fn tasks(
     choice: &TaskChoice,
     records: &[TaskRecord],
@@ -211,7 +210,7 @@ pub fn tasks(
     ])
 }
 
-/// Groups the failures of this part that have the same message.
+/// Groups the failures on this page by message.
 fn failures_alike(choice: &TaskChoice, records: &[TaskRecord]) -> Markup {
     if choice.kind != TaskKind::In(Phase::Failed) || records.is_empty() {
         return Markup::default();

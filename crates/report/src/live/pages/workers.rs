@@ -7,7 +7,7 @@ use super::{ROWS_MAX, address, alert, link, search_form, value_of};
 use crate::live::tables::{WORKER_TASKS_COLUMN, worker_matches, workers as worker_table};
 use crate::markup::{Markup, all, tag};
 
-/// The choice of workers on their page.
+/// The filter of the worker list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WorkerChoice {
     site: String,
@@ -17,7 +17,7 @@ pub struct WorkerChoice {
 }
 
 impl WorkerChoice {
-    /// Reads the query of an address.
+    /// Parses a URL query string.
     pub fn of_query(query: &str) -> WorkerChoice {
         let value = |name| value_of(query, name).unwrap_or_default();
         WorkerChoice {
@@ -28,7 +28,7 @@ impl WorkerChoice {
     }
 }
 
-/// A part of the workers.
+/// Renders one page of workers.
 pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
     let is_chosen = |worker: &&WorkerInfo| {
         (choice.site.is_empty() || worker.key.site == choice.site)
