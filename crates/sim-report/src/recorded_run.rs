@@ -14,7 +14,6 @@ use muster_report::table::Table;
 /// Statistics of a recorded run; part of the JSON schema `muster.sim.replay/1`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct RunStatistics {
-    /// Tasks submitted.
     pub tasks: u64,
     /// Tasks that succeeded.
     pub done: u64,
@@ -22,11 +21,11 @@ pub struct RunStatistics {
     pub failed: u64,
     /// Tasks that were given up after lost attempts.
     pub given_up: u64,
-    /// Tasks that were cancelled.
     pub cancelled: u64,
     /// Tasks without an outcome.
     pub open: u64,
-    /// Attempts of the tasks with an outcome. Each task's are counted from the master's last start before its end.
+    /// Attempts of the tasks with an outcome. For each task, only attempts since the master's
+    /// preceding restart are counted.
     pub attempts: u64,
     /// The number of starts of the master.
     pub starts: u32,
@@ -41,22 +40,17 @@ pub struct RunStatistics {
 /// Run times of the tasks of one category.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Category {
-    /// The number of runs.
     pub runs: u64,
-    /// The mean run time.
     pub mean_s: f64,
     /// The standard deviation of the run time.
     pub sd_s: f64,
-    /// The longest run time.
     pub longest_s: f64,
 }
 
 /// The work of one worker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct WorkerShare {
-    /// The number of runs.
     pub runs: u64,
-    /// Their core time in seconds.
     pub core_s: f64,
 }
 

@@ -20,7 +20,6 @@ pub struct RunSummary {
     pub attempts: u64,
     /// Tasks that succeeded.
     pub results: u64,
-    /// Tasks that failed.
     pub failed: u64,
     /// Attempts that were lost.
     pub losses: u64,
@@ -92,13 +91,9 @@ pub fn host_table(host: &HostParameters) -> Table {
 /// The real and the simulated run of one workload.
 #[derive(Clone, Debug)]
 pub struct ValidationResult {
-    /// The workload's name.
     pub workload: String,
-    /// The workload's description.
     pub description: String,
-    /// The real run.
     pub real: RunSummary,
-    /// The simulated run.
     pub simulated: RunSummary,
     /// The duration of the simulation in seconds.
     pub simulating_s: f64,

@@ -38,7 +38,6 @@ impl Comparison {
     /// The name of the JSON schema.
     pub const SCHEMA: &'static str = "muster.sim.compare/1";
 
-    /// Compares `sides`.
     pub fn new(sides: Vec<Side>) -> Comparison {
         let reports: Vec<Value> = sides.iter().flat_map(|side| side.runs.clone()).collect();
         Comparison {
@@ -158,13 +157,13 @@ impl Comparison {
         metric.ratio(&side.runs, &first.runs)
     }
 
-    /// Whether a side differs from the first by more than chance.
+    /// Whether a side differs significantly from the first.
     fn differs(&self, metric: &Metric, side: &Side) -> Option<bool> {
         let first = self.sides.first()?;
         metric.differs(&side.runs, &first.runs)
     }
 
-    /// Whether there are several runs of each side, so that chance can be told from differences.
+    /// Whether every side has several runs, so that significance can be tested.
     fn has_seeds(&self) -> bool {
         self.sides.iter().all(|side| side.runs.len() > 1)
     }

@@ -3,7 +3,6 @@
 /// A mean and half the width of its 95 % confidence interval, by Student's distribution.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Estimate {
-    /// The mean.
     pub mean: f64,
     /// Half the width of the interval; none for a single value.
     pub half_width: Option<f64>,
@@ -31,8 +30,8 @@ impl Estimate {
         })
     }
 
-    /// Returns whether two means differ by more than chance would explain in 95 % of cases, by Welch's test; none if either
-    /// has a single value.
+    /// Returns whether two means differ at the 5 % significance level (Welch's t-test), or `None`
+    /// if either has a single value.
     pub fn differs_from(&self, other: &Estimate) -> Option<bool> {
         let ((a, a_freedom), (b, b_freedom)) = (self.error?, other.error?);
         let both = a + b;
@@ -48,7 +47,7 @@ impl Estimate {
 /// Returns the 97.5 % quantile of Student's distribution.
 fn quantile(freedom: f64) -> f64 {
     let row = QUANTILES.iter().rev().find(|(from, _)| *from <= freedom);
-    // The next lower number of degrees has the larger quantile, which is on the safe side.
+    // Rounding the degrees of freedom down gives a larger, conservative quantile.
     row.map_or(QUANTILES[0].1, |(_, quantile)| *quantile)
 }
 
@@ -89,7 +88,7 @@ mod tests {
     #[test]
     fn intervals_are_those_of_the_tables() {
         let five = Estimate::of(&[8.0, 9.0, 10.0, 11.0, 12.0]).expect("values");
-        // A standard deviation of 1.581, by the root of 5, times 2.776.
+        // The half width is 2.776 * 1.581 / sqrt(5), where 1.581 is the standard deviation.
         assert_eq!(five.mean, 10.0);
         assert!((five.half_width.expect("several") - 1.963).abs() < 0.001);
         let one = Estimate::of(&[3.0]).expect("a value");

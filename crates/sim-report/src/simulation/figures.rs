@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_of_an_empty_run_hold_no_nonsense() {
+    fn figures_of_an_empty_run_have_finite_coordinates() {
         let mut report = fixture::report();
         report.timeline.clear();
         report.run_times.clear();

@@ -14,12 +14,10 @@ use muster_report::amounts;
 pub struct Metric {
     /// The JSON pointer to the number.
     pub pointer: String,
-    /// The label, for people.
     pub label: String,
     unit: Unit,
 }
 
-/// The unit of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unit {
     Count,
@@ -39,7 +37,7 @@ impl Metric {
         }
     }
 
-    /// Returns the name for programs: the pointer with dots.
+    /// Returns the machine-readable name: the JSON pointer with dots as separators.
     pub fn name(&self) -> String {
         unescape_key(&self.pointer.trim_start_matches('/').replace('/', "."))
     }
@@ -70,9 +68,9 @@ impl Metric {
         format!("{sign}{}", self.format_mean(runs))
     }
 
-    /// Whether it is the makespan, and a run has ended before its work was done.
+    /// Whether this metric is the makespan and a run stopped before its work was done.
     pub fn is_lower_bound(&self, runs: &[Value]) -> bool {
-        self.pointer == "/makespan_s" && runs.iter().any(|it| it["is_complete"] == false)
+        self.pointer == "/makespan_s" && runs.iter().any(|run| run["is_complete"] == false)
     }
 
     fn format_mean(&self, runs: &[Value]) -> String {
@@ -134,7 +132,7 @@ impl Metric {
         let difference = |run: &Value| {
             let twin = base
                 .iter()
-                .find(|it| it["seed"] == run["seed"] && it["seed"].is_u64())?;
+                .find(|other| other["seed"] == run["seed"] && other["seed"].is_u64())?;
             Some(self.value(run)? - self.value(twin)?)
         };
         match Estimate::of(&Vec::from_iter(runs.iter().filter_map(difference))) {
@@ -153,7 +151,7 @@ pub fn makespan() -> Metric {
     Metric::new("/makespan_s", "Makespan", Unit::Seconds)
 }
 
-/// The share of core time in runs whose results count.
+/// The share of core time spent in accepted attempts.
 pub fn goodput() -> Metric {
     Metric::new("/goodput", "Goodput", Unit::Share)
 }
@@ -196,8 +194,8 @@ pub fn master_load() -> Metric {
 
 /// Returns the bottleneck that most of these runs have.
 pub fn usual_bottleneck(runs: &[Value]) -> String {
-    let names = || runs.iter().filter_map(|it| it["bottleneck"].as_str());
-    let usual = names().max_by_key(|name| names().filter(|it| it == name).count());
+    let names = || runs.iter().filter_map(|run| run["bottleneck"].as_str());
+    let usual = names().max_by_key(|name| names().filter(|other| other == name).count());
     usual.unwrap_or(amounts::UNKNOWN).to_owned()
 }
 

@@ -32,7 +32,7 @@ pub fn page(report: &RunReport) -> String {
             "Bottleneck",
             text::scaling_lines(report)
                 .iter()
-                .map(|it| tag("p").text(it))
+                .map(|line| tag("p").text(line))
                 .chain([tables::loads(report).html()]),
         ),
         groups(report),

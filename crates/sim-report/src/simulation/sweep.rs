@@ -24,7 +24,7 @@ pub struct Sweep {
     settings: Vec<Vec<Override>>,
     /// The reports of each setting, one for each seed.
     reports: Vec<Vec<RunReport>>,
-    /// The same as JSON, from which metrics are read.
+    /// The reports as JSON, from which metrics are read.
     values: Vec<Vec<Value>>,
     /// The keys that differ between settings.
     keys: Vec<String>,
@@ -32,10 +32,10 @@ pub struct Sweep {
 
 /// The bottom axis of plots.
 struct SweepAxis {
-    /// The position of its key.
+    /// An index into `Sweep::keys`.
     key: usize,
     title: String,
-    /// The number of each setting.
+    /// The x value of each setting.
     places: Vec<f64>,
 }
 
@@ -70,7 +70,7 @@ impl Sweep {
         if let count @ 1.. = incomplete.count() {
             text += &format!("{count} of {} are not complete\n", runs().count());
         }
-        let notes = String::from_iter(self.notes().iter().map(|it| format!("note: {it}\n")));
+        let notes = String::from_iter(self.notes().iter().map(|note| format!("note: {note}\n")));
         text + &escape_lines(&(self.scaling_table().plain() + &notes))
     }
 
@@ -90,7 +90,7 @@ impl Sweep {
             let figure = |metric: &Metric| {
                 metric
                     .value(value)
-                    .map_or(String::new(), |it| it.to_string())
+                    .map_or(String::new(), |number| number.to_string())
             };
             let made = [
                 report.seed.to_string(),
@@ -108,11 +108,14 @@ impl Sweep {
 
     /// Returns the sweep as a page.
     pub fn page(&self) -> String {
-        let figures = self.figures().into_iter().map(|it| it.1.html());
+        let figures = self
+            .figures()
+            .into_iter()
+            .map(|named_figure| named_figure.1.html());
         let notes = self
             .notes()
             .into_iter()
-            .map(|it| tag("p").text(format!("Note: {it}.")));
+            .map(|note| tag("p").text(format!("Note: {note}.")));
         let mut reports = self.reports.iter().flatten();
         let about = reports.next().map_or("", |report| &report.about);
         let runs = self.reports.iter().flatten().map(|report| {
@@ -221,13 +224,13 @@ impl Sweep {
         format!("{name}{by}, {seeds}{}", fixed.concat())
     }
 
-    /// Returns the key with the most numbers, the first of equals, as the bottom axis.
+    /// Chooses the numeric key with the most distinct values as the x axis. The first wins a tie.
     fn axis(&self) -> Option<SweepAxis> {
         let axes = (0..self.keys.len()).rev().filter_map(|key| {
             let values: Vec<String> = self
                 .settings
                 .iter()
-                .filter_map(|it| self.cells(it).nth(key))
+                .filter_map(|setting| self.cells(setting).nth(key))
                 .collect();
             let (unit, places) = parse_axis(&values)?;
             let title = if unit.is_empty() {
@@ -240,7 +243,8 @@ impl Sweep {
                 SweepAxis { key, title, places },
             ))
         });
-        axes.max_by_key(|it| it.0).map(|it| it.1)
+        axes.max_by_key(|candidate| candidate.0)
+            .map(|candidate| candidate.1)
     }
 
     /// Plots a metric in units of `size`, with a line for each combination of the other keys.
@@ -251,18 +255,18 @@ impl Sweep {
                 .keys
                 .iter()
                 .zip(self.cells(setting))
-                .filter(|it| *it.0 != self.keys[axis.key]);
+                .filter(|cell| *cell.0 != self.keys[axis.key]);
             let name =
                 Vec::from_iter(others.map(|(key, value)| format!("{key}={value}"))).join(", ");
             let estimate = metric
                 .estimate(runs)
                 .filter(|_| !metric.is_lower_bound(runs));
-            let point = estimate.map(|it| IntervalPoint {
+            let point = estimate.map(|estimate| IntervalPoint {
                 x,
-                mean: it.mean / size,
-                half_width: it.half_width.unwrap_or(0.0) / size,
+                mean: estimate.mean / size,
+                half_width: estimate.half_width.unwrap_or(0.0) / size,
             });
-            match lines.iter_mut().find(|it| it.0 == name) {
+            match lines.iter_mut().find(|line| line.0 == name) {
                 Some((_, points)) => points.extend(point),
                 None => lines.push((name, Vec::from_iter(point))),
             }
@@ -281,11 +285,11 @@ impl Sweep {
         let metrics = metrics::scaling_metrics();
         let labels = metrics
             .iter()
-            .map(|it| it.label.to_lowercase())
+            .map(|metric| metric.label.to_lowercase())
             .chain(["bottleneck".to_owned()]);
         let mut table = Table::new("Scaling", self.keys.iter().cloned().chain(labels));
         for (setting, values, _) in self.rows() {
-            let figures = metrics.iter().map(|it| it.format(values));
+            let figures = metrics.iter().map(|metric| metric.format(values));
             table.push(
                 self.cells(setting)
                     .chain(figures)
@@ -351,15 +355,19 @@ fn varying_keys(settings: &[Vec<Override>]) -> Vec<String> {
     keys
 }
 
-/// Returns a common unit of these values, and their numbers in it.
+/// Converts values to a common unit. Returns the unit and the numbers.
 fn parse_axis(values: &[String]) -> Option<(String, Vec<f64>)> {
     let in_unit = |unit: &str, parse: &dyn Fn(&str) -> Option<f64>| {
-        let numbers = values.iter().map(|it| parse(it.trim_matches(['"', '\''])));
+        let numbers = values
+            .iter()
+            .map(|text| parse(text.trim_matches(['"', '\''])));
         Some((unit.to_owned(), numbers.collect::<Option<_>>()?))
     };
     let (_, own) = parse_quantity(values.first()?)?;
     in_unit(&own, &|text| {
-        parse_quantity(text).filter(|it| it.1 == own).map(|it| it.0)
+        parse_quantity(text)
+            .filter(|quantity| quantity.1 == own)
+            .map(|quantity| quantity.0)
     })
     .or_else(|| {
         in_unit("s", &|text| {
@@ -440,7 +448,7 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
         let lines = plot
             .lines
             .iter()
-            .map(|it| (&*it.0, Vec::from_iter(it.1.iter().map(|it| it.x))));
+            .map(|line| (&*line.0, Vec::from_iter(line.1.iter().map(|point| point.x))));
         assert_eq!(
             Vec::from_iter(lines),
             [
@@ -452,7 +460,7 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
         assert!(
             [">0.01<", ">0.1<", ">10<"]
                 .iter()
-                .all(|it| svg.contains(it)),
+                .all(|label| svg.contains(label)),
             "{svg}"
         );
 

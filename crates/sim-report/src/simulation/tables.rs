@@ -318,8 +318,8 @@ pub fn loads(report: &RunReport) -> Table {
         "Share of the run's time that each would need alone",
         ["what", "load"],
     );
-    for it in &report.scaling.loads {
-        table.push([it.name.clone(), amounts::percent(it.load)]);
+    for component in &report.scaling.loads {
+        table.push([component.name.clone(), amounts::percent(component.load)]);
     }
     table
 }

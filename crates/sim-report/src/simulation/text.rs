@@ -81,7 +81,7 @@ pub fn first_sentence(about: &str) -> String {
     }
 }
 
-/// Returns what the reader should know about the model of a run.
+/// Returns caveats about the model behind a run.
 pub(super) fn notes(report: &RunReport) -> impl Iterator<Item = &str> {
     let free = "without `costs = \"measured\"`, masters and foremen take no time but their `task_cost`, and links have no queues";
     let own = report.scaling.notes.iter().map(String::as_str);
@@ -90,16 +90,16 @@ pub(super) fn notes(report: &RunReport) -> impl Iterator<Item = &str> {
 
 /// Names the speed and the bottleneck of a run, and its notes.
 pub(super) fn scaling_lines(report: &RunReport) -> Vec<String> {
-    let it = &report.scaling;
-    let [rate, speedup] = [it.throughput_per_s, it.speedup].map(amounts::number);
+    let scaling = &report.scaling;
+    let [rate, speedup] = [scaling.throughput_per_s, scaling.speedup].map(amounts::number);
     let mut lines = vec![
         format!(
             "{rate} results/s, speed-up {speedup}, efficiency {}",
-            amounts::percent(it.efficiency)
+            amounts::percent(scaling.efficiency)
         ),
-        format!("bottleneck: {}", it.bottleneck),
+        format!("bottleneck: {}", scaling.bottleneck),
     ];
-    lines.extend(notes(report).map(|it| format!("note: {it}")));
+    lines.extend(notes(report).map(|note| format!("note: {note}")));
     lines
 }
 
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn sentences_end_where_they_end() {
+    fn first_sentence_ignores_decimal_points() {
         assert_eq!(first_sentence("One\n two 1.5 x. Three."), "One two 1.5 x.");
         assert_eq!(first_sentence("  Alone "), "Alone");
     }
