@@ -38,7 +38,7 @@ impl CatalogFollower {
         }
     }
 
-    /// Asks the catalog whenever a reader wants it.
+    /// Polls the catalog whenever a reader requests fresh data.
     pub(crate) async fn run(&self) -> Infallible {
         let lists = self.lists.serve(async || {
             let trouble = self.ask_lists().await.err().map(|error| error.to_string());
@@ -50,7 +50,7 @@ impl CatalogFollower {
         }
     }
 
-    /// Returns what is known.
+    /// Returns the cached replies.
     pub(crate) fn view(&self) -> Ref<'_, CatalogView> {
         self.view.borrow()
     }
@@ -88,7 +88,7 @@ impl CatalogFollower {
     }
 
     async fn ask_replicas(&self) {
-        // The other lists show the error, and the last members stay.
+        // Keep the last known members. `ask_lists` reports the error.
         let Ok(members) = self.list(KeyKind::Member).await else {
             self.view
                 .borrow_mut()
@@ -137,9 +137,9 @@ impl CatalogFollower {
 }
 
 const LISTS_AGE_MAX: Duration = Duration::from_secs(2);
-/// Each question to a replica needs a connection of its own.
+/// Replicas are polled less often, because each request opens a new connection.
 const REPLICAS_AGE_MAX: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const READER_TIMEOUT: Duration = Duration::from_millis(700);
-/// Sites that are remembered after they have left.
+/// The maximum number of departed sites to remember.
 const GONE_SITES_MAX: usize = 1_000;

@@ -9,7 +9,7 @@ use muster_transport::clock::Clock;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-/// Connects readers with the loop that asks. Nothing is asked while no one reads.
+/// Connects readers to a polling loop, which is idle while there are no readers.
 #[derive(Debug)]
 pub(crate) struct Poll {
     clock: Clock,

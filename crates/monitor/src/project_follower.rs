@@ -26,7 +26,7 @@ pub struct ProjectFollower {
     project: RefCell<LiveProject>,
     overview: Poll,
     status: Poll,
-    /// The number of failed tasks when their groups were asked for, and the master's time then.
+    /// The failed task count and the master's time when the failure groups were last fetched.
     grouped: Cell<(u64, u64)>,
 }
 
@@ -73,13 +73,13 @@ impl ProjectFollower {
         }
     }
 
-    /// Returns what is known.
+    /// Returns the cached state of the project.
     pub(crate) fn project(&self) -> Ref<'_, LiveProject> {
         self.project.borrow()
     }
 
-    /// Brings the counts up to date, or notes that the master does not answer. The full status
-    /// follows in its own time.
+    /// Refreshes the overview, or records that the master does not answer. The full status is
+    /// refreshed less often, in the background.
     pub(crate) async fn refresh(&self) {
         let is_silent = self.project().trouble.is_some();
         let patience = if is_silent {
@@ -92,7 +92,7 @@ impl ProjectFollower {
             trouble.get_or_insert_with(|| "no answer within 2 s".to_owned());
         } else if self.project().trouble.is_none() {
             let interval = self.project().status_interval();
-            // The first one, also after a pause, is worth a short wait.
+            // Wait briefly for the first status, including the first after a pause.
             let is_recent = self
                 .status
                 .age()
@@ -126,7 +126,7 @@ impl ProjectFollower {
         Duration::from_millis(workers.saturating_mul(2).clamp(1_000, 10_000))
     }
 
-    /// Asks the master something else. None if it does not answer.
+    /// Sends any other request to the master. Returns `None` on an error or timeout.
     pub(crate) async fn ask<T>(
         &self,
         ask: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
@@ -157,7 +157,7 @@ impl ProjectFollower {
                 .await?
                 .into_iter()
                 .flatten()
-                .for_each(|it| history.add(it));
+                .for_each(|sample| history.add(sample));
             let mut project = self.project.borrow_mut();
             (project.history, project.failures) = (history, Vec::new());
             project.commands.clear();
@@ -171,7 +171,7 @@ impl ProjectFollower {
     /// Whether an overview follows the last one so closely that nothing of the history is missed.
     fn continues(&self, overview: &Overview) -> bool {
         let last = &self.project().overview;
-        let process = |it: &Overview| (it.status.master, it.status.epoch);
+        let process = |overview: &Overview| (overview.status.master, overview.status.epoch);
         process(last) == process(overview) && overview.at_ms.abs_diff(last.at_ms) <= GAP_MAX_MS
     }
 
@@ -195,7 +195,7 @@ impl ProjectFollower {
             let project = &mut *self.project.borrow_mut();
             let submits = project.overview.submits.iter();
             let firsts: Vec<TaskId> = submits
-                .filter_map(|it| Some(it.ranges.first()?.0))
+                .filter_map(|submit| Some(submit.ranges.first()?.0))
                 .collect();
             project.commands.retain(|first, _| firsts.contains(first));
             firsts
@@ -228,7 +228,7 @@ pub(crate) const UPDATE_INTERVAL: Duration = Duration::from_millis(900);
 const OVERVIEW_AGE_MAX: Duration = Duration::from_millis(200);
 const STATUS_AGE_MAX: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The wait for a master that has not answered before.
+/// The timeout for a master that did not answer the previous request.
 const SILENT_TIMEOUT: Duration = Duration::from_millis(200);
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(50);
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,11 +12,11 @@ use muster_proto::wire::{ExplainSubject, OutputSource};
 use muster_report::live::pages::{LiveOutput, TaskChoice, TaskKind};
 use tokio::time::timeout;
 
-/// A part of a list of tasks.
+/// One page of search results.
 #[derive(Debug, Default)]
 pub(crate) struct FoundTasks {
     pub records: Vec<TaskRecord>,
-    /// The task with which the search goes on.
+    /// The task at which the next page starts.
     pub next: Option<u64>,
     /// Sentences about what may be missing.
     pub notes: Vec<String>,
@@ -30,7 +30,7 @@ pub(crate) struct TaskDetails {
     pub history: Vec<String>,
 }
 
-/// Looks for as many of the tasks in `within` as a page shows, but not for longer than a reader waits.
+/// Searches `within` until a page is full or `LISTS_MAX` requests have been made.
 pub(crate) async fn find_tasks(
     client: &Client,
     choice: &TaskChoice,
@@ -49,7 +49,7 @@ pub(crate) async fn find_tasks(
         Some(task) => Some(
             record_of(client, task)
                 .await?
-                .map(|it| it.failure_pattern())
+                .map(|record| record.failure_pattern())
                 .unwrap_or_default(),
         ),
         None => None,
@@ -83,7 +83,7 @@ pub(crate) async fn find_tasks(
             places.complete(&mut record);
             let is_alike = pattern
                 .as_ref()
-                .is_none_or(|it| *it == record.failure_pattern());
+                .is_none_or(|pattern| *pattern == record.failure_pattern());
             if is_alike && within.contains(record.task) && choice.includes(&record) {
                 if found.records.len() == TASKS_MAX {
                     found.next = Some(record.task.0);
@@ -127,7 +127,7 @@ pub(crate) async fn describe_task(
     if let Some(record) = details
         .record
         .as_mut()
-        .filter(|it| it.state == TaskState::Running)
+        .filter(|record| record.state == TaskState::Running)
     {
         let tails = (
             tail(client, task, OutputSource::Stdout),
@@ -149,7 +149,7 @@ async fn record_of(client: &Client, task: TaskId) -> Result<Option<TaskRecord>, 
         .next())
 }
 
-/// Returns the last that a running task has written. A worker that is slow to answer gives nothing.
+/// Returns the tail of a running task's stream, or an empty string on timeout.
 async fn tail(client: &Client, task: TaskId, source: OutputSource) -> Result<String, ClientError> {
     let read = async {
         let Ok(end) = client.read_output(task, source.clone(), u64::MAX).await? else {
@@ -169,7 +169,7 @@ async fn tail(client: &Client, task: TaskId, source: OutputSource) -> Result<Str
 
 /// Tasks on a page.
 const TASKS_MAX: usize = 100;
-/// Lists that are asked for to fill it.
+/// The maximum number of list requests per page.
 const LISTS_MAX: usize = 20;
 /// Bytes of each stream that are shown.
 const TAIL_BYTES: u64 = 4 << 10;

@@ -169,7 +169,7 @@ fn read_keys() -> mpsc::Receiver<KeyCode> {
                     return;
                 }
                 Event::Key(key) => key.code,
-                // Drawn anew in the new size.
+                // A null key triggers a redraw.
                 Event::Resize(..) => KeyCode::Null,
                 Event::FocusGained | Event::FocusLost | Event::Mouse(_) | Event::Paste(_) => {
                     continue;
@@ -188,5 +188,5 @@ const KEYS_WAITING_MAX: usize = 16;
 const FAILED_MAX: usize = 100;
 /// Tasks that are looked at in one list: fewer than a master sends at once.
 const TASKS_PER_LIST: u64 = 200;
-/// Lists that are asked for.
+/// The maximum number of list requests per search.
 const LISTS_MAX: usize = 10;

@@ -25,7 +25,7 @@ pub struct Player {
 }
 
 impl Player {
-    /// Reads a log once, for its times.
+    /// Scans a log to find its start time and duration.
     pub fn open(path: &Path) -> io::Result<Player> {
         let mut times = read_events(path)?.filter_map(|event| event.at_ms());
         let begin_ms = times.next().unwrap_or(0);
@@ -124,7 +124,7 @@ fn read_events(path: &Path) -> io::Result<impl Iterator<Item = Event> + use<>> {
     Ok(lines.filter_map(|line| parse_event(&line)))
 }
 
-/// The time between two screens.
+/// The time between two frames.
 const FRAME_MS: u64 = 200;
 /// The time in which a long log is played.
 const PLAY_MS: u64 = 60_000;

@@ -74,8 +74,14 @@ impl View {
         let reasons = tables::wait_reasons(project)
             .into_iter()
             .take(REASONS_SHOWN);
-        let reasons =
-            reasons.map(|it| format!("{} {}: {}", count(it.tasks), it.phase.label(), it.why));
+        let reasons = reasons.map(|reason| {
+            format!(
+                "{} {}: {}",
+                count(reason.tasks),
+                reason.phase.label(),
+                reason.why
+            )
+        });
         let lines = submits
             .map(|submit| submit_line(project, submit))
             .chain(reasons);
@@ -223,7 +229,7 @@ impl View {
         self.draw_table(frame, area, columns, rows.collect());
     }
 
-    /// Returns the place of the chosen task, and the ends of its history and its output.
+    /// Returns the selected task's location, and the tails of its history and output.
     fn task_lines(&self, height: usize) -> Vec<String> {
         let (task, mut lines) = (&self.task, Vec::new());
         if let Some(record) = &task.record {

@@ -28,9 +28,9 @@ pub(super) struct View {
     sort: Sort,
     /// Rows that do not contain this text are left out.
     pub filter: String,
-    /// Whether keys are letters of the filter.
+    /// Whether key presses edit the filter.
     pub is_typing: bool,
-    /// The keys that the last line names.
+    /// The key hints in the footer.
     pub keys: &'static str,
     /// The site and the worker that were chosen last.
     pub chosen: WorkerKey,
@@ -46,7 +46,7 @@ pub(super) enum Page {
     Overview,
     /// The workers at all sites.
     Workers,
-    /// The tasks of one of them.
+    /// The tasks of the selected worker.
     Worker,
     /// The workers and foremen that are linked to the master.
     Links,
@@ -58,7 +58,7 @@ pub(super) enum Page {
     Task(TaskId),
     /// The last lines that a failed task wrote.
     Log,
-    /// The keys.
+    /// The key bindings.
     Help,
 }
 
@@ -94,7 +94,7 @@ impl View {
         !self.is_typing && (key == KeyCode::Char('q') || key == KeyCode::Esc && !self.go_back())
     }
 
-    /// Leaves the filter or a page for the one before; returns whether there was one.
+    /// Returns to the previous page or clears the filter. Returns `false` if already at the top.
     fn go_back(&mut self) -> bool {
         if let Some((page, row)) = self.earlier.pop() {
             self.page = page;
@@ -148,7 +148,7 @@ impl View {
         }
     }
 
-    /// Notes what the chosen row names, and returns its page.
+    /// Records the selected row's subject, and returns the page with its details.
     fn choose_row(&mut self) -> Option<Page> {
         let row = self.row.selected().unwrap_or(0);
         Some(match self.page {
@@ -199,8 +199,9 @@ impl View {
     /// The workers that pass the filter, in the chosen order.
     pub fn workers(&self) -> Vec<&WorkerInfo> {
         let all = self.workers.iter().flat_map(|page| &page.workers);
-        let mut workers: Vec<&WorkerInfo> =
-            all.filter(|it| worker_matches(it, &self.filter)).collect();
+        let mut workers: Vec<&WorkerInfo> = all
+            .filter(|worker| worker_matches(worker, &self.filter))
+            .collect();
         match self.sort {
             Sort::Size => workers.index_sort_by_key(|worker| Reverse(worker.shape.cores_milli)),
             Sort::Used => workers.index_sort_by_key(|worker| Reverse(worker.used.cores_milli)),

@@ -20,9 +20,9 @@ pub struct Access {
 /// The reason why a request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessRefusal {
-    /// It names another server, or comes from another site.
+    /// The `Host` header names another server, or the request is cross-origin.
     Alien,
-    /// It has no token.
+    /// The token is missing or wrong.
     NoToken,
 }
 
@@ -105,8 +105,8 @@ impl Access {
         }
     }
 
-    /// Whether a request may use this name of a server. A page elsewhere may give any other name our address. The port may be that
-    /// of a tunnel.
+    /// Whether a `Host` header names this server. Other names are rejected to prevent DNS
+    /// rebinding. The port is ignored because it may belong to a tunnel.
     fn is_own_name(&self, host: &str) -> bool {
         let name = match host.rsplit_once(':') {
             Some((name, port)) if port.parse::<u16>().is_ok() => name,
@@ -125,7 +125,7 @@ impl Access {
         }
     }
 
-    /// Compares in the same time, however much is right.
+    /// Compares `given` with the token in constant time.
     fn is_token(&self, given: &str) -> bool {
         let differences = self.token.bytes().zip(given.bytes()).map(|(a, b)| a ^ b);
         given.len() == self.token.len()

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 /// The body of a response.
 #[derive(Debug)]
 pub enum PageBody {
-    /// All of it; none when it is sent.
+    /// A complete body, or `None` once it has been sent.
     Whole(Option<Bytes>),
     /// Events, until the sender is dropped.
     Events(mpsc::Receiver<Bytes>),

@@ -39,7 +39,6 @@ struct Reply {
 }
 
 impl Server {
-    /// Makes the server.
     pub fn new(views: ServedProjects, access: Access) -> Rc<Server> {
         Rc::new(Server {
             views,
@@ -85,7 +84,7 @@ impl Server {
         let (path, query) = (request.uri().path(), request.uri().query());
         let refusal = self.access.check(request.headers()).err();
         if self.access.is_in_query(query) && refusal != Some(AccessRefusal::Alien) {
-            // The link stays in no history and no log of another server.
+            // Redirect, so that the token stays out of browser history and other servers' logs.
             let moved = response
                 .status(StatusCode::SEE_OTHER)
                 .header(LOCATION, path)
@@ -190,9 +189,9 @@ fn text(status: StatusCode, why: &'static str) -> Reply {
 const SCRIPT: &str = include_str!("live.js");
 /// Pages load their own style, script and events, and nothing else.
 const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
-/// Connections at once.
+/// The maximum number of concurrent connections.
 const READERS_MAX: usize = 100;
-/// Events that wait for a browser.
+/// The maximum number of events buffered for one browser.
 const EVENTS_WAITING_MAX: usize = 2;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);

@@ -25,7 +25,7 @@ use crate::{CatalogFollower, ProjectFollower};
 /// The projects and the catalog that a server shows.
 #[derive(Debug)]
 pub struct ServedProjects {
-    /// The project whose pages are at `/`. Without one, that is the page of the federation.
+    /// The project served at `/`. If there is none, `/` shows the federation.
     home: Option<Rc<ProjectFollower>>,
     catalog: Option<(Rc<CatalogFollower>, MasterLocation)>,
     /// The other projects of the catalog, each with the task that follows it.
@@ -38,13 +38,13 @@ pub(super) struct Page {
     pub title: String,
     pub navigation: Markup,
     pub sections: Markup,
-    /// The time until it is drawn again.
+    /// The time until the page is rendered again.
     pub interval: Duration,
 }
 
 impl ServedProjects {
-    /// Shows a project, a catalog, or both. The location with the catalog finds its projects.
-    /// Needs a `LocalSet`.
+    /// Serves a project, a catalog, or both. The `MasterLocation` is the template for connecting to
+    /// the catalog's projects. Needs a `LocalSet`.
     pub fn new(
         home: Option<ProjectFollower>,
         catalog: Option<(CatalogFollower, MasterLocation)>,
@@ -75,8 +75,8 @@ impl ServedProjects {
             follower.refresh_status().await;
         }
         let (project, catalog) = (
-            follower.as_ref().map(|it| it.project()),
-            catalog.map(|(it, _)| it.view()),
+            follower.as_ref().map(|follower| follower.project()),
+            catalog.map(|(catalog, _)| catalog.view()),
         );
         Some(metrics_with_catalog(
             project.as_deref(),
@@ -107,8 +107,9 @@ impl ServedProjects {
                 let details = follower
                     .ask(async |client| describe_task(client, task).await)
                     .await;
-                let page =
-                    details.map(|it| pages::task(it.record.as_ref(), &it.output, &it.history));
+                let page = details.map(|details| {
+                    pages::task(details.record.as_ref(), &details.output, &details.history)
+                });
                 (
                     page.unwrap_or_else(|| pages::alert(NO_ANSWER)),
                     follower.workers_interval(),
@@ -142,8 +143,8 @@ impl ServedProjects {
         home.or_else(|| Some(Rc::clone(&self.others.borrow().get(name)?.0)))
     }
 
-    /// Follows the projects that the catalog lists. One that it no longer lists stays while it has
-    /// open tasks, so that a lost master is shown.
+    /// Follows the projects that the catalog lists. A delisted project is kept while it has open
+    /// tasks, so that a lost master stays visible.
     async fn follow_listed(&self) {
         let Some((catalog, location)) = &self.catalog else {
             return;
@@ -175,12 +176,14 @@ impl ServedProjects {
             .others
             .borrow()
             .values()
-            .map(|(it, _)| Rc::clone(it))
+            .map(|(follower, _)| Rc::clone(follower))
             .collect::<Vec<_>>();
         let followers: Vec<_> = self.home.iter().cloned().chain(others).collect();
         join_all(followers.iter().map(|follower| follower.refresh())).await;
-        let mut projects: Vec<Ref<'_, LiveProject>> =
-            followers.iter().map(|it| it.project()).collect();
+        let mut projects: Vec<Ref<'_, LiveProject>> = followers
+            .iter()
+            .map(|follower| follower.project())
+            .collect();
         projects.index_sort_by(|one, other| one.name.cmp(&other.name));
         let catalog = self.catalog.as_ref().map(|(catalog, _)| catalog.view());
         let mut distinct: Vec<&LiveProject> = Vec::new();
@@ -192,7 +195,7 @@ impl ServedProjects {
         }
         let is_cut = catalog
             .as_ref()
-            .is_some_and(|it| it.projects.len() > PROJECTS_MAX);
+            .is_some_and(|view| view.projects.len() > PROJECTS_MAX);
         let cut = is_cut.then(|| pages::alert(&format!("Only {PROJECTS_MAX} projects are shown.")));
         let page = pages::federation(&Federation::new(catalog.as_deref(), distinct));
         Page {
@@ -244,5 +247,5 @@ async fn tasks(follower: &ProjectFollower, query: &str) -> Markup {
 }
 
 const NO_ANSWER: &str = "The master has not sent the details.";
-/// Projects that are followed beside the server's own.
+/// The maximum number of projects followed in addition to the home project.
 const PROJECTS_MAX: usize = 100;
