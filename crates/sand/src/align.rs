@@ -16,31 +16,32 @@ pub use vector::Aligner;
 /// The kind of alignment to search for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// The best alignment of any parts, after Smith and Waterman.
+    /// Local alignment (Smith-Waterman).
     Parts,
-    /// The end of one read on the start of the other; at least so many bases.
+    /// Overlap alignment: a suffix of one read against a prefix of the other.
     Ends {
-        /// The number of bases.
+        /// The minimum overlap in bases.
         min: usize,
     },
-    /// The same, near a known common piece.
+    /// Overlap alignment within a band around a shared k-mer.
     Band {
-        /// How far behind the start of the second read that of the first is.
+        /// The band's central diagonal: the k-mer's position in the first read minus its position
+        /// in the second.
         offset: i32,
-        /// How far from there the alignment may move.
+        /// The maximum distance from the central diagonal.
         width: i32,
     },
 }
 
-/// A step of an alignment, seen from its end.
+/// A traceback step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum AlignmentStep {
-    /// A base of each.
+    /// Consumes a base of each read: a match or mismatch.
     Both = 0,
-    /// A base of the first only.
+    /// Consumes a base of the first read only.
     First = 1,
-    /// A base of the second only.
+    /// Consumes a base of the second read only.
     Second = 2,
     /// The alignment begins here.
     Start = 3,
@@ -51,15 +52,14 @@ pub enum AlignmentStep {
 pub struct Alignment {
     /// The lengths of the reads.
     pub lengths: [i32; 2],
-    /// Where it starts in each.
+    /// The first aligned position in each read.
     pub starts: [i32; 2],
-    /// Its last base in each.
+    /// The last aligned position in each read.
     pub ends: [i32; 2],
-    /// Its score.
     pub score: i32,
-    /// Gaps and unequal bases for each base of the overlap.
+    /// The error rate: gaps and mismatches per base of the overlap.
     pub quality: f64,
-    /// Its steps from the start.
+    /// The steps in forward order.
     pub steps: Vec<AlignmentStep>,
 }
 
@@ -74,7 +74,7 @@ impl AlignmentStep {
     }
 }
 
-/// Follows the steps back from a place.
+/// Traces an alignment back from the cell `end`.
 fn trace(
     [first, second]: [&[u8]; 2],
     end: [usize; 2],
@@ -116,7 +116,7 @@ fn trace(
     }
 }
 
-/// Ranges of places, ends included, at which an alignment of ends may end: in the last column, and in the last row.
+/// Returns the inclusive ranges in the last column and the last row where an overlap may end.
 fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
     match method {
         Method::Parts => [[0, height], [0, width]],
@@ -137,7 +137,7 @@ fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
     }
 }
 
-/// Returns where the best alignment of ends ends, and its score. None has a score above 0 if none is returned.
+/// Returns the end cell and score of the best overlap, or `None` if no score is positive.
 fn best_end(
     method: Method,
     size: [usize; 2],
@@ -146,12 +146,12 @@ fn best_end(
 ) -> Option<([usize; 2], i32)> {
     let [width, height] = size;
     let [[j_min, j_max], [i_min, i_max]] = end_ranges(method, size);
-    // A range of one place counts as none.
+    // A range with a single cell is treated as empty.
     let in_column = (j_min..=j_max).filter(|_| j_min != j_max);
     let in_row = (i_min..=i_max).filter(|_| i_min != i_max);
     let ends = in_column.map(|j| ([width, j], column(j)));
     let ends = ends.chain(in_row.map(|i| ([i, height], row(i))));
-    // The first of the best.
+    // On a tie, the first cell wins.
     let best = ends.fold(None, |best: Option<([usize; 2], i32)>, end| match best {
         Some(best) if best.1 >= end.1 => Some(best),
         Some(_) | None => Some(end),
@@ -159,7 +159,7 @@ fn best_end(
     best.filter(|(_, score)| *score > 0)
 }
 
-/// The score beside a band, from which no good alignment comes.
+/// The score of cells outside the band, low enough that no good alignment passes through them.
 const OUTSIDE: i32 = -32_668;
 
 #[cfg(test)]

@@ -14,11 +14,11 @@ use crate::reads::Read;
 /// Settings for choosing the k-mers that are compared.
 #[derive(Clone, Debug)]
 pub struct Pieces {
-    /// Their length, up to 32.
+    /// The k-mer length, up to 32 bases.
     pub length: u32,
-    /// The number of neighbouring pieces of which one is kept.
+    /// The number of consecutive k-mers from which one minimizer is chosen.
     pub window: usize,
-    /// Pieces that many reads have, and that say nothing therefore.
+    /// K-mers that are ignored because they are too frequent to be informative.
     pub repeats: FxHashSet<u64>,
 }
 
@@ -31,9 +31,9 @@ pub struct Candidate {
     pub second: u32,
     /// Whether the second is the reverse complement.
     pub is_reverse: bool,
-    /// Where the common piece is in the first.
+    /// The position of the shared k-mer in the first read.
     pub first_start: u32,
-    /// Where it is in the second.
+    /// The position of the shared k-mer in the second read.
     pub second_start: u32,
 }
 
@@ -83,12 +83,13 @@ impl Pieces {
         !pairs.fold(0, |complement, pair| complement << 2 | pair) & self.mask()
     }
 
-    /// The order of pieces: alternate bases count inverted, so that pieces of one base are not the least.
+    /// Returns a k-mer's sort key. Every other base is inverted, so that homopolymers do not sort
+    /// first.
     fn value(&self, piece: u64) -> u64 {
         (piece ^ ODD_BASES) & self.mask()
     }
 
-    /// Chooses between a piece and its reverse complement. Returns the piece, and whether it is the second.
+    /// Returns the canonical k-mer, and whether it is the reverse complement.
     fn least(&self, piece: u64, complement: u64) -> (u64, bool) {
         if self.value(piece) < self.value(complement) {
             (piece, false)
@@ -109,7 +110,7 @@ impl Pieces {
         let mut least: Option<(u64, Minimizer)> = None;
         let mut kept = FxHashSet::default();
         let mut keep = |minimizer: Minimizer| {
-            // The first place of a piece counts.
+            // Keep only the first occurrence of a k-mer.
             if !self.repeats.contains(&minimizer.piece) && kept.insert(minimizer.piece) {
                 found.push(minimizer);
             }
@@ -144,7 +145,8 @@ impl Pieces {
                 }
                 Some((_, before)) if evicted != Some(before.start as usize) => {}
                 Some(_) | None => {
-                    // Equal ones are the same piece. Which place counts is as in the original.
+                    // Equal values are the same k-mer. Ties between positions are broken as in
+                    // SAND.
                     let slot = |entry: &&(u64, Minimizer)| entry.1.start as usize % self.window;
                     let next = window.iter().min_by_key(|entry| (entry.0, slot(entry)));
                     least = next.copied();
@@ -155,7 +157,7 @@ impl Pieces {
     }
 }
 
-/// Returns the bases as pieces have them: a last word that is not full is moved to its end, as in the original.
+/// Returns the bases as SAND reads them for k-mers: a partial last word is shifted left.
 fn bases_in_pieces(bases: &[u8]) -> impl Iterator<Item = u64> {
     let (full, rest) = bases.split_at(bases.len() / 8 * 8);
     let moved = rest.iter().skip(8 - rest.len()).copied();
@@ -179,7 +181,7 @@ pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candi
         }
         group.push(minimizer);
     }
-    // If two reads share several pieces, the first in the original's table counts.
+    // If two reads share several k-mers, report the first in the order of SAND's hash table.
     let buckets = 5 * (first.len() + second.len()) as u64;
     let mut order: Vec<(usize, u64)> = order.into_iter().enumerate().collect();
     order.sort_by_key(|(number, piece)| (piece % buckets, Reverse(*number)));
@@ -244,7 +246,7 @@ pub fn write_candidates(
     Ok(())
 }
 
-/// The lower bit pairs of each two bases, which count inverted.
+/// Selects every other base, for inversion in `Pieces::value`.
 const ODD_BASES: u64 = 0x3333_3333_3333_3333;
 
 #[cfg(test)]
@@ -290,7 +292,7 @@ mod tests {
         let found = candidates(&reads, &[], &pieces());
         let pairs: Vec<(u32, u32)> = found.iter().map(|pair| (pair.first, pair.second)).collect();
         let close = |distance| (0..36 - distance).map(move |first| (first, first + distance));
-        // 100 and 150 common bases are enough, none is not.
+        // Overlaps of 100 and 150 bases are found, and disjoint reads are not paired.
         assert!(close(1).chain(close(2)).all(|pair| pairs.contains(&pair)));
         assert!(pairs.iter().all(|(first, second)| second - first < 4));
         for pair in &found {
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_that_many_reads_have_do_not_count() {
+    fn repeated_kmers_are_ignored() {
         let reads = reads();
         let mut pieces = pieces();
         let mut list = Vec::new();
@@ -331,7 +333,7 @@ mod tests {
             }
         }
         pieces.add_repeats(&list[..]).unwrap();
-        // What is left are pieces at the ends of packed reads.
+        // Only k-mers at the ends of packed reads remain.
         assert!(candidates(&reads, &[], &pieces).len() < 5);
     }
 }

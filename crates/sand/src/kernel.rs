@@ -13,11 +13,11 @@ use crate::record;
 /// How reads are aligned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Kind {
-    /// The best alignment of any parts.
+    /// Local alignment (Smith-Waterman).
     Parts,
-    /// The end of one on the start of the other.
+    /// Overlap alignment: a suffix of one read against a prefix of the other.
     Ends,
-    /// The same, near the common piece.
+    /// Overlap alignment within a band around the shared k-mer.
     #[default]
     Band,
 }
@@ -30,22 +30,20 @@ pub enum Format {
     Messages,
     /// Lines for Celera 7.
     Lines,
-    /// The alignments, for people.
+    /// Human-readable alignments.
     Alignments,
-    /// All scores, for people.
+    /// The human-readable score matrix.
     Scores,
 }
 
 /// The alignment settings and the output format.
 #[derive(Clone, Copy, Debug)]
 pub struct KernelOptions {
-    /// How reads are aligned.
     pub kind: Kind,
-    /// What is written.
     pub format: Format,
-    /// The least length of an overlap of ends.
+    /// The minimum overlap in bases, for `Kind::Ends`.
     pub min_length: usize,
-    /// The greatest number of errors for each base.
+    /// The maximum number of errors per base.
     pub max_errors: f64,
 }
 
@@ -66,7 +64,7 @@ pub enum KernelError {
     /// The list cannot be read.
     #[error(transparent)]
     Reads(#[from] ReadsError),
-    /// Nothing says where the reads have something in common.
+    /// A read's metadata lacks the position of the shared k-mer.
     #[error("the read {0} lacks the position of a shared k-mer; a banded alignment needs it")]
     Place(String),
 }
@@ -120,7 +118,7 @@ fn align(
         }
         (Kind::Band, Some([_, first_start, second_start])) => {
             let shorter = first.bases.len().min(second.bases.len());
-            // The fewer errors are allowed, the less far the alignment can move.
+            // A lower error limit allows a narrower band.
             let width = 2.0 + options.max_errors * shorter as f64 / 2.0;
             let method = Method::Band {
                 offset: first_start - second_start,
@@ -188,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn people_see_the_reads_one_below_the_other() {
+    fn alignment_format_prints_both_reads() {
         let text = aligned(Format::Alignments, Kind::Ends);
         assert!(
             text.contains("CATGCATTGGCAACGT********\n********GGCAACGTTTAACCGG\n"),

@@ -1,8 +1,8 @@
 //! Finds overlaps between genome reads, with the same formats and results as SAND.
 //!
-//! [`reads`] packs reads, [`filter`] finds pairs that may overlap because they share short pieces,
-//! and [`align`] aligns the two reads of a pair. [`kernel`] does that for a list of pairs, as it is
-//! sent to a worker.
+//! [`reads`] packs reads, [`filter`] finds pairs that may overlap because they share k-mers (called
+//! pieces in the code), and [`align`] aligns the two reads of a pair. [`kernel`] aligns a list of
+//! pairs, which is the unit of work sent to a worker.
 
 pub mod align;
 pub mod filter;

@@ -12,11 +12,10 @@ use std::io::{self, BufRead, Read as _, Write};
 /// A genome read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Read {
-    /// Its name.
     pub name: Vec<u8>,
-    /// Its bases: 0 for C, 1 for A, 2 for T and U, 3 for G and for unknown ones.
+    /// One code per base: 0 for C, 1 for A, 2 for T and U, 3 for G and unknown bases.
     pub bases: Vec<u8>,
-    /// The rest of its first line.
+    /// The header line after the name.
     pub metadata: Vec<u8>,
 }
 
@@ -29,7 +28,7 @@ pub enum ReadsError {
     /// The file has another format.
     #[error("a read must begin with `>`, not with `{0}`")]
     Start(String),
-    /// A packed read is not whole.
+    /// A packed read is truncated or has an invalid header.
     #[error("the read {0} is damaged, or not packed: `muster sand compress` packs reads")]
     Damaged(String),
     /// A read has a letter that stands for no base.
@@ -37,7 +36,7 @@ pub enum ReadsError {
     Letter(String, String),
 }
 
-/// The letters of the numbers that stand for bases.
+/// The letter for each base code.
 pub const LETTERS: [u8; 4] = *b"CATG";
 
 /// Reads the next read in FASTA. Returns none at the end, and at a line `>>`.
@@ -95,7 +94,7 @@ pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError>
         return Err(damaged());
     }
     let mut packed = Vec::new();
-    // With the line end. What is not there takes no memory.
+    // Include the newline. The buffer grows with the data, so a false length allocates nothing.
     input
         .by_ref()
         .take(bytes as u64 + 1)
@@ -212,7 +211,7 @@ fn unpack(packed: &[u8], count: usize) -> Vec<u8> {
     (0..count).map(base).collect()
 }
 
-/// The characters of a wrong file that are shown.
+/// How many bytes of an invalid header are quoted in the error.
 const START_SHOWN: usize = 20;
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use super::{Alignment, AlignmentStep, Method, OUTSIDE, best_end, end_ranges, trace};
 
-/// All scores of two reads: columns are places in the first, rows are places in the second.
+/// The full score matrix. Columns are positions in the first read, rows in the second.
 #[derive(Debug)]
 pub struct ScoreMatrix {
     size: [usize; 2],
@@ -82,7 +82,7 @@ impl ScoreMatrix {
         self.set(i, j, best.0, best.1);
     }
 
-    /// The score at a place, and the step that leads there.
+    /// Returns a cell's score and traceback step.
     pub fn get(&self, i: usize, j: usize) -> (i32, AlignmentStep) {
         self.cells[j * (self.size[0] + 1) + i]
     }
@@ -108,7 +108,7 @@ impl ScoreMatrix {
         trace(reads, end, score, |i, j| self.get(i, j).1)
     }
 
-    /// The last of the best places, row by row.
+    /// Returns the highest-scoring cell. On a tie, the last in row-major order wins.
     fn best_part(&self) -> ([usize; 2], i32) {
         let [width, height] = self.size;
         let places = (1..=height).flat_map(|j| (1..=width).map(move |i| [i, j]));

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Reads of which the second is the first with some errors.
+/// Generates a read and a mutated copy.
 fn similar() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
     let first = proptest::collection::vec(0_u8..4, 1..120);
     let changes = proptest::collection::vec((0_usize..120, 0_u8..12), 0..12);
@@ -33,10 +33,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn sixteen_at_a_time_give_the_same_as_one((first, second) in similar(), method in methods()) {
+    fn simd_alignment_matches_scalar((first, second) in similar(), method in methods()) {
         let reads = [&first[..], &second[..]];
         let mut aligner = Aligner::default();
-        // Its memory is used again.
+        // Leave stale data in the aligner's buffers.
         aligner.align([&second, &first], Method::Parts);
         let (one, all) = (ScoreMatrix::new(reads, method).best(reads, method), aligner.align(reads, method));
         prop_assert_eq!(format!("{one:?}"), format!("{all:?}"));

@@ -15,7 +15,7 @@ pub struct Aligner {
     /// The steps of all diagonals, one after the other.
     steps: Vec<i8>,
     first: Vec<i16>,
-    /// The second read from its end.
+    /// The second read, reversed.
     second: Vec<i16>,
     /// For each i the best score, and the last diagonal that has it.
     best: [Vec<i16>; 2],
@@ -117,7 +117,7 @@ impl Aligner {
             place += LANES;
         }
         let [current, ..] = &mut self.diagonals;
-        // What was computed beyond the end was none of these.
+        // Restore the boundary cell, which lanes beyond `high` may have overwritten.
         if matches!(method, Method::Band { .. }) && high < width && high >= low {
             current[high + 1] = OUTSIDE as i16;
         }
@@ -175,7 +175,7 @@ impl Aligner {
         }
     }
 
-    /// The last of the best places, row by row.
+    /// Returns the highest-scoring cell. On a tie, the last in row-major order wins.
     fn best_part(&self) -> Option<([usize; 2], i32)> {
         let places = self.best[0].iter().zip(&self.best[1]).enumerate().skip(1);
         let ends = places.filter(|(_, (_, diagonal))| **diagonal > 0);
@@ -207,7 +207,7 @@ fn store(values: &mut [i16], place: usize, lanes: i16x16) {
 
 const LANES: usize = 16;
 const NUMBERS: [i16; LANES] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
-/// Beyond the end of a read.
+/// Padding beyond the end of a read.
 const NO_BASE: i16 = -1;
 /// Longer reads are aligned one score at a time.
 const LENGTH_MAX: usize = 16_000;
