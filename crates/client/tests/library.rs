@@ -14,7 +14,7 @@ use muster_testkit::{SmallDisk, built_program};
 use tempfile::{TempDir, tempdir};
 
 #[test]
-fn files_go_to_the_task_and_come_back() {
+fn inputs_are_uploaded_and_outputs_downloaded() {
     let (dir, queue) = local_queue();
     let data = dir.path().join("da=ta");
     fs::write(&data, "0123456789").unwrap();
@@ -160,7 +160,7 @@ async fn concurrent_streams_share_the_outcomes_and_all_end() {
         .unwrap();
     let mut submitted = Vec::new();
     for count in 0..50 {
-        // The worker has no such feature, and takes every task.
+        // A local queue ignores required features.
         let task = Task::new("cat")
             .arg("n")
             .input_bytes(count.to_string(), "n")

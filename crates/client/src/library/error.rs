@@ -21,9 +21,9 @@ pub enum Error {
     /// An input cannot be read.
     #[error("cannot use {}: {cause}", path.display())]
     File {
-        /// The input.
+        /// The local path of the unreadable input.
         path: PathBuf,
-        /// The system's error.
+        /// The error that the operating system reported.
         cause: io::Error,
     },
     /// The `muster` executable is missing, or a port, process, thread or file is unavailable.

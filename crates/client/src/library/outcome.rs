@@ -207,7 +207,7 @@ impl fmt::Display for TaskFailure {
         let FinishedTask { command, ended } = &self.task;
         let reason = &self.error;
         write!(f, "task {} ({command}) {reason}", ended.record.number)?;
-        // The reason is complete without a stream that cannot be read.
+        // The message is still useful if standard error cannot be read.
         let stderr = self.task.stderr().unwrap_or_default();
         let Some(line) = stderr.trim_end().lines().next_back() else {
             return Ok(());
@@ -223,5 +223,5 @@ fn read_text(stream: &StreamContents) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&stream.read()?).into_owned())
 }
 
-/// Characters of standard error in the message of a failure.
+/// The maximum number of characters of standard error in a failure message.
 const LINE_CHARS_MAX: usize = 300;

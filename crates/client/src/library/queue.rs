@@ -241,7 +241,7 @@ impl Drop for SharedQueue {
 
 /// Refuses a task that would wait for ever, because the only worker is too small.
 fn check_fit(task: &Resources, worker: &Resources) -> Result<(), Error> {
-    let cores = |it: &Resources| u64::from(it.cores_milli.div_ceil(1_000));
+    let cores = |resources: &Resources| u64::from(resources.cores_milli.div_ceil(1_000));
     let amounts = [
         (cores(task), cores(worker), "cores"),
         (task.memory_bytes, worker.memory_bytes, "bytes of memory"),

@@ -40,7 +40,7 @@ use muster_frontend::queue::{
 #[derive(Clone, Debug, Default)]
 #[must_use = "a task does nothing until it is submitted"]
 pub struct Task {
-    /// The line, if the command is one for the shell.
+    /// The command line, if the task is a shell command.
     line: Option<String>,
     pub(super) options: TaskOptions,
     body: NewTask,
@@ -530,7 +530,7 @@ impl Task {
 }
 
 impl Task {
-    /// Returns whether submitting it may block on files or downloads.
+    /// Returns whether submitting the task may block on files or downloads.
     pub(super) fn reads_files(&self) -> bool {
         self.options.has_inputs() || self.options.in_place || !self.body.inputs.is_empty()
     }
