@@ -77,7 +77,7 @@ impl MapFiles {
         let mut paths = Vec::from_iter(
             inputs
                 .iter()
-                .flat_map(|it| self.files.expand(&text_of(&it.0))),
+                .flat_map(|input| self.files.expand(&text_of(&input.0))),
         );
         let names: SentFiles = inputs.iter().map(|(_, name)| name).collect();
         let mut sent = names.clone();
@@ -92,7 +92,7 @@ impl MapFiles {
         let own = self.files.own(command, &row, &sandbox_row, &declared);
         sent.extend(
             own.iter()
-                .flat_map(|it| [it.path.as_str(), it.name.as_str()]),
+                .flat_map(|file| [file.path.as_str(), file.name.as_str()]),
         );
         self.sent.push(sent);
         if self.sample.len() < SAMPLED_TASKS {
@@ -105,9 +105,9 @@ impl MapFiles {
             .shared
             .iter()
             .chain(&own)
-            .filter(|it| !names.covers(it.name.as_str()));
+            .filter(|file| !names.covers(file.name.as_str()));
         named
-            .map(|it| (local_path(&it.path), it.name.as_str().to_owned()))
+            .map(|file| (local_path(&file.path), file.name.as_str().to_owned()))
             .collect()
     }
 
@@ -117,7 +117,7 @@ impl MapFiles {
         let words = relative_words(self.pattern.get().command.shared_words());
         let given = shared_inputs
             .iter()
-            .flat_map(|it| self.files.expand(&text_of(it)));
+            .flat_map(|input| self.files.expand(&text_of(input)));
         let shared = Vec::from_iter(words.chain(given));
         let is_declared = |path: &str| {
             self.directory.is_none()
@@ -210,7 +210,8 @@ impl TaskFacts for MapTask<'_> {
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {
         let (shared, own) = (self.files.shared_files(), self.files.sent.get(self.at));
-        let is_sent = |path: &str| shared.overlaps(path) || own.is_some_and(|it| it.overlaps(path));
+        let is_sent =
+            |path: &str| shared.overlaps(path) || own.is_some_and(|sent| sent.overlaps(path));
         paths.retain(|path| !is_sent(path) && !self.files.outputs.has_name(path));
     }
 }

@@ -65,7 +65,7 @@ impl From<EndedTask> for Outcome {
 }
 
 impl Outcome {
-    /// Returns the task.
+    /// Returns the frontend's record that this Python object wraps.
     pub fn ended(&self) -> &EndedTask {
         &self.0
     }
@@ -178,7 +178,7 @@ impl Outcome {
     fn stored(&self) -> Vec<(String, String, u64, String)> {
         let stored = self.0.stored_outputs();
         stored
-            .map(|it| (it.name, it.place, it.bytes, it.digest))
+            .map(|output| (output.name, output.place, output.bytes, output.digest))
             .collect()
     }
 
