@@ -6,7 +6,7 @@ use std::{mem, ptr};
 
 use muster_frontend::queue::{CallError, QueueFailed};
 
-/// Runs a call of C. A panic becomes an error, and prints nothing.
+/// Runs the body of an exported function. A panic becomes an error and prints nothing.
 pub fn catch_panic<T, E: From<CallError>>(call: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| panic::set_hook(Box::new(|_| {})));
@@ -46,13 +46,13 @@ pub fn present<T>(argument: Option<T>) -> Result<T, CallError> {
     argument.ok_or_else(|| CallError::invalid("an argument is NULL"))
 }
 
-/// Returns a number in the type that holds its valid values.
+/// Converts the argument `name` to a narrower integer type, or fails if it is out of range.
 pub fn in_range<T: TryFrom<i64>>(name: &str, value: impl Into<i64>) -> Result<T, CallError> {
     let value = value.into();
     T::try_from(value).map_err(|_| CallError::invalid(format!("{name} cannot be {value}")))
 }
 
-/// Locks data that is valid after each statement.
+/// Locks a mutex and ignores poisoning, because the data is valid after every statement.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -25,7 +25,7 @@ impl Text {
         (!self.0.is_null()).then(|| unsafe { CStr::from_ptr(self.0) }.to_bytes())
     }
 
-    /// Returns the text. Bytes that are no UTF-8 reach the task unchanged.
+    /// Returns the text, or `None` for NULL. Invalid UTF-8 reaches the task unchanged.
     pub fn optional(&self) -> Option<String> {
         self.bytes()
             .map(|bytes| os_text::encode(bytes).into_owned())
@@ -76,7 +76,7 @@ impl Drop for OwnedText {
 // SAFETY: it owns its bytes.
 unsafe impl Send for OwnedText {}
 
-/// Returns the elements of an array of C.
+/// Borrows a C array as a slice.
 ///
 /// # Safety
 /// `first` is NULL, or points to `count` elements that last for `'a`.

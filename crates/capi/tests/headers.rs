@@ -1,4 +1,5 @@
-//! The headers in `include/` are those that cbindgen makes of the sources. `MUSTER_GOLDEN=write` writes them.
+//! Checks that the headers in `include/` match cbindgen's output. `MUSTER_GOLDEN=write` regenerates
+//! them.
 
 use std::path::Path;
 use std::{env, fs};
@@ -6,7 +7,7 @@ use std::{env, fs};
 use cbindgen::{Builder, Config};
 
 #[test]
-fn the_headers_are_those_of_the_sources() {
+fn headers_match_the_sources() {
     check("muster", "", "native", "error task result queue run_all");
     check("rmsummary", "cctools/", "work_queue", "resources");
     check(

@@ -49,13 +49,13 @@ pub extern "C" fn muster_error_text() -> *const c_char {
     text.filter(|text| !text.is_null()).unwrap_or(c"".as_ptr())
 }
 
-/// Runs a call, and keeps its error for the thread.
+/// Runs a call and stores its error as the thread's last error.
 pub fn value_of<T>(call: impl FnOnce() -> Result<T, Error>) -> Option<T> {
     let (value, error) = match catch_panic(call) {
         Ok(value) => (Some(value), (MUSTER_OK, OwnedText::default())),
         Err(Error(code, text)) => (None, (code, OwnedText::new(text))),
     };
-    // Fails in the handlers of `atexit`.
+    // Thread-local storage is no longer accessible in `atexit` handlers.
     LAST.try_with(|last| last.replace(error)).ok();
     value
 }

@@ -12,7 +12,7 @@ pub fn program_dirs() -> Vec<PathBuf> {
         .collect()
 }
 
-/// The directory of the shared library, or of the program that has the static one.
+/// Returns the directory of the shared library, or of the executable if linked statically.
 fn library_dir() -> Option<PathBuf> {
     // SAFETY: zeros are a valid `Dl_info`, and the name lasts while this code is loaded.
     let name = unsafe {

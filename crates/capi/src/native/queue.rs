@@ -96,7 +96,7 @@ pub extern "C" fn muster_queue_free(queue: Option<Box<muster_queue>>) {
             .as_ref()
             .map_or(Ok(()), |queue| queue.queue.check_process())
         {
-            // Its locks may be held by threads that do not exist here.
+            // After a fork, the queue's locks may be held by threads that no longer exist.
             std::mem::forget(queue);
             return Err(error);
         }
@@ -303,7 +303,8 @@ impl muster_queue {
 
 impl Drop for muster_queue {
     fn drop(&mut self) {
-        // Workers that have ended leave a broken pipe. Without a thread, the queue closes when it is dropped.
+        // Writing to a worker that has exited raises SIGPIPE. If the thread cannot start, the queue
+        // closes when it is dropped.
         let queue = &self.queue;
         in_background(|| queue.close(StopMode::Kill)).ok();
     }
@@ -325,7 +326,7 @@ fn usable(queue: Option<&muster_queue>) -> Result<&muster_queue, CallError> {
 
 /// The kind of program, as status pages show it.
 const PROGRAM: &str = "c";
-/// The time after which a wait looks whether another thread has left it any task.
+/// How often a wait checks whether another thread has taken the last result.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// Workers that one call starts.
+/// The maximum number of workers that one call can start.
 const WORKERS_MAX: u16 = 1_000;

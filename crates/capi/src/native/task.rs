@@ -43,7 +43,9 @@ pub extern "C" fn muster_task_free(task: Option<Box<muster_task>>) {
 /// Appends to the command: first the program, then one argument per call. No shell is involved.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_add_word(task: Option<&muster_task>, word: Text) -> c_int {
-    change(task, |it| it.task.add_word(word.required()?))
+    change(task, |description| {
+        description.task.add_word(word.required()?)
+    })
 }
 
 /// Sets the option that `muster submit` calls `name`. The value has the same syntax as on the
@@ -69,7 +71,9 @@ pub extern "C" fn muster_task_set_option(
     let value = value
         .optional()
         .map_or(OptionValue::Flag(true), OptionValue::Text);
-    change(task, |it| it.task.set(&name.required()?, &value))
+    change(task, |description| {
+        description.task.set(&name.required()?, &value)
+    })
 }
 
 /// Adds a file, directory or URL as an input, which is read when the task is submitted. The task
@@ -102,10 +106,10 @@ pub unsafe extern "C" fn muster_task_add_buffer(
     length: usize,
     name: Text,
 ) -> c_int {
-    change(task, |it| {
+    change(task, |description| {
         // SAFETY: the caller has these bytes.
         let source = InputSource::Bytes(unsafe { array(data.cast(), length) }?.to_vec().into());
-        it.task.add_input(source, name.required()?)
+        description.task.add_input(source, name.required()?)
     })
 }
 
@@ -116,8 +120,8 @@ pub extern "C" fn muster_task_set_env(
     name: Text,
     value: Text,
 ) -> c_int {
-    change(task, |it| {
-        it.task.set(
+    change(task, |description| {
+        description.task.set(
             "env",
             &OptionValue::Named(name.required()?, value.required()?),
         )
@@ -127,8 +131,8 @@ pub extern "C" fn muster_task_set_env(
 /// Sets the features that the task's worker must have, separated by spaces.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_features(task: Option<&muster_task>, names: Text) -> c_int {
-    change(task, |it| {
-        it.task.options_mut().feature = names
+    change(task, |description| {
+        description.task.options_mut().feature = names
             .required()?
             .split_ascii_whitespace()
             .map(str::to_owned)
@@ -149,8 +153,9 @@ pub extern "C" fn muster_task_set_tag(task: Option<&muster_task>, tag: Text) -> 
 /// Sets the task's category. Tasks in the same category share run time statistics.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_category(task: Option<&muster_task>, category: Text) -> c_int {
-    change(task, |it| {
-        it.task
+    change(task, |description| {
+        description
+            .task
             .set("category", &OptionValue::Text(category.required()?))
     })
 }
@@ -186,8 +191,8 @@ pub extern "C" fn muster_task_set_time_limit(task: Option<&muster_task>, seconds
     if seconds != 0.0 {
         return set_number(task, "time_limit", seconds);
     }
-    change(task, |it| {
-        it.task.options_mut().time_limit = None;
+    change(task, |description| {
+        description.task.options_mut().time_limit = None;
         Ok(())
     })
 }
@@ -224,7 +229,9 @@ impl Description {
 }
 
 fn set_number(task: Option<&muster_task>, name: &str, number: f64) -> c_int {
-    change(task, |it| it.task.set(name, &OptionValue::Number(number)))
+    change(task, |description| {
+        description.task.set(name, &OptionValue::Number(number))
+    })
 }
 
 fn sandbox_name(path: &Path, name: Option<String>) -> Result<String, CallError> {

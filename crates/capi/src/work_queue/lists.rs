@@ -16,7 +16,7 @@ struct ListCalls {
     push_tail: Option<unsafe extern "C" fn(*mut c_void, *mut c_void) -> c_int>,
 }
 
-// Stable Rust has no weak references, and the assembler has.
+// Assembly is needed because stable Rust cannot declare weak symbols.
 global_asm!(
     ".weak cctools_list_create, cctools_list_push_tail",
     ".pushsection .data.rel.ro, \"aw\"",

@@ -45,7 +45,7 @@ pub fn refuse(name: &str, reason: &str) {
     set_errno(libc::ENOSYS);
 }
 
-/// Returns the number of the system's error that has caused this one.
+/// Returns the `errno` of the underlying OS error, or `EIO` if there is none.
 fn error_number(error: &(dyn std::error::Error + 'static)) -> c_int {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     causes
@@ -54,7 +54,7 @@ fn error_number(error: &(dyn std::error::Error + 'static)) -> c_int {
 }
 
 fn print(name: &str, text: &str) {
-    // There is no other place to say it.
+    // A failure to write to standard error cannot be reported.
     writeln!(io::stderr(), "work_queue_{name}: {text}").ok();
 }
 

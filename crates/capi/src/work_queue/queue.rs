@@ -21,7 +21,7 @@ use crate::text::{OwnedText, Text};
 /// A queue whose master runs in this process. Several threads may use it.
 pub struct work_queue {
     state: Arc<SharedQueueState>,
-    /// Its name in the form that `work_queue_name` returns.
+    /// The queue's name as the C string that `work_queue_name` returns.
     pub name: Mutex<OwnedText>,
     port: u16,
     watches_children: AtomicBool,
@@ -91,7 +91,7 @@ pub extern "C" fn work_queue_delete(queue: Option<Box<work_queue>>) {
             .lock()
             .map(|mut manager| manager.close());
         if closed.is_err() {
-            // It belongs to the process from which this one was forked.
+            // The queue belongs to the parent of this forked process.
             mem::forget(queue);
         }
         Ok(())
@@ -124,7 +124,7 @@ pub unsafe extern "C" fn work_queue_submit(
         }
         let taskid = in_range("the next id", manager.raise_next_id(0).cast_signed())?;
         task.begin(taskid);
-        let id = match check_offered(task).and_then(|()| manager.submit(task.spec())) {
+        let id = match check_supported(task).and_then(|()| manager.submit(task.spec())) {
             Ok((id, _)) => id,
             Err(error) => manager.add_refused(&task.spec(), &error),
         };
@@ -266,7 +266,7 @@ impl work_queue {
                 Ok(Waited::Ended(report)) => break report,
                 Ok(Waited::TimedOut) if !left.is_zero() && !self.has_ended_child() => {}
                 Ok(Waited::TimedOut | Waited::Empty) => return Ok(None),
-                // Programs wait until the queue is empty, and look at no error.
+                // Applications loop until the queue is empty and do not check for errors.
                 Err(error) => self.state.manager.lock()?.fail_all(&error),
             }
         };
@@ -307,7 +307,7 @@ impl SharedQueueState {
 }
 
 /// Refuses a task that would run wrongly without something that Muster does not offer.
-fn check_offered(task: &mut work_queue_task) -> Result<(), CallError> {
+fn check_supported(task: &mut work_queue_task) -> Result<(), CallError> {
     let (name, reason) = if task.coprocess.optional().is_some() {
         (
             "task_specify_coprocess",
@@ -324,5 +324,5 @@ fn check_offered(task: &mut work_queue_task) -> Result<(), CallError> {
     )))
 }
 
-/// The time after which a wait looks for child processes that have ended.
+/// How often a wait checks for exited child processes.
 const CHILD_INTERVAL: Duration = Duration::from_millis(200);

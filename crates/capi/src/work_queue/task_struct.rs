@@ -20,7 +20,7 @@ pub struct list;
 /// The part of a task that only the library uses.
 #[derive(Default)]
 pub struct work_queue_task_private {
-    /// What has no public field.
+    /// The settings that have no field in the C structure.
     pub spec: TaskSpec,
     /// The queue that has the task.
     pub queue: Weak<SharedQueueState>,
@@ -109,13 +109,13 @@ impl work_queue_task {
         }
     }
 
-    /// The resources that it asks for.
+    /// Returns the requested resources, creating an empty summary if the field is NULL.
     pub fn requested(&mut self) -> &mut rmsummary {
         self.resources_requested
             .get_or_insert_with(|| muster_rmsummary_create(-1.0))
     }
 
-    /// Returns its specification, with the fields as they are now.
+    /// Builds the task's specification from the current values of the C fields.
     pub fn spec(&mut self) -> TaskSpec {
         let resources = self.requested().amounts();
         TaskSpec {
