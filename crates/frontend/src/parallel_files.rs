@@ -41,7 +41,7 @@ pub(crate) fn map_rows<T: Sync, R: Send>(rows: &[T], work: impl Fn(&T) -> R + Sy
     results
 }
 
-/// Like [`map`], but gives `work` the items themselves.
+/// Like [`map`], but passes the items to `work` by value.
 pub(crate) fn consume<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     let cells = Vec::from_iter(items.into_iter().map(|item| Mutex::new(Some(item))));
     map(&cells, |cell| cell.lock().ok()?.take().map(&work))
@@ -61,9 +61,11 @@ fn count_waits() -> Option<u64> {
         .ok()
 }
 
-/// The chunks that use threads before a single item shows whether the disk is still slow.
+/// How many chunks run in parallel before a single item is timed again to see whether the disk is
+/// still slow.
 const CHUNKS_PER_WAIT: usize = 4;
 /// About one round trip to a nearby file server.
 const SLOW_ITEM: Span = Span(300);
-/// This leaves helper threads for an upload during a download, and the reverse.
+/// The threads per call. The limit leaves helper threads free for a transfer in the other
+/// direction.
 const THREADS: usize = 8;

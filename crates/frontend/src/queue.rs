@@ -70,9 +70,8 @@ struct QueueConnection {
 /// The options of a queue.
 #[derive(Debug)]
 struct QueueOptions {
-    /// The way in which the master is reached.
     pub client: ClientOptions,
-    /// The time that it may take to answer for the first time.
+    /// How long to wait for the master's first answer.
     pub connect_timeout: std::time::Duration,
     /// Whether the master has tasks of other programs.
     pub master_use: MasterUse,
@@ -160,7 +159,7 @@ fn run(
                 (position.log, logged) = SubmissionLog::open(path, &pending)?;
             }
             position.next_task = numbering.next_task();
-            let keyed = logged.iter().filter(|(_, it)| it.has_key);
+            let keyed = logged.iter().filter(|(_, entry)| entry.has_key);
             position.keys.add_earlier(keyed.map(|(task, _)| *task));
             state.resume(numbering.last_used, logged);
         }

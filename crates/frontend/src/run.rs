@@ -65,7 +65,8 @@ pub use unstored::{describe_stored_again, store_again};
 /// The ways in which the released commands differ in behaviour.
 #[derive(Clone, Debug)]
 pub struct RunPolicy {
-    /// Whether the master belongs to this command. It then cannot keep a result for a later one.
+    /// Whether the master belongs to this command. An embedded master cannot keep a result for a
+    /// later command.
     pub master_use: MasterUse,
     /// Whether results are taken while tasks are submitted, so that only a window of tasks is open.
     pub is_windowed: bool,

@@ -48,18 +48,12 @@ pub fn given_address(text: &str) -> Result<GivenAddress, BadAddress> {
 /// The reason why a string cannot be resolved to an address.
 #[derive(Debug, thiserror::Error)]
 pub enum BadAddress {
-    /// It has another form.
+    /// The text does not have the form `HOST:PORT`.
     #[error("{text:?} is not an address: use HOST:PORT, such as campus.example.org:9123")]
-    Form {
-        /// The text.
-        text: String,
-    },
-    /// No name server or file of this computer knows the host.
+    Form { text: String },
+    /// The host name cannot be resolved.
     #[error("cannot resolve host {host:?}: check its name, or use its IP address")]
-    UnknownHost {
-        /// Its name.
-        host: String,
-    },
+    UnknownHost { host: String },
 }
 
 impl Diagnostic for BadAddress {

@@ -76,7 +76,7 @@ use outcome_digests::OutcomeDigests;
 use session::{ReplySender, Session, SessionRequest};
 use submits::SubmitSequence;
 
-/// Returns the ranges of tasks that are given in the order of their numbers.
+/// Merges task numbers, given in ascending order, into ranges.
 pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
     let mut ranges: Vec<TaskRange> = Vec::new();
     for task in tasks {
@@ -121,7 +121,7 @@ pub struct ClientOptions {
     pub role: Role,
     /// The project that the master must have; none if it was named by its address.
     pub project: Option<String>,
-    /// Where it looks for a master that has moved.
+    /// Where the client looks for a master that has moved.
     pub relocation: Relocation,
     /// The user's certificate.
     pub credentials: Arc<Credentials>,
@@ -129,7 +129,8 @@ pub struct ClientOptions {
     pub reconnect_timeout: Duration,
     /// The place where the master's store is found if it is on this host.
     pub share_dir: ShareDir,
-    /// Whether results are synced before the master may drop them. Not if it ends with this program.
+    /// Whether results are synced to disk before the master may delete them. Syncing is unnecessary
+    /// if the master exits with this program.
     pub durability: Durability,
 }
 
@@ -141,7 +142,7 @@ impl Client {
     /// connection.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn connect(options: ClientOptions) -> BoxFuture<'static, Result<Client, ClientError>> {
         Box::pin(async move {
             let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
@@ -241,8 +242,8 @@ impl Client {
         ))
     }
 
-    /// Returns a producer of a task's inputs that a restored master has run with other bytes than
-    /// this client has received.
+    /// Returns one of the `producers` of a task's inputs whose outputs at a restored master differ
+    /// from the outputs that this client received.
     pub(crate) fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
         self.outcome_digests.find_diverged(task, producers)
     }
@@ -267,7 +268,7 @@ impl Client {
         &self.files.options.credentials
     }
 
-    /// Who uses this connection.
+    /// The authenticated user of this connection.
     pub fn user(&self) -> &Peer {
         &self.user
     }
@@ -438,8 +439,9 @@ impl Client {
         self.request(drains.into(), ReplySender::Drained).await
     }
 
-    /// Returns the waiting tasks for which the caller may start workers, and the drained hosts. `workers` is the number that it can
-    /// still start. None if the master's release does not say.
+    /// Returns the waiting tasks for which the caller may start workers, and the drained hosts.
+    /// `workers` is how many more workers the caller can start. Returns `None` if the master's
+    /// release does not report demand.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -467,7 +469,8 @@ impl Client {
         self.send_request(SessionRequest::WithdrawReserves).await
     }
 
-    /// Tells the master or foreman the time of the pools whose jobs the caller starts, for its status.
+    /// Reports the time usage of the caller's pools to the master or foreman, which shows it in its
+    /// status.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

@@ -29,7 +29,6 @@ pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(900);
 /// The ways in which a user names a master.
 #[derive(Clone, Debug, Default)]
 pub struct MasterLocation {
-    /// The master's project.
     pub project: Option<String>,
     /// The master's address; overrides the project.
     pub address: Option<String>,
@@ -37,7 +36,7 @@ pub struct MasterLocation {
     pub catalog: Option<Vec<String>>,
     /// The directory of the federation's keys, if it is not the user's.
     pub keys: Option<PathBuf>,
-    /// Whether the master of a running `muster run` will do.
+    /// Whether the embedded master of an active `muster run` may be selected.
     pub includes_runs: bool,
 }
 
@@ -61,7 +60,7 @@ impl MasterLocation {
     /// Returns the options that name the same master to another command of this program.
     ///
     /// # Errors
-    /// No project was given, and this host has none or several.
+    /// Fails if no project was given, and this host has none or several.
     pub fn words(&self) -> Result<Vec<String>, CommandError> {
         let mut words = match &self.address {
             Some(address) => vec!["--master".to_owned(), address.clone()],
@@ -76,8 +75,8 @@ impl MasterLocation {
         Ok(words)
     }
 
-    /// Returns the only project of this host's masters. Without any, a running `muster run` may do, or
-    /// the only project of the federation that this host has joined.
+    /// Returns the only project of this host's masters. If there is none, falls back to an active
+    /// `muster run`, and then to the only project of the federation that this host has joined.
     fn only_project(&self) -> Result<String, CommandError> {
         let mut known = projects_here()?;
         if self.includes_runs && known.is_empty() {
@@ -95,7 +94,7 @@ impl MasterLocation {
         }
     }
 
-    /// Returns the running `muster run` that is meant, if one is.
+    /// Returns the active `muster run` that this location refers to, if any.
     fn find_run(&self) -> Option<RunningRun> {
         if !self.includes_runs || self.address.is_some() {
             return None;
@@ -135,7 +134,7 @@ impl MasterLocation {
         let name = self.name()?;
         if let Some(catalog) = &self.catalog {
             let found = find_in_catalog(catalog.clone(), &name, credentials).await?;
-            let runs_here = find_on_this_host(&name).is_ok_and(|it| it.is_some());
+            let runs_here = find_on_this_host(&name).is_ok_and(|address| address.is_some());
             return Ok(found.ok_or(if runs_here {
                 NoMaster::WithoutCatalog { name }
             } else {
@@ -191,7 +190,8 @@ impl MasterLocation {
         )
     }
 
-    /// Returns the keys for the master: the user's, unless it is a program's own on a host that has joined.
+    /// Returns the key directory to connect with: the user's, or the local authority's if the
+    /// master is embedded in a program on a joined host.
     fn keys_of_master(&self) -> Option<PathBuf> {
         let name = (self.address.is_none() && self.catalog.is_none())
             .then(|| self.name().ok())
@@ -220,7 +220,7 @@ impl MasterLocation {
                 durability: muster_store::Durability::Synced,
                 role: Role::Master,
                 address,
-                // The master may have been killed, and another one have its address.
+                // The master may have been killed, and another master may now have its address.
                 project: match (&self.address, &run) {
                     (None, None) => Some(self.name()?),
                     _ => None,
@@ -240,7 +240,7 @@ impl MasterLocation {
                 .map_err(|error| {
                     // A killed master leaves its registration, and a free port.
                     let is_killed = |name: &String| {
-                        find_on_this_host(name).is_ok_and(|it| it == Some(address))
+                        find_on_this_host(name).is_ok_and(|registered| registered == Some(address))
                             && std::net::UdpSocket::bind(address).is_ok()
                     };
                     project
@@ -389,21 +389,13 @@ pub enum NoMaster {
         with_waiting_tasks(name),
         other_projects(name)
     )]
-    NotRunning {
-        /// The project.
-        name: String,
-    },
+    NotRunning { name: String },
     /// The master runs on another host and accepts no connections from this one.
     #[error(
         "the master of project {name} runs on {host} and accepts only local connections: start it \
          with --listen 0.0.0.0:PORT"
     )]
-    OnOtherHost {
-        /// The project.
-        name: String,
-        /// The master's host.
-        host: String,
-    },
+    OnOtherHost { name: String, host: String },
     /// No project was named, and not exactly one master runs on this host.
     #[error(
         "no project is specified: pass --project NAME or --master ADDR:PORT{}",
@@ -425,29 +417,20 @@ pub enum NoMaster {
         "no master of project {name} answers in the federation that this host has joined: check the \
          name, ask the project's owner whether it is running, or pass --master ADDR:PORT or --catalog ADDR:PORT"
     )]
-    NotInFederation {
-        /// The project.
-        name: String,
-    },
+    NotInFederation { name: String },
     /// The master runs on this host, and the catalog does not know it.
     #[error(
         "the master of {name} has registered on this host, but not with the catalog. If it was started \
          without the catalog, start it again with MUSTER_CATALOG set; `muster service install` does that \
          for a service"
     )]
-    WithoutCatalog {
-        /// The project.
-        name: String,
-    },
+    WithoutCatalog { name: String },
     /// The catalog does not know this project.
     #[error(
         "no project {name} is registered with the catalog; `muster projects` lists the registered \
          ones"
     )]
-    NotRegistered {
-        /// The project.
-        name: String,
-    },
+    NotRegistered { name: String },
 }
 
 impl Diagnostic for NoMaster {
@@ -597,14 +580,14 @@ fn resolve_master(text: &str) -> Result<SocketAddr, BadAddress> {
     Ok(addresses::near_address(resolve_address(text)?))
 }
 
-/// Returns the address of the name `text` at which a daemon answers; `first` if it has no other.
+/// Returns an address of the host name `text` at which a daemon answers, falling back to `first`.
 pub async fn choose_address(
     first: SocketAddr,
     text: &str,
     credentials: &Credentials,
 ) -> SocketAddr {
     let mut all = addresses::resolve(&[text.to_owned()]).await;
-    all.retain(|it| *it != first && !it.ip().is_unspecified());
+    all.retain(|address| *address != first && !address.ip().is_unspecified());
     all.insert(0, first);
     let roles = &[Role::Master, Role::Foreman, Role::Catalog];
     (addresses::first_that_answers(&all, credentials, roles).await).unwrap_or(first)

@@ -42,7 +42,8 @@ pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
     Some(replicas).filter(|replicas| !replicas.is_empty())
 }
 
-/// Returns the projects of the token's catalog and masters. A process asks them once. Blocks.
+/// Returns the projects of the token's catalog and masters. Blocks; the result is cached for the
+/// process.
 pub fn projects(keys: Option<&Path>) -> Vec<String> {
     static KNOWN: Mutex<Option<(Option<PathBuf>, Vec<String>)>> = Mutex::new(None);
     let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -184,7 +185,9 @@ async fn find_without_catalog(
 fn masters(host: &JoinedHost) -> Vec<(String, String)> {
     let peers = host.peers_at(host.parents()).into_iter();
     peers
-        .filter_map(|(text, peer)| Some((text, peer.filter(|it| it.role == Role::Master)?.name)))
+        .filter_map(|(text, peer)| {
+            Some((text, peer.filter(|peer| peer.role == Role::Master)?.name))
+        })
         .collect()
 }
 
@@ -222,7 +225,7 @@ pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf>
         matches!(
             host.credentials.peer().role,
             Role::Submitter | Role::Observer
-        ) && !(host.roles().iter()).any(|it| runs_workers(it.credentials.peer().role))
+        ) && !(host.roles().iter()).any(|joined| runs_workers(joined.credentials.peer().role))
     });
     local_keys(Some(keys))
         .filter(|_| may_run_none && addresses::is_own_address(parent, parent.port()))

@@ -51,7 +51,7 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         },
         "phases": status.phases(),
         "is_estimate": status.is_estimate(),
-        "activity": status.activity.iter().flat_map(|it| &it.sites).map(activity_json).collect::<Vec<_>>(),
+        "activity": status.activity.iter().flat_map(|activity| &activity.sites).map(activity_json).collect::<Vec<_>>(),
         "losses": losses,
         "links": links,
         "cache": cache_json(&status.cache),
@@ -91,7 +91,7 @@ pub fn note_texts(notes: &[Sentence<Note>]) -> Value {
 /// Returns each note with its kind and its details. These are null if only its text is known.
 pub fn typed_notes(notes: &[Sentence<Note>]) -> Value {
     let to_json = |note: &Sentence<Note>| {
-        let (kind, details) = split_variant(json!(note.typed().map(|it| &it.kind)));
+        let (kind, details) = split_variant(json!(note.typed().map(|typed| &typed.kind)));
         json!({ "kind": kind, "details": details, "site": note.site(), "text": note.to_string() })
     };
     notes.iter().map(to_json).collect()

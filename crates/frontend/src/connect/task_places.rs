@@ -11,7 +11,7 @@ use muster_proto::{Span, TaskId};
 
 use crate::{Client, ClientError};
 
-/// The places of the tasks that run or are staged, at one moment.
+/// A snapshot of where the running and staging tasks are.
 #[derive(Debug, Default)]
 pub struct TaskPlaces {
     page: WorkerPage,
@@ -21,7 +21,7 @@ pub struct TaskPlaces {
 #[derive(Debug)]
 struct Place {
     phase: Phase,
-    /// The position of its worker in the page.
+    /// The index of the task's worker in the page.
     worker: Option<usize>,
     run_time: Span,
 }
@@ -67,7 +67,7 @@ impl TaskPlaces {
         TaskPlaces { page, tasks }
     }
 
-    /// Returns notes about sites that have not told their tasks.
+    /// Returns notes about sites that have not reported their tasks.
     pub fn notes(&self) -> &[Sentence<Note>] {
         &self.page.notes
     }

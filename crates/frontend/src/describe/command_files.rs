@@ -31,13 +31,13 @@ pub(crate) use sent_files::{normalize, with_directories};
 /// A file or directory to upload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedFile {
-    /// Its path on this host.
+    /// The path on this host.
     pub path: String,
     /// The name by which the command finds it in the sandbox.
     pub name: RelPath,
 }
 
-/// What options say about the files of a task. Both parts are asked for only when they matter.
+/// The files that options declare for a task. Both sets are computed lazily.
 pub struct Declarations<'a> {
     /// Returns the outputs of all tasks.
     pub outputs: &'a dyn Fn() -> &'a DeclaredOutputs,
@@ -114,7 +114,7 @@ impl CommandFiles {
         row.values
             .iter()
             .filter(is_large)
-            .for_each(|it| search.warn_of_directory(it));
+            .for_each(|directory| search.warn_of_directory(directory));
         if row != sandbox_row && command.loses_directory(row, sandbox_row) {
             self.warn(format!(
                 "a file from another directory is placed at the top of the sandbox, so {{//}} and \
@@ -126,7 +126,7 @@ impl CommandFiles {
         if command.has_no_script() {
             let words = words
                 .iter()
-                .filter(|it| !sandbox_row.values.contains(&it.text));
+                .filter(|word| !sandbox_row.values.contains(&word.text));
             words.for_each(|word| search.warn_of_plain_wildcard(&word.text));
         }
         let given = (row != sandbox_row).then(|| command.own_words(row));
@@ -134,12 +134,12 @@ impl CommandFiles {
         for (given, word) in given.as_ref().unwrap_or(&words).iter().zip(&words) {
             search.add_word_of_row(given, word, sandbox_row);
         }
-        // The first task stands for all, because each may look at the files of all.
+        // Check only the first task, because each check may scan the files of all tasks.
         if !self.has_looked_for_patterns.swap(true, Ordering::Relaxed) {
             let patterns = command.unknown_patterns(row);
             patterns
                 .iter()
-                .for_each(|it| search.warn_of_unknown(it, row));
+                .for_each(|pattern| search.warn_of_unknown(pattern, row));
         }
         search.found
     }
@@ -194,7 +194,7 @@ impl Search<'_, '_> {
     fn add_word(&mut self, given: &CommandWord, word: &CommandWord) {
         let exists = || self.files.entries.contains(&word.text);
         if word.is_overwritten && exists() && (self.declared.outputs)().covers(&word.text) {
-            // It is the result of an earlier run.
+            // The existing file is the result of an earlier run.
             return;
         }
         if let Some((given, pattern)) = given.pattern.as_ref().zip(word.pattern.as_ref()) {
@@ -221,7 +221,8 @@ impl Search<'_, '_> {
         if word.starts_with('/') {
             return;
         }
-        // A name that is derived from an argument, such as that of a mate, is beside the argument.
+        // A file whose name is derived from an argument, such as a paired file, is in the
+        // argument's directory.
         let is_beside = given != word
             && self.files.entries.find(given) != LocalEntry::None
             && !(self.declared.outputs)().has_name(word);
@@ -243,7 +244,10 @@ impl Search<'_, '_> {
         let mut paths = self.files.listings.matches(given);
         paths.retain(|path| !(self.declared.outputs)().is_result_of(pattern, &name_of(path)));
         if local_entries::is_within_limit(&paths) {
-            for path in paths.iter().filter(|it| self.files.entries.contains(it)) {
+            for path in paths
+                .iter()
+                .filter(|path| self.files.entries.contains(path))
+            {
                 self.push(path, &name_of(path));
             }
         } else if self.lacks_any(&paths) {
@@ -276,7 +280,8 @@ impl Search<'_, '_> {
         }
     }
 
-    /// Warns of a name that only the task can compute, if its `pattern` matches files that stay here.
+    /// Warns of a name that only the task can compute, if its `pattern` matches files that are not
+    /// uploaded.
     fn warn_of_unknown(&self, pattern: &str, row: &Row) {
         let mut paths = self.files.listings.matches(pattern);
         let inputs = (self.declared.inputs)();
@@ -335,12 +340,13 @@ impl Search<'_, '_> {
     }
 }
 
-/// Returns what follows each of the first `=` of a word, and the items of a list at its end.
+/// Returns the text after each of a word's first two `=` signs, and the items of a trailing
+/// comma-separated list.
 pub(crate) fn parts_of(word: &str) -> impl Iterator<Item = &str> {
     let equals = word.match_indices('=').take(2);
     let values = equals.map(|(at, _)| &word[at + 1..]);
     let last = word.split_once('=').map_or(word, |(_, value)| value);
-    // A script or a sentence is no list.
+    // Commas in a script or a sentence do not make a list.
     let is_list = last.contains(',') && !last.contains(", ") && !last.contains('\n');
     values.chain(last.split(',').filter(move |_| is_list))
 }
@@ -352,13 +358,14 @@ fn searches_here(command: &CommandPattern, words: &[CommandWord]) -> bool {
     let texts = Vec::from_iter([first.as_str()].into_iter().chain(texts));
     (0..texts.len()).any(|at| {
         let mut arguments = texts[at + 1..].iter().take(4);
-        let is_recursive = |it: &&str| it.starts_with('-') && it.contains(['r', 'R']);
+        let is_recursive =
+            |argument: &&str| argument.starts_with('-') && argument.contains(['r', 'R']);
         let reads_directories = match texts[at] {
             "find" | "ls" | "du" | "tree" | "rg" => true,
             "grep" => arguments.clone().any(is_recursive),
             _ => false,
         };
-        reads_directories && arguments.any(|it| matches!(*it, "." | "./"))
+        reads_directories && arguments.any(|argument| matches!(*argument, "." | "./"))
     })
 }
 
@@ -369,5 +376,5 @@ fn is_bare_star(pattern: &str) -> bool {
     )
 }
 
-/// Warnings of one command.
+/// The most warnings for one command.
 const WARNINGS_MAX: usize = 10;

@@ -113,7 +113,7 @@ pub struct Ensemble {
     own_environment: Vec<(String, PlaceholderText)>,
     /// The options for resources and time that have placeholders.
     row_options: Vec<FilledOption>,
-    /// Tasks that a master has, behind the others.
+    /// The number of tasks that a master already has. These tasks are ordered last.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
     passed_files: passed_files::PassedFiles,
@@ -129,9 +129,8 @@ pub struct Ensemble {
 /// Tasks, split by whether their files could be read. Each task has its row, counted from 0.
 #[derive(Debug, Default)]
 pub struct ReadableTasks {
-    /// The tasks.
     pub tasks: Vec<(u64, TaskBody)>,
-    /// The reason why the others cannot run.
+    /// The tasks that cannot run, each with its error.
     pub unreadable: Vec<(u64, EnsembleError)>,
 }
 
@@ -139,7 +138,7 @@ pub struct ReadableTasks {
 #[derive(Debug)]
 struct OutputOption {
     name: PlaceholderText,
-    /// The requirement if it is no pattern.
+    /// Whether the output is required. Applies only if `name` is not a pattern.
     need: OutputNeed,
     when: ReturnWhen,
     location: OutputLocation,
@@ -150,7 +149,7 @@ struct OutputOption {
 pub struct Prepared<T> {
     /// The tasks, or the template.
     pub value: T,
-    /// Their files, and the paths of these.
+    /// The digest and local path of each file to upload.
     pub files: Vec<(Digest, PathBuf)>,
     /// URLs from which sites can fetch some of these files.
     pub source_urls: Vec<(FileRef, SourceUrl)>,
@@ -236,12 +235,12 @@ impl Ensemble {
         self.command_pattern.unassigned_variables()
     }
 
-    /// Keeps only the tasks at these places, in this order. They keep their numbers.
+    /// Keeps only the tasks at these positions, in this order. The tasks keep their numbers.
     pub fn select(&mut self, rows: Vec<u64>) {
         self.sources.select(rows);
     }
 
-    /// Leaves out the tasks at these places, counted from 0. The others keep their numbers.
+    /// Leaves out the tasks at these positions, counted from 0. The other tasks keep their numbers.
     pub fn skip(&mut self, places: BTreeSet<u64>) {
         self.sources.skip(places, Vec::new());
     }
@@ -251,13 +250,13 @@ impl Ensemble {
         &self.settings.category
     }
 
-    /// Returns the place, counted from 0, of the task with this number.
+    /// Returns the position, counted from 0, of the task with this number.
     pub fn place_of(&self, number: u64) -> Option<u64> {
         self.sources.place_of(number)
     }
 
-    /// Puts the tasks at these places, counted from 0, behind the others: a master has them, so they are not submitted. Returns
-    /// the first of their new places.
+    /// Moves the tasks at these positions, counted from 0, to the end. A master already has them,
+    /// so they are not submitted. Returns the new position of the first moved task.
     pub fn mark_submitted(&mut self, places: &[u64]) -> u64 {
         self.sources
             .skip(places.iter().copied().collect(), places.to_vec());
@@ -281,7 +280,8 @@ impl Ensemble {
         self.command_pattern.has_slot() || variables.clone().any(|(_, value)| value.has_slot())
     }
 
-    /// Returns the number of the task at `at`, counted from 0: that of its arguments among all.
+    /// Returns the row number of the task at position `at`, counted from 0. Selection and shuffling
+    /// do not change row numbers.
     pub fn number_of(&self, at: u64) -> u64 {
         self.sources.row(at).map_or(at + 1, |row| row.number)
     }
@@ -301,7 +301,6 @@ impl Ensemble {
         values.map(|(at, value)| (name(at), value)).collect()
     }
 
-    /// Returns the number of tasks.
     pub fn task_count(&self) -> u64 {
         self.sources.len()
     }
@@ -321,7 +320,7 @@ impl Ensemble {
         self.sources.is_empty()
     }
 
-    /// Returns whether it had any task before some were left out.
+    /// Whether the ensemble had any tasks before selection.
     pub(crate) fn has_rows(&self) -> bool {
         self.sources.unselected_len() > 0
     }
@@ -448,7 +447,7 @@ impl Ensemble {
         for input in self
             .inputs
             .iter()
-            .filter(|it| !it.has_placeholders() && !it.is_only_passed(&row, &passed))
+            .filter(|input| !input.has_placeholders() && !input.is_only_passed(&row, &passed))
         {
             sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
         }
@@ -496,7 +495,8 @@ impl Ensemble {
         Ok(Prepared::new(tasks, input_files))
     }
 
-    /// Returns the tasks of `range`, counted from 0. A file that cannot be read concerns its own task only.
+    /// Returns the tasks of `range`, counted from 0. An unreadable file fails only the tasks that
+    /// use it.
     ///
     /// # Errors
     /// Fails if a name is invalid, or a command line too long.
@@ -531,7 +531,7 @@ impl Ensemble {
         for input in self
             .inputs
             .iter()
-            .filter(|it| it.has_placeholders() && !it.is_only_passed(row, &passed))
+            .filter(|input| input.has_placeholders() && !input.is_only_passed(row, &passed))
         {
             sandbox_files
                 .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
@@ -546,7 +546,7 @@ impl Ensemble {
                 .check_values(std::iter::once(&sandbox_row).cloned())?;
             let mut words = self.command_pattern.fill(&sandbox_row);
             if !self.own_environment.is_empty() {
-                // `env` would take such a program for a variable.
+                // `env` would mistake a program name that contains `=` for an assignment.
                 if words[0].contains('=') {
                     words.splice(0..0, ["sh", "-c", r#"exec "$0" "$@""#].map(str::to_owned));
                 }
@@ -584,7 +584,8 @@ impl Ensemble {
         })
     }
 
-    /// Adds the directories that outputs name: programs write into them, as they do here.
+    /// Creates the output directories that exist locally in the sandbox too, because programs
+    /// expect to write into them.
     fn add_output_directories(
         &self,
         sandbox_files: &mut SandboxFiles,
@@ -646,12 +647,15 @@ impl Ensemble {
     /// Returns the names and patterns of the outputs that the task at `at`, counted from 0, leaves at
     /// `location` if it succeeds.
     pub fn results_of(&self, at: u64, location: OutputLocation) -> Vec<String> {
-        let outputs = self.outputs.iter().filter(|it| it.location == location);
-        let outputs =
-            outputs.filter(|it| matches!(it.when, ReturnWhen::Always | ReturnWhen::Success));
+        let outputs = self
+            .outputs
+            .iter()
+            .filter(|output| output.location == location);
+        let outputs = outputs
+            .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success));
         let row = || self.sandbox_row(at).unwrap_or_else(Row::empty);
         outputs
-            .map(|it| it.name.fill_with(&row(), escape_pattern))
+            .map(|output| output.name.fill_with(&row(), escape_pattern))
             .collect()
     }
 
@@ -702,7 +706,7 @@ impl OutputOption {
     }
 }
 
-/// Escapes an argument in the name of an output, where its characters are no pattern.
+/// Escapes wildcard characters in an argument that becomes part of an output name.
 fn escape_pattern(value: &str) -> String {
     let is_special = |character| matches!(character, '*' | '?' | '[');
     os_text::encode_except(&os_text::decode(value), is_special).into_owned()
@@ -730,9 +734,10 @@ fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
     error.map_or(Ok(()), |source| Err(failed(source)))
 }
 
-/// Tasks for whose outputs the directories are checked before they start.
+/// The most tasks whose output directories are checked before submission.
 const PLACES_CHECKED_MAX: u64 = 1_000;
-/// Tasks whose outputs are compared before they start. Later ones of equal names are kept apart when they arrive.
+/// The most tasks that are checked for conflicting outputs before submission. Conflicting outputs
+/// of later tasks are renamed when they are downloaded.
 const CHECKED_ROWS_MAX: u64 = 100_000;
 
 impl<T> Prepared<T> {

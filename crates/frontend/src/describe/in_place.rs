@@ -26,9 +26,9 @@ pub struct DirectoryMarker {
 /// The time that workers need a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerLifetime {
-    /// As long as the command that made it.
+    /// The marker is removed when the command exits.
     Command,
-    /// As long as tasks are queued: it stays, one for each directory.
+    /// The marker is kept for queued tasks. There is one such marker per directory.
     Queue,
 }
 

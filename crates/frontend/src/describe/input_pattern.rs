@@ -11,7 +11,7 @@ use muster_proto::sort::IndexSort as _;
 
 use crate::describe::sandbox_path::{is_pattern, local_path};
 
-/// Whether a text is a pattern. A file that has this very name is meant first.
+/// Whether `text` is a pattern. An existing file with exactly this name takes precedence.
 pub fn is_input_pattern(text: &str) -> bool {
     is_pattern(text) && local_path(text).symlink_metadata().is_err()
 }

@@ -15,9 +15,9 @@ use crate::describe::sandbox_path::parse_sandbox_path;
 pub(crate) struct SandboxName {
     pub(crate) word: String,
     pub(crate) name: RelPath,
-    /// The name by which a relative path leads to it from beside the working directory.
+    /// The file's `../` name, if its relative path leads out of the working directory.
     pub(crate) beside: Option<RelPath>,
-    /// Whether the word is another one than the path.
+    /// Whether `word` differs from the given path.
     pub(crate) is_renamed: bool,
 }
 

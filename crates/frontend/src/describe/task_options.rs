@@ -71,7 +71,6 @@ pub struct TaskOptions {
     pub memory_bytes: u64,
     /// The limit of disk space; 0 for none.
     pub disk_bytes: u64,
-    /// The GPUs.
     pub gpus: GpuAmount,
     /// The counted resources, of the worker or of the project.
     pub resource: Counted,
@@ -125,17 +124,14 @@ pub enum InvalidOption {
     /// The option takes another type of value.
     #[error("{name} is {wanted}")]
     Type {
-        /// The option.
         name: String,
-        /// What it takes.
+        /// The expected type of value.
         wanted: &'static str,
     },
     /// The value is malformed or out of range.
     #[error("{name} cannot be {value}: {reason}")]
     Value {
-        /// The option.
         name: String,
-        /// The value.
         value: String,
         /// What a valid value looks like.
         reason: String,
@@ -160,15 +156,13 @@ pub enum TaskHosts {
 /// An output that an option declares.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeclaredOutput<'a> {
-    /// Its name or pattern in the sandbox.
+    /// The name or pattern in the sandbox.
     pub name: &'a str,
-    /// When it is returned.
     pub when: ReturnWhen,
-    /// Where it goes.
     pub location: OutputLocation,
 }
 
-/// An option's name, and the test whether it is given.
+/// An option's name, and a predicate that checks whether the option is set.
 type GivenOption = (&'static str, fn(&TaskOptions) -> bool);
 
 const IN_PLACE: GivenOption = ("in_place", |options| options.in_place);
@@ -176,25 +170,38 @@ const SPECULATE: GivenOption = ("speculate", |options| options.speculate_percent
 
 /// Pairs of options that exclude each other.
 const CONFLICTS: [(GivenOption, GivenOption); 11] = [
-    (IN_PLACE, ("output_to", |it| !it.output_to.is_empty())),
-    (IN_PLACE, ("unpack", |it| !it.unpack.is_empty())),
-    (IN_PLACE, ("software", |it| it.software.is_some())),
-    (IN_PLACE, ("url", |it| !it.url.is_empty())),
-    (IN_PLACE, ("piece", |it| !it.piece.is_empty())),
     (
         IN_PLACE,
-        ("output_at_site", |it| !it.output_at_site.is_empty()),
+        ("output_to", |options| !options.output_to.is_empty()),
+    ),
+    (IN_PLACE, ("unpack", |options| !options.unpack.is_empty())),
+    (IN_PLACE, ("software", |options| options.software.is_some())),
+    (IN_PLACE, ("url", |options| !options.url.is_empty())),
+    (IN_PLACE, ("piece", |options| !options.piece.is_empty())),
+    (
+        IN_PLACE,
+        ("output_at_site", |options| {
+            !options.output_at_site.is_empty()
+        }),
     ),
     (
         IN_PLACE,
-        ("allocation", |it| it.allocation != AllocationMode::Fixed),
+        ("allocation", |options| {
+            options.allocation != AllocationMode::Fixed
+        }),
     ),
-    (IN_PLACE, ("keep_failed", |it| it.keep_failed.is_some())),
+    (
+        IN_PLACE,
+        ("keep_failed", |options| options.keep_failed.is_some()),
+    ),
     (SPECULATE, IN_PLACE),
-    (SPECULATE, ("resource", |it| !it.resource.is_empty())),
     (
         SPECULATE,
-        ("fast_abort", |it| it.fast_abort_percent.is_some()),
+        ("resource", |options| !options.resource.is_empty()),
+    ),
+    (
+        SPECULATE,
+        ("fast_abort", |options| options.fast_abort_percent.is_some()),
     ),
 ];
 
@@ -228,7 +235,7 @@ impl TaskOptions {
     /// Returns a template with all that the options say, except files. It has no command, and no
     /// category unless one is given. With `in_place`, tasks run in that directory.
     pub fn template(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> Template {
-        // A command starts as many workers of its own as may run tasks, and they take every task.
+        // A command's own workers are already sized to the job limit, and accept every task.
         let (running_max, features, counted) = match hosts {
             TaskHosts::Own => (None, Vec::new(), Counted::NONE),
             TaskHosts::Others => (self.jobs, self.feature.clone(), self.resource.clone()),
@@ -303,7 +310,7 @@ impl TaskOptions {
         }))
     }
 
-    /// Returns what a task must do about an output that is no pattern.
+    /// Returns the requirement for an output that is not a pattern.
     pub fn output_need(&self) -> OutputNeed {
         if self.allow_unchanged {
             OutputNeed::Present
@@ -350,8 +357,9 @@ fn relative_pattern(pattern: &str) -> String {
         .map_or_else(|| pattern.to_owned(), |rest| format!("./{rest}"))
 }
 
-/// Returns a template as digests and keys see it. The default shell is no part of a task's identity,
-/// so tasks that an earlier release has submitted are recognised. Neither are excluded hosts.
+/// Returns the part of a template that digests and keys cover. The default shell is left out, so
+/// that tasks submitted by an earlier release are still recognised. Excluded hosts, the failure
+/// limit and `time_need` are left out too.
 pub fn identity_of(template: &Template) -> Template {
     Template {
         prefers_bash: false,

@@ -25,9 +25,7 @@ pub struct UrlInputs {
 /// A file fetched from a URL.
 #[derive(Clone, Debug)]
 pub struct FetchedFile {
-    /// Its path on this host.
     pub path: PathBuf,
-    /// Its contents.
     pub file: FileRef,
 }
 
@@ -82,8 +80,8 @@ impl Drop for UrlInputs {
     }
 }
 
-/// Writes what a URL names to a file. After an error that may pass, it begins again. The option
-/// `--retry` of `curl` cannot do that, because it writes to a pipe.
+/// Downloads `url` to `path`, and starts over after a transient error. `curl --retry` cannot do
+/// this, because `curl` writes to a pipe.
 fn download(url: &str, path: &Path) -> io::Result<()> {
     let mut waits = RETRY_WAITS_S.into_iter();
     loop {

@@ -40,9 +40,10 @@ pub struct FederationPlan {
     pub cores_per_worker: u32,
     /// Memory of each worker in bytes; `None` for all that the host has.
     pub memory_per_worker: Option<u64>,
-    /// Whether its master keeps an event log.
+    /// Whether the master keeps an event log.
     pub has_event_log: bool,
-    /// The directory for all its files. It is created if missing, readable only by the user.
+    /// The directory for all files of the federation. It is created if missing, readable only by
+    /// the user.
     pub dir: PathBuf,
     /// Whether the workers pin each task to its own CPUs.
     pub is_pinned: bool,
@@ -76,12 +77,7 @@ pub struct ChildProcesses {
 pub enum EmbeddedError {
     /// A directory cannot be used.
     #[error("the embedded federation cannot start: cannot use {}: {source}", path.display())]
-    Directory {
-        /// The directory.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
+    Directory { path: PathBuf, source: io::Error },
     /// A child process cannot be started.
     #[error(
         "the embedded federation cannot start: cannot start {name}: {}",
@@ -90,7 +86,6 @@ pub enum EmbeddedError {
     Spawn {
         /// The child's name.
         name: String,
-        /// The system's error.
         source: io::Error,
     },
     /// A child ended or did not become ready in time.
@@ -106,9 +101,8 @@ pub enum EmbeddedError {
     NotReady {
         /// The child's name.
         name: String,
-        /// Its log.
         log: PathBuf,
-        /// The end of its log.
+        /// The last lines of the child's log.
         log_end: String,
     },
     /// The keys cannot be created.
@@ -132,7 +126,7 @@ impl EmbeddedFederation {
     /// Fails if the directory cannot be used, or a child does not become ready.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub async fn start(plan: FederationPlan) -> Result<EmbeddedFederation, EmbeddedError> {
         EmbeddedFederation::start_with_foremen_at(plan, Ipv4Addr::LOCALHOST.into()).await
     }
@@ -144,7 +138,7 @@ impl EmbeddedFederation {
     /// Returns the same errors as [`EmbeddedFederation::start`].
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub async fn start_with_foremen_at(
         plan: FederationPlan,
         ip: IpAddr,
@@ -235,7 +229,7 @@ impl ChildProcesses {
     /// Fails if the directory cannot be used, or a child does not become ready.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub async fn start_below(
         address: SocketAddr,
         keys: &Path,
@@ -320,8 +314,8 @@ impl FederationPlan {
         self.dir.join("keys")
     }
 
-    /// Returns the directory in which processes of a site share files. The master shares it with an only site. Several
-    /// sites use the network, as separate campuses would.
+    /// Returns the directory in which processes of a site share files. If there is only one site,
+    /// the master shares it too. Several sites use the network, as separate campuses would.
     fn share_dir(&self, site: &str) -> String {
         let site = if self.sites == 1 { HOME_SITE } else { site };
         share_dir_of(&self.dir, site).to_string_lossy().into_owned()
@@ -356,7 +350,7 @@ impl FederationPlan {
     }
 }
 
-/// Returns the directory in which the master of a plan with this `dir` shares files with an only site.
+/// Returns the directory that the master shares with the site of a single-site plan in `dir`.
 pub(crate) fn home_share_dir(dir: &Path) -> PathBuf {
     share_dir_of(dir, HOME_SITE)
 }
@@ -407,7 +401,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sites_have_letters_as_long_as_there_are_any() {
+    fn site_names_use_letters_and_then_numbers() {
         assert_eq!(site_name(0), "site-a");
         assert_eq!(site_name(25), "site-z");
         assert_eq!(site_name(26), "site-27");

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 /// A master running in this process. Dropping it stops the master and waits for its thread.
 #[derive(Debug)]
 pub struct EmbeddedMaster {
-    /// Whether its files outlast a power cut.
+    /// Whether the master's files survive a power failure.
     pub durability: Durability,
     address: SocketAddr,
     stop_sender: Option<oneshot::Sender<()>>,
@@ -26,23 +26,19 @@ pub struct EmbeddedMaster {
 /// The options of an embedded master.
 #[derive(Debug)]
 pub struct EmbeddedMasterOptions {
-    /// The project whose queue it owns.
     pub project: String,
-    /// The address on which it listens.
     pub listen: SocketAddr,
-    /// Its state directory.
     pub state_dir: PathBuf,
-    /// The directory of its authority.
+    /// The key directory of the master's authority.
     pub keys_dir: PathBuf,
-    /// The file in which it registers for this user's commands.
+    /// The file in which the master registers, so that this user's commands find it.
     pub register: Option<PathBuf>,
-    /// Whether it writes an event log.
     pub keeps_event_log: bool,
-    /// Addresses of the catalog's replicas; if empty, it does not register there.
+    /// Addresses of the catalog's replicas. If empty, the master does not register with a catalog.
     pub catalog: Vec<String>,
-    /// Where processes of this host find its store.
+    /// Where processes on this host find the master's store.
     pub share_dir: ShareDir,
-    /// Whether its files outlast a power cut.
+    /// Whether the master's files survive a power failure.
     pub durability: Durability,
 }
 

@@ -18,7 +18,7 @@ pub struct LocalSitesPlan {
     pub binary: PathBuf,
     /// The directory for all files of the sites.
     pub dir: PathBuf,
-    /// The directory of their authority.
+    /// The key directory of the sites' authority.
     pub keys: PathBuf,
     /// The master's address.
     pub master: SocketAddr,
@@ -45,9 +45,9 @@ pub struct LocalSites {
 /// The way in which sites are stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopMode {
-    /// They are asked to exit.
+    /// Ask the sites to exit.
     Ask,
-    /// They are killed; their state is not needed.
+    /// Kill the sites, because their state is not needed.
     Kill,
 }
 

@@ -48,8 +48,13 @@ pub fn check_own_workers(
     if let Some(name) = excluded.iter().find(|name| names_host(name, &host)) {
         return Err(AllExcluded(name.clone()));
     }
-    let mut workers = federations.iter().flat_map(|it| it.names()).peekable();
-    if workers.peek().is_some() && workers.all(|it| it.iter().any(|name| excluded.contains(name))) {
+    let mut workers = federations
+        .iter()
+        .flat_map(|federation| federation.names())
+        .peekable();
+    if workers.peek().is_some()
+        && workers.all(|names| names.iter().any(|name| excluded.contains(name)))
+    {
         return Err(AllExcluded(excluded.join(", ")));
     }
     Ok(())

@@ -27,9 +27,8 @@ pub struct Scratch {
 /// What happens to a scratch directory when its process exits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cleanup {
-    /// It is removed.
     Remove,
-    /// It stays, for inspection or for a later process.
+    /// Keep the directory for inspection or for a later process.
     Keep,
 }
 
@@ -46,7 +45,8 @@ impl Scratch {
         }
         let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}-{}-{number}", wall_ms(), std::process::id());
-        // It is locked under a temporary name, so that no other process takes it for abandoned.
+        // Lock the directory under a temporary name, so that no other process considers it
+        // abandoned.
         let temp_path = base.join(format!("{TEMP_PREFIX}{name}"));
         create_private_dir(&temp_path)?;
         let lock = DirLock::acquire(&temp_path).map_err(io::Error::other)?;
@@ -73,7 +73,6 @@ impl Scratch {
         })
     }
 
-    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -166,9 +165,10 @@ static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
 const TEMP_PREFIX: &str = ".new-";
 /// A process locks its directory within this time.
 const LOCK_DELAY_MAX_MS: u64 = 60_000;
-/// Tries to remove a directory.
+/// The most attempts to remove a directory.
 const REMOVE_TRIES_MAX: u32 = 100;
-/// Directories that one process examines, so that a thousand abandoned ones delay none.
+/// The most directories that one process examines, so that a large backlog does not delay its
+/// start.
 const ABANDONED_SCAN_MAX: usize = 64;
 
 #[cfg(test)]

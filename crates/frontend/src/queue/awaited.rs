@@ -12,7 +12,7 @@ use muster_proto::task::{Dependency, TaskBody};
 /// The ids of all submitted tasks. Consecutive numbers with consecutive ids take one entry.
 #[derive(Debug, Default)]
 pub(super) struct AwaitedTasks {
-    /// Runs by their first number.
+    /// Runs of consecutive ids, keyed by their first task number.
     runs: BTreeMap<u64, IdRun>,
 }
 
@@ -24,8 +24,11 @@ struct IdRun {
 
 /// Returns the numbers for which a task waits.
 pub(super) fn awaited_by(body: &TaskBody) -> impl Iterator<Item = u64> {
-    let numbered = body.dependencies.iter().filter(|it| it.first != TaskId(0));
-    numbered.flat_map(|it| it.first.0..=it.last.0)
+    let numbered = body
+        .dependencies
+        .iter()
+        .filter(|dependency| dependency.first != TaskId(0));
+    numbered.flat_map(|dependency| dependency.first.0..=dependency.last.0)
 }
 
 impl AwaitedTasks {
@@ -40,7 +43,7 @@ impl AwaitedTasks {
         }
     }
 
-    /// Notes the id of a task. It replaces that of an earlier task with this number.
+    /// Records a task's id, replacing the id of any earlier task with this number.
     pub fn register(&mut self, number: u64, TaskId(id): TaskId) {
         if let Some(rest) = self.run_from(number + 1) {
             self.runs.insert(number + 1, rest);
@@ -62,7 +65,8 @@ impl AwaitedTasks {
         );
     }
 
-    /// Puts ids in the place of numbers. Returns a number without an id: that task was not submitted.
+    /// Replaces the task numbers in a task's dependencies with ids. Fails with the first number
+    /// whose task was not submitted.
     pub fn resolve(&self, body: &mut TaskBody) -> Result<(), u64> {
         let mut resolved: Vec<Dependency> = Vec::new();
         for Dependency { first, last, kind } in &body.dependencies {
@@ -136,7 +140,9 @@ mod tests {
             body.dependencies.push(Dependency { first, last, kind });
             tasks.resolve(&mut body)?;
             Ok::<_, u64>(Vec::from_iter(
-                body.dependencies.iter().map(|it| (it.first.0, it.last.0)),
+                body.dependencies
+                    .iter()
+                    .map(|dependency| (dependency.first.0, dependency.last.0)),
             ))
         };
         assert_eq!(

@@ -17,8 +17,8 @@ pub(super) enum Templates {
     Several,
 }
 
-/// Returns batches that fit a frame. Either all tasks of a batch have keys, or none. Tasks of one
-/// template stand together, in the order of the first of them.
+/// Splits tasks into batches that each fit a frame. Either all tasks of a batch have keys, or none.
+/// Tasks are grouped by template, in order of first appearance.
 pub(super) fn into_batches(tasks: Vec<PendingTask>, templates: Templates) -> Vec<Vec<PendingTask>> {
     let (mut batches, mut bytes): (Vec<Vec<PendingTask>>, _) = (Vec::new(), 0);
     for task in group_by_template(tasks).into_iter().flatten() {

@@ -19,7 +19,7 @@ pub enum CallError {
     /// A file that the caller has named cannot be used.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A port, process, thread or file of the queue itself cannot be had.
+    /// The queue cannot obtain a port, process, thread or file for its own use.
     #[error(transparent)]
     System(#[from] io::Error),
     /// The master of this process cannot start.

@@ -80,12 +80,10 @@ impl CheckedOptions {
         self
     }
 
-    /// Returns the options.
     pub fn options(&self) -> &TaskOptions {
         &self.options
     }
 
-    /// Returns the template.
     pub fn template(&self) -> &Arc<Template> {
         &self.template
     }
@@ -198,7 +196,8 @@ pub fn input_name(path: &str) -> Result<String, CallError> {
     Ok(name.as_str().to_owned())
 }
 
-/// Replaces each input that is a pattern by its matches. A name that was given is their directory.
+/// Replaces each input pattern with its matches. An explicit name becomes the directory of the
+/// matches.
 fn expand_patterns(task: &mut NewTask, excluded: &ExcludedPaths) -> Result<(), CallError> {
     for input in std::mem::take(&mut task.inputs) {
         let text = match &input.source {
@@ -265,7 +264,11 @@ fn use_files_in_place(task: &mut NewTask) -> Result<(), CallError> {
             return Err(CallError::invalid(message));
         }
     }
-    if task.dependencies.iter().any(|it| it.output().is_some()) {
+    if task
+        .dependencies
+        .iter()
+        .any(|dependency| dependency.output().is_some())
+    {
         return Err(CallError::invalid(
             "in_place copies no files, so it cannot be used with input_from; use after",
         ));

@@ -25,9 +25,9 @@ use crate::{Client, ClientError, StreamContents};
 pub(super) struct OutcomeReceiver {
     /// The directory for long standard streams.
     streams_dir: PathBuf,
-    /// The task whose output was last written to each path: its number, and the time of that.
+    /// The number and finish time, in milliseconds, of the task that last wrote each path.
     written: Mutex<HashMap<PathBuf, (u64, u64)>>,
-    /// The paths of which a warning has said that tasks share them.
+    /// The paths for which an overwrite warning was already given.
     shared: Mutex<BTreeSet<PathBuf>>,
     /// The tasks whose results could not be saved, and therefore stay at the master.
     unsaved: Mutex<BTreeSet<TaskId>>,
@@ -139,8 +139,8 @@ impl OutcomeReceiver {
         Ok(ended)
     }
 
-    /// Notes the outputs of a task. Returns a warning if one has replaced that of a task which was
-    /// open at the same time.
+    /// Records a task's output paths. Returns a warning if the task overwrote the output of a
+    /// concurrent task.
     fn note_written(&self, task: &EndedTask) -> Option<String> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let mut shared = self.shared.lock().unwrap_or_else(PoisonError::into_inner);
@@ -153,11 +153,11 @@ impl OutcomeReceiver {
             .downloaded
             .outputs
             .iter()
-            .filter_map(|it| it.path.as_ref())
+            .filter_map(|output| output.path.as_ref())
         {
             let other = written.insert(path.clone(), (record.number, record.finished_ms));
             if let Some((other, _)) =
-                other.filter(|it| it.0 != record.number && it.1 > record.submitted_ms)
+                other.filter(|writer| writer.0 != record.number && writer.1 > record.submitted_ms)
                 && shared.insert(path.clone())
             {
                 warning.get_or_insert_with(|| {
@@ -240,7 +240,7 @@ impl DownloadedFiles {
     }
 }
 
-/// Paths whose last task is known.
+/// The most paths whose last writer is remembered.
 const WRITTEN_MAX: usize = 100_000;
 
 /// See [`DownloadedFiles::site_layout`].
@@ -248,10 +248,10 @@ fn site_layout(ran: &RunResult) -> Vec<String> {
     let programs = ran
         .outputs
         .iter()
-        .filter(|it| it.location.is_at_site() && it.executable);
-    let packs = ran.outputs.iter().filter(|it| it.is_archive());
+        .filter(|output| output.location.is_at_site() && output.executable);
+    let packs = ran.outputs.iter().filter(|output| output.is_archive());
     programs
-        .map(|it| it.name.to_string())
-        .chain(packs.map(|it| it.file.reference()))
+        .map(|program| program.name.to_string())
+        .chain(packs.map(|pack| pack.file.reference()))
         .collect()
 }

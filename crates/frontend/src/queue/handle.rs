@@ -34,12 +34,12 @@ use crate::{ClientOptions, EmbeddedMaster, MasterUse, ShareDir, issue_user_crede
 pub struct QueueHandle {
     state: Arc<QueueState>,
     inputs: TaskInputs,
-    /// The latest templates, the last one first.
+    /// Recently used templates, newest first.
     templates: Mutex<VecDeque<Arc<Template>>>,
     /// `None` once the queue is closed.
     open: Mutex<Option<OpenQueue>>,
     address: SocketAddr,
-    /// Whether only its own workers can connect.
+    /// Whether only the queue's own workers can connect.
     is_private: bool,
     /// The process that created the queue: threads do not survive a fork.
     pid: u32,
@@ -77,7 +77,7 @@ pub(super) struct QueueParts {
     pub submission_log: Option<PathBuf>,
     /// Where the master's store is registered, if it is on this host.
     pub share_dir: ShareDir,
-    /// Whether only its own workers can connect.
+    /// Whether only the queue's own workers can connect.
     pub is_private: bool,
 }
 
@@ -116,7 +116,7 @@ impl QueueHandle {
         let inputs = TaskInputs::new(&parts.scratch)?;
         let state = Arc::new(QueueState::default());
         state.notes.set_program(program);
-        // A master in this process is never away.
+        // A master in this process is always reachable, so a short timeout is enough.
         let patience = parts
             .master
             .as_ref()
@@ -126,7 +126,7 @@ impl QueueHandle {
                 durability: parts
                     .master
                     .as_ref()
-                    .map_or(muster_store::Durability::Synced, |it| it.durability),
+                    .map_or(muster_store::Durability::Synced, |master| master.durability),
                 role: Role::Master,
                 address: parts.address,
                 project: parts.project,
@@ -208,7 +208,8 @@ impl QueueHandle {
         Ok(())
     }
 
-    /// Checks a template. Returns one object for equal ones, because tasks are sent in groups that share an object.
+    /// Checks and interns a template. Equal templates share one `Arc`, because tasks are batched by
+    /// pointer equality.
     pub fn share_template(&self, template: Template) -> Result<Arc<Template>, CallError> {
         self.check_process()?;
         check_template(&template)?;
@@ -247,8 +248,11 @@ impl QueueHandle {
         mut task: NewTask,
     ) -> Result<(), CallError> {
         self.check_process()?;
-        let mut numbered = task.dependencies.iter().filter(|it| it.first != TaskId(0));
-        if let Some(later) = numbered.find(|it| it.last.0 >= number) {
+        let mut numbered = task
+            .dependencies
+            .iter()
+            .filter(|dependency| dependency.first != TaskId(0));
+        if let Some(later) = numbered.find(|dependency| dependency.last.0 >= number) {
             let later = later.last.0;
             return Err(CallError::invalid(format!(
                 "task {later} is not in this queue"
@@ -296,7 +300,7 @@ impl QueueHandle {
         let argv = parse_command(&task.command)?;
         let (outputs, mut destinations) = parse_outputs(task.outputs, template)?;
         if template.in_place.is_some() {
-            // They are where the task writes them.
+            // In-place outputs need no download.
             destinations.clear();
         }
         let (files, local) = if task.inputs.is_empty() {
@@ -441,10 +445,13 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
         )));
     }
     // Consecutive numbers need not have consecutive ids, so each task counts.
-    let counts = task.dependencies.iter().map(|it| match it.first {
-        TaskId(0) => 1,
-        TaskId(first) => it.last.0 - first + 1,
-    });
+    let counts = task
+        .dependencies
+        .iter()
+        .map(|dependency| match dependency.first {
+            TaskId(0) => 1,
+            TaskId(first) => dependency.last.0 - first + 1,
+        });
     if counts.sum::<u64>() > PREDECESSORS_MAX as u64 {
         return Err(CallError::invalid(format!(
             "a task may wait for at most {PREDECESSORS_MAX} others"
@@ -455,5 +462,5 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
 
 /// The time that a master may take by default to answer for the first time.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Templates that are remembered.
+/// The most templates to intern.
 const TEMPLATES_MAX: usize = 256;

@@ -28,22 +28,22 @@ pub struct QueueInputs {
     library_buffers: BTreeMap<PathBuf, Digest>,
     /// The directory for contents from memory until the master has them.
     dir: PathBuf,
-    /// Number of tasks that are not submitted yet and need each content from memory.
+    /// The reference count of each in-memory buffer: how many unsubmitted tasks need it.
     buffers: BTreeMap<Digest, u32>,
-    /// Each of their archives counts as one such task.
+    /// Cached directory archives, each of which holds one reference in `buffers`.
     directories: PackedDirectories,
 }
 
 /// An input of a task.
 #[derive(Clone, Debug)]
 pub struct QueueInput {
-    /// Its contents.
     pub file: FileRef,
-    /// Its path on this host.
+    /// The path on this host.
     pub path: PathBuf,
-    /// Its kind in the sandbox, unless the program chooses another.
+    /// The input's kind in the sandbox, unless the application chooses another.
     pub kind: InputKind,
-    /// Whether it came from memory and is released with [`QueueInputs::release_buffers`].
+    /// Whether the input came from memory and must be released with
+    /// [`QueueInputs::release_buffers`].
     pub is_buffer: bool,
 }
 
@@ -128,7 +128,7 @@ impl QueueInputs {
             let stamp = stamp_of(entries)?;
             let file = match earlier
                 .iter()
-                .find(|it| stamp.is_some() && it.stamp == stamp)
+                .find(|archive| stamp.is_some() && archive.stamp == stamp)
             {
                 Some(known) => self.share_archive(known.file).file,
                 None => self.add_archive(entries)?.file,
@@ -137,11 +137,18 @@ impl QueueInputs {
             io::Result::Ok(())
         });
         if packed.is_ok() {
-            let shared = archives.iter().map(|it| self.share_archive(it.file));
+            let shared = archives
+                .iter()
+                .map(|archive| self.share_archive(archive.file));
             inputs.extend(shared.map(|input| (String::new(), input)));
         }
         let dropped = self.directories.insert(path, archives);
-        self.release_buffers(earlier.iter().chain(&dropped).map(|it| it.file.digest));
+        self.release_buffers(
+            earlier
+                .iter()
+                .chain(&dropped)
+                .map(|archive| archive.file.digest),
+        );
         packed.map(|()| inputs)
     }
 
@@ -155,7 +162,7 @@ impl QueueInputs {
         })
     }
 
-    /// Returns an archive that is a buffer already, for one more task.
+    /// Adds a reference to an archive that is already a buffer.
     fn share_archive(&mut self, file: FileRef) -> QueueInput {
         *self.buffers.entry(file.digest).or_default() += 1;
         QueueInput {

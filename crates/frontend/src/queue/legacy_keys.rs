@@ -26,20 +26,21 @@ pub(super) struct LegacyKeys {
 
 #[derive(Debug, Default)]
 struct KeyedSubmit {
-    /// The tasks of earlier processes whose results have not been taken, each with its digest, by
-    /// the part of that which stands for the key.
+    /// The digest, id and state of each earlier task whose result has not been collected, indexed
+    /// by the key bits of the digest.
     earlier: BTreeMap<u64, (u64, TaskId, KnownState)>,
     next_row: u64,
 }
 
-/// What a task with a key has to do with an earlier one.
+/// How a keyed task relates to an earlier task with the same key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Earlier {
-    /// There is none.
+    /// No earlier task has the key.
     None,
-    /// It goes on with this one.
+    /// The earlier task is reused.
     Continued(TaskId),
-    /// It replaces this one, which has failed, has other options, or has followed an earlier run of a predecessor.
+    /// The earlier task is replaced, because it failed, has different options, or depended on an
+    /// earlier run of a predecessor.
     Replaced(TaskId),
 }
 
@@ -118,8 +119,9 @@ impl KeyedSubmit {
         let mut earlier = BTreeMap::new();
         for run in &runs {
             for (task, row) in tasks_of(run.range()).zip(run.row..) {
-                let found = states.get(states.partition_point(|it| it.range.1 < task));
-                let untaken = found.filter(|it| it.is_undelivered || it.state == KnownState::Open);
+                let found = states.get(states.partition_point(|state| state.range.1 < task));
+                let untaken =
+                    found.filter(|found| found.is_undelivered || found.state == KnownState::Open);
                 match (digests.get(&row), untaken) {
                     (Some(digest), Some(found)) => {
                         earlier.extend([(digest >> OPTION_BITS, (*digest, task, found.state))])
@@ -182,6 +184,6 @@ fn hash(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(first)
 }
 
-/// The bits of a digest that stand for the options. Two keys with the same other bits only make a
-/// task run again.
+/// The low bits of a digest, which hash the options. A collision in the remaining key bits only
+/// makes a task run again.
 const OPTION_BITS: u32 = 28;

@@ -18,16 +18,15 @@ use super::QueueState;
 pub struct WatchedOutput {
     /// The stream, or the file in the sandbox.
     pub source: OutputSource,
-    /// The receiver of what is written.
     pub receiver: OutputReceiver,
 }
 
 /// The receiver of a running task's output.
 #[derive(Clone, Debug)]
 pub enum OutputReceiver {
-    /// A file, to which it is copied.
+    /// A local file to which the output is copied.
     File(PathBuf),
-    /// The program, which takes it by [`QueueState::take_written`].
+    /// The application, which collects the output with [`QueueState::take_written`].
     Program,
 }
 
@@ -49,7 +48,6 @@ pub(super) struct WatchedTask {
     pub number: u64,
     /// The master's id of the task.
     pub id: TaskId,
-    /// The outputs.
     pub outputs: Vec<WatchedOutput>,
 }
 
@@ -58,7 +56,7 @@ pub(super) struct WatchedTask {
 pub struct LiveOutputReader {
     /// The tasks that ran when they were last read, by number, with the progress of each output.
     running: BTreeMap<u64, Vec<OutputProgress>>,
-    /// The task that was asked for last.
+    /// The last task that was polled, after which the next round continues.
     last_asked: u64,
 }
 
@@ -70,7 +68,8 @@ struct OutputProgress {
 }
 
 impl LiveOutputReader {
-    /// Reads the watched outputs of running tasks once. Of the tasks that waited so far, it asks for some.
+    /// Reads the watched outputs of running tasks once, and polls some of the tasks that were still
+    /// waiting.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses. A file that cannot be written is skipped;
@@ -171,7 +170,7 @@ impl WatchedOutput {
     }
 }
 
-/// Writes a chunk to the end of a file; the first one begins the file anew.
+/// Appends a chunk to a file. A chunk at offset 0 truncates the file first.
 fn write_chunk(path: &Path, chunk: &OutputChunk) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.create(true);
@@ -184,7 +183,7 @@ fn write_chunk(path: &Path, chunk: &OutputChunk) -> io::Result<()> {
     options.open(path)?.write_all(&chunk.bytes)
 }
 
-/// Waits for all futures, side by side, and returns their outputs in order.
+/// Runs all futures concurrently, and returns their outputs in order.
 async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
     let mut futures: Vec<_> = futures.map(|future| (Box::pin(future), None)).collect();
     poll_fn(|context| {
@@ -208,7 +207,7 @@ async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output>
         .collect()
 }
 
-/// Tasks whose output is read side by side, so that distant masters are not asked once per round trip.
+/// How many tasks are read concurrently, to hide the round-trip time to a distant master.
 const READS_AT_ONCE: usize = 32;
-/// Chunks that are read of an output before others have their turn.
+/// The most chunks of one output that are read per round.
 const CHUNKS_PER_TURN: usize = 16;

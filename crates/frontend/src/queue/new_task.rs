@@ -22,35 +22,31 @@ use crate::describe::task_options::host_list::check_excluded;
 pub struct NewTask {
     /// The program and its arguments.
     pub command: Vec<String>,
-    /// Its inputs.
     pub inputs: Vec<NewInput>,
-    /// Its outputs.
     pub outputs: Vec<NewOutput>,
-    /// The tasks for which it waits, by their numbers at the queue. If `first` is 0, `last` is the
+    /// The tasks to wait for, by their numbers in the queue. If `first` is 0, `last` is the
     /// master's id of one task.
     pub dependencies: Vec<Dependency>,
     /// A note that a later process receives with the outcome.
     pub note: Option<String>,
-    /// Names the work. The master continues the earlier task of this key if it is the same. The key
-    /// holds until the result is taken and the queue is closed.
+    /// An idempotency key. The master reuses an earlier task with this key if that task is
+    /// unchanged. The key is kept until the result is taken and the queue is closed.
     pub key: Option<String>,
 }
 
 /// An input of a task.
 #[derive(Clone, Debug)]
 pub struct NewInput {
-    /// Its contents.
     pub source: InputSource,
-    /// Its name in the sandbox.
+    /// The name in the sandbox.
     pub name: String,
-    /// Its kind; by default that of the source.
+    /// Defaults to the kind of the source.
     pub kind: Option<InputKind>,
 }
 
 /// The source of an input.
 #[derive(Clone, Debug)]
 pub enum InputSource {
-    /// Memory.
     Bytes(bytes::Bytes),
     /// A file, a directory, a URL, or the reference of an output that stays at a site.
     Path(PathBuf),
@@ -65,15 +61,13 @@ pub enum InputSource {
 /// An output of a task.
 #[derive(Clone, Debug)]
 pub struct NewOutput {
-    /// Its name or pattern in the sandbox.
+    /// The name or pattern in the sandbox.
     pub name: String,
-    /// Its path here; none if it is not downloaded.
+    /// The local destination; `None` if the output is not downloaded.
     pub path: Option<PathBuf>,
-    /// Whether it must exist. Patterns and the outputs of failures never must.
+    /// Whether the output must exist. Patterns and the outputs of failures are always optional.
     pub need: OutputNeed,
-    /// When it is returned.
     pub when: ReturnWhen,
-    /// Where it goes.
     pub location: OutputLocation,
 }
 
@@ -239,7 +233,11 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
             "a feature may have at most {TEXT_BYTES_MAX} bytes"
         )));
     }
-    if template.weight() - template.command.argv().map_or(0, |it| it.as_str().len())
+    if template.weight()
+        - template
+            .command
+            .argv()
+            .map_or(0, |argv| argv.as_str().len())
         > BODY_BYTES_MAX / 2
     {
         return Err(CallError::invalid(

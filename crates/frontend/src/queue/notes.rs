@@ -26,7 +26,7 @@ struct Notes {
     is_silent: bool,
     /// The tasks without an outcome, by the queue's numbers.
     open: HashMap<u64, OpenTask>,
-    /// That of the last task, which the next one usually shares.
+    /// The environment of the last task, which the next task usually shares.
     environment: Arc<ExpectedEnvironment>,
     has_named_discarded: bool,
     has_named_environment: bool,
@@ -37,7 +37,8 @@ struct Notes {
 
 #[derive(Debug)]
 struct OpenTask {
-    /// Its words, separated by NUL. A call of a function has none: it raises its own exception.
+    /// The command's words, separated by NUL. `None` for a function call, which raises its own
+    /// exception.
     command: Option<Box<str>>,
     returns_whole_directory: bool,
     environment: Arc<ExpectedEnvironment>,
@@ -60,7 +61,8 @@ impl QueueNotes {
         self.lock().is_silent
     }
 
-    /// Notes a task that is being submitted. Workers of the queue's own have its environment.
+    /// Records a task that is being submitted. The queue's own workers inherit the submitter's
+    /// environment, so their environment is not checked.
     pub fn expect(
         &self,
         number: u64,
@@ -166,7 +168,7 @@ impl QueueNotes {
     }
 }
 
-/// Prints a message. A program without standard error goes on.
+/// Prints a message to standard error, ignoring write errors.
 pub(super) fn tell(message: &str) {
     // On a terminal, it replaces a progress line.
     let start = if io::stderr().is_terminal() {
@@ -180,5 +182,5 @@ pub(super) fn tell(message: &str) {
 }
 
 const SUMMARIES_MAX: usize = 20;
-/// More than a summary shows of a command.
+/// The most characters kept of a command, which is more than a summary shows.
 const COMMAND_CHARS_MAX: usize = 200;

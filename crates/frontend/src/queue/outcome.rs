@@ -16,23 +16,18 @@ pub struct EndedTask {
     pub record: QueueTaskRecord,
     /// The master's number; 0 for a task that no master took.
     pub task: u64,
-    /// Why it has not succeeded.
+    /// `None` if the task succeeded.
     pub error: Option<TaskError>,
-    /// The worker that ran it.
     pub worker: String,
-    /// The site that ran it.
     pub site: String,
-    /// Attempts made.
     pub attempts: u32,
     /// The attempt that ran, if one did.
     pub attempt_no: Option<AttemptNo>,
-    /// Time and memory it took.
     pub usage: ResourceUsage,
-    /// What a user must know although it may have succeeded.
+    /// A warning for the user, which even a successful task may have.
     pub warning: Option<String>,
     /// The result of the attempt that ran, if one did.
     pub ran: Option<Arc<RunResult>>,
-    /// The downloaded files.
     pub downloaded: DownloadedFiles,
 }
 
@@ -41,13 +36,13 @@ pub struct EndedTask {
 pub struct QueueTaskRecord {
     /// The queue's number of the task.
     pub number: u64,
-    /// Milliseconds since 1970 when it was submitted; 0 if an earlier process did that.
+    /// The submit time in milliseconds since 1970; 0 if an earlier process submitted the task.
     pub submitted_ms: u64,
-    /// Milliseconds since 1970 when its outcome arrived.
+    /// When the outcome arrived, in milliseconds since 1970.
     pub finished_ms: u64,
     /// The program's note, if an earlier process submitted the task.
     pub note: Option<String>,
-    /// The tasks whose outputs it has got from the master.
+    /// The tasks whose outputs this task received as inputs.
     pub producers: Vec<muster_proto::TaskId>,
 }
 
@@ -58,7 +53,8 @@ pub struct DownloadedFiles {
     pub outputs: Vec<ReturnedOutput>,
     /// Outputs that stay at their site: name, and the reference by which tasks get them as inputs.
     pub site_outputs: Vec<(String, String)>,
-    /// What else their readers get: the names of the executable ones, and the references of the archives with links and empty directories.
+    /// Metadata for readers of `site_outputs`: the names of the executable outputs, and the
+    /// references of the archives with symbolic links and empty directories.
     pub site_layout: Vec<String>,
     /// Declared outputs that were not returned.
     pub missing: Vec<String>,
@@ -66,9 +62,7 @@ pub struct DownloadedFiles {
     pub left_out: Vec<String>,
     /// Patterns of outputs that match nothing that was returned.
     pub unmatched: Vec<String>,
-    /// Standard output.
     pub stdout: StreamContents,
-    /// Standard error.
     pub stderr: StreamContents,
     /// Whether standard output and standard error are incomplete, because they come from a record.
     pub cut_streams: [bool; 2],
@@ -79,11 +73,10 @@ pub struct DownloadedFiles {
 /// An output that was returned.
 #[derive(Clone, Debug)]
 pub struct ReturnedOutput {
-    /// Its name in the sandbox.
+    /// The name in the sandbox.
     pub name: String,
-    /// Its path here, if it was downloaded.
+    /// The local path, if the output was downloaded.
     pub path: Option<PathBuf>,
-    /// Its size.
     pub bytes: u64,
 }
 
@@ -91,13 +84,13 @@ pub struct ReturnedOutput {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredOutput {
-    /// Its name in the sandbox.
+    /// The output's name in the sandbox.
     pub name: String,
-    /// Its place as `SITE:DATA/PATH`, by which later tasks get it as an input.
+    /// The location as `SITE:DATA/PATH`, which later tasks can use as an input.
     pub place: String,
-    /// Its size.
+    /// The size of the file in bytes.
     pub bytes: u64,
-    /// The BLAKE3 digest of its contents.
+    /// The BLAKE3 digest of the file's contents.
     pub digest: String,
 }
 
@@ -131,7 +124,7 @@ impl EndedTask {
         self.error.as_ref().map_or("done", TaskError::word)
     }
 
-    /// A task with an outcome of its master.
+    /// Creates an ended task from the master's outcome.
     pub fn with_outcome(
         record: QueueTaskRecord,
         outcome: &Outcome,
@@ -151,8 +144,11 @@ impl EndedTask {
             OutcomeKind::Ran { ran, attempt_no } => (Some(Arc::clone(ran)), Some(*attempt_no)),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => (None, None),
         };
-        let worker = ran.as_ref().map(|it| it.worker.clone()).unwrap_or_default();
-        let usage = ran.as_ref().map(|it| it.measured).unwrap_or_default();
+        let worker = ran
+            .as_ref()
+            .map(|ran| ran.worker.clone())
+            .unwrap_or_default();
+        let usage = ran.as_ref().map(|ran| ran.measured).unwrap_or_default();
         EndedTask {
             record,
             task: outcome.task.0,

@@ -23,7 +23,6 @@ pub type PortRange = (u16, u16);
 /// The settings of a master in this process.
 #[derive(Clone, Debug)]
 pub struct MasterSettings {
-    /// Its project.
     pub project: String,
     /// An address of this host, or a name that resolves to one.
     pub host: String,
@@ -128,7 +127,7 @@ impl MasterSettings {
         let state_dir = self.kept.clone().unwrap_or_else(|| scratch.join("master"));
         let catalog = match (&self.catalog[..], &self.register) {
             ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
-            // The catalog is that of the federation, and the keys are not.
+            // The master uses local keys, which the federation's catalog does not accept.
             _ if self.keys.as_deref().is_some_and(|own| own != keys) => Vec::new(),
             (given, _) => given.to_vec(),
         };

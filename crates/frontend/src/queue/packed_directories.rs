@@ -18,7 +18,7 @@ use crate::describe::ensemble::directory_files::ArchiveEntry;
 /// The archives of the latest directories. Each is a buffer of the queue.
 #[derive(Debug, Default)]
 pub(super) struct PackedDirectories {
-    /// The last used one is at the end.
+    /// In least recently used order.
     known: VecDeque<KnownDirectory>,
 }
 
@@ -39,9 +39,14 @@ pub(super) struct KnownArchive {
 impl PackedDirectories {
     /// Removes a directory, and returns its archives.
     pub fn take(&mut self, path: &Path) -> Vec<KnownArchive> {
-        let at = self.known.iter().rposition(|it| it.path == path);
+        let at = self
+            .known
+            .iter()
+            .rposition(|directory| directory.path == path);
         let known = at.and_then(|at| self.known.remove(at));
-        known.map(|it| it.archives).unwrap_or_default()
+        known
+            .map(|directory| directory.archives)
+            .unwrap_or_default()
     }
 
     /// Adds a directory. Returns the archives of the earlier directories that are evicted as a
@@ -53,7 +58,7 @@ impl PackedDirectories {
                 self.known
                     .pop_front()
                     .into_iter()
-                    .flat_map(|it| it.archives),
+                    .flat_map(|directory| directory.archives),
             );
         }
         let path = path.to_owned();
@@ -62,8 +67,8 @@ impl PackedDirectories {
     }
 
     fn bytes(&self) -> u64 {
-        let archives = self.known.iter().flat_map(|it| &it.archives);
-        archives.map(|it| it.file.bytes).sum()
+        let archives = self.known.iter().flat_map(|directory| &directory.archives);
+        archives.map(|archive| archive.file.bytes).sum()
     }
 }
 
@@ -73,7 +78,8 @@ pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Ha
     let mut hasher = blake3::Hasher::new();
     for entry in entries {
         let ArchiveEntry::File { path, name } = entry else {
-            // These have all that the archive gets of them.
+            // Directory and link entries already hold everything that the archive stores about
+            // them.
             hasher.update(format!("{entry:?}").as_bytes());
             continue;
         };
@@ -93,7 +99,7 @@ pub(super) fn stamp_of(entries: &[ArchiveEntry]) -> io::Result<Option<blake3::Ha
     Ok(Some(hasher.finalize()))
 }
 
-/// Directories that are remembered.
+/// The most directories to cache.
 const DIRECTORIES_MAX: usize = 64;
 /// The maximum total size of the archives, not counting the most recent directory.
 const EARLIER_BYTES_MAX: u64 = 1 << 30;

@@ -97,7 +97,7 @@ impl QueueSession<'_> {
             ended = self.receive_outcomes() => ended,
             ended = self.acknowledge_outcomes() => ended,
             ended = self.read_live_output() => ended,
-            never = self.tell_obstacles() => match never {},
+            never = self.report_obstacles() => match never {},
         };
         self.state.notes.summarize(true);
         ended?;
@@ -212,8 +212,8 @@ impl QueueSession<'_> {
             .map(|updated| updated.selected))
     }
 
-    /// Cancels tasks that are not among the `cancelled`, adds them, and returns their number. A
-    /// second cancellation would end them before they have saved.
+    /// Cancels the tasks that are not yet in `cancelled`, adds them to it, and returns their
+    /// number. A second cancellation would kill a task before it has saved its files.
     async fn cancel(
         &self,
         numbers: &[u64],
@@ -224,7 +224,7 @@ impl QueueSession<'_> {
         let new: Vec<TaskId> = open.filter(|task| cancelled.insert(*task)).collect();
         let count = new.len() as u64;
         for ranges in to_ranges(new).chunks(RANGES_MAX) {
-            // Their outcomes come like all others, with what they save.
+            // The outcomes arrive as usual, with any files that the tasks save.
             self.client.begin_stop(ranges.to_vec()).await?;
         }
         Ok(count)
@@ -260,7 +260,7 @@ impl QueueSession<'_> {
         Ok(running)
     }
 
-    /// Submits the unsent tasks. One that waits for another follows it.
+    /// Submits the unsent tasks, each after its predecessors.
     async fn submit(
         &self,
         position: &mut SubmitPosition,
@@ -379,8 +379,8 @@ impl QueueSession<'_> {
     /// Returns the `tasks` that have no outcome at the master.
     async fn find_open(&self, tasks: &TaskSet) -> Result<TaskSet, ClientError> {
         let states = self.client.task_states(tasks).await?.into_iter();
-        let open = states.filter(|it| it.state == KnownState::Open);
-        Ok(open.map(|it| it.range).collect())
+        let open = states.filter(|found| found.state == KnownState::Open);
+        Ok(open.map(|found| found.range).collect())
     }
 
     /// Returns why a task is refused because of its key, if it is.
@@ -395,8 +395,9 @@ impl QueueSession<'_> {
         (!is_free).then_some("another open task of this queue has the same key")
     }
 
-    /// Cancels tasks with legacy keys that others replace. A queue with a master of its own
-    /// returns their outcomes, as all of an earlier process; otherwise they are dropped.
+    /// Cancels replaced tasks that have legacy keys. A queue with its own master returns their
+    /// outcomes, like any outcome from an earlier process. At a shared master the outcomes are
+    /// dropped.
     async fn discard(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
         tasks.sort_unstable();
         for ranges in to_ranges(tasks.iter().copied()).chunks(RANGES_MAX) {
@@ -408,7 +409,7 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Submits tasks that wait for none of each other.
+    /// Submits tasks that do not depend on each other.
     async fn submit_part(
         &self,
         tasks: Vec<PendingTask>,
@@ -424,7 +425,7 @@ impl QueueSession<'_> {
             let refused = self.send_files(&batch).await?;
             let is_full = refused
                 .values()
-                .any(|it| matches!(it, ClientError::NoRoom { .. }));
+                .any(|error| matches!(error, ClientError::NoRoom { .. }));
             if is_full && when_full == WhenFull::Wait {
                 // The inputs that were already uploaded would leave no space for results.
                 self.client.release_files().await;
@@ -616,7 +617,7 @@ impl QueueSession<'_> {
     }
 
     /// Says why tasks cannot start, as the commands do.
-    async fn tell_obstacles(&self) -> std::convert::Infallible {
+    async fn report_obstacles(&self) -> std::convert::Infallible {
         let is_waiting = || self.state.has_open_tasks() && !self.state.notes.is_silent();
         let name = |task| Some(format!("task {}", self.state.number_of(task)?));
         tokio::select! {
@@ -657,7 +658,8 @@ impl QueueSession<'_> {
     }
 }
 
-/// The time that an accepted outcome waits for others. A program killed meanwhile receives it again, as if killed earlier.
+/// How long acknowledgements are batched. An application that is killed during this time receives
+/// the outcomes again.
 const ACKNOWLEDGE_DELAY: Duration = Duration::from_millis(5);
 /// The time that a queue which is closed waits for its master.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);

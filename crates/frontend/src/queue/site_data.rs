@@ -23,8 +23,8 @@ pub(super) fn find_inputs(queue: &QueueHandle, task: &mut NewTask) -> Result<(),
         if let InputSource::Path(path) = &mut input.source
             && let Some(place) = path.to_str().and_then(place_of)
         {
-            let found = find_site_input(&place, |it| {
-                queue.request(|reply| QueueRequest::FindData(it, reply))
+            let found = find_site_input(&place, |place| {
+                queue.request(|reply| QueueRequest::FindData(place, reply))
             })?;
             let (file, kind) =
                 found.map_err(|why| CallError::invalid(format!("{place}: {why}")))?;
@@ -55,7 +55,8 @@ pub(super) fn add_destinations(
     let parsed = parse_destinations(options.output_to.iter().cloned(), &task.body.outputs);
     let all = parsed.map_err(|error| CallError::invalid(error.to_string()))?;
     task.body.destinations = all.clone().into();
-    check_limits(&task.template, &task.body).map_err(|it| CallError::invalid(it.to_string()))?;
+    check_limits(&task.template, &task.body)
+        .map_err(|error| CallError::invalid(error.to_string()))?;
     let checked = queue.request(|reply| QueueRequest::CheckDestinations(all, reply))?;
     checked.map_err(|error| CallError::invalid(error.to_string()))
 }

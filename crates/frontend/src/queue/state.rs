@@ -71,13 +71,14 @@ pub enum QueueRequest {
     Flush(ReplySender<()>),
     /// Reply with the master's status.
     Status(ReplySender<StatusReply>),
-    /// Reply with the lines of the event log behind a position; with none if the master sends none.
+    /// Reply with the event log lines after a position, or with `None` if the master has no log to
+    /// send.
     Events(LogPosition, ReplySender<Option<EventLines>>),
     /// Reply with a task's history.
     Explain(u64, ReplySender<Vec<Sentence<Explanation>>>),
     /// Report which of these tasks a worker or foreman has.
     FindRunning(Vec<u64>, ReplySender<Vec<u64>>),
-    /// Keep tasks away from hosts, workers or sites, or no longer. Reply whether the master's release does it.
+    /// Drain or undrain hosts, workers or sites. Reply whether the master supports drains.
     Drain(DrainChange, Vec<DrainWindow>, ReplySender<bool>),
     /// Submit what is pending, and close the connection.
     Close,
@@ -91,15 +92,12 @@ pub type ReplySender<T> = SyncSender<T>;
 pub struct PendingTask {
     /// The queue's number of the task.
     pub number: u64,
-    /// The template that it shares with other tasks.
     pub template: Arc<Template>,
-    /// The task itself.
     pub body: TaskBody,
-    /// The files that it needs.
+    /// The digest and local path of each file to upload.
     pub files: Vec<(Digest, PathBuf)>,
     /// The digests of the files that came from in-memory buffers.
     pub buffers: Vec<Digest>,
-    /// The destinations of its outputs.
     pub destinations: Vec<OutputDestination>,
     /// A note that a later process receives with the outcome.
     pub note: Option<String>,
@@ -110,7 +108,6 @@ pub struct PendingTask {
 /// A task without an outcome here.
 #[derive(Clone, Debug, Default)]
 pub struct OpenQueueTask {
-    /// The destinations of its outputs.
     pub destinations: Vec<OutputDestination>,
     submitted_ms: u64,
     note: Option<String>,
@@ -128,7 +125,7 @@ struct StateFields {
     numbers: BTreeMap<TaskId, u64>,
     /// Outputs to follow while their tasks run, by task number.
     watched: BTreeMap<u64, Vec<WatchedOutput>>,
-    /// Parts of them for the program.
+    /// Live output that the application has not taken yet.
     written: Vec<WrittenPart>,
     ready: VecDeque<EndedTask>,
     /// Open tasks whose outcomes go to a channel instead.
@@ -236,7 +233,7 @@ impl QueueState {
         state.last_number = last_earlier.0;
         state.last_earlier = last_earlier;
         state.awaited = AwaitedTasks::with_earlier(last_earlier);
-        let (dormant, others) = pending.into_iter().partition(|(_, it)| it.has_key);
+        let (dormant, others) = pending.into_iter().partition(|(_, entry)| entry.has_key);
         state.dormant = dormant;
         state.await_earlier(others);
         self.tasks_registered.notify_one();
@@ -319,7 +316,7 @@ impl QueueState {
         for (number, task, destinations) in adopted {
             let open_task = OpenQueueTask {
                 destinations,
-                // It is one of this process now.
+                // A non-zero time marks the task as belonging to this process.
                 submitted_ms: wall_ms(),
                 task: Some(task),
                 ..OpenQueueTask::default()
@@ -333,8 +330,8 @@ impl QueueState {
         self.tasks_registered.notify_one();
     }
 
-    /// Lets the task `number` stand for one that an earlier process has submitted. Returns false if
-    /// this queue has already received the outcome of that, as one of an earlier process.
+    /// Maps the queue's task `number` to a `task` that an earlier process submitted. Returns false
+    /// if this queue has already received that task's outcome.
     pub(super) fn continue_earlier(&self, number: u64, task: TaskId) -> bool {
         let mut state = self.lock();
         if task > state.last_earlier {
@@ -383,7 +380,7 @@ impl QueueState {
         let tasks = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
         for (number, task) in numbers.iter().zip(tasks.map(TaskId)) {
             state.numbers.insert(task, *number);
-            // Its key may name an earlier task.
+            // The task's key may have matched an earlier task.
             state.earlier_untaken -= u64::from(state.earlier.remove(&task).is_some());
             state.awaited.register(*number, task);
             if let Some(open_task) = state.tasks.get_mut(number) {
@@ -427,17 +424,23 @@ impl QueueState {
     /// Returns the submitted tasks without an outcome here for which inputs were sent.
     pub(super) fn tasks_with_inputs(&self) -> TaskSet {
         let state = self.lock();
-        let tasks = state.tasks.values().filter(|it| it.has_inputs);
-        tasks.filter_map(|it| Some((it.task?, it.task?))).collect()
+        let tasks = state.tasks.values().filter(|open| open.has_inputs);
+        tasks
+            .filter_map(|open| Some((open.task?, open.task?)))
+            .collect()
     }
 
-    /// Puts the master's ids into what a task waits for. Returns the number of a task that has none.
+    /// Replaces the task numbers in a task's dependencies with the master's ids. Fails with the
+    /// first number that has no id.
     pub(super) fn resolve_dependencies(&self, number: u64, body: &mut TaskBody) -> Result<(), u64> {
         let mut state = self.lock();
         state.awaited.resolve(body)?;
         if let Some(open_task) = state.tasks.get_mut(&number) {
-            let outputs = body.dependencies.iter().filter(|it| it.output().is_some());
-            open_task.producers = outputs.map(|it| it.last).collect();
+            let outputs = body
+                .dependencies
+                .iter()
+                .filter(|dependency| dependency.output().is_some());
+            open_task.producers = outputs.map(|dependency| dependency.last).collect();
         }
         Ok(())
     }
@@ -467,15 +470,15 @@ impl QueueState {
         !self.lock().watched.is_empty()
     }
 
-    /// Returns submitted tasks with watched outputs: the `running` ones, the first others, which begin next as a rule, and in each
-    /// turn some more, after `last_asked`.
+    /// Returns the watched tasks to poll: the `running` tasks, the first waiting tasks, which
+    /// usually start next, and a rotating window of tasks after `last_asked`.
     pub(super) fn watched_tasks(&self, running: &[u64], last_asked: u64) -> Vec<WatchedTask> {
         let state = self.lock();
         let others_after = |number: u64| {
             let after = state.watched.range(number + 1..).map(|(number, _)| *number);
             after
                 .filter(|number| running.binary_search(number).is_err())
-                .take(WAITING_ASKED)
+                .take(WAITING_TASKS_POLLED)
         };
         let first: Vec<u64> = others_after(0).collect();
         let last_asked = last_asked.max(first.last().copied().unwrap_or_default());
@@ -603,7 +606,8 @@ impl QueueState {
         Poll::Pending
     }
 
-    /// Makes the outcome of a task go to a channel, accepted, and not to [`take_ended`](Self::take_ended). `None` undoes it.
+    /// Sends a task's outcome to a channel and accepts it, instead of returning it from
+    /// [`take_ended`](Self::take_ended). `None` removes the redirection.
     pub fn redirect(&self, number: u64, channel: Option<Sender<EndedTask>>) {
         match channel {
             Some(channel) => self.lock().redirected.insert(number, channel),
@@ -741,9 +745,9 @@ impl From<LoggedSubmission> for OpenQueueTask {
     }
 }
 
-/// Tasks that may wait or run and are asked for their output in one turn, twice: the first, and some more.
-const WAITING_ASKED: usize = 32;
-/// Parts of running tasks' output that wait for the program, of 64 KiB at most each.
+/// The size of each of the two groups of waiting tasks that `watched_tasks` returns.
+const WAITING_TASKS_POLLED: usize = 32;
+/// The most live output chunks, of up to 64 KiB each, that are buffered for the application.
 const WRITTEN_PARTS_MAX: usize = 256;
 
 #[cfg(test)]
@@ -772,7 +776,7 @@ mod tests {
     }
 
     #[test]
-    fn running_tasks_and_the_first_others_are_asked_each_time_and_all_in_turn() {
+    fn polling_covers_running_tasks_and_rotates_through_waiting_tasks() {
         let state = watching(1_000);
         let running = [1, 500];
         let asked = |last_asked| -> Vec<u64> {
@@ -780,9 +784,9 @@ mod tests {
             tasks.iter().map(|task| task.number).collect()
         };
         let first = asked(0);
-        assert_eq!(first.len(), running.len() + 2 * WAITING_ASKED);
+        assert_eq!(first.len(), running.len() + 2 * WAITING_TASKS_POLLED);
         let turns = iter::successors(Some(first), |last| last.last().map(|last| asked(*last)));
-        let turns: Vec<Vec<u64>> = turns.take(1_000 / WAITING_ASKED + 1).collect();
+        let turns: Vec<Vec<u64>> = turns.take(1_000 / WAITING_TASKS_POLLED + 1).collect();
         assert!(turns.iter().all(|turn| turn.starts_with(&[1, 500, 2, 3])));
         let mut all: Vec<u64> = turns.concat();
         all.sort_unstable();

@@ -19,11 +19,9 @@ use super::{OutputDestination, PendingTask};
 /// The record of one task.
 #[derive(Clone, Debug, Default)]
 pub struct LoggedSubmission {
-    /// The destinations of its outputs.
     pub destinations: Vec<OutputDestination>,
     /// The program's note.
     pub note: Option<String>,
-    /// Whether it has a key.
     pub has_key: bool,
 }
 
@@ -54,8 +52,8 @@ impl SubmissionLog {
         Ok((SubmissionLog(Some(file)), tasks))
     }
 
-    /// Records tasks that are about to be submitted, and get ids from `first` on. Of tasks with
-    /// keys only that is known, because some may continue earlier ones.
+    /// Records tasks that are about to be submitted and will get ids from `first` on. For a keyed
+    /// task, only the presence of a key is recorded, because the master may reuse an earlier task.
     ///
     /// # Errors
     /// Fails if the file cannot be written.
@@ -87,7 +85,7 @@ impl SubmissionLog {
     }
 }
 
-/// Returns tasks of which nothing is recorded.
+/// Returns an empty log entry for each task.
 pub fn without_entries(tasks: &TaskSet) -> BTreeMap<TaskId, LoggedSubmission> {
     let tasks = tasks.ranges().flat_map(tasks_of);
     tasks
@@ -99,7 +97,7 @@ fn to_line(id: TaskId, task: &PendingTask) -> Value {
     let outputs = task
         .destinations
         .iter()
-        .map(|it| json!([it.name, it.path, it.required]));
+        .map(|output| json!([output.name, output.path, output.required]));
     json!({
         "task": id,
         "outputs": Vec::from_iter(outputs),

@@ -11,17 +11,17 @@ use muster_proto::wire::JobEndCause;
 /// Why a task has not succeeded. It prints as words that follow "the task".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskError {
-    /// Its master has recorded this failure.
+    /// The master recorded this failure.
     Failed(Failure),
-    /// It was not submitted, because an input cannot be read here.
+    /// The task was not submitted, because an input cannot be read.
     InputUnreadable(String),
-    /// It was not submitted, because its predecessor of this number was not.
+    /// The task was not submitted, because the predecessor with this number was not submitted.
     PredecessorNotSubmitted(u64),
-    /// The master has refused it, or one of its inputs.
+    /// The master rejected the task or one of its inputs.
     Refused(String),
-    /// Another command has taken its result.
+    /// Another command has taken the task's result.
     ResultTaken,
-    /// One of its files cannot be downloaded.
+    /// One of the task's files cannot be downloaded.
     NotDownloaded {
         /// The file and its error.
         cause: String,
@@ -124,7 +124,8 @@ impl fmt::Display for TaskError {
     }
 }
 
-/// Returns the released `detail` of Python and C, which programs may read. It is not a message.
+/// Returns the `detail` field of the Python and C libraries. Programs may parse it, so it must stay
+/// stable.
 fn detail_of(failure: &Failure) -> String {
     match failure {
         Failure::InputMissing(name)

@@ -122,11 +122,11 @@ pub fn buffers(inputs: &[QueueInput]) -> Vec<Digest> {
 
 /// Removes the files that are too many for a task to list, and returns them in groups.
 fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
-    let name_bytes: usize = inputs.iter().map(|it| it.name.len()).sum();
+    let name_bytes: usize = inputs.iter().map(|input| input.name.len()).sum();
     if inputs.len() <= LISTED_FILES_MAX && name_bytes <= LISTED_BYTES_MAX {
         return Vec::new();
     }
-    // Inputs of one name stay, and are compared by their contents.
+    // Inputs with duplicate names are not archived, so that their contents can be compared.
     let mut by_name: BTreeMap<Vec<u8>, Option<LocalFile>> = BTreeMap::new();
     let name_bytes = |input: &NewInput| Some(name_of(input).ok()?.as_bytes().into_owned());
     for input in inputs.iter() {
@@ -136,7 +136,7 @@ fn take_archived(inputs: &mut Vec<NewInput>) -> Vec<Vec<ArchiveEntry>> {
         let file = local_file(input, &name);
         by_name
             .entry(name)
-            .and_modify(|it| *it = None)
+            .and_modify(|known| *known = None)
             .or_insert(file);
     }
     let archived = DirectoryFiles::of_many(by_name.into_values().flatten().collect()).archived;
@@ -207,7 +207,8 @@ fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
     }
 }
 
-/// Returns the name of an input in the sandbox. Only one that the command names may be above it.
+/// Returns an input's name in the sandbox. Only a file that the command names may be above the
+/// working directory.
 fn name_of(input: &NewInput) -> Result<RelPath, CallError> {
     let is_named = matches!(input.source, InputSource::Named(_));
     let above = is_named.then(|| relative_name(&input.name)).flatten();

@@ -29,7 +29,7 @@ pub(super) struct TaskKeys {
 }
 
 impl TaskKeys {
-    /// Gives a key to the task `number`, unless an open one has it. Returns whether it has.
+    /// Assigns a key to the task `number`. Returns false if another open task holds the key.
     pub fn claim(&mut self, key: &WorkKey, number: u64, is_open: impl Fn(u64) -> bool) -> bool {
         let holder = self.numbers.entry(key.name).or_insert(number);
         if *holder == number || !is_open(*holder) {
@@ -44,7 +44,11 @@ impl TaskKeys {
             self.keyed.insert(id);
         }
         if !self.keyed.is_empty() && !task.body.dependencies.is_empty() {
-            let ranges = task.body.dependencies.iter().map(|it| (it.first, it.last));
+            let ranges = task
+                .body
+                .dependencies
+                .iter()
+                .map(|dependency| (dependency.first, dependency.last));
             self.predecessors.insert(id, ranges.collect());
         }
     }
@@ -54,8 +58,8 @@ impl TaskKeys {
         self.keyed.extend(tasks.map(|task| (task, task)));
     }
 
-    /// Returns the tasks whose keys end with the queue: the `taken` ones, and all that have led to
-    /// these.
+    /// Returns the tasks whose keys are released when the queue closes: the `taken` tasks and all
+    /// their ancestors.
     pub fn released(&self, mut taken: TaskSet) -> Vec<TaskId> {
         // Predecessors have the smaller numbers.
         for (task, predecessors) in self.predecessors.iter().rev() {
@@ -71,7 +75,7 @@ impl TaskKeys {
     }
 }
 
-/// Returns what the master gets of a task's key, if it has one.
+/// Returns the wire form of a task's key, if it has one.
 pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
     let template = &*task.template;
     let TaskBody { argv, outputs, .. } = &task.body;

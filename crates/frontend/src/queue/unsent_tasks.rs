@@ -31,7 +31,7 @@ pub(super) struct UnsentTasks {
 /// What happens to a task when the master has no space for its input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WhenFull {
-    /// It waits until earlier tasks have ended.
+    /// The task waits until earlier tasks have ended.
     Wait,
     /// The task fails. An application collects no results while it flushes or closes its queue, so
     /// space might never be freed.
@@ -41,7 +41,9 @@ pub(super) enum WhenFull {
 impl UnsentTasks {
     /// Removes and returns the tasks with these numbers.
     pub fn remove(&mut self, numbers: &[u64]) -> Vec<PendingTask> {
-        let waiting = numbers.iter().filter_map(|it| self.waiting.remove(it));
+        let waiting = numbers
+            .iter()
+            .filter_map(|number| self.waiting.remove(number));
         let mut removed = Vec::from_iter(waiting);
         if !self.unchecked.is_empty() {
             let numbers = BTreeSet::from_iter(numbers);
@@ -70,7 +72,7 @@ impl GroupedTasks for BTreeMap<u64, PendingTask> {
             task.template
                 .files()
                 .chain(task.body.files())
-                .map(|it| it.file)
+                .map(|input| input.file)
         })
     }
 

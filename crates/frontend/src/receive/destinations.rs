@@ -23,11 +23,10 @@ pub enum Destinations {
 /// The destination of an output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutputDestination {
-    /// Its name or pattern in the sandbox.
+    /// The output's name or pattern in the sandbox.
     pub name: String,
-    /// Its path on this host; `None` if it is not downloaded.
+    /// The local path; `None` if the output is not downloaded.
     pub path: Option<PathBuf>,
-    /// Whether it must be returned.
     pub required: bool,
 }
 

@@ -22,9 +22,7 @@ use crate::{Client, ClientError, DownloadTarget, ResultFile, StreamContents};
 /// The standard streams of a task.
 #[derive(Debug, Default)]
 pub struct TaskStreams {
-    /// Standard output.
     pub stdout: StreamContents,
-    /// Standard error.
     pub stderr: StreamContents,
     /// The outputs that came in an archive.
     pub packed: Vec<UnpackedFile>,
@@ -78,7 +76,7 @@ pub async fn download(
     let failed = temporary_places.take_unplaced();
     if let Some(result) = failed
         .iter()
-        .find(|it| places.is_for_command() && !it.is_lost)
+        .find(|result| places.is_for_command() && !result.is_lost)
     {
         return Err(ClientError::File {
             path: result.path.clone(),
@@ -92,7 +90,7 @@ pub async fn download(
     }
     let arrived = |file: Option<ResultFile>| {
         let path = streams_dir.join(path_of(&file.as_ref()?.target.name));
-        file.filter(|_| failed.iter().all(|it| it.path != path))
+        file.filter(|_| failed.iter().all(|result| result.path != path))
             .map(|file| (file, path))
     };
     let mut all = Vec::with_capacity(outcomes.len());
@@ -114,7 +112,7 @@ pub async fn download(
 
 /// Iterates over the outputs that a task has written and that are in no archive.
 pub(crate) fn single_files(ran: &RunResult) -> impl Iterator<Item = &ReturnedFile> {
-    ran.outputs.iter().filter(|it| it.is_written_file())
+    ran.outputs.iter().filter(|output| output.is_written_file())
 }
 
 fn run_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
@@ -126,20 +124,20 @@ fn run_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
 
 /// Returns the files of a task's standard output, its standard error and its archive of outputs.
 fn temporary_files(task: TaskId, ran: &RunResult) -> [Option<ResultFile>; 3] {
-    let of_stream = |it: &CapturedStream| {
-        it.file.map(|digest| FileRef {
+    let of_stream = |stream: &CapturedStream| {
+        stream.file.map(|digest| FileRef {
             digest,
-            bytes: it.bytes,
+            bytes: stream.bytes,
         })
     };
     let pack = ran
         .outputs
         .iter()
-        .find(|it| it.is_archive() && it.is_for_user());
+        .find(|output| output.is_archive() && output.is_for_user());
     let files = [
         ("stdout", of_stream(&ran.stdout)),
         ("stderr", of_stream(&ran.stderr)),
-        ("outputs.tar", pack.map(|it| it.file)),
+        ("outputs.tar", pack.map(|pack| pack.file)),
     ];
     files.map(|(name, file)| {
         let target = DownloadTarget {
@@ -181,7 +179,7 @@ async fn unpack(
         ..Unpacked::default()
     });
     if let Some((path, error)) = unpacked.failure {
-        // The master has no single entry, so the whole archive is what can be kept.
+        // The master does not store entries separately, so the whole archive must be kept.
         let result = UnplacedResult {
             task,
             path,
@@ -215,7 +213,7 @@ fn result_file(
         attributes: output.attributes,
         direct_path: output
             .direct_number
-            .and_then(|it| places.direct_path(it.get())),
+            .and_then(|number| places.direct_path(number.get())),
     }
 }
 
@@ -229,7 +227,7 @@ fn note_lower_limits(places: &ResultPlaces, ran: &RunResult) {
     }
 }
 
-/// Notes the sockets, pipes and devices among a task's outputs, which are not brought back.
+/// Records the sockets, pipes and devices among a task's outputs, which are not downloaded.
 fn note_special_files(places: &ResultPlaces, ran: &RunResult) {
     for special in ran.dropped_names(DropReason::Special) {
         places.note(|notes| {
@@ -241,5 +239,5 @@ fn note_special_files(places: &ResultPlaces, ran: &RunResult) {
     }
 }
 
-/// Names of files that are noted for the user.
+/// The most file names to record for the user.
 const NAMES_NOTED_MAX: usize = 20;

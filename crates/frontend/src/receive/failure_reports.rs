@@ -37,7 +37,7 @@ struct FailureGroup {
     /// The line that describes the first task, and the last lines of its standard error.
     headline: String,
     last_lines: String,
-    /// The next tasks with their commands. Shown only if these are all.
+    /// The group's other tasks with their commands. Shown only if the list is complete.
     next_commands: Vec<(TaskId, String)>,
 }
 
@@ -66,7 +66,7 @@ impl FailureReports {
         let (cause, last_lines) = match &outcome.kind {
             OutcomeKind::Ran { ran, .. } => match &ran.result {
                 Ok(()) => return,
-                // What a cancelled task wrote last is no cause.
+                // A cancelled task's last output does not explain its failure.
                 Err(Failure::Cancelled) => (Cause::of(&Failure::Cancelled), String::new()),
                 Err(failure) => (Cause::of(failure), explaining_lines(ran)),
             },
@@ -74,8 +74,9 @@ impl FailureReports {
             OutcomeKind::Cancelled => (Cause::of(&Failure::Cancelled), String::new()),
         };
         let compared_lines = compared_lines(outcome, &last_lines);
-        let is_equal =
-            |it: &&mut FailureGroup| it.cause == cause && it.compared_lines == compared_lines;
+        let is_equal = |group: &&mut FailureGroup| {
+            group.cause == cause && group.compared_lines == compared_lines
+        };
         if let Some(group) = self.groups.iter_mut().find(is_equal) {
             group.tasks.insert(outcome.task);
             if group.next_commands.len() < COMMANDS_SHOWN_MAX {
@@ -108,7 +109,7 @@ impl FailureReports {
         }
     }
 
-    /// Returns the reports.
+    /// Formats all reports.
     pub fn describe(&self) -> String {
         let mut text = String::from_iter(self.groups.iter().map(FailureGroup::describe));
         for (error, tasks) in &self.unreadable {
@@ -126,9 +127,12 @@ impl FailureReports {
         text
     }
 
-    /// Returns the reports without standard error, for a reader who has just seen that.
+    /// Formats the reports without standard error, for a user who has just seen it.
     pub fn headlines(&self) -> String {
-        self.groups.iter().map(|it| it.headline.as_str()).collect()
+        self.groups
+            .iter()
+            .map(|group| group.headline.as_str())
+            .collect()
     }
 
     fn headline(&self, outcome: &Outcome, words: &[String]) -> String {
@@ -142,7 +146,10 @@ impl FailureReports {
         let mut text = format!(" {task}{site} {end}{}\n", describe_command(words));
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind
             && let Err(Failure::NotStored(..)) = ran.result
-            && let Some(output) = ran.outputs.iter().find(|it| it.location.is_at_site())
+            && let Some(output) = ran
+                .outputs
+                .iter()
+                .find(|output| output.location.is_at_site())
         {
             let (name, file) = (&output.name, output.file.reference());
             let _ = writeln!(
@@ -169,7 +176,7 @@ impl FailureGroup {
         let tasks = numbers(&self.tasks);
         let mut text = format!(" {count} tasks {what} ({tasks}). The first:\n{first}");
         if count == 1 + self.next_commands.len() as u64 {
-            for (task, command) in self.next_commands.iter().filter(|it| !it.1.is_empty()) {
+            for (task, command) in self.next_commands.iter().filter(|next| !next.1.is_empty()) {
                 let _ = writeln!(text, "   also {task}{command}");
             }
         }
@@ -223,7 +230,7 @@ fn numbers(tasks: &TaskSet) -> String {
     describe_tasks(&Vec::from_iter(tasks.ranges()))
 }
 
-/// Returns a colon and the command line; nothing if a master of an earlier release has told none.
+/// Returns a colon and the command line; empty if an older master did not report the command.
 fn describe_command(words: &[String]) -> String {
     if words.is_empty() {
         return String::new();
@@ -252,9 +259,9 @@ fn excerpt(bytes: &[u8]) -> String {
         .collect()
 }
 
-/// Returns the text by which failures with one cause differ: the `shown` lines, and without their
-/// numbers the lines before them. A program that writes nothing to standard error may have printed
-/// its error.
+/// Returns the text that distinguishes failures with the same cause: the `shown` lines, and the
+/// preceding lines with their digits removed. If nothing is shown, uses the last line of standard
+/// output, where the program may have printed its error.
 fn compared_lines(outcome: &Outcome, shown: &str) -> String {
     let (stream, count): (&[u8], _) = match &outcome.kind {
         OutcomeKind::Ran { ran, .. } if ran.result == Err(Failure::Cancelled) => (&[], 0),
@@ -284,7 +291,7 @@ fn without_directories(text: &str) -> String {
         .collect()
 }
 
-/// Different failures that are described.
+/// The most distinct failures to describe.
 const GROUPS_MAX: usize = 20;
 /// Commands that a group lists besides its first.
 const COMMANDS_SHOWN_MAX: usize = 9;
@@ -356,10 +363,10 @@ mod tests {
     #[test]
     fn tracebacks_differ_by_their_messages_and_not_by_their_times() {
         let said = ["10:01 NoFile", "10:02 NoFile", "10:03 OutOfMemory"];
-        let told = describe(said.map(|it| {
+        let told = describe(said.map(|message| {
             (
                 Failure::Exit(1),
-                format!("{it}\n{}", "at main\n".repeat(12)),
+                format!("{message}\n{}", "at main\n".repeat(12)),
             )
         }));
         assert!(
@@ -371,7 +378,7 @@ mod tests {
     #[test]
     fn missing_outputs_differ_by_their_extensions() {
         let missing = |name| Failure::OutputMissing(muster_proto::RelPath::new(name).unwrap());
-        let told = describe(["1.b", "2.a", "3.a"].map(|it| (missing(it), String::new())));
+        let told = describe(["1.b", "2.a", "3.a"].map(|name| (missing(name), String::new())));
         assert!(
             told.contains(" 2 tasks failed in the same way (tasks 2-3)"),
             "{told}"
@@ -380,7 +387,8 @@ mod tests {
 
     #[test]
     fn failures_that_differ_only_in_a_predecessor_are_one_report() {
-        let told = describe((1..=50).map(|it| (Failure::Dependency(TaskId(it)), String::new())));
+        let told =
+            describe((1..=50).map(|task| (Failure::Dependency(TaskId(task)), String::new())));
         assert!(
             told.starts_with(" 50 tasks failed in the same way"),
             "{told}"

@@ -33,14 +33,13 @@ use unsent_files::{UnsentFiles, complaints};
 
 /// What a front end knows of a task that has ended.
 pub trait TaskFacts {
-    /// Whether its command is a line for the default shell.
+    /// Whether the task is a shell command for the default shell.
     fn prefers_bash(&self) -> bool;
-    /// Returns its program.
     fn program(&self) -> String;
-    /// Returns the directory from which its files were sent; `None` if it ran in place, or if its
-    /// files are unknown.
+    /// Returns the directory from which the task's files were uploaded; `None` if the task ran in
+    /// place, or its files are unknown.
     fn directory(&self) -> Option<&str>;
-    /// Returns the paths of its inputs that are outside that directory.
+    /// Returns the paths of the task's inputs that are outside `directory`.
     fn outside_inputs(&self) -> Vec<String>;
     /// Keeps only the paths that are neither inputs nor declared outputs of the task.
     fn retain_unsent(&self, paths: &mut Vec<String>);
@@ -64,7 +63,7 @@ pub struct RunNotes {
     unsent: UnsentFiles,
     dropped: DroppedFiles,
     missing_programs: BTreeMap<String, Occurrences>,
-    /// The workers at which a line ran in `sh`.
+    /// The workers that ran a shell command in `sh` instead of bash.
     without_bash: Occurrences,
     /// The names of processes that were killed when their task ended.
     killed: Occurrences,
@@ -73,12 +72,12 @@ pub struct RunNotes {
     has_sandboxes: bool,
 }
 
-/// The number of tasks with something in common, and some names that belong to it.
+/// How many tasks a note applies to, and a sample of the names involved.
 #[derive(Debug, Default)]
 struct Occurrences {
     tasks: u64,
     names: BTreeSet<String>,
-    /// The numbers of the tasks, if the front end has told them.
+    /// The numbers of the tasks, if the front end has provided them.
     numbers: TaskSet,
 }
 
@@ -92,7 +91,8 @@ impl RunNotes {
         }
     }
 
-    /// Adds a result. Returns the program that it did not find, which the warnings report.
+    /// Adds a task's result. Returns the program that the task did not find, which the warnings
+    /// also report.
     pub fn add(
         &mut self,
         ran: &RunResult,
@@ -144,15 +144,15 @@ impl RunNotes {
         let is_log = |name: &str| {
             name.rsplit('.')
                 .next()
-                .is_some_and(|it| LOG_ENDINGS.contains(&it))
+                .is_some_and(|extension| LOG_ENDINGS.contains(&extension))
         };
-        let logs = ran.outputs.iter().filter(|it| {
-            it.is_for_user()
-                && !it.is_archive()
-                && (1..=STDERR_BYTES_MAX).contains(&it.file.bytes)
-                && is_log(it.name.as_str())
+        let logs = ran.outputs.iter().filter(|output| {
+            output.is_for_user()
+                && !output.is_archive()
+                && (1..=STDERR_BYTES_MAX).contains(&output.file.bytes)
+                && is_log(output.name.as_str())
         });
-        let logs = logs.flat_map(|it| fs::read(output_dir().join(local_path(it.name.as_str()))));
+        let logs = logs.flat_map(|log| fs::read(output_dir().join(local_path(log.name.as_str()))));
         let messages = String::from_iter(logs.map(|bytes| complaints(&bytes)));
         self.unsent.add(ran, &messages, task);
     }
@@ -260,7 +260,7 @@ impl Syntax {
         match self {
             Syntax::CommandLine => {
                 let with_name = |value: String| {
-                    // Behind a blank, a value with a leading dash would be an option.
+                    // After a space, a value with a leading dash would be parsed as an option.
                     let between = if value.starts_with('-') { '=' } else { ' ' };
                     format!("--{name}{between}{}", single_quote(&value))
                 };
@@ -285,7 +285,7 @@ pub(crate) fn list(names: &[String]) -> String {
 
 const LOG_ENDINGS: [&str; 4] = ["log", "err", "stderr", "errors"];
 const NAMES_SHOWN_MAX: usize = 5;
-/// Names that are kept for one note.
+/// The most names to keep for one note.
 const NAMES_NOTED_MAX: usize = 20;
-/// Standard error up to this length is searched as a whole. Of a longer one, the end is.
+/// Standard error up to this size is searched in full. Otherwise only its tail is searched.
 const STDERR_BYTES_MAX: u64 = 1 << 20;

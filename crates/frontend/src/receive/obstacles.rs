@@ -99,7 +99,7 @@ impl ProblemWatch {
         let lasting = self
             .current
             .iter()
-            .filter(|(_, seen)| *seen >= LASTING_STATUSES)
+            .filter(|(_, seen)| *seen >= STATUSES_BEFORE_REPORT)
             .map(|(note, _)| note);
         for note in status.obstacles().chain(lasting) {
             if self.told.len() < NOTES_MAX && !self.told.iter().any(|told| told.is_like(note)) {
@@ -110,9 +110,10 @@ impl ProblemWatch {
     }
 }
 
-/// About ten seconds, in which a link usually comes back.
-const LASTING_STATUSES: u32 = 5;
-/// A worker that was started with the submit has connected by then.
+/// How many consecutive statuses must show a problem before it is reported. This takes about ten
+/// seconds, in which a lost link usually recovers.
+const STATUSES_BEFORE_REPORT: u32 = 5;
+/// Long enough for a worker that was started together with the submit to connect.
 const BLOCKED_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 const FEW_WORKERS: u64 = 100;

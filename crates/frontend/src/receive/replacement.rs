@@ -8,13 +8,12 @@ use crate::records::deliveries::ResultSource;
 /// What is known of the task that a result comes from.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TaskOrigin {
-    /// The time of its submit.
+    /// When the task was submitted.
     pub submitted: Option<FileTime>,
     /// The task's place in a recorded run.
     pub recorded: Option<ResultSource>,
-    /// Whether it was cancelled, so that its files may be incomplete.
+    /// Whether the task was cancelled, so that its files may be incomplete.
     pub is_interrupted: bool,
-    /// Where it was submitted.
     pub provenance: Provenance,
 }
 
@@ -27,37 +26,34 @@ pub enum Provenance {
     /// On this computer, in another directory.
     OtherDirectory,
     /// By a program in this directory, or on another computer.
-    Foreign {
-        /// Whether it has succeeded.
-        has_succeeded: bool,
-    },
+    Foreign { has_succeeded: bool },
     /// By the retry of a foreign task. The age of its inputs is unknown.
     ForeignRetry,
 }
 
-/// A file that has the name of a result, and other contents.
+/// An existing file that has a result's name but different contents.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ExistingFile {
-    /// This command has placed it, for this task.
+    /// This command wrote the file for the given task.
     JustPlaced(TaskId, Option<ResultSource>, Provenance),
-    /// It is as a recorded task has delivered it.
+    /// The file is unchanged since a recorded task delivered it.
     Delivered {
         source: ResultSource,
         is_since_submit: bool,
     },
-    /// No record explains it.
+    /// The file matches no recorded delivery.
     Unknown { is_since_submit: bool },
 }
 
-/// What happens to the file.
+/// What happens to the existing file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Replace,
-    /// It is replaced, and the user is told.
+    /// Overwrite the file, and tell the user.
     ReplaceAndName,
-    /// It stays, and the result gets another name.
+    /// Keep the file, and save the result under another name.
     Keep(ApartReason),
-    /// It is an outdated result of this task, and gets another name.
+    /// Rename the file, which is an outdated result of the given task.
     MoveAside(TaskId),
 }
 

@@ -32,7 +32,7 @@ pub struct ResultPlaces {
     /// The time of the file system when the command began: seconds and nanoseconds. Files that changed later are the
     /// user's.
     since: Option<FileTime>,
-    /// Whether files that are there can stay.
+    /// Whether a command receives the results. Only commands protect existing files.
     is_for_command: bool,
     /// The directory in which the command's own workers leave outputs.
     direct_dir: Option<PathBuf>,
@@ -48,9 +48,9 @@ struct Placed {
     origins: HashMap<TaskId, TaskOrigin>,
     /// The recorded deliveries, once they are needed.
     deliveries: Option<DeliveryFinder>,
-    /// The results that were placed or met last.
+    /// The current generation of written results.
     written: HashMap<PlaceKey, Written>,
-    /// The generation before `written`. Files of still older ones are protected by their times.
+    /// The generation before `written`. Even older results are protected by their change times.
     older: HashMap<PlaceKey, Written>,
     /// The paths of each task's results since these were last taken.
     files: HashMap<TaskId, Vec<PlacedFile>>,
@@ -60,11 +60,10 @@ struct Placed {
 /// A result that was written.
 #[derive(Clone, Debug)]
 pub struct PlacedFile {
-    /// Its path.
     pub path: PathBuf,
-    /// The first 64 bits of its digest; 0 for a directory.
+    /// The first 64 bits of the file's digest; 0 for a directory.
     pub digest: u64,
-    /// Its own name, if a file that is no result of this command has kept that.
+    /// The requested path, if it is occupied by a file that this command did not write.
     pub wanted: Option<PathBuf>,
 }
 
@@ -79,7 +78,7 @@ struct Written {
 /// A directory's device and inode, and a name in it.
 type PlaceKey = (u64, u64, Vec<u8>);
 
-/// Replaced files that are named.
+/// The most overwritten files that a note lists.
 const REPLACED_NAMES_MAX: usize = 5;
 /// Results in one generation of [`Placed`]: about 20 MB.
 const GENERATION_RESULTS_MAX: usize = 100_000;
@@ -87,7 +86,7 @@ const GENERATION_RESULTS_MAX: usize = 100_000;
 /// Notes about results for the user.
 #[derive(Clone, Debug, Default)]
 pub struct ResultNotes {
-    /// Results beside a file of the same name, and why.
+    /// Results that were renamed because their name was taken.
     pub apart: Vec<RenamedResult>,
     /// The number of files that results of programs or other computers have replaced, and the first.
     pub replaced: (usize, Vec<PathBuf>),
@@ -104,13 +103,11 @@ pub struct ResultNotes {
 /// A result that was saved under a different name.
 #[derive(Clone, Debug)]
 pub struct RenamedResult {
-    /// Its task.
     pub task: TaskId,
-    /// The path that it should have had.
+    /// The requested path.
     pub wanted: PathBuf,
-    /// The path that it has.
+    /// The actual path.
     pub path: PathBuf,
-    /// Why it has that path.
     pub reason: ApartReason,
 }
 
@@ -134,15 +131,13 @@ pub enum ApartReason {
 /// A result that could not be placed.
 #[derive(Clone, Debug)]
 pub struct UnplacedResult {
-    /// Its task.
     pub task: TaskId,
     /// The wanted path.
     pub path: PathBuf,
-    /// Its contents.
     pub file: ResultFile,
     /// The system's error.
     pub error: String,
-    /// Whether the master has lost it, so that no later command gets it either.
+    /// Whether the master has lost the file, so that no later command can download it either.
     pub is_lost: bool,
 }
 
@@ -168,8 +163,9 @@ impl ResultPlaces {
         Some(muster_proto::task::direct_output_path(dir, number))
     }
 
-    /// Whether a command receives the results. It ends if a file does not arrive, and leaves the
-    /// outcome at the master for the next command. A library fails that one task, and goes on.
+    /// Whether a command receives the results. If a file does not arrive, a command exits and
+    /// leaves the outcome at the master for the next command. A library fails only the affected
+    /// task.
     pub(crate) fn is_for_command(&self) -> bool {
         self.is_for_command
     }
@@ -184,8 +180,9 @@ impl ResultPlaces {
         self.lock().files.remove(&task).unwrap_or_default()
     }
 
-    /// Moves the results of a task that have lost their names to other tasks below `dir`. With
-    /// `--output .` these are mostly by-products, such as `Rplots.pdf`. One that cannot be moved stays.
+    /// Moves a task's results whose names other tasks have taken into `dir`. With `--output .`
+    /// these are mostly by-products, such as `Rplots.pdf`. A file that cannot be moved is left in
+    /// place.
     pub(crate) fn set_aside(&self, task: TaskId, dir: &Path) {
         let Placed { notes, files, .. } = &mut *self.lock();
         notes.apart.retain(|result| {
@@ -233,7 +230,7 @@ impl ResultPlaces {
         });
     }
 
-    /// Changes what the user is told.
+    /// Updates the notes for the user.
     pub fn note(&self, change: impl FnOnce(&mut ResultNotes)) {
         change(&mut self.lock().notes);
     }
@@ -243,12 +240,13 @@ impl ResultPlaces {
         std::mem::take(&mut self.lock().notes.unplaced)
     }
 
-    /// Returns what the user is told so far.
+    /// Returns a copy of the notes collected so far.
     pub fn notes(&self) -> ResultNotes {
         self.lock().notes.clone()
     }
 
-    /// Chooses the name under which a result is placed in `dir`, where it should be `name`. `path` is for people.
+    /// Chooses the name in `dir` for a result whose requested name is `name`. `path` is the full
+    /// path, for messages and records.
     pub(crate) fn choose(
         &self,
         dir: BorrowedFd<'_>,
@@ -285,7 +283,7 @@ impl ResultPlaces {
         let mut reason = None;
         match existing.map_or(Verdict::Replace, |file| decide(task, origin, file)) {
             Verdict::Keep(why) => reason = Some(why),
-            Verdict::MoveAside(outdated) => placed.move_apart(dir, name, path, outdated)?,
+            Verdict::MoveAside(outdated) => placed.rename_outdated(dir, name, path, outdated)?,
             Verdict::ReplaceAndName => {
                 let (count, first) = &mut placed.notes.replaced;
                 first.extend((first.len() < REPLACED_NAMES_MAX).then(|| path.to_owned()));
@@ -297,7 +295,7 @@ impl ResultPlaces {
         let wanted = path;
         let mut path = path.to_owned();
         if reason.is_some() {
-            name = name_apart(&name, task);
+            name = name_with_task_suffix(&name, task);
             path.set_file_name(OsStr::from_bytes(&name));
         }
         let before = placed.written.insert(
@@ -337,14 +335,14 @@ impl ResultPlaces {
 
 impl Placed {
     /// Gives the result of a task another name.
-    fn move_apart(
+    fn rename_outdated(
         &mut self,
         dir: BorrowedFd<'_>,
         name: &[u8],
         path: &Path,
         task: TaskId,
     ) -> io::Result<()> {
-        let apart = name_apart(name, task);
+        let apart = name_with_task_suffix(name, task);
         match rustix::fs::renameat(dir, name, dir, &*apart) {
             Ok(()) => self.notes.apart.push(RenamedResult {
                 task,
@@ -358,8 +356,8 @@ impl Placed {
         Ok(())
     }
 
-    /// Finds out what a file is that this command has not written. Returns none if there is no file,
-    /// or if nothing speaks against replacing it.
+    /// Classifies an existing file that this command did not write. Returns `None` if there is no
+    /// file, or if it is safe to overwrite.
     fn examine(
         &mut self,
         dir: BorrowedFd<'_>,
@@ -439,7 +437,7 @@ pub fn file_system_time(dir: &Path) -> FileTime {
         })
 }
 
-/// Returns whether the time of a file is after one in milliseconds since 1970.
+/// Whether a file time is later than `ms`, in milliseconds since 1970.
 pub fn is_after(time: FileTime, ms: u64) -> bool {
     time.0 * 1_000 + time.1 / 1_000_000 > ms as i64
 }
@@ -454,7 +452,7 @@ fn move_file(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-fn name_apart(name: &[u8], task: TaskId) -> Vec<u8> {
+fn name_with_task_suffix(name: &[u8], task: TaskId) -> Vec<u8> {
     [name, format!(".{task}").as_bytes()].concat()
 }
 

@@ -52,7 +52,8 @@ impl StreamContents {
         }
     }
 
-    /// Returns the last byte, as far as it is in memory; none if there is nothing.
+    /// Returns the last byte, or `None` if the stream is empty. A stream on disk is assumed to end
+    /// with a newline.
     pub fn last_byte(&self) -> Option<u8> {
         match self {
             StreamContents::Memory(bytes) => bytes.last().copied(),

@@ -21,11 +21,9 @@ use crate::{DownloadTarget, ResultFile};
 /// A file from an archive.
 #[derive(Clone, Debug)]
 pub struct UnpackedFile {
-    /// Its name in the task's directory.
+    /// The file's name in the task's directory.
     pub name: RelPath,
-    /// Its location.
     pub(crate) path: PathBuf,
-    /// Its length.
     pub(crate) bytes: u64,
 }
 
@@ -40,7 +38,8 @@ pub(super) struct Unpacked {
     pub failure: Option<(PathBuf, io::Error)>,
 }
 
-/// Unpacks the archive `pack` of a task. An entry that cannot be placed holds up no other.
+/// Unpacks a task's archive `pack`. An entry that cannot be written does not block the other
+/// entries.
 ///
 /// # Errors
 /// Fails if the archive cannot be read.
@@ -84,9 +83,9 @@ pub(super) fn unpack_results(
             unpacked.publish(std::mem::take(&mut batch));
         }
         match write_entry(&mut entry, &dir, &file, places, durability) {
-            Ok(written) => batch.extend(written.map(|it| {
+            Ok(written) => batch.extend(written.map(|temp| {
                 (
-                    it,
+                    temp,
                     UnpackedFile {
                         name,
                         path,
@@ -104,7 +103,7 @@ pub(super) fn unpack_results(
 }
 
 impl Unpacked {
-    /// Gives written files their names.
+    /// Renames written files to their final names.
     fn publish(&mut self, batch: Vec<(TempFile, UnpackedFile)>) {
         let (written, files): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
         for (file, result) in files.into_iter().zip(publish_all(&written)) {

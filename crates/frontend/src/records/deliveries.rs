@@ -14,15 +14,14 @@ use crate::FileError;
 /// The task that a result comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResultSource {
-    /// The number of its run. A retry belongs to the run of the task that it repeats.
+    /// The run number. A retry belongs to the run of the task that it repeats.
     pub run: u64,
-    /// Its number in that run.
+    /// The task's number within the run.
     pub number: u64,
-    /// Its number at the master.
+    /// The task's id at the master.
     pub task: TaskId,
-    /// Whether it has succeeded.
     pub has_succeeded: bool,
-    /// The digest of the directory of its run.
+    /// The digest of the run's directory.
     pub directory: u64,
 }
 
@@ -36,8 +35,8 @@ impl ResultSource {
 
     /// Returns whether a file from `next` may overwrite a file from this task.
     ///
-    /// It may if this task was unsuccessful and `next` is its retry or belongs to a later run, or
-    /// if `next` is the same task after a restore.
+    /// This is allowed if this task was unsuccessful and `next` is its retry or belongs to a later
+    /// run, or if `next` is the same task after a restore.
     pub fn gives_way_to(self, next: ResultSource) -> bool {
         if (self.run, self.number) != (next.run, next.number) {
             return !self.has_succeeded && self.run < next.run;
@@ -49,11 +48,10 @@ impl ResultSource {
 /// A file that was delivered.
 #[derive(Clone, Debug)]
 pub struct Delivery {
-    /// Its task.
     pub source: ResultSource,
-    /// The first 64 bits of the digest of its contents.
+    /// The first 64 bits of the file's digest.
     pub digest: u64,
-    /// The time of its delivery, in milliseconds since 1970.
+    /// The delivery time in milliseconds since 1970.
     pub at_ms: u64,
     /// All files of an unsuccessful task, each with its digest.
     pub together: Arc<[(PathBuf, u64)]>,

@@ -33,21 +33,20 @@ pub struct EarlierRuns {
 /// A recorded run.
 #[derive(Debug)]
 pub struct EarlierRun {
-    /// Its number.
     pub number: u64,
-    /// Its record.
+    /// The path of the run's record.
     pub path: PathBuf,
-    /// What it is.
     pub start: RunStart,
-    /// Whether its command is still running.
+    /// Whether the run's command is still running.
     pub is_running: bool,
-    /// The end of its last task, in milliseconds since 1970.
+    /// When the run's last task ended, in milliseconds since 1970.
     pub ended_ms: u64,
     /// The changes of the directory during the first submit and during each retry.
     pub changes: BTreeMap<Option<FileTime>, DirectoryChanges>,
     /// The submit and the retries whose directories still have to be scanned, with their last ends.
     pub unscanned: BTreeMap<Option<FileTime>, u64>,
-    /// The files that its tasks share, by the time at which a retry has read them.
+    /// The files that all tasks share, keyed by the time at which a retry read them; `None` for the
+    /// first submit.
     pub shared: HashMap<Option<FileTime>, FileSet>,
     /// See [`RunEntry::Undeclared`].
     pub undeclared: Vec<String>,
@@ -56,15 +55,15 @@ pub struct EarlierRun {
 /// What has happened to the tasks of one identity. Runs are indices into [`EarlierRuns::runs`].
 #[derive(Debug, Default)]
 pub struct TaskHistory {
-    /// The last end that still counts, with the submit that has led to it.
+    /// The last outcome that is still valid, and the submit that produced it.
     pub end: Option<(TaskEntry, Submitted)>,
     /// A later submit whose result has not arrived.
     pub open: Option<Submitted>,
-    /// The last submit, whatever has become of it.
+    /// The last submit, regardless of its outcome.
     pub last: Option<Submitted>,
     /// A later run that was going to run the task.
     pub wanted_by: Option<usize>,
-    /// The runs that have submitted it.
+    /// The runs that submitted the task.
     pub runs: Vec<usize>,
     /// The first submit since the last end. Files that were not there then come from the task.
     first_open: Option<Submitted>,
@@ -73,7 +72,7 @@ pub struct TaskHistory {
 /// One submit of a task.
 #[derive(Clone, Debug)]
 pub struct Submitted {
-    /// The index of its run.
+    /// The index of the run in `EarlierRuns::runs`.
     pub run: usize,
     /// The task as it was submitted, without its command.
     pub planned: Arc<PlannedTask>,
@@ -86,7 +85,7 @@ pub struct Write {
     pub run: usize,
     /// The identity of the task, unless all tasks of the run share the file.
     pub identity: Option<u64>,
-    /// The number of the task at the master, and that of the first task that it has repeated.
+    /// The task's id at the master, and the id of the original task if this one is a retry.
     pub tasks: [TaskId; 2],
     /// The fingerprint afterwards.
     pub fingerprint: u64,
@@ -347,5 +346,5 @@ impl EarlierRuns {
     }
 }
 
-/// The changes of one file by one run that are kept.
+/// The most changes of one file that are kept per run.
 const WRITES_PER_RUN_MAX: usize = 8;

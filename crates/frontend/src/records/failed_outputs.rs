@@ -21,13 +21,14 @@ struct DoubtfulFile {
     until_ms: u64,
 }
 
-/// Returns a warning if the run that begins with `start` reads such files.
+/// Returns a warning if the run that begins with `start` reads outputs of failed or unfinished
+/// tasks.
 pub fn warn_of_failed_outputs(start: &RunStart, ensemble: &Ensemble) -> Option<String> {
     // Predecessors pass their own files.
     if !ensemble.predecessors().is_empty() {
         return None;
     }
-    // A command whose records cannot be read says so when it writes its own.
+    // Unreadable records are reported later, when the command writes its own record.
     let mut doubtful = read(&super::dirs::state().ok()?, start).ok()?;
     doubtful.retain(|_, file| !ensemble.may_return(&file.name));
     if doubtful.is_empty() {

@@ -46,14 +46,13 @@ pub struct FileSet {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InputState {
-    /// Its path, as a record has it.
+    /// The path in the form that records use.
     pub path: String,
-    /// Its fingerprint.
     pub fingerprint: u64,
-    /// Whether tasks use it where it is, so that they can change it.
+    /// Whether tasks use the original file, and so can modify it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_in_place: bool,
-    /// Whether an option such as `--input` declares it for tasks in place.
+    /// Whether an option such as `--input` declares the file for in-place tasks.
     #[serde(skip)]
     pub is_declared: bool,
 }
@@ -61,11 +60,10 @@ pub struct InputState {
 /// A file that was returned by a task, or written while a task in place ran.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TouchedFile {
-    /// Its path, as a record has it.
+    /// The path in the form that records use.
     pub path: String,
-    /// Its fingerprint afterwards.
+    /// The fingerprint after the task ran.
     pub fingerprint: u64,
-    /// How it relates to the task's inputs.
     pub touch: Touch,
 }
 
@@ -73,11 +71,11 @@ pub struct TouchedFile {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Touch {
-    /// It is a result.
+    /// The file is a result.
     Written,
-    /// It was an input, and either the task or the user has changed it.
+    /// The file was an input, and either the task or the user has changed it.
     Changed,
-    /// It was an input, and has the same contents as before.
+    /// The file was an input, and its contents are unchanged.
     Same,
 }
 
@@ -114,7 +112,7 @@ pub(crate) fn hash_small(path: &Path) -> Option<(Stamp, Digest)> {
 /// The files below a directory.
 #[derive(Debug, Default)]
 pub struct FilesBelow {
-    /// Their relative paths, with their metadata.
+    /// The relative path and metadata of each file.
     pub files: Vec<(String, Metadata)>,
     /// Whether the directory has more entries than the limit.
     pub is_cut: bool,
@@ -153,7 +151,7 @@ pub fn files_below(
     below
 }
 
-/// Joins the path of a directory, which is empty for that of the run, and a path below it.
+/// Joins a directory and a path below it. An empty `directory` means the run's directory.
 pub fn join(directory: &str, rest: &str) -> String {
     if directory.is_empty() || rest.is_empty() {
         format!("{directory}{rest}")
@@ -162,7 +160,7 @@ pub fn join(directory: &str, rest: &str) -> String {
     }
 }
 
-/// Finds what files of a [`FileSet`] were at the time of the submit.
+/// The fingerprints that the inputs of a [`FileSet`] had at submission, indexed by path.
 #[derive(Clone, Debug, Default)]
 pub struct InputsByPath(HashMap<String, u64>);
 
@@ -192,7 +190,7 @@ impl InputsByPath {
     }
 }
 
-/// The length up to which a file counts by its contents.
+/// The largest file that is compared by its contents.
 pub const CONTENTS_BYTES_MAX: u64 = 1 << 20;
 /// The entries up to which a directory is compared, if it is only named and is not sent.
 pub const NAMED_ENTRIES_MAX: usize = 20_000;

@@ -21,23 +21,22 @@ use crate::{Client, TaskRange};
 pub struct LastSubmit {
     /// The time at which the command began. A later entry with the same time and key replaces this one.
     pub at: FileTime,
-    /// The name by which it has reached the master.
+    /// The name by which the command addressed the master.
     pub name: String,
-    /// Its directory; empty if that is unknown.
+    /// The working directory; empty if unknown.
     pub directory: String,
-    /// The beginning of its command line.
+    /// The start of the command line.
     pub command: String,
-    /// Whether it is a `muster run`, which `last` does not select.
+    /// Whether the command is a `muster run`, which `last` does not select.
     pub is_run: bool,
-    /// The key of its submit. If the command is killed, the master knows the tasks by that.
+    /// The submit key, by which the master can list the tasks if the command is killed.
     pub key: Option<SubmitKey>,
-    /// The number of its record.
+    /// The number of the run's record.
     pub run: Option<u64>,
-    /// How far it has come.
     pub progress: SubmitProgress,
     /// The command's tasks in argument order, including tasks that a resume kept or adopted.
     pub ranges: Vec<TaskRange>,
-    /// Its newest task; none if a release without incarnations has submitted it.
+    /// The newest task; `None` if a release without incarnations submitted it.
     pub newest: Option<TaskIdentity>,
 }
 
@@ -47,10 +46,10 @@ pub struct LastSubmit {
 pub enum SubmitProgress {
     /// The master may have more tasks than are listed.
     Begun,
-    /// All its tasks are listed.
+    /// All tasks of the submit are listed.
     #[default]
     Complete,
-    /// It has submitted nothing, and does not count.
+    /// Nothing was submitted, so the entry is ignored.
     Refused,
 }
 
@@ -100,7 +99,7 @@ impl LastSubmit {
     pub fn all(name: &str) -> Result<Vec<LastSubmit>, CommandError> {
         let mut all = Vec::new();
         for index in SubmittedTasks::of_name(name)? {
-            // Masters of wire version 1 tell no id, so they share an index.
+            // Masters of wire version 1 do not report an id, so they share an index.
             let is_meant =
                 |command: &LastSubmit| index.master != MasterId(0) || command.name == name;
             all.extend(index.commands.into_iter().rev().filter(is_meant));
@@ -134,7 +133,7 @@ impl LastSubmit {
         Ok(())
     }
 
-    /// Whether a master has these very tasks.
+    /// Whether a master with this numbering still has the submit's tasks.
     pub fn is_in(&self, numbering: &Numbering) -> bool {
         self.newest.is_none_or(|newest| numbering.contains(newest))
             && self

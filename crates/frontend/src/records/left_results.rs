@@ -111,12 +111,16 @@ impl LeftResults {
         let (mut results, mut files) = (Vec::new(), Vec::new());
         for (argv, ran) in &self.results {
             let places = places.get_mut(argv.as_str()).filter(|_| ran.result.is_ok());
-            let Some((at, places)) = places.and_then(|it| Some((*it.last()?, it))) else {
+            let Some((at, places)) = places.and_then(|places| Some((*places.last()?, places)))
+            else {
                 continue;
             };
             let output_dir = local_path(&ensemble.fill(output_dir, at));
             let stored = ran.files().map(|file| self.find_file(file.digest));
-            let direct = ran.outputs.iter().filter(|it| it.direct_number.is_some());
+            let direct = ran
+                .outputs
+                .iter()
+                .filter(|output| output.direct_number.is_some());
             let direct = direct.map(|output| self.find_direct(output, &output_dir));
             if let Some(found) = stored.chain(direct).collect::<Option<Vec<_>>>() {
                 places.pop();
@@ -137,8 +141,8 @@ impl LeftResults {
         let mut paths = paths.chain([output_dir.join(local_path(output.name.as_str()))]);
         let has_contents = |path: &PathBuf| {
             let opened = Some(path)
-                .filter(|it| it.is_file())
-                .and_then(|it| File::open(it).ok());
+                .filter(|path| path.is_file())
+                .and_then(|path| File::open(path).ok());
             let hashed = opened.and_then(|file| hash_open_file(file).ok());
             hashed.is_some_and(|(digest, _)| digest == output.file.digest)
         };
@@ -163,7 +167,7 @@ pub fn recovered_outcome(n: u64, mut ran: RunResult) -> Outcome {
     // The new master gets all files.
     ran.outputs
         .iter_mut()
-        .for_each(|it| it.direct_number = None);
+        .for_each(|output| output.direct_number = None);
     Outcome {
         task: TaskId(FIRST_TASK + n),
         kind: OutcomeKind::Ran {

@@ -128,7 +128,7 @@ pub fn submits(name: &str, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTr
     #[serde(rename_all = "snake_case")]
     enum Line {
         Submit(Box<RememberedSubmit>),
-        /// It follows the submit that runs these tasks again.
+        /// The tasks that the submit on the previous line retries.
         Retried(Vec<TaskId>),
     }
     let (mut submits, mut retried, mut is_kept) = (Vec::new(), BTreeSet::new(), true);

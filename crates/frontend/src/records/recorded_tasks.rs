@@ -19,7 +19,8 @@ use crate::receive::result_places::FileTime;
 use crate::records::submitted_tasks::RunPlace;
 use crate::{Client, FileError};
 
-/// The records of the runs at one master. Each is read when a task of it is first wanted.
+/// The records of the runs at one master. Each record is read when one of its tasks is first looked
+/// up.
 #[derive(Debug)]
 pub struct RecordedTasks {
     /// The tasks that this computer has submitted there.
@@ -31,23 +32,22 @@ pub struct RecordedTasks {
 /// The contents of a record.
 #[derive(Debug)]
 pub struct RecordedRun {
-    /// Its number.
     pub number: u64,
-    /// What the run is.
     pub start: RunStart,
     /// Whether a command holds the record.
     pub is_running: bool,
-    /// The exit code of its command.
+    /// The exit status of the run's command.
     pub exit: Option<i32>,
     /// The arguments of `muster.map`, if the run is one.
     pub map: Option<Arc<MapSpec>>,
-    /// Its tasks, by their numbers in the run.
+    /// The submitted tasks, by their numbers in the run.
     pub planned: HashMap<u64, PlannedTask>,
-    /// Their ends, by the same number and that at the master.
+    /// The ended tasks, by their numbers in the run and their ids at the master.
     pub ended: BTreeMap<(u64, TaskId), TaskEntry>,
-    /// The files that its tasks share, by the time at which a retry has read them.
+    /// The files that all tasks share, keyed by the time at which a retry read them; `None` for the
+    /// first submit.
     pub shared: HashMap<Option<FileTime>, (FileSet, InputsByPath)>,
-    /// The directories among its inputs.
+    /// The listings of the input directories.
     pub directories: Directories,
     /// The tasks whose inputs a retry has read again.
     repeats: HashMap<(u64, FileTime), PlannedTask>,
@@ -57,15 +57,14 @@ pub struct RecordedRun {
 /// A task of a recorded run.
 #[derive(Clone, Copy, Debug)]
 pub struct TaskInRun<'a> {
-    /// The run.
     pub run: &'a RecordedRun,
-    /// Its number there.
+    /// The task's number within the run.
     pub number: u64,
-    /// The time at which a retry has read its inputs again, if one has.
+    /// When a retry reread the task's inputs, if it did.
     pub read_at: Option<FileTime>,
     /// The task as it was submitted, unless an earlier release has left it out.
     pub planned: Option<&'a PlannedTask>,
-    /// Its end, if that was delivered here.
+    /// The task's outcome, if it was delivered to this computer.
     pub end: Option<&'a TaskEntry>,
 }
 
@@ -115,8 +114,8 @@ impl RecordedTasks {
         Ok(origins)
     }
 
-    /// Returns recorded `tasks` and the last repeats of all that their runs wait for, directly or not.
-    /// The earliest run comes first.
+    /// Returns the recorded `tasks` and the latest retries of all tasks that their runs depend on,
+    /// directly or indirectly. The earliest run comes first.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
@@ -129,12 +128,12 @@ impl RecordedTasks {
         let (mut runs, mut seen) = (BTreeSet::new(), TaskSet::default());
         while let Some(range) = open.pop() {
             for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
-                let Some(it) = self.find(client, task)? else {
+                let Some(recorded) = self.find(client, task)? else {
                     continue;
                 };
-                found.insert((it.run.number, it.number), task);
-                if runs.insert(it.run.number) {
-                    open.extend(&it.run.start.predecessors);
+                found.insert((recorded.run.number, recorded.number), task);
+                if runs.insert(recorded.run.number) {
+                    open.extend(&recorded.run.start.predecessors);
                 }
             }
             seen.insert_range(range);
@@ -144,7 +143,7 @@ impl RecordedTasks {
                 for (repeat, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
                     if let Some(task) = found
                         .get_mut(&(run, number))
-                        .filter(|it| !tasks.contains(**it))
+                        .filter(|task| !tasks.contains(**task))
                     {
                         *task = repeat;
                     }
@@ -189,7 +188,7 @@ impl RecordedTasks {
         let is_left_out =
             run.start.version == 0 && run.start.job_log.is_empty() && number > LEGACY_TASKS_MAX;
         if !is_listed && !is_left_out {
-            // Its command was still submitting when the record was read.
+            // The run's command was still submitting when the record was read.
             run.read_new_entries()?;
         }
         let repeat = read_at.and_then(|at| run.repeats.get(&(number, at)));
@@ -226,7 +225,7 @@ impl RecordedTasks {
         self.runs.get(&run)?.as_ref()
     }
 
-    /// Returns the first task of a found task's submit, and the description of that.
+    /// Returns the first task and the description of the submit that `task` belongs to.
     pub fn description(
         &self,
         client: &Client,

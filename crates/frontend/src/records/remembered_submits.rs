@@ -24,22 +24,22 @@ use crate::{Client, ClientError};
 /// A submit. Its texts are encoded by [`os_text`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RememberedSubmit {
-    /// The directory in which it was typed.
+    /// The working directory of the command.
     pub directory: String,
     /// The arguments of `muster submit`.
     pub arguments: Vec<String>,
     /// Consecutive tasks that are consecutive rows of the ensemble: first task, first row, count.
     pub(super) runs: Vec<(u64, u64, u64)>,
-    /// Its last task; none if a release without incarnations has submitted it.
+    /// The last task; `None` if a release without incarnations submitted it.
     #[serde(default)]
     pub(super) last: Option<TaskIdentity>,
-    /// What its arguments meant then; none if an earlier release has submitted it.
+    /// `None` for a submit of an earlier release.
     #[serde(default)]
     pub context: Option<SubmitContext>,
-    /// Its key, if the master keeps it.
+    /// The submit key, if the master stores the submit.
     #[serde(skip)]
     pub key: Option<SubmitKey>,
-    /// The digest of its rows, if they came from a file and the master keeps it.
+    /// The digest of the rows, if they came from a file and the master stores the submit.
     #[serde(skip)]
     pub table: Option<u64>,
     /// Whether the arguments were given to `muster run`.
@@ -50,12 +50,12 @@ pub struct RememberedSubmit {
     pub map: Option<std::sync::Arc<crate::describe::ensemble::MapSpec>>,
 }
 
-/// What the arguments of a submit took from the time at which it was typed.
+/// The values that a submit's arguments resolved to when the command ran.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubmitContext {
-    /// The variables of its tasks.
+    /// The tasks' environment variables.
     pub environment: Vec<(String, String)>,
-    /// The tasks that its options `--after...` selected.
+    /// The tasks that the `--after...` options selected.
     pub predecessors: Vec<TaskDependency>,
 }
 
@@ -103,7 +103,10 @@ impl RememberedSubmit {
             );
             let note = signer.unseal(&record.note).map(serde_json::from_slice);
             if let Some(Ok((directory, arguments, table, context))) = note {
-                let runs = record.runs.iter().map(|it| (it.first.0, it.row, it.count));
+                let runs = record
+                    .runs
+                    .iter()
+                    .map(|run| (run.first.0, run.row, run.count));
                 let (runs, key) = (runs.collect(), Some(record.key));
                 submits.push(RememberedSubmit {
                     directory,
@@ -146,7 +149,9 @@ impl RememberedSubmit {
                 arguments: start.arguments(),
                 directory: start.directory,
                 map: records.loaded_run(run).and_then(|run| run.map.clone()),
-                runs: runs.map(|it| (it.first.0, it.row, it.count)).collect(),
+                runs: runs
+                    .map(|rows| (rows.first.0, rows.row, rows.count))
+                    .collect(),
                 last: None,
                 context: start.context,
                 key: start.key,
@@ -159,10 +164,13 @@ impl RememberedSubmit {
 
     /// Returns the tasks that must succeed before a task of this submit can start.
     pub fn predecessors_of(&self, task: TaskId) -> impl Iterator<Item = crate::TaskRange> {
-        let all = self.context.iter().flat_map(|it| &it.predecessors);
-        let own = all.filter_map(move |it| it.of_task(self.row(task)? + 1));
-        own.filter(|it| it.kind == DependencyKind::Succeeded)
-            .map(|it| (it.first, it.last))
+        let all = self
+            .context
+            .iter()
+            .flat_map(|context| &context.predecessors);
+        let own = all.filter_map(move |dependency| dependency.of_task(self.row(task)? + 1));
+        own.filter(|dependency| dependency.kind == DependencyKind::Succeeded)
+            .map(|dependency| (dependency.first, dependency.last))
     }
 
     /// Returns the row of a task, counted from 0, if the submit had it.

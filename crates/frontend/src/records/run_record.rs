@@ -46,18 +46,18 @@ pub struct RunStart {
     pub words: Vec<String>,
     /// The path of the job log, which also identifies a command without one; empty for a submit.
     pub job_log: String,
-    /// The number of tasks that it runs.
+    /// The number of tasks in the run.
     pub tasks: u64,
     /// Whether an earlier release has run all tasks of its command anew, without listing them.
     #[serde(skip_serializing)]
     pub replaces_earlier: bool,
-    /// Whether its tasks run in its directory.
     pub is_in_place: bool,
-    /// Whether its command has a resume option.
+    /// Whether the command has a resume option.
     pub is_resume: bool,
-    /// Whether it writes their streams to files, which no other command does for it.
+    /// Whether the command writes the tasks' streams to files, which no other command can do in its
+    /// place.
     pub has_stream_files: bool,
-    /// The tasks whose successes some of its own wait for.
+    /// The tasks that must succeed before some tasks of this run can start.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<crate::TaskRange>,
     /// What the tasks wait for, with selectors such as `here` resolved.
@@ -65,41 +65,41 @@ pub struct RunStart {
     pub dependencies: Vec<TaskDependency>,
     /// The tasks and commands that this run depends on, directly or through other steps.
     pub earlier_steps: EarlierSteps,
-    /// Whether it stores the fingerprints of inputs. Earlier releases do not.
+    /// Whether the record stores the fingerprints of inputs. Records of earlier releases do not.
     pub has_fingerprints: bool,
-    /// Whether its command has no arguments, so that its only task owns all files.
+    /// Whether the command has no arguments, so that its only task owns all files.
     pub is_single: bool,
-    /// The digest of its command without the arguments.
+    /// The digest of the command without its arguments.
     pub command: u64,
-    /// The name of its master; empty for an embedded federation.
+    /// The master's name; empty for an embedded federation.
     pub master: String,
     /// The number of tasks that an embedded federation may have started at once.
     pub own_slots: u32,
-    /// The key of its submit at the master.
+    /// The submit key at the master.
     pub key: Option<SubmitKey>,
-    /// The number of its tasks that may run at once.
+    /// The most tasks that may run at once.
     pub running_max: Option<u32>,
-    /// The digest of its variables, and of the options that no update can change.
+    /// The digest of the variables, and of the options that no update can change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fixed_options: Option<u64>,
-    /// The hosts and sites at which its tasks must not run.
+    /// The hosts and sites at which the tasks must not run.
     pub excluded: Vec<String>,
     /// The paths that the command itself writes, such as its redirected standard output.
     pub own_files: Vec<String>,
-    /// What a wait needs to know of its tasks.
+    /// What `muster wait` needs to know about the tasks.
     pub description: Option<SubmitDescription>,
-    /// What its arguments meant, if the master cannot keep that for a retry.
+    /// The values that the arguments resolved to, if the master cannot store them for a retry.
     pub context: Option<SubmitContext>,
-    /// The digest of its rows, if they come from a file.
+    /// The digest of the rows, if they come from a file.
     pub table: Option<u64>,
 }
 
 /// The earlier steps of a run.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct EarlierSteps {
-    /// The master's numbers of their tasks.
+    /// The master's ids of the steps' tasks.
     pub tasks: Vec<crate::TaskRange>,
-    /// Their values of [`RunStart::command`].
+    /// The [`RunStart::command`] of each step.
     pub commands: BTreeSet<u64>,
     /// The number of steps in the longest chain before the run.
     pub count: u32,
@@ -235,17 +235,17 @@ impl RunStart {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunEntry {
-    /// It is going to run the tasks with these identities.
+    /// The identities of the tasks that the run is going to execute.
     Open(Vec<u64>),
     /// The arguments of `muster.map`, for a retry.
     Map(Box<MapSpec>),
-    /// It is going to submit this task.
+    /// A task that is about to be submitted.
     Planned(PlannedTask),
     /// The files that all tasks share. If a time is given, a retry read the files at that time.
     Shared(Option<FileTime>, FileSet),
     /// The files of the input directory with this fingerprint.
     Directory(u64, Listing),
-    /// Files that all its tasks name, and that were written while they ran.
+    /// Files that all tasks name, and that were written while the tasks ran.
     Touched(Vec<TouchedFile>),
     /// The directories of the tasks that have ended so far were examined, with these differences
     /// from the snapshot at the start.
@@ -264,16 +264,15 @@ pub enum RunEntry {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlannedTask {
-    /// Its number in the run, counted from 1.
+    /// The task's number in the run, counted from 1.
     pub number: u64,
-    /// The digest of its identity.
+    /// The digest of the task's identity.
     pub identity: u64,
-    /// Its command line.
     pub command: String,
-    /// The directory for its outputs.
+    /// The output directory.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub place: String,
-    /// The names and patterns of the outputs that it returns if it succeeds.
+    /// The names and patterns of the outputs that the task returns if it succeeds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outputs: Vec<String>,
     /// The outputs that `muster.map` saves under another path: name and path.
@@ -282,15 +281,15 @@ pub struct PlannedTask {
     /// The outputs that stay at the task's site.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub site_outputs: Vec<String>,
-    /// The places of its outputs in sites' storage.
+    /// The destinations of outputs in site storage.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub destinations: Vec<SiteDestination>,
-    /// Its own files. Earlier releases have not recorded them.
+    /// The files that only this task uses. `None` in records of earlier releases.
     pub files: Option<FileSet>,
-    /// The time at which a retry has read its inputs again, if one has.
+    /// When a retry reread the task's inputs, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_at: Option<FileTime>,
-    /// The digest of its options and variables, unless a retry may have changed them.
+    /// The digest of the task's options and variables, unless a retry may have changed them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub options: Option<u64>,
 }
@@ -298,7 +297,7 @@ pub struct PlannedTask {
 /// Outputs that could not be placed, and that no master keeps.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct KeptOutputs {
-    /// The encoded result of their task, without its other outputs and its streams.
+    /// The task's encoded result, without its other outputs and its streams.
     pub result: Vec<u8>,
     /// The path of each file, by its digest. It is empty if a site has the files.
     pub files: Vec<(Digest, String)>,
@@ -323,66 +322,62 @@ impl KeptOutputs {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TaskEntry {
-    /// Its number in the run, counted from 1.
+    /// The task's number in the run, counted from 1.
     pub number: u64,
-    /// The digest of its identity.
+    /// The digest of the task's identity.
     pub identity: u64,
-    /// Its command line.
     pub command: String,
-    /// The cause of its failure; `None` for a success whose outputs are here.
+    /// The cause of the failure; `None` for a success whose outputs were delivered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
-    /// Whether it was cancelled. Then it counts as open.
+    /// A cancelled task is treated as unfinished.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_cancelled: bool,
-    /// Its number at the master.
+    /// The task's id at the master.
     pub task: TaskId,
-    /// The worker that ran it.
     pub worker: String,
-    /// The time of its delivery in milliseconds since 1970.
+    /// The delivery time in milliseconds since 1970.
     pub delivered_ms: u64,
-    /// Its run time.
     pub wall_ms: u64,
-    /// The task's CPU time.
     pub cpu_ms: u64,
-    /// The most memory that it had.
+    /// Peak memory usage.
     pub memory_bytes: u64,
-    /// The ends of its streams, unless these are empty.
+    /// Where the tails of standard output and error are stored; `None` if both are empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub streams: Option<StreamPlace>,
-    /// The end of its run by the worker's clock, in milliseconds since 1970.
+    /// When the task ended by the worker's clock, in milliseconds since 1970.
     pub ended_ms: u64,
     /// See [`PlannedTask::read_at`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_at: Option<FileTime>,
-    /// All files that it has returned, or that were written in place while it ran.
+    /// All files that the task returned, or that were written in place while it ran.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub touched: Vec<TouchedFile>,
     /// The outputs that the next resume has to place.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<Box<KeptOutputs>>,
-    /// Whether bash has run its command, which is recorded with `sh`.
+    /// Whether bash ran the command, although `command` shows `sh`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_in_bash: bool,
     /// Whether release 0.4 has written this entry.
     #[serde(skip)]
     pub is_converted: bool,
-    /// Release 0.4: the time at which its inputs were read, if their digest is unknown.
+    /// Release 0.4: when the inputs were read, if their digest is unknown.
     #[serde(skip_serializing)]
     pub inputs_at: Option<FileTime>,
-    /// Release 0.4: the digest of its inputs.
+    /// Release 0.4: the digest of the inputs.
     #[serde(skip_serializing)]
     pub version: Option<u64>,
     /// Release 0.4: the shared files that have changed during the run.
     #[serde(skip_serializing)]
     pub logs: Vec<String>,
-    /// The paths of its first outputs, each with a digest of its contents. That of a directory is 0.
+    /// The path and content digest of the task's first outputs. A directory has digest 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<(String, u64)>,
     /// The sizes of the leading entries of `delivered`, which are the files that Muster wrote.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered_bytes: Vec<u64>,
-    /// Its first outputs in sites' storage.
+    /// The task's first outputs in site storage.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stored: Vec<(DataPlace, FileRef)>,
 }
@@ -398,13 +393,13 @@ pub fn short_contents(digest: Digest) -> u64 {
     digest
         .0
         .first_chunk()
-        .map_or(0, |it| u64::from_le_bytes(*it))
+        .map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// A record that this command holds.
 #[derive(Debug)]
 pub struct RecordWriter {
-    /// The number of its run.
+    /// The run number.
     pub number: u64,
     file: File,
     path: PathBuf,
@@ -416,11 +411,10 @@ pub struct RecordWriter {
 /// The record of any run.
 #[derive(Debug)]
 pub struct RunRecord {
-    /// Its number. Later runs have greater ones.
+    /// The run number. Later runs have greater numbers.
     pub number: u64,
-    /// What the run is.
     pub start: RunStart,
-    /// Whether its command is still running.
+    /// Whether the run's command is still running.
     pub is_running: bool,
     path: PathBuf,
     /// The bytes that were read.
@@ -479,7 +473,7 @@ impl RecordWriter {
 
     /// Removes the record.
     pub fn discard(&self) {
-        // One that stays only lists tasks without an end.
+        // If the removal fails, the record only lists tasks without an outcome.
         snapshots::remove(&self.state, self.number);
         drop(fs::remove_file(&self.path));
     }
@@ -521,7 +515,6 @@ impl RunRecord {
         }))
     }
 
-    /// Returns where the record is.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -534,7 +527,7 @@ impl RunRecord {
         };
         let at = file
             .metadata()
-            .map(|it| it.len().saturating_sub(end.len() as u64));
+            .map(|metadata| metadata.len().saturating_sub(end.len() as u64));
         at.and_then(|at| file.read_exact_at(&mut end, at)).is_ok() && end == SUCCESS
     }
 
@@ -597,9 +590,14 @@ pub(super) fn numbered_entries(dir: &Path) -> Vec<u64> {
     numbers
 }
 
-/// Removes the oldest records, up to the first that is to stay. So no outcome outlasts a later one.
+/// Removes the oldest records, and stops at the first record that has not expired, so that no
+/// outcome outlives a later outcome.
 fn remove_expired(state: &Path, numbers: &[u64], newest: &File) {
-    let modified = |file: &File| file.metadata().and_then(|it| it.modified()).ok();
+    let modified = |file: &File| {
+        file.metadata()
+            .and_then(|metadata| metadata.modified())
+            .ok()
+    };
     let is_expired = |number: &u64| {
         let age = |file: &File| modified(newest)?.duration_since(modified(file)?).ok();
         File::open(record_path(state, *number))

@@ -12,11 +12,11 @@ use crate::records::dirs;
 /// A running `muster run` with a federation of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunningRun {
-    /// The name by which commands refer to it: `run-` and its process id.
+    /// The name by which commands refer to the run: `run-` and its process id.
     pub name: String,
-    /// The directory of its keys.
+    /// The key directory of the run's federation.
     pub keys: PathBuf,
-    /// The address of its master.
+    /// The address of the run's master.
     pub address: SocketAddr,
 }
 

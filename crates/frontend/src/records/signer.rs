@@ -38,7 +38,7 @@ impl Signer {
             let mut draft = NamedTempFile::new_in(&dir)?;
             draft.write_all(&random::<{ blake3::KEY_LEN }>()?)?;
             draft.as_file().sync_all()?;
-            // Of two commands at once, the first one's secret counts.
+            // If two commands race, the first secret wins.
             draft.persist_noclobber(dir.join(FILE_NAME)).ok();
             Signer::read().ok_or(io::Error::from(io::ErrorKind::InvalidData))
         };
@@ -97,8 +97,8 @@ impl std::fmt::Debug for Signer {
     }
 }
 
-/// Returns where an output directory is on this computer. One that another computer has given is
-/// below the current directory, or nowhere if it was absolute or led upwards.
+/// Returns the local path of an output directory. A directory that this computer did not sign is
+/// resolved below the current directory, and gives `None` if it is absolute or contains `..`.
 pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
     let path = local_path(&dir.path);
     if signer.is_some_and(|signer| signer.has_signed(dir)) {
@@ -110,7 +110,7 @@ pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
         .then(|| Path::new(".").join(&path))
 }
 
-/// Draws the key of a new submit.
+/// Generates a random key for a new submit.
 ///
 /// # Errors
 /// Fails if the system has no random numbers.

@@ -20,7 +20,6 @@ use crate::records::dirs;
 /// The directory of a site that has its own keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SiteKeys {
-    /// The name of the site.
     pub name: String,
     /// The directory `sites/SITE`.
     pub root: PathBuf,

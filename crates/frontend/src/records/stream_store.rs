@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::receive::download::TaskStreams;
 use crate::records::dirs;
 
-/// The bytes of a task's streams in a segment: standard output, and behind it standard error.
+/// The location of a task's streams in a segment: standard output, followed by standard error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamPlace {
     segment: String,
@@ -71,7 +71,7 @@ impl StreamWriter {
         // After an error the length of the segment is unknown, so it is not used again.
         let open = self.segments[kind]
             .take()
-            .filter(|it| it.bytes + bytes.len() as u64 <= room);
+            .filter(|segment| segment.bytes + bytes.len() as u64 <= room);
         let mut segment = open.map_or_else(|| self.begin_segment(ENDINGS[kind]), Ok)?;
         segment.file.write_all(&bytes)?;
         let place = StreamPlace {
@@ -146,11 +146,11 @@ impl StreamPlace {
 pub const STREAM_BYTES_MAX: u64 = 64 << 10;
 /// The bytes that are kept of all streams.
 pub const STREAMS_BYTES_MAX: u64 = 256 << 20;
-/// The number of full segments in that budget.
+/// The number of full segments that fit in `STREAMS_BYTES_MAX`.
 const SEGMENTS: u64 = 64;
-/// The least that a segment counts, which limits their number.
+/// The minimum size charged for a segment, which bounds the number of segments.
 const SEGMENT_BYTES_MIN: u64 = 32 << 10;
-/// The ends of the names of segments: of successful tasks, and of the others.
+/// The file name suffixes of segments for successful and for unsuccessful tasks.
 const ENDINGS: [&str; 2] = [".ok", ".failed"];
 /// The directory of the segments, below the state directory.
 const STREAMS: &str = "streams";
@@ -191,7 +191,7 @@ mod tests {
             .expect("segments")
             .flatten();
         let bytes: u64 = segments
-            .map(|it| it.metadata().expect("a file").len())
+            .map(|entry| entry.metadata().expect("a file").len())
             .sum();
         assert!((6 << 20..=8 << 20).contains(&bytes), "{bytes}");
     }

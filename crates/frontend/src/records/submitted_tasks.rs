@@ -40,7 +40,7 @@ pub(super) enum IndexEntry {
     Command(LastSubmit),
     /// The exit code of a `wait all`, and whether it has seen all tasks end.
     Waited(u8, bool),
-    /// These tasks were submitted again, at a master that keeps no submits.
+    /// Tasks that were resubmitted to a master that does not store submits.
     Retried(Vec<TaskIdentity>),
     Part(Part),
     /// The user knows how the tasks of these ranges have ended, or that they are lost.
@@ -48,21 +48,21 @@ pub(super) enum IndexEntry {
     /// Outputs of these tasks could not be placed. The master keeps them, unless an earlier
     /// release has moved them to this directory.
     Unplaced(Vec<TaskIdentity>, String),
-    /// These tasks are rows of a recorded run.
+    /// Tasks that are rows of a recorded run.
     InRun(Incarnation, RunPart, Vec<RowRun>),
 }
 
 /// The recorded run that some tasks belong to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RunPart {
-    /// Its number.
+    /// The run number.
     pub run: u64,
-    /// The time at which a retry has read their inputs again, if one has.
+    /// When a retry reread the tasks' inputs, if it did.
     pub read_at: Option<FileTime>,
 }
 
 impl RunPart {
-    /// Returns the tasks that the command of a run has submitted.
+    /// Returns the part for a run's original submit, as opposed to its retries.
     pub fn of(run: u64) -> RunPart {
         RunPart { run, read_at: None }
     }
@@ -80,30 +80,29 @@ pub(super) struct Part {
     pub at: Option<FileTime>,
     /// The absolute output directory, if the master does not keep it.
     pub output_dir: Option<String>,
-    /// Only the category, if the record of their run has the rest.
+    /// Contains only the category if the run's record has the full description.
     pub description: Arc<SubmitDescription>,
 }
 
 /// What a wait needs to know of a submit, beside its output directories.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SubmitDescription {
-    /// The category of its tasks.
     pub category: String,
-    /// Its outputs with wildcards.
     pub patterns: OutputPatterns,
-    /// Whether its commands are lines for the default shell.
+    /// Whether the tasks are shell commands for the default shell.
     #[serde(default)]
     pub prefers_bash: bool,
-    /// Its directory, with the inputs and outputs of all its tasks; none if these are too many.
+    /// The submit's directory, with the inputs and outputs of all tasks; `None` if there are too
+    /// many.
     #[serde(default)]
     pub files: Option<(String, SentFiles)>,
-    /// Whether it is a retry of tasks that this computer has not submitted.
+    /// Whether the submit retries tasks that this computer did not submit.
     #[serde(default)]
     pub is_foreign_retry: bool,
-    /// Whether it has `--output .`.
+    /// Whether the submit has `--output .`.
     #[serde(default)]
     pub returns_whole_directory: bool,
-    /// The environment that was active, and that its tasks may lack.
+    /// The software environment that was active at submission, and that the tasks may lack.
     #[serde(default)]
     pub environment: crate::receive::notes::ExpectedEnvironment,
 }
@@ -184,7 +183,7 @@ impl SubmitRecorder {
         })
     }
 
-    /// Sets the description of the next tasks. Another one than before begins a new submit.
+    /// Sets the description of the next tasks. A changed description starts a new submit.
     pub fn describe(&mut self, description: SubmitDescription) {
         if *self.description != description {
             (self.description, self.first) = (Arc::new(description), None);
@@ -194,7 +193,8 @@ impl SubmitRecorder {
     /// Makes commands that receive a result wait until its output directory is recorded, or until
     /// the recorder is dropped.
     pub fn hold_results(&self) {
-        // On a file system without locks, such a result goes to the directory of that command.
+        // On a file system without locks, an early result goes to the receiving command's
+        // directory.
         self.file.lock_shared().ok();
     }
 
@@ -242,7 +242,7 @@ impl SubmitRecorder {
 #[derive(Debug, Default)]
 pub struct SubmittedTasks {
     pub(super) master: MasterId,
-    /// The commands that have submitted them, the oldest first.
+    /// The commands that submitted tasks, oldest first.
     pub(super) commands: Vec<LastSubmit>,
     pub(super) last_wait: Option<(u8, bool)>,
     path: PathBuf,
@@ -349,8 +349,8 @@ impl SubmittedTasks {
         }
     }
 
-    /// Reads the records of `tasks` that were added meanwhile. While a submit holds results, it
-    /// waits until it is known whether they belong to that.
+    /// Reads new index entries. While a submit is in progress, waits until all `tasks` are recorded
+    /// or the submit has finished.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
@@ -400,10 +400,10 @@ impl SubmittedTasks {
                 part.run == run
                     && client
                         .identify(*first)
-                        .is_some_and(|it| it.incarnation == *incarnation)
+                        .is_some_and(|identity| identity.incarnation == *incarnation)
             });
         let mut rows = Vec::from_iter(found.map(|(_, (_, rows))| *rows));
-        rows.index_sort_by_key(|it| it.first);
+        rows.index_sort_by_key(|rows| rows.first);
         rows
     }
 
@@ -433,7 +433,7 @@ impl SubmittedTasks {
         found
     }
 
-    /// Returns the first task of a task's submit, and the description of that.
+    /// Returns the first task and the description of the submit that `task` belongs to.
     pub fn description(
         &self,
         client: &Client,
@@ -461,7 +461,10 @@ impl SubmittedTasks {
     fn unreported_losses(&self, part: &Part, numbering: &Numbering) -> Vec<TaskRange> {
         let lost = part.lost(numbering);
         match self.reported.get(&part.incarnation) {
-            Some(reported) => lost.iter().flat_map(|it| reported.absent_in(*it)).collect(),
+            Some(reported) => lost
+                .iter()
+                .flat_map(|range| reported.absent_in(*range))
+                .collect(),
             None => lost,
         }
     }
@@ -596,7 +599,7 @@ fn path_of(master: MasterId) -> Result<PathBuf, CommandError> {
     Ok(index_dir()?.join(format!("{:016x}", master.0)))
 }
 
-/// The time between two looks for the record of a submit that is under way.
+/// The polling interval while a submit is in progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The masters of one name whose tasks are checked: the present one, and 16 former ones.
 const MASTERS_OF_NAME_MAX: usize = 17;

@@ -23,7 +23,7 @@ use crate::records::submitted_tasks::RunPart;
 /// What a resume has decided about earlier tasks. Wanted tasks are named by their numbers in the run.
 #[derive(Debug, Default)]
 pub(super) struct Adoption {
-    /// The tasks at the master that go on.
+    /// The tasks at the master that are adopted.
     pub open: Vec<AdoptedTask>,
     /// The tasks in `open` that were submitted with a different `--jobs`.
     pub with_other_limit: TaskSet,
@@ -44,15 +44,15 @@ pub(super) struct Adoption {
     pub left: LeftResults,
 }
 
-/// An earlier task that stands for a wanted one.
+/// An earlier task that is reused instead of a planned task.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AdoptedTask {
     /// The number of the wanted task.
     pub number: u64,
     pub task: TaskId,
-    /// Its own run, and its number there.
+    /// The run that submitted the task, and the task's number in that run.
     pub place: Option<(RunPart, u64)>,
-    /// Whether its streams were printed.
+    /// Whether an earlier command printed the task's streams.
     pub was_printed: bool,
 }
 
@@ -60,7 +60,7 @@ pub(super) struct AdoptedTask {
 #[derive(Debug, Default)]
 pub(super) struct Adopted {
     pub tasks: Vec<AdoptedTask>,
-    /// Their outcomes, if they were found on this host.
+    /// The outcomes that were recovered from this host.
     pub recovered: Vec<Outcome>,
     kept_files: Vec<PathBuf>,
 }
@@ -84,7 +84,7 @@ impl RunPlan {
     /// Counts the adopted tasks that have already failed. This command's `--max-fails` ignores them.
     ///
     /// # Errors
-    /// The master cannot be reached.
+    /// Fails if the master cannot be reached.
     pub async fn count_earlier_failures(&self, client: &Client) -> Result<u64, CommandError> {
         if self.adoption.open.is_empty() {
             return Ok(0);

@@ -49,11 +49,11 @@ pub(super) struct Comparison<'a> {
 struct Change {
     /// The file as it is now.
     input: InputState,
-    /// Whether it was not there, in a place where a task may have created it.
+    /// Whether the file is new, and at a path where a task may have created it.
     may_be_created: bool,
 }
 
-/// An earlier task that stands for the wanted one at `at`.
+/// The earlier task that is compared with the planned task at `at`.
 #[derive(Clone, Copy)]
 struct Subject<'a> {
     at: u64,
@@ -106,7 +106,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Returns what has become of a success, and its outputs that were edited outside Muster.
+    /// Returns the current state of a successful task, and its outputs that were edited outside
+    /// Muster.
     pub fn judge_success(
         &mut self,
         at: u64,
@@ -246,14 +247,14 @@ impl<'a> Comparison<'a> {
             Some(write) if is_sibling(write) => EarlierTask::Succeeded,
             Some(_) => EarlierTask::LostOutput,
             None if file.fingerprint == UNCOMPARED => EarlierTask::Succeeded,
-            // The repeat has begun to write it.
+            // A rerun of the task has started to write the file.
             None if repeat.is_some_and(|repeat| modified > Some(self.earlier.time_of(repeat))) => {
                 EarlierTask::Absent
             }
             None if writes.iter().any(|write| self.is_predecessor(task, write)) => {
                 EarlierTask::OlderInput
             }
-            // It is no declared output, so the user may have added it while the task ran.
+            // The file is not a declared output, so the user may have added it while the task ran.
             None if is_by_product => EarlierTask::OlderInput,
             None if path.metadata().is_ok_and(|found| found.len() == 0) => EarlierTask::LostOutput,
             None => return None,
@@ -334,7 +335,7 @@ impl<'a> Comparison<'a> {
         !is_unclear
     }
 
-    /// Returns whether the task has waited for the one that wrote a file, and so has read that version.
+    /// Whether the task depended on the task that wrote a file, and so read that version.
     fn is_predecessor(&self, task: Subject<'_>, write: &Write) -> bool {
         let start = &self.earlier.runs[task.submitted.run].start;
         let writer = &self.earlier.runs[write.run].start;
@@ -559,8 +560,8 @@ impl<'a> Comparison<'a> {
     }
 }
 
-/// Returns whether a delivered file looks as after a power cut: it is empty, shorter without having
-/// been edited, or its end has become zeros. Only then is a large file read as a whole.
+/// Whether a delivered file looks damaged by a power failure: it is empty, is shorter without
+/// having been edited, or now ends in zeros. The whole file is read only in the last case.
 fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
     let check = || {
         let ((_, digest), &bytes) = end
@@ -593,5 +594,5 @@ fn is_damaged(start: &RunStart, end: &TaskEntry, path: &str) -> bool {
     check() == Some(true)
 }
 
-/// More than the zeros with which a tar archive ends.
+/// How many trailing bytes are checked for zeros. This exceeds the zero padding of a tar archive.
 const END_BYTES: u64 = 16 << 10;

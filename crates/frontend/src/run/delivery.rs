@@ -37,7 +37,7 @@ pub(super) struct Delivery<'a> {
     streams_dir: PathBuf,
     started_ms: u64,
     origins: Origins,
-    /// A blocking thread has it while it looks at files.
+    /// Locked by a blocking thread while that thread examines files.
     recorder: Arc<Mutex<EndRecorder>>,
     unplaced: UnplacedResults,
 }
@@ -202,7 +202,7 @@ impl<'a> Delivery<'a> {
         }
         let listed = list_tasks(self.client, &unknown).await?;
         for (task, route) in &mut routes {
-            // The end of that millisecond, by the master's clock.
+            // Use the end of the millisecond in which the master accepted the task.
             let submitted = listed.get(task).and_then(|record| record.submitted_ms);
             let time = submitted.map(|ms| {
                 (
@@ -233,7 +233,7 @@ impl<'a> Delivery<'a> {
             .received
             .ranges()
             .flat_map(|range| self.unplaced.tasks.absent_in(range));
-        // It also waits for the ends that are being written.
+        // Taking the lock also waits for outcomes that are still being written.
         let submitted = &mut self.recorder.lock().await.records.submitted;
         if self.policy.master_use == MasterUse::Shared
             && submitted.await_records(self.client, &[]).await.is_ok()

@@ -20,10 +20,10 @@ use crate::records::run_record::{KeptOutputs, RecordWriter, RunEntry, TaskEntry}
 use crate::records::stream_store::StreamWriter;
 use crate::records::submitted_tasks::RunPart;
 
-/// Collects ends, and writes them in batches.
+/// Collects task outcomes, and writes them in batches.
 pub(super) struct EndRecorder {
     pub records: RecordedTasks,
-    /// None after it has failed.
+    /// `None` after a write has failed.
     streams: Option<StreamWriter>,
     /// The ends that are not written yet, by their runs.
     pending: BTreeMap<RunPart, Vec<PendingEnd>>,
@@ -39,7 +39,7 @@ struct PendingEnd {
     entry: TaskEntry,
     files: Vec<PlacedFile>,
     has_started: bool,
-    /// The directory of its outputs, if a wait has chosen that.
+    /// The output directory, if `muster wait` chose it.
     chosen_dir: Option<PathBuf>,
 }
 
@@ -127,8 +127,8 @@ impl EndRecorder {
         });
     }
 
-    /// Writes the added ends, and blocks while it looks at their files. Returns warnings: a record
-    /// that cannot be written holds up no result.
+    /// Writes the pending outcomes, and blocks while examining their files. Write errors are
+    /// returned as warnings, so that they do not block results.
     pub fn write(&mut self) -> Vec<String> {
         for (part, ends) in std::mem::take(&mut self.pending) {
             if let Err(error) = self.write_run(part, ends)
@@ -247,5 +247,5 @@ impl EndRecorder {
 
 /// Outputs of one task that `muster runs` lists.
 const DELIVERED_MAX: usize = 1_000;
-/// Records that are held at once.
+/// The most records that are kept open at once.
 const WRITERS_MAX: usize = 64;

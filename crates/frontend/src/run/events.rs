@@ -30,32 +30,31 @@ pub enum RunEvent<'a> {
     Warning(String),
     /// After a restore of the master, a result differs from one that was delivered before.
     Diverged(String),
-    /// These rows are not submitted, because their inputs cannot be read.
+    /// Rows that are not submitted, because their inputs cannot be read.
     Unreadable(&'a Ensemble, &'a [(u64, String)]),
     /// Another command has taken the result of this row.
     Taken(u64),
     /// A task has ended, and its outputs are written.
     Ended(&'a DeliveredTask<'a>, TaskStreams),
-    /// The ended tasks are recorded next, and never come again. What was printed must be stored now.
+    /// The ended tasks are about to be recorded and will not be delivered again, so the observer
+    /// must flush its output now.
     Flush,
 }
 
 /// A task that has ended.
 #[derive(Debug)]
 pub struct DeliveredTask<'a> {
-    /// Its outcome.
     pub outcome: &'a Outcome,
-    /// The directory of its outputs.
     pub output_dir: &'a Path,
-    /// Whether all its outputs could be written.
+    /// Whether all outputs could be written.
     pub is_placed: bool,
-    /// Whether an earlier command has printed its streams, which are empty now.
+    /// Whether an earlier command printed the task's streams, which are empty now.
     pub was_printed: bool,
-    /// Its row, if this command has submitted or adopted it.
+    /// The task's row, if this command submitted or adopted the task.
     pub row: Option<EnsembleTask<'a>>,
-    /// Otherwise the master's record of it, if it has failed or the policy asks for that.
+    /// The master's record of a task without a `row`, if the task failed or the policy asks for it.
     pub listed: Option<&'a TaskRecord>,
-    /// The first task of its submit, and the description of that, if this computer has made it.
+    /// The first task and the description of the submit, if this computer submitted the task.
     pub submit: Option<(TaskId, &'a SubmitDescription)>,
 }
 

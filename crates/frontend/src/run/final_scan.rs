@@ -88,8 +88,8 @@ impl FinalScan {
         ])
     }
 
-    /// A wait may come long after the last task. Later modifications are therefore left out, and a
-    /// resume finds them as changes since the end of the run.
+    /// Compares the directory with its snapshot. A wait may run long after the last task, so later
+    /// modifications are left out; a resume finds them as changes since the end of the run.
     fn compare(&mut self, start: &RunStart, mut before: Listing, end: RunEnd) -> DirectoryChanges {
         let until_ms = start.by_file_clock(end.ended_ms) + CLOCK_SKEW_MS;
         let files = self

@@ -19,23 +19,23 @@ use crate::records::dirs;
 pub struct KeptTasks {
     /// Tasks that have failed.
     pub failed: u64,
-    /// Successes of which an input has changed.
+    /// Successful tasks with an input that has changed.
     pub with_older_input: u64,
     /// The first input that was found to have changed.
     pub changed_input: Option<String>,
-    /// Successes of which an output is gone, or was replaced by another run.
+    /// Successful tasks with an output that is missing, or that another run overwrote.
     pub with_lost_output: u64,
     /// Successes that only a job log knows, so that their inputs are unknown.
     pub uncompared: u64,
     /// Successes that an interrupted run was going to repeat.
     pub unrepeated: u64,
-    /// The number of that run.
+    /// The run that was going to repeat the `unrepeated` tasks.
     pub interrupted_run: u64,
     /// Whether an output at a site cannot be restored, because another program has changed it.
     pub has_blocked_output: bool,
     /// Outputs that were edited outside Muster.
     pub edited: BTreeSet<String>,
-    /// Such outputs of tasks that run again.
+    /// Edited outputs that will be overwritten, because their tasks run again.
     pub overwritten: BTreeSet<String>,
     /// Files that have changed while tasks ran in place, and that may be inputs.
     pub unclear: BTreeSet<String>,
@@ -65,7 +65,7 @@ impl KeptTasks {
     /// where the copies are.
     ///
     /// # Errors
-    /// A file cannot be copied. Nothing has replaced it then.
+    /// Fails if a file cannot be copied. No file has been overwritten at that point.
     pub fn save_overwritten(&self, is_dry_run: bool) -> Result<Option<String>, CommandError> {
         let mut text =
             "edited outside Muster, and will be replaced because the task has to run again"

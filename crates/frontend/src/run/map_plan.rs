@@ -25,11 +25,10 @@ use crate::submit::submit_ensemble::join_blocking;
 /// A call of `muster.map`.
 #[derive(Debug)]
 pub struct MapCall {
-    /// The tasks.
     pub spec: Arc<MapSpec>,
     /// The directory of in-place tasks.
     pub in_place: Option<InPlace>,
-    /// Which earlier outcomes count.
+    /// Which earlier outcomes are reused.
     pub resumed: Resumed,
     /// For each task, the newest run among its predecessors.
     pub predecessor_runs: Vec<u64>,
@@ -48,7 +47,7 @@ pub struct MapPlan {
     pub warnings: Vec<String>,
 }
 
-/// An earlier task that stands for a task of a map.
+/// An earlier task that is reused for a row of a map.
 #[derive(Debug)]
 pub struct EarlierRow {
     /// The run that has submitted the task.

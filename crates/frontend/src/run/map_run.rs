@@ -234,7 +234,7 @@ impl MapRun {
         if !left.is_empty() {
             SubmittedTasks::read(client.master_id())?.note_unplaced(left);
         }
-        // The last reference may be dropped there too, which examines the directory.
+        // The blocking thread may also drop the last reference, which scans the directory.
         for warning in join_blocking(spawn_blocking(move || self.lock().ends.write())).await {
             tracing::warn!("{warning}");
         }

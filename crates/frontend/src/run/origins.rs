@@ -26,7 +26,7 @@ use crate::{Client, FileError};
 pub(super) struct Origins {
     /// The directories from which this computer submitted the tasks.
     pub directories: BTreeSet<String>,
-    /// What the user has to be told.
+    /// Notes for the user.
     pub notes: Vec<String>,
     /// The `--output-dir` of a wait.
     given: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub(super) struct Origins {
 pub(super) struct Route {
     pub dir: PathBuf,
     pub origin: TaskOrigin,
-    /// Its recorded run, and its number there.
+    /// The task's recorded run, and its number in that run.
     pub place: Option<(RunPart, u64)>,
     /// The outputs of a map that do not go to `dir`.
     renamed: Vec<OutputDestination>,
@@ -178,7 +178,8 @@ impl Origins {
             .then(|| dir.base.clone())
     }
 
-    /// Returns where the `--output-dir` of a task's submit is here, or says once that it is not.
+    /// Returns the local path of the `--output-dir` of a task's submit. Adds a note, once, if that
+    /// directory cannot be used on this computer.
     fn given_to_submit(&mut self, outcome: &Outcome) -> Option<PathBuf> {
         let given = outcome
             .output_dir

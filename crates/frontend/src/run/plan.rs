@@ -21,15 +21,14 @@ use crate::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription
 /// An ensemble, with all that its record says of it.
 #[derive(Debug)]
 pub struct RunPlan {
-    /// The tasks.
     pub ensemble: Arc<Ensemble>,
     /// The first line of the record.
     pub start: RunStart,
     /// The directory of the outputs.
     pub output_dir: PlaceholderText,
-    /// Whether the user has named that directory. A later wait then uses it from anywhere.
+    /// Whether the user specified `output_dir`. A later wait then uses it from any directory.
     pub has_output_dir: bool,
-    /// The tasks that its rows repeat, if it is a retry.
+    /// The tasks that the rows repeat, if the plan is a retry.
     pub repeat: Option<Repeat>,
     /// Set for `muster retry --run`.
     pub(super) rest: Option<RestOfRun>,

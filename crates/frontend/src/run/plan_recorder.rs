@@ -30,7 +30,7 @@ pub(crate) struct PlanRecorder {
     /// The files of all tasks, until they are recorded.
     shared: Option<FileSet>,
     directories: HashSet<u64>,
-    /// For a retry, the tasks as they were first submitted. It may have other variables.
+    /// For a retry, the tasks as first submitted, because the retry may have different variables.
     originals: HashMap<u64, PlannedTask>,
     /// The row after the last one that was recorded.
     pub(super) rows_end: u64,
@@ -145,7 +145,7 @@ impl PlanRecorder {
     }
 }
 
-/// Returns the digest of a task's options, from that of the options of all tasks.
+/// Returns the digest of a task's options, given the `shared` digest of the common options.
 pub(super) fn options_of(ensemble: &Ensemble, shared: u64, at: u64) -> u64 {
     if ensemble.has_row_requests() {
         short_digest(&(shared, ensemble.request_words(at)))
@@ -169,7 +169,7 @@ pub(super) fn recorded_command(ensemble: &Ensemble, at: u64) -> String {
     quote_line(&arguments)
 }
 
-/// The longest argument that the entry of a task has whole.
+/// The longest argument that is recorded in full.
 const ARGUMENT_BYTES_MAX: usize = 4_096;
-/// The characters that it has of a longer one.
+/// How many characters of a longer argument are recorded.
 const CUT_ARGUMENT_CHARS: usize = 200;

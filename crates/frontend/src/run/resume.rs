@@ -180,7 +180,7 @@ impl Resume {
         });
         let tasks: TaskSet = unfinished.map(|(_, (task, _))| (*task, *task)).collect();
         for found in client.task_states(&tasks).await? {
-            // An earlier release does not tell what it has delivered, so the records decide.
+            // An older master does not report what it has delivered, so the records decide.
             if found.state == KnownState::Open
                 || found.is_undelivered
                 || !client.keeps_submits() && found.state != KnownState::Forgotten
@@ -403,7 +403,7 @@ fn refuse(run: &EarlierRun, why: &str) -> CommandError {
     .into()
 }
 
-/// The decision while it is made.
+/// The working state of `Resume::decide`.
 struct Decision<'a> {
     resume: &'a Resume,
     plan: &'a RunPlan,
@@ -418,7 +418,7 @@ struct Decision<'a> {
 }
 
 impl Decision<'_> {
-    /// Decides about the task at `at`, and returns whether its earlier end counts.
+    /// Decides what to do with the task at `at`, and returns whether its earlier outcome is kept.
     fn is_kept(&mut self, at: u64, logged: &LoggedEnds) -> bool {
         let (resume, number) = (self.resume, self.plan.ensemble.number_of(at));
         let identity = resume.wanted.get(&at);
@@ -538,7 +538,7 @@ impl Decision<'_> {
         let can_update = known == KnownState::Open
             && resume.fixed_options.is_some()
             && resume.fixed_options == resume.earlier.runs[submitted.run].start.fixed_options;
-        // More memory or time does not make another task of one that has succeeded.
+        // Changed options, such as more memory or time, do not invalidate a successful task.
         let has_other_options = known != KnownState::Done
             && submitted
                 .planned
@@ -591,7 +591,7 @@ impl Decision<'_> {
             .end
             .as_ref()
             .and_then(|(end, submitted)| Some((end.kept.as_deref()?, submitted)));
-        // What workers have left is recognised by its command alone, so it must be of the last run.
+        // Leftover results are matched only by their command, so they must come from the last run.
         let is_last = |open: &&Submitted| {
             runs[open.run + 1..]
                 .iter()
@@ -664,7 +664,7 @@ impl Decision<'_> {
         let has_succeeded = match recorded {
             Some(Some((end, _))) if end.kept.is_some() => None,
             Some(end) if !log.is_named => end.map(|_| success.is_some()),
-            // The logged task had the same command, and was another or an earlier one.
+            // The log entry has the same command, but belongs to a different or earlier task.
             None | Some(None) if last_of_command().is_some() => None,
             // The log has only the last task with this command, which may have had other options.
             Some(Some(_)) if logged == last_of_command() => Some(success.is_some()),

@@ -65,7 +65,7 @@ pub struct Retry<'a> {
     pub name: &'a str,
     /// The records of the master's tasks.
     pub records: RefCell<RecordedTasks>,
-    /// The submits that this computer has made of the tasks.
+    /// This computer's submits that contain the tasks.
     pub submits: Vec<RememberedSubmit>,
     /// The options that the retry overrides.
     pub changes: OptionChanges,
@@ -85,11 +85,11 @@ impl Retry<'_> {
     /// # Errors
     /// Fails if the master cannot be reached or refuses, or a record cannot be written.
     pub fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
-        let is_kept = |it: &&TaskRecord| {
+        let is_kept = |record: &&TaskRecord| {
             self.client.keeps_submits()
-                && (it.state == TaskState::Failed || it.has_checkpoints)
-                && it.retried_as.is_none()
-                && !self.has_superseded_predecessor(it)
+                && (record.state == TaskState::Failed || record.has_checkpoints)
+                && record.retried_as.is_none()
+                && !self.has_superseded_predecessor(record)
         };
         let all = tasks.keys().map(|task| (*task, *task)).collect();
         let storing = self.runtime.block_on(store_again(self.client, &all))?;
@@ -103,15 +103,15 @@ impl Retry<'_> {
         let amended = self.read_again(&kept, None);
         let mut retried = self.repeat(&stored, &storing, &amended)?;
         // Predecessors have the smaller numbers, and come first.
-        if others.first().map(|it| it.task) == tasks.keys().next().copied() {
+        if others.first().map(|record| record.task) == tasks.keys().next().copied() {
             retried.extend(self.submit_again(&std::mem::take(&mut others), &amended)?);
         }
         retried.extend(self.repeat(&kept, &NewNumbers::new(), &amended)?);
         others.extend(
             kept.into_iter()
-                .filter(|it| !retried.contains_key(&it.task)),
+                .filter(|record| !retried.contains_key(&record.task)),
         );
-        others.index_sort_by_key(|it| it.task);
+        others.index_sort_by_key(|record| record.task);
         retried.extend(self.submit_again(&others, &amended)?);
         Ok(retried)
     }
@@ -132,7 +132,12 @@ impl Retry<'_> {
     ) -> Result<NewNumbers, CommandError> {
         let submitted = self.read_again(
             tasks,
-            Some(&tasks.iter().map(|it| (it.task, it.task)).collect()),
+            Some(
+                &tasks
+                    .iter()
+                    .map(|record| (record.task, record.task))
+                    .collect(),
+            ),
         );
         self.repeat(tasks, &submitted, amended)
     }
@@ -143,27 +148,39 @@ impl Retry<'_> {
     /// With `as_new`, resubmits the tasks in that set instead. Returns the tasks for which this
     /// succeeded, with their new numbers if they have any.
     fn read_again(&self, tasks: &[&TaskRecord], as_new: Option<&TaskSet>) -> NewNumbers {
-        // A number is used anew by a new master, so the last submit counts.
-        let group_of = |it: &TaskRecord| {
+        // A new master reuses task numbers, so the last matching submit wins.
+        let group_of = |record: &TaskRecord| {
             let submit = self
                 .submits
                 .iter()
-                .rposition(|submit| submit.row(it.task).is_some())?;
-            Some((submit, as_new.is_some() && self.changed.contains(it.task)))
+                .rposition(|submit| submit.row(record.task).is_some())?;
+            Some((
+                submit,
+                as_new.is_some() && self.changed.contains(record.task),
+            ))
         };
-        let known = Vec::from_iter(tasks.iter().filter_map(|it| Some((group_of(it)?, *it))));
+        let known = Vec::from_iter(
+            tasks
+                .iter()
+                .filter_map(|record| Some((group_of(record)?, *record))),
+        );
         let mut read = NewNumbers::new();
         // Go in task number order, so that each task follows its predecessors.
         for group in known.chunk_by(|a, b| a.0 == b.0) {
             let ((submit, is_changed), _) = group[0];
-            // The master runs a task again together with the one that has prevented it.
-            let follows = |it: &&TaskRecord| {
-                let first = prevented_by(it).filter(|first| !read.contains_key(first));
+            // The master retries a task together with the predecessor whose failure blocked it.
+            let follows = |record: &&TaskRecord| {
+                let first = prevented_by(record).filter(|first| !read.contains_key(first));
                 first
                     .zip(as_new)
                     .is_some_and(|(first, all)| all.contains(first))
             };
-            let group = Vec::from_iter(group.iter().map(|it| it.1).filter(|it| !follows(it)));
+            let group = Vec::from_iter(
+                group
+                    .iter()
+                    .map(|entry| entry.1)
+                    .filter(|record| !follows(record)),
+            );
             let reading = as_new.map_or(Reading::Files, |_| Reading::Tasks {
                 replaced: &read,
                 changes: if is_changed {
@@ -177,7 +194,7 @@ impl Retry<'_> {
             {
                 Some(Ok(sent)) => read.extend(sent),
                 Some(Err(error)) => {
-                    let tasks = describe_tasks(&to_ranges(group.iter().map(|it| it.task)));
+                    let tasks = describe_tasks(&to_ranges(group.iter().map(|record| record.task)));
                     self.command.note(&format!(
                         "{tasks}: cannot read the input files again: {}",
                         escape_control(&error.to_string())
@@ -204,8 +221,10 @@ impl Retry<'_> {
         recorder.hold_results();
         // The master must know the replaced tasks before it runs their successors.
         let mut selected = Vec::from_iter(submitted.iter().map(|(task, new)| (*task, Some(*new))));
-        let others = tasks.iter().filter(|it| !submitted.contains_key(&it.task));
-        selected.extend(others.map(|it| (it.task, None)));
+        let others = tasks
+            .iter()
+            .filter(|record| !submitted.contains_key(&record.task));
+        selected.extend(others.map(|record| (record.task, None)));
         let retried = self
             .client
             .retry_changed(&selected, &self.changed, self.changes);
@@ -213,9 +232,9 @@ impl Retry<'_> {
             // A master of wire version 1 retries only the tasks that this host has resubmitted.
             return Ok(submitted.clone());
         };
-        // It may be asked for one task twice: by its number, and as one that waited for another.
+        // A task may appear twice: once by its number, and once as a successor of another task.
         let retried = NewNumbers::from_iter(retried);
-        let known = BTreeSet::from_iter(tasks.iter().filter_map(|it| it.retried_as));
+        let known = BTreeSet::from_iter(tasks.iter().filter_map(|record| record.retried_as));
         let new = retried
             .iter()
             .filter(|(task, new)| !known.contains(new) && !submitted.contains_key(task));
@@ -224,7 +243,7 @@ impl Retry<'_> {
         let kept = to_ranges(
             new.iter()
                 .filter(|(_, task)| !amended.contains_key(task))
-                .map(|it| *it.0),
+                .map(|pair| *pair.0),
         );
         if !kept.is_empty() {
             self.command.note(&format!(
@@ -274,7 +293,8 @@ impl Retry<'_> {
                 is_foreign_retry: true,
                 ..SubmitDescription::default()
             };
-            recorder.describe(described.map_or_else(foreign, |(_, it)| it.clone()));
+            recorder
+                .describe(described.map_or_else(foreign, |(_, description)| description.clone()));
             recorder.add(client, (*first, part[part.len() - 1].0), |_| dir.clone())?;
         }
         Ok(())
@@ -304,7 +324,7 @@ pub async fn find_replaced_predecessors(
         .replaced)
 }
 
-/// Returns the task because of which another has not run.
+/// Returns the predecessor whose failure kept a task from running.
 pub fn prevented_by(record: &TaskRecord) -> Option<TaskId> {
     let Some(Failure::Dependency(task)) = record.failure else {
         return None;
@@ -313,8 +333,8 @@ pub fn prevented_by(record: &TaskRecord) -> Option<TaskId> {
 }
 
 fn predecessors_of(submits: &[RememberedSubmit], task: TaskId) -> impl Iterator<Item = TaskRange> {
-    let submit = submits.iter().rfind(|it| it.row(task).is_some());
+    let submit = submits.iter().rfind(|submit| submit.row(task).is_some());
     submit
         .into_iter()
-        .flat_map(move |it| it.predecessors_of(task))
+        .flat_map(move |submit| submit.predecessors_of(task))
 }

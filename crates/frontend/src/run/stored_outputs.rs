@@ -68,7 +68,7 @@ pub(super) async fn check_outputs(
     })
 }
 
-/// Changed outputs that are named.
+/// The most changed outputs that warnings name.
 const NAMED_MAX: usize = 10;
-/// Questions that are on their way at once. They hide the round trip to a distant site.
+/// The most checks in flight at once, to hide the round-trip time to a distant site.
 const OPEN_CHECKS_MAX: usize = 32;

@@ -291,7 +291,8 @@ fn join_submit(plan: &mut RunPlan) -> Result<Option<Vec<u8>>, CommandError> {
     Ok(note)
 }
 
-/// Returns the run that the plan's tasks belong to, and its record if this command ends that.
+/// Returns the run that the plan's tasks belong to, and the run's record if this command must write
+/// its exit entry.
 fn open_record(
     plan: &mut RunPlan,
     policy: &RunPolicy,

@@ -46,7 +46,7 @@ struct Search<'a> {
 }
 
 impl TouchFinder {
-    /// Begins with other tasks, which belong to one run.
+    /// Starts a new batch of tasks from one run, and discards the cached listings.
     pub fn begin_batch(&mut self) {
         self.listings = None;
     }
@@ -241,7 +241,7 @@ impl<'a> Search<'a> {
         }
         let mut fingerprint = fingerprint::of_file(&self.task.run.start.locate(&path), found, None);
         if is_named && is_after(modified, self.until_ms + CLOCK_SKEW_MS) {
-            // It was edited before its result was received, so these are not the task's contents.
+            // The file was edited before the result was received, so record a mismatch.
             fingerprint = !fingerprint;
         }
         let touch = before.map_or(Touch::Written, |before| {

@@ -205,7 +205,7 @@ impl<'a> Search<'a> {
                 .or_insert_with(|| snapshots::stamp_at(&run.start.locate(path)));
             let is_expected = now == *stamp
                 || if written.contains_key(path) {
-                    self.is_renewed_by_study(path, now)
+                    self.is_rewritten_by_related_run(path, now)
                 } else {
                     self.is_known(path) || self.is_result(path, now)
                 };
@@ -285,9 +285,10 @@ impl<'a> Search<'a> {
             || self.is_being_written(path, stamp)
     }
 
-    /// A file that was written during a kept task's run may be that task's result. It is lost if an
-    /// unrelated command overwrites it.
-    fn is_renewed_by_study(&self, path: &str, stamp: u64) -> bool {
+    /// Whether this command or a related step accounts for a change to a file. A file that was
+    /// written during a kept task's run may be that task's result, which is lost if an unrelated
+    /// command overwrites it.
+    fn is_rewritten_by_related_run(&self, path: &str, stamp: u64) -> bool {
         self.is_named(path)
             || self.left.get(&(path, stamp)) == Some(&true)
             || self

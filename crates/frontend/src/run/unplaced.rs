@@ -21,11 +21,11 @@ use crate::{Client, FileError, MasterUse};
 pub struct UnplacedResults {
     /// The number of unplaced results that are kept.
     pub count: u64,
-    /// The first of them.
+    /// The first unplaced result.
     pub first: Option<UnplacedResult>,
-    /// Their tasks.
+    /// The tasks that have unplaced results.
     pub tasks: TaskSet,
-    /// The directory that keeps them, unless the master does.
+    /// The directory that holds the results; `None` if they stay at the master.
     pub dir: Option<PathBuf>,
     /// Results that the master has lost.
     pub lost: Vec<UnplacedResult>,

@@ -16,7 +16,7 @@ pub struct Window {
     slots: u64,
     /// The length of a command line, and of a template if rows have their own.
     command_bytes: u64,
-    /// Whether the limits of the master have made it smaller. It then does not grow.
+    /// Whether the master's limits have shrunk the window. A capped window does not grow.
     is_capped: bool,
     end: watch::Sender<u64>,
 }

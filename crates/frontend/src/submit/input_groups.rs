@@ -13,7 +13,7 @@ use muster_proto::task::FileRef;
 use super::send_inputs::send_inputs;
 use crate::{Client, ClientError};
 
-/// The time between two questions whether the tasks of a group have ended.
+/// The polling interval while waiting for the tasks of a group to end.
 pub(crate) const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Estimates from rejected uploads how many bytes of input a master can store.
@@ -35,7 +35,7 @@ pub(crate) trait GroupedTasks {
 /// The result of an attempt to send the inputs of the first tasks.
 #[derive(Debug)]
 pub(crate) enum GroupUpload {
-    /// The master has the inputs of so many tasks.
+    /// The inputs of this many tasks were uploaded.
     Sent(usize),
     /// An input of the first task cannot be sent, even alone.
     FirstRefused(ClientError),
@@ -58,13 +58,13 @@ impl InputGroups {
             let mut unsent = send_inputs(client, &tasks.paths(count), &[]).await?;
             if unsent.is_empty() || count <= 1 {
                 let refused = unsent.pop_first();
-                return Ok(refused.map_or(GroupUpload::Sent(count), |(_, it)| {
-                    GroupUpload::FirstRefused(it)
+                return Ok(refused.map_or(GroupUpload::Sent(count), |(_, error)| {
+                    GroupUpload::FirstRefused(error)
                 }));
             }
             files.retain(|digest, _| !unsent.contains_key(digest));
             let mut inputs_of_first = tasks.inputs().take(1).flatten();
-            if files.is_empty() || inputs_of_first.any(|it| unsent.contains_key(&it.digest)) {
+            if files.is_empty() || inputs_of_first.any(|file| unsent.contains_key(&file.digest)) {
                 // Other files may fit even if one large file does not, so try its task alone.
                 count_max = 1;
             } else {
@@ -83,12 +83,12 @@ impl InputGroups {
     ) -> (usize, BTreeMap<Digest, u64>) {
         let (mut files, mut count, mut bytes) = (BTreeMap::new(), 0, 0);
         for inputs in tasks.inputs().take(count_max) {
-            let new = Vec::from_iter(inputs.filter(|it| !files.contains_key(&it.digest)));
-            bytes += new.iter().map(|it| it.bytes).sum::<u64>();
+            let new = Vec::from_iter(inputs.filter(|file| !files.contains_key(&file.digest)));
+            bytes += new.iter().map(|file| file.bytes).sum::<u64>();
             if count > 0 && self.bytes_max.is_some_and(|bytes_max| bytes >= bytes_max) {
                 break;
             }
-            files.extend(new.iter().map(|it| (it.digest, it.bytes)));
+            files.extend(new.iter().map(|file| (file.digest, file.bytes)));
             count += 1;
         }
         (count, files)

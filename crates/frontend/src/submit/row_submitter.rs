@@ -17,7 +17,8 @@ use super::submit_ensemble::{SubmitOptions, SubmittedPart};
 use crate::describe::ensemble::{Ensemble, RowRequest};
 use crate::{Client, ClientError, NewTasks, TaskRange};
 
-/// Tasks that are not submitted yet, each with its row, counted from 0. At most one frame's number.
+/// Tasks that are not submitted yet, each with its row, counted from 0. Holds at most as many tasks
+/// as one frame.
 pub(super) type UnsubmittedRows = VecDeque<(u64, TaskBody)>;
 
 /// Submits rows of one ensemble.
@@ -57,7 +58,9 @@ impl<'a> RowSubmitter<'a> {
             self.submit_groups(tasks.drain(..count).collect()).await?
         } else {
             let first = tasks.front().and_then(|(at, _)| self.request_of(*at));
-            let equal = tasks.iter().take_while(|it| self.request_of(it.0) == first);
+            let equal = tasks
+                .iter()
+                .take_while(|task| self.request_of(task.0) == first);
             let (rows, bodies): (Vec<u64>, _) = tasks.drain(..equal.count()).unzip();
             let ranges = self.submit_equal(first, &rows, bodies).await?;
             (rows, ranges)

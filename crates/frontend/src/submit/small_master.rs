@@ -70,14 +70,18 @@ impl GroupedTasks for UnsentRows<'_> {
     fn inputs(&self) -> impl Iterator<Item = impl Iterator<Item = FileRef>> {
         self.tasks
             .iter()
-            .map(|(_, task)| task.files().map(|it| it.file))
+            .map(|(_, task)| task.files().map(|input| input.file))
     }
 
     fn paths(&self, count: usize) -> Vec<(Digest, PathBuf)> {
         let own = self.tasks[..count]
             .iter()
             .flat_map(|(_, task)| task.files());
-        let digests = self.template.files().chain(own).map(|it| it.file.digest);
+        let digests = self
+            .template
+            .files()
+            .chain(own)
+            .map(|input| input.file.digest);
         let with_path = |digest| Some((digest, self.paths.get(&digest)?.clone()));
         BTreeSet::from_iter(digests)
             .into_iter()

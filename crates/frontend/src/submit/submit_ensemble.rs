@@ -25,9 +25,9 @@ use crate::{Client, ClientError, TaskRange};
 /// A submitted part of an ensemble.
 #[derive(Debug, Default)]
 pub struct SubmittedPart {
-    /// Index of its first row, counted from 0.
+    /// The index of the part's first row, counted from 0.
     pub at: u64,
-    /// The tasks of its rows, in order.
+    /// The tasks of the rows, in order.
     pub ranges: Vec<TaskRange>,
     /// Rows whose files cannot be read, and why. They are not submitted.
     pub unreadable: Vec<(u64, String)>,
@@ -46,11 +46,11 @@ impl SubmittedPart {
 /// What the master keeps of an ensemble's tasks, if they have the key of a submit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SubmitOptions {
-    /// The note with which the submit begins anew. Without one, the tasks are added to it.
+    /// The note that starts a new submit. If `None`, the tasks join an existing submit.
     pub begins: Option<Vec<u8>>,
     /// Records each task before it is submitted.
     pub recorder: Option<Arc<Mutex<PlanRecorder>>>,
-    /// The failed task of each row, if the rows only bring new files for these.
+    /// The failed task of each row, if the rows only supply new inputs for a retry.
     pub amends: Vec<TaskId>,
     /// Whether the caller collects results while submitting. If so, uploads wait for free space at
     /// the master.
@@ -218,7 +218,7 @@ impl FileSender<'_> {
         match self
             .budget
             .as_mut()
-            .filter(|it| it.groups.is_some() && !part.tasks.is_empty())
+            .filter(|budget| budget.groups.is_some() && !part.tasks.is_empty())
         {
             Some(budget) => {
                 budget
@@ -266,7 +266,8 @@ impl FileSender<'_> {
     }
 }
 
-/// Copies a file that changes while it is sent. One that cannot be read any more is found when it is read again.
+/// Copies a file that changed during its upload. If the copy fails, the error is reported when the
+/// file is next read.
 async fn copy_changed(
     mut input_files: InputFiles,
     changed: PathBuf,

@@ -19,14 +19,14 @@ struct Run {
     first_task: TaskId,
     first_row: u64,
     count: u64,
-    /// The number of its tasks that have ended.
+    /// How many of the tasks have ended.
     ended: u64,
 }
 
 impl TaskRows {
     /// Adds submitted tasks.
     pub fn add(&mut self, submitted: SubmittedPart) {
-        // They have their outcome without being submitted.
+        // Unreadable rows count as submitted, because they already have their outcome.
         self.submitted += submitted.unreadable.len() as u64;
         let mut row = submitted.at;
         for (first, last) in submitted.ranges {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_are_rows_whatever_came_between_them() {
+    fn task_ids_with_gaps_map_to_rows() {
         let mut rows = TaskRows::default();
         let range = |first, last| (TaskId(first), TaskId(last));
         rows.add(SubmittedPart {

@@ -17,9 +17,9 @@ use crate::queue::{InputSource, NewInput};
 /// What is known of the inputs of recent tasks.
 #[derive(Debug, Default)]
 pub(super) struct FixedInputs {
-    /// Tasks that are held back share these.
+    /// The contents of small files, shared between held tasks to save memory.
     small: BTreeMap<PathBuf, Bytes>,
-    /// The states of large files that a submit has waited for, each with that time.
+    /// When a submit last waited for the upload of each large file, in milliseconds since 1970.
     awaited: BTreeMap<FileState, u64>,
 }
 
@@ -63,7 +63,8 @@ impl FixedInputs {
         bytes
     }
 
-    /// Whether the master may lack a large file. Many tasks have the same program, and do not each wait.
+    /// Whether the submit must wait for a large file's upload. A recent upload is trusted, so that
+    /// tasks with the same program do not each wait.
     fn is_due(&mut self, now_ms: u64, found: &Metadata) -> bool {
         self.awaited.retain(|_, at| now_ms.abs_diff(*at) < KEPT_MS);
         let state = (

@@ -18,7 +18,7 @@ use crate::queue::{
 /// A change for which the master starts again, on the same port.
 #[derive(Debug)]
 pub enum ListenerChange {
-    /// The name by which workers find it.
+    /// The name by which workers find the master.
     Name(String),
     /// The password that workers must have.
     Password(Vec<u8>),
@@ -29,11 +29,9 @@ pub enum ListenerChange {
 /// The master of a queue.
 #[derive(Debug)]
 pub struct QueueListener {
-    /// The connection to it.
     pub queue: Arc<QueueHandle>,
-    /// The name that the program has given it.
+    /// The name that the application has given the queue.
     pub name: Option<String>,
-    /// The settings with which it was started.
     pub settings: MasterSettings,
     catalog: Option<String>,
     blocked: BTreeMap<String, DrainWindow>,

@@ -11,7 +11,7 @@ use super::Stats;
 use super::stats::FIELDS;
 use crate::FileError;
 
-/// The logs of a queue. A line that cannot be written is left out: a full disk costs no result.
+/// The logs of a queue. Write errors are ignored, so that a full disk does not lose results.
 #[derive(Debug, Default)]
 pub struct Logs {
     stats: Option<File>,

@@ -27,7 +27,7 @@ use crate::queue::{CallError, EndedTask, NewTask, PortRange, QueueRequest};
 #[derive(Debug)]
 pub struct SharedManager {
     manager: Mutex<Manager>,
-    /// The process that created it. In a forked one, the lock may be held for ever.
+    /// The process that created the manager. In a forked child, the lock may never be released.
     pid: u32,
 }
 
@@ -36,20 +36,18 @@ pub struct SharedManager {
 pub enum Waited {
     /// A task has ended.
     Ended(Box<TaskReport>),
-    /// None has ended yet.
+    /// No task ended before the timeout.
     TimedOut,
-    /// There is none to wait for.
+    /// There is no task to wait for.
     Empty,
 }
 
 /// A Work Queue manager, whose master runs in this process.
 #[derive(Debug)]
 pub struct Manager {
-    /// Its master.
     pub listener: QueueListener,
     /// The settings for the next tasks.
     pub settings: Settings,
-    /// Its log files.
     pub logs: Logs,
     pub(super) tasks: TaskTable,
     pub(super) categories: BTreeMap<String, Category>,
@@ -114,7 +112,7 @@ impl SharedManager {
         Ok(manager)
     }
 
-    /// Waits for a task, of a tag or of all, and removes it.
+    /// Waits for a task to end, optionally limited to a tag, and removes it.
     pub fn wait(&self, tag: Option<&str>, timeout: Duration) -> Result<Waited, CallError> {
         let clock = Clock::start();
         let begun = clock.now();
@@ -404,5 +402,5 @@ impl Category {
     }
 }
 
-/// The time after which a wait looks for end times, and for what other threads have changed.
+/// How often a wait checks for expired deadlines and for changes by other threads.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);

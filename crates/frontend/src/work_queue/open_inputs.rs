@@ -21,7 +21,7 @@ impl OpenInputs {
                 continue;
             };
             let Ok((input, path)) =
-                fs::metadata(path).and_then(|it| Ok((it, fs::canonicalize(path)?)))
+                fs::metadata(path).and_then(|metadata| Ok((metadata, fs::canonicalize(path)?)))
             else {
                 continue;
             };

@@ -36,7 +36,7 @@ pub fn keys_of_password(password: &[u8]) -> Result<PathBuf, CommandError> {
     let mut derived = [0; DERIVED_BYTES];
     let cost = scrypt::Params::new(COST_LOG_N, COST_R, COST_P, DERIVED_BYTES);
     let cost = cost.unwrap_or_else(|_| scrypt::Params::recommended());
-    // Fails only for a length that scrypt does not have.
+    // Fails only for an output length that scrypt does not support.
     scrypt::scrypt(password, SALT, &cost, &mut derived).map_err(|_| InvalidPassword)?;
     let (secret, name) = derived.split_at(SECRET_BYTES);
     let name: String = name[..NAME_BYTES]
@@ -49,9 +49,9 @@ pub fn keys_of_password(password: &[u8]) -> Result<PathBuf, CommandError> {
     Ok(dir)
 }
 
-/// Tells these keys from others that are made of the same password.
+/// Separates these keys from other keys derived from the same password.
 const SALT: &[u8] = b"muster: password of work_queue";
-/// The secret, and what names the directory.
+/// Enough bytes for the secret and for the directory name.
 const DERIVED_BYTES: usize = 48;
 const NAME_BYTES: usize = 8;
 /// Memory and time to try one password: 64 MiB and a quarter of a second (RFC 7914).

@@ -13,17 +13,16 @@ use crate::queue::{CallError, EndedTask, TaskError};
 /// A task that has ended, in the terms of Work Queue.
 #[derive(Debug, Default)]
 pub struct TaskReport {
-    /// The number that its submit returned.
+    /// The id that `submit` returned.
     pub id: u64,
     /// One of `WORK_QUEUE_RESULT_*`.
     pub result: i32,
     /// The exit code, the signal that ended the command, or -1 if it did not run.
     pub return_status: i32,
-    /// The resources that it had.
     pub allocated: Amounts,
-    /// Its outcome, if it has one.
+    /// The task's outcome, if it has one.
     pub ended: Option<EndedTask>,
-    /// Why it has none.
+    /// Why the task was not submitted.
     pub reason: Option<String>,
 }
 
@@ -207,7 +206,7 @@ const OUTPUT_TRANSFER_ERROR: i32 = 80;
 
 /// The return status of a command that was not run.
 const NOT_RUN: i32 = -1;
-/// That of one that was killed.
+/// The return status of a command that was killed.
 const KILLED: i32 = 9;
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub type Amounts = BTreeMap<String, f64>;
 pub enum Bound {
     /// The least that a task gets.
     Min,
-    /// What a task gets that asks for nothing.
+    /// The default for a task that requests nothing.
     First,
     /// The most that a task gets, and the default without `First`.
     Max,
@@ -39,7 +39,7 @@ pub struct Settings {
 struct CategorySettings {
     bounds: BTreeMap<Bound, Amounts>,
     fast_abort: Option<f64>,
-    /// The name of its allocation mode, unless that is `FIXED`.
+    /// The name of the allocation mode; `None` for `FIXED`.
     allocation: Option<&'static str>,
 }
 
@@ -108,7 +108,7 @@ impl Settings {
     /// Returns a task's resources, which default to its category's, within the bounds of both.
     pub(super) fn allocate(&self, task: &TaskSpec) -> Amounts {
         let mut amounts = requested(&task.resources);
-        // A guess is no bound for what tasks get by the measurements of others.
+        // A first guess must not limit allocations that are based on measurements.
         let defaults: &[Bound] = match self.allocation(task) {
             None => &[Bound::First, Bound::Max],
             Some(_) => &[Bound::Max],
@@ -187,7 +187,7 @@ impl Settings {
             features: task
                 .features
                 .iter()
-                .flat_map(|it| it.split_ascii_whitespace())
+                .flat_map(|feature| feature.split_ascii_whitespace())
                 .map(str::to_owned)
                 .collect(),
             allocation: self
@@ -210,7 +210,8 @@ impl Settings {
             .collect()
     }
 
-    /// Returns a priority as a whole number: in thousandths, or in the order LIFO with greater ones for newer tasks.
+    /// Converts a priority to an integer: in thousandths, or, in LIFO order, scaled so that newer
+    /// tasks rank higher.
     fn priority(&self, id: u64, priority: f64) -> i32 {
         if self.is_lifo {
             (priority.round() * LIFO_TASKS + id as f64 % LIFO_TASKS) as i32

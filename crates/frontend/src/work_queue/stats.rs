@@ -71,7 +71,7 @@ impl Stats {
         }
     }
 
-    /// Counts a task that the program has taken back.
+    /// Counts a task that the application has collected.
     pub(super) fn add_report(&mut self, report: &TaskReport) {
         self.add("tasks_done", 1);
         self.add("time_workers_execute", report.run_us());
@@ -122,7 +122,6 @@ impl Stats {
 }
 
 impl Manager {
-    /// Returns the statistics.
     pub fn stats(&self, scope: StatsScope<'_>) -> Result<Stats, CallError> {
         if let StatsScope::Category(name) = scope {
             return self.category_stats(name);

@@ -10,7 +10,7 @@ use super::{Manager, StatsScope};
 use crate::queue::{CallError, QueueRequest};
 
 impl Manager {
-    /// Returns one of `WORK_QUEUE_TASK_*`. A task that was taken back is unknown.
+    /// Returns one of `WORK_QUEUE_TASK_*`. A task that was already collected is unknown.
     pub fn task_state(&self, id: u64) -> Result<i32, CallError> {
         Ok(match self.tasks.entries().get(&id) {
             None => UNKNOWN,

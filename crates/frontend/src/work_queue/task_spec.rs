@@ -19,9 +19,8 @@ use crate::queue::{
 pub struct TaskSpec {
     /// A line for `/bin/sh`.
     pub command: String,
-    /// A text by which the program recognises it.
+    /// A label by which the application recognises the task.
     pub tag: Option<String>,
-    /// Its category.
     pub category: String,
     /// Greater numbers run first.
     pub priority: f64,
@@ -29,17 +28,15 @@ pub struct TaskSpec {
     pub algorithm: i32,
     /// Preferred hosts or sites.
     pub preferred: Vec<String>,
-    /// Features that its worker must have.
+    /// Features that the worker must have.
     pub features: Vec<String>,
     /// Environment variables to set. A value of `None` removes the variable.
     pub environment: BTreeMap<String, Option<String>>,
-    /// The resources that it asks for.
     pub resources: Amounts,
-    /// Its time limit.
     pub time_limit_s: Option<f64>,
-    /// The time by which it must have ended, in milliseconds since 1970.
+    /// The task's deadline, in milliseconds since 1970.
     pub end_ms: Option<u64>,
-    /// Its inputs and outputs. Of inputs with one name the last counts.
+    /// The inputs and outputs. If several inputs have the same name, the last one is used.
     pub files: Vec<TaskFile>,
     /// What runs instead of the command.
     pub call: Option<ServerCall>,
@@ -57,9 +54,8 @@ pub struct ServerCall {
 /// An input or output.
 #[derive(Clone, Debug)]
 pub struct TaskFile {
-    /// Its name in the sandbox.
+    /// The name in the sandbox.
     pub remote: String,
-    /// What it is.
     pub spec: FileSpec,
 }
 

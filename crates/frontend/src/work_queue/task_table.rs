@@ -36,7 +36,7 @@ pub(super) enum Stage {
     Held,
     /// At the master, under this number of the connection.
     Sent { number: u64 },
-    /// Its report waits for the program.
+    /// Ended, with a report that the application has not collected.
     Ended { place: u64 },
 }
 
@@ -93,7 +93,7 @@ impl TaskTable {
         Some((entry, self.reports.remove(&place)))
     }
 
-    /// The oldest task, of a tag or of all.
+    /// Returns the oldest task, optionally limited to a tag.
     pub fn first(&self, tag: Option<&str>) -> Option<u64> {
         match tag {
             Some(tag) => first_of(&self.by_tag, tag),
@@ -101,7 +101,7 @@ impl TaskTable {
         }
     }
 
-    /// The task that has ended first, of a tag or of all.
+    /// Returns the task that ended first, optionally limited to a tag.
     pub fn first_ended(&self, tag: Option<&str>) -> Option<u64> {
         let report = match tag {
             Some(tag) => self.reports.get(&first_of(&self.places_by_tag, tag)?),

@@ -24,13 +24,13 @@ pub(super) struct Connection {
     pub frames: FrameReader,
 }
 
-/// Where to begin.
+/// How the first connection attempt is made.
 pub(super) enum FirstTry {
-    /// At the known address.
+    /// Dial the known address.
     Known,
-    /// With the search for a successor: the master answers, but may be replaced.
+    /// Look for a successor first, because the master still answers but may have been replaced.
     Successor,
-    /// With this connection.
+    /// Use a link that is already open.
     Link(SocketAddr, Link),
 }
 
@@ -101,7 +101,7 @@ async fn connect_to_known(
     }
 }
 
-/// Exchanges `Hello`. The inner error is one after which another try may succeed.
+/// Exchanges `Hello` frames. The outer error is permanent; the inner error can be retried.
 async fn greet(
     address: SocketAddr,
     link: Link,
@@ -124,7 +124,7 @@ async fn greet(
     }
 }
 
-/// Returns an error if the master at the other end has another project than the one that was meant.
+/// Returns an error if the master serves a different project than the requested one.
 fn check_project(
     options: &ClientOptions,
     address: SocketAddr,
@@ -198,7 +198,7 @@ pub(super) fn check_dial_error(
     Ok(())
 }
 
-/// The time in which a master that has not moved answers.
+/// How long to wait for the master at its known address before looking for it elsewhere.
 const LOOK_UP_DELAY: Duration = Duration::from_millis(500);
-/// The time in which the catalog and a successor answer.
+/// How long to wait for the catalog and a successor before dialling the known address.
 const SUCCESSOR_DELAY: Duration = Duration::from_secs(1);

@@ -24,7 +24,8 @@ pub struct DataFinder {
 impl DataFinder {
     /// Returns a file of a site, or the archive of a directory there.
     pub(crate) fn find_input(&self, place: &DataPlace) -> io::Result<(FileRef, InputKind)> {
-        find_site_input(place, |it| self.ask(&it.site, it.path.as_str()))?.map_err(io::Error::other)
+        find_site_input(place, |place| self.ask(&place.site, place.path.as_str()))?
+            .map_err(io::Error::other)
     }
 
     /// Returns a reference to a file in a directory that the foreman of a site offers. Blocks until
@@ -63,8 +64,10 @@ pub(crate) fn find_site_input<E>(
     ask: impl Fn(DataPlace) -> Result<Result<FileRef, DataUnavailable>, E>,
 ) -> Result<Result<(FileRef, InputKind), DataUnavailable>, E> {
     Ok(match (ask(place.clone())?, place.all_below()) {
-        (Err(DataUnavailable::NoFile), Some(all)) => ask(all)?.map(|it| (it, InputKind::Archive)),
-        (found, _) => found.map(|it| (it, InputKind::Data)),
+        (Err(DataUnavailable::NoFile), Some(all)) => {
+            ask(all)?.map(|file| (file, InputKind::Archive))
+        }
+        (found, _) => found.map(|file| (file, InputKind::Data)),
     })
 }
 
@@ -86,8 +89,8 @@ impl super::Client {
             .await
     }
 
-    /// Asks sites whether they would write these outputs, so that no task runs in vain. A storage
-    /// is asked about until it has agreed once.
+    /// Checks that the sites accept writes to these destinations, so that no task runs in vain.
+    /// Successful checks are cached per storage.
     pub(crate) async fn check_destinations(
         &self,
         destinations: &[SiteDestination],
@@ -97,7 +100,7 @@ impl super::Client {
                 self.writable.lock().await,
                 format!("{}:{}", place.site, place.storage()),
             );
-            // An earlier master is refused at the submit.
+            // With an older master, the submit itself fails later.
             if writable.contains(&storage) || self.identity.version() < TENTH_VERSION {
                 continue;
             }

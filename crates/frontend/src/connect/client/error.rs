@@ -20,13 +20,11 @@ pub enum ClientError {
     NotWritable {
         /// The site and the name of its storage.
         storage: String,
-        /// The site's reason.
         why: muster_proto::wire::WriteFailure,
     },
     /// The master could not be reached within the reconnect timeout.
     #[error("the master at {} cannot be reached", route::describe(*address))]
     Unreachable {
-        /// The master's address.
         address: SocketAddr,
         /// The error of the last connection attempt.
         source: Arc<DialError>,
@@ -34,9 +32,7 @@ pub enum ClientError {
     /// One side refuses the connection; retrying would not help.
     #[error("the connection to the master at {} was refused: {reason}", route::describe(*address))]
     Refused {
-        /// The master's address.
         address: SocketAddr,
-        /// The reason for the end of the connection.
         reason: CloseReason,
     },
     /// The master of another project answers at the address.
@@ -45,9 +41,8 @@ pub enum ClientError {
          address"
     )]
     OtherProject {
-        /// The address.
         address: SocketAddr,
-        /// The project that was meant.
+        /// The requested project.
         project: String,
         /// The project of the master that answers.
         found: String,
@@ -56,10 +51,7 @@ pub enum ClientError {
     #[error(
         "the clock of this host or of the master at {address} is wrong, or a certificate has expired: compare `date` on both"
     )]
-    NotValidToday {
-        /// The master's address.
-        address: SocketAddr,
-    },
+    NotValidToday { address: SocketAddr },
     /// The user's role does not allow this.
     #[error(
         "you have joined as {0}, and that role does not allow this request: ask the owner of the \
@@ -68,18 +60,14 @@ pub enum ClientError {
     NotAllowed(Peer),
     /// Master and client share no version of the protocol.
     #[error("the master at {address} has an incompatible release: upgrade the older side")]
-    Version {
-        /// The master's address.
-        address: SocketAddr,
-    },
+    Version { address: SocketAddr },
     /// The master's release cannot run the tasks correctly.
     #[error(
         "the master at {address} runs an earlier release, which cannot run tasks with {missing}: upgrade it"
     )]
     EarlierRelease {
-        /// The master's address.
         address: SocketAddr,
-        /// What it lacks.
+        /// The capabilities that the master lacks.
         missing: Capabilities,
     },
     /// The master refused the tasks.
@@ -93,43 +81,29 @@ pub enum ClientError {
     },
     /// Another command has taken the outcome of a task, so it will not come.
     #[error("another command, such as `muster wait`, has taken the result of task {}", task.0)]
-    ResultTaken {
-        /// The task.
-        task: TaskId,
-    },
+    ResultTaken { task: TaskId },
     /// A task exceeds a limit of the protocol.
     #[error(transparent)]
     TooLarge(#[from] ExceededLimit),
     /// A local file could not be read or written.
     #[error("{}: {source}", path.display())]
     File {
-        /// The file.
         path: PathBuf,
-        /// The system's error.
         source: Arc<std::io::Error>,
     },
     /// A file changed after it was hashed (X4).
     #[error("{} changed during the upload; submit again when nothing writes to the file", path.display())]
-    InputChanged {
-        /// The file.
-        path: PathBuf,
-    },
+    InputChanged { path: PathBuf },
     /// The master cannot store an input.
     #[error(
         "the master has no space for {}: its disk or quota is full, or has failed; free some \
          space there, or start a master with MUSTER_SCRATCH on a larger disk",
         path.display()
     )]
-    NoRoom {
-        /// The input.
-        path: PathBuf,
-    },
+    NoRoom { path: PathBuf },
     /// The master does not have a file.
     #[error("the master does not have the file with digest {digest}")]
-    ContentMissing {
-        /// The file.
-        digest: Digest,
-    },
+    ContentMissing { digest: Digest },
     /// A transfer failed repeatedly.
     #[error("a transfer failed: {0}")]
     Transfer(#[from] muster_transfer::TransferError),

@@ -36,7 +36,8 @@ use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 pub(super) struct FileTransfers {
     pub options: ClientOptions,
     pub address: Arc<MasterAddress>,
-    /// Files that were sent, and that no acknowledged submit has named. A standby gets them only with that.
+    /// Uploaded files that no acknowledged submit refers to yet. A standby receives files only with
+    /// their submit, so they must be uploaded again after a failover.
     unsubmitted: std::sync::Mutex<BTreeMap<Digest, PathBuf>>,
     clock: Clock,
     connection: Mutex<Option<(Link, Option<LocalStore>)>>,
@@ -68,14 +69,14 @@ impl FileTransfers {
         self.send(files).await
     }
 
-    /// Sends a master that has moved the files that the next submits may name.
+    /// Uploads the unsubmitted files again after the master has moved.
     pub(super) async fn put_again(&self) {
         let files: Vec<(Digest, PathBuf)> = self.lock_unsubmitted().clone().into_iter().collect();
         if let Err(ClientError::File { .. } | ClientError::InputChanged { .. }) =
             self.send(&files).await
         {
             for file in files.chunks(1) {
-                // The tasks of a file that is gone fail for its lack.
+                // If a file is gone, its tasks fail later with a missing input.
                 self.send(file).await.ok();
             }
         }
@@ -192,7 +193,8 @@ impl FileTransfers {
                 (ClientError::File { source, .. }, Some(file)) => {
                     unplaced(file, Some(source.to_string()));
                 }
-                // A file that was cut at the master comes with another length, which breaks the protocol.
+                // A file that was truncated at the master has the wrong length, which is a protocol
+                // error.
                 (
                     ClientError::ContentMissing { .. }
                     | ClientError::Transfer(
@@ -271,8 +273,8 @@ impl FileTransfers {
                     return Ok(connection
                         .insert((
                             link,
-                            store.map(|it| {
-                                LocalStore::new(it.with_durability(self.options.durability))
+                            store.map(|store| {
+                                LocalStore::new(store.with_durability(self.options.durability))
                             }),
                         ))
                         .clone());
@@ -311,7 +313,7 @@ impl From<ClientError> for TransferFailure {
     }
 }
 
-/// Returns the remaining tries after a failure, and after a pause that doubles with each.
+/// Counts a failure, waits with exponential back-off, and returns the remaining tries.
 ///
 /// # Errors
 /// Returns the failure if it is permanent or no retry is left.
@@ -332,7 +334,7 @@ async fn count_failure(failure: TransferFailure, tries: u32) -> Result<u32, Clie
     }
 }
 
-/// Adds the path to an error of the system.
+/// Returns a function that adds `path` to an IO error.
 pub(super) fn file_error(path: &Path) -> impl FnOnce(io::Error) -> ClientError {
     let path = path.to_owned();
     move |source| ClientError::File {

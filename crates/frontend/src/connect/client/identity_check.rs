@@ -28,7 +28,7 @@ struct Relied {
 }
 
 impl IdentityCheck {
-    /// Notes numbers that a request names. A range without an end names no particular task.
+    /// Records the task numbers that a request refers to. Open-ended ranges are ignored.
     pub fn note_named(&self, ranges: &[TaskRange]) {
         let named = ranges.iter().map(|(_, last)| *last);
         let mut relied = self.lock();
@@ -51,7 +51,7 @@ impl IdentityCheck {
         self.lock().used > TaskId(0)
     }
 
-    /// Returns the master's numbers as they are known here.
+    /// Calls `read` with the master's last known numbering, if there is one.
     pub fn with_numbering<T>(&self, read: impl FnOnce(&Numbering) -> T) -> Option<T> {
         self.lock().numbering.as_ref().map(read)
     }
@@ -66,7 +66,8 @@ impl IdentityCheck {
         self.lock().version
     }
 
-    /// Takes the numbers that a master has sent, if they include the tasks that are relied on.
+    /// Adopts the numbering that a master has sent. Fails if it lacks a task that the client relies
+    /// on.
     pub fn accept(&self, new: &Numbering) -> Result<(), ClientError> {
         let mut relied = self.lock();
         relied.replace(new.clone())?;
@@ -93,7 +94,8 @@ impl IdentityCheck {
         Ok(())
     }
 
-    /// Notes the tasks that a later status of such a master counts, and returns its numbers.
+    /// Records the task count in a later status of a master without incarnations, and returns that
+    /// master's numbering.
     pub fn note_status(&self, status: &StatusReply) -> Numbering {
         if let Some(numbering) = &mut self.lock().numbering {
             numbering.issue_up_to(TaskId(status.tasks.submitted), Epoch(0));
@@ -108,7 +110,7 @@ impl IdentityCheck {
 
 impl Relied {
     fn replace(&mut self, new: Numbering) -> Result<(), ClientError> {
-        // Masters of wire version 1 tell no id.
+        // Masters of wire version 1 do not report an id.
         let unrecorded = |last: TaskIdentity| match last.incarnation {
             Incarnation(0) => TaskIdentity {
                 incarnation: new.master.into(),
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_another_incarnation_has_issued_names_another_task() {
+    fn task_number_from_another_incarnation_is_rejected() {
         let check = IdentityCheck::default();
         check.accept(&started(10, 3)).unwrap();
         check.note_issued(TaskId(5));
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn the_loss_of_tasks_that_are_not_used_is_no_error() {
+    fn losing_unused_tasks_is_not_an_error() {
         let check = IdentityCheck::default();
         check.accept(&started(10, 9)).unwrap();
         check.note_named(&[(TaskId(1), TaskId(3)), (TaskId(1), TaskId(u64::MAX))]);

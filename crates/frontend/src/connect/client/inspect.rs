@@ -60,8 +60,9 @@ impl Client {
         }
     }
 
-    /// Returns the first tasks of a range, in order: all that are in a phase, and others that may
-    /// be. [`TaskPlaces`](crate::connect::task_places::TaskPlaces) tells them apart.
+    /// Returns the first page of the tasks in a range that may be in `phase`, in order. Use
+    /// [`TaskPlaces`](crate::connect::task_places::TaskPlaces) to filter out the tasks that are
+    /// not.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

@@ -77,13 +77,13 @@ impl LocalStore {
                     .zip(batch);
                 let files = copies.map_while(|(file, target)| {
                     file.ok()
-                        .filter(|it| it.matches(target.digest()))?
+                        .filter(|file| file.matches(target.digest()))?
                         .complete()
                         .ok()
                 });
                 let count = publish_all(&Vec::from_iter(files))
                     .iter()
-                    .take_while(|it| it.is_ok())
+                    .take_while(|result| result.is_ok())
                     .count();
                 placed += count;
                 if count < batch.len() {
@@ -96,10 +96,11 @@ impl LocalStore {
     }
 }
 
-/// Returns the number of files that are copied at once. One thread is slower than memory.
+/// Returns how many files are copied in parallel. One thread cannot saturate memory bandwidth.
 fn threads() -> usize {
-    static THREADS: LazyLock<usize> =
-        LazyLock::new(|| thread::available_parallelism().map_or(1, |it| it.get().min(THREADS_MAX)));
+    static THREADS: LazyLock<usize> = LazyLock::new(|| {
+        thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX))
+    });
     *THREADS
 }
 
@@ -171,13 +172,13 @@ fn copy_group(
     })
 }
 
-/// Returns the name of a file with contents from memory. Nothing writes to such a file again, so
-/// the store takes a link to it.
+/// Returns the file name for an in-memory buffer that is written to disk. Buffer files are never
+/// modified, so the store links them instead of copying.
 pub(crate) fn buffer_name(digest: Digest) -> String {
     format!("{digest}.{BUFFER_EXTENSION}")
 }
 
-/// Returns whether a file has contents from memory. Python's `put` names its files in this way too.
+/// Whether `path` is named like a buffer file. Python's `put` uses the same naming.
 pub(crate) fn is_buffer(path: &Path) -> bool {
     path.extension()
         .is_some_and(|extension| extension == BUFFER_EXTENSION)
@@ -206,7 +207,7 @@ fn copy_from_store(
 const BUFFER_EXTENSION: &str = "muster-buffer";
 /// Files that are copied at once on a large host.
 const THREADS_MAX: usize = 4;
-/// Bytes of a file whose copy takes much longer than the start of a thread.
+/// The file size from which a copy takes much longer than starting a thread.
 const THREAD_BYTES_MIN: u64 = 512 << 10;
 
 #[cfg(test)]

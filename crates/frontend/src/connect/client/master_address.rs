@@ -19,7 +19,7 @@ use crate::connect::find_master::{ELECTION_TIMEOUT, find_on_this_host};
 /// Where a client looks for a master that no longer answers at its address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Relocation {
-    /// Nowhere.
+    /// The client only tries the known address.
     #[default]
     None,
     /// Among the user's masters on this host and on hosts that share its home directory.
@@ -57,12 +57,12 @@ struct Known {
     project: Option<String>,
     has_standby: bool,
     /// Whether the catalog has had no leader at some time since the master last answered.
-    has_met_election: bool,
+    has_seen_election: bool,
     /// The id of the project. A master that was given by its address is followed only under that id.
     id: Option<MasterId>,
     /// Whether there is a control connection.
     is_connected: bool,
-    /// The replicas of the catalog that the master has told.
+    /// The catalog replicas that the master reported.
     catalog: Vec<String>,
     bulk_link: Option<Link>,
 }
@@ -73,7 +73,7 @@ impl MasterAddress {
             address: options.address,
             project: options.project.clone(),
             has_standby: false,
-            has_met_election: false,
+            has_seen_election: false,
             id: None,
             is_connected: false,
             catalog: Vec::new(),
@@ -101,17 +101,17 @@ impl MasterAddress {
     /// election in the catalog, and then for a standby in sync.
     pub fn patience(&self) -> Duration {
         let known = self.lock();
-        let election = ELECTION_TIMEOUT * u32::from(known.has_met_election);
+        let election = ELECTION_TIMEOUT * u32::from(known.has_seen_election);
         let take_over = TAKE_OVER_TIMEOUT * u32::from(known.has_standby);
         self.reconnect_timeout.max(election + take_over)
     }
 
-    /// Notes the master that has answered. A transfer with another one is interrupted.
+    /// Records the master that answered. If its address is new, closes the old bulk connection.
     pub fn set(&self, address: SocketAddr, project: &str) {
         let mut known = self.lock();
         known.project.get_or_insert_with(|| project.to_owned());
         known.is_connected = true;
-        known.has_met_election = false;
+        known.has_seen_election = false;
         if std::mem::replace(&mut known.address, address) != address {
             self.credentials.add_parent(address);
             known
@@ -121,7 +121,7 @@ impl MasterAddress {
         }
     }
 
-    /// Notes the catalog in which the master is looked for, besides the one that was given.
+    /// Records catalog replicas to search in addition to the configured replicas.
     pub fn learn_catalog(&self, replicas: Vec<String>) {
         self.lock().catalog = replicas;
     }
@@ -135,7 +135,7 @@ impl MasterAddress {
         self.lock().is_connected
     }
 
-    /// Notes the id that the master has told.
+    /// Records the id that the master reported.
     pub fn set_id(&self, id: MasterId) {
         self.lock().id = Some(id);
     }
@@ -206,7 +206,7 @@ impl MasterAddress {
             }
             Relocation::ThisHost => {}
             Relocation::Catalog(given) => {
-                replicas.retain(|it| !given.contains(it));
+                replicas.retain(|replica| !given.contains(replica));
                 replicas.splice(..0, given.iter().cloned());
             }
         }
@@ -215,7 +215,7 @@ impl MasterAddress {
         }
         let client = catalog::CatalogClient::new(replicas, Arc::clone(&self.credentials));
         let registered = find_project::find_project(&client, project, CATALOG_TIMEOUT).await;
-        self.lock().has_met_election |= self.is_named && registered == Err(CatalogError::NoQuorum);
+        self.lock().has_seen_election |= self.is_named && registered == Err(CatalogError::NoQuorum);
         let mut found = Vec::new();
         let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
         if self.is_named || id.is_some() && id == self.lock().id {

@@ -10,7 +10,7 @@ use muster_proto::task_set::TaskSet;
 
 use crate::describe::ensemble::short_digest;
 
-/// Compares outcomes that come again with the first ones.
+/// Detects redelivered outcomes whose outputs have changed.
 #[derive(Debug, Default)]
 pub(super) struct OutcomeDigests(Mutex<Digests>);
 
@@ -29,8 +29,8 @@ impl OutcomeDigests {
         let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
             return;
         };
-        let outputs = ran.outputs.iter().filter(|it| it.is_written_file());
-        let outputs = Vec::from_iter(outputs.map(|it| (&it.name, it.file.digest)));
+        let outputs = ran.outputs.iter().filter(|output| output.is_written_file());
+        let outputs = Vec::from_iter(outputs.map(|output| (&output.name, output.file.digest)));
         if outputs.is_empty() {
             return;
         }
@@ -48,16 +48,18 @@ impl OutcomeDigests {
         }
     }
 
-    /// Removes and returns the tasks that have come again with other outputs.
+    /// Removes and returns the tasks that were redelivered with different outputs.
     pub fn take_changed(&self) -> TaskSet {
         std::mem::take(&mut self.lock().changed)
     }
 
-    /// Returns one of the `producers` of a task's inputs whose outputs do not fit the received ones.
-    /// Then the outputs of that task do not fit either.
+    /// Returns one of the `producers` of a task's inputs that has diverged from the received
+    /// outputs. If there is one, also marks `task` as diverged.
     pub fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
         let mut known = self.lock();
-        let producer = *producers.iter().find(|it| known.diverged.contains(**it))?;
+        let producer = *producers
+            .iter()
+            .find(|producer| known.diverged.contains(**producer))?;
         known.diverged.insert(task);
         Some(producer)
     }
@@ -67,7 +69,7 @@ impl OutcomeDigests {
     }
 }
 
-/// Outcomes that are compared: about 30 MB.
+/// The most digests to keep, which take about 30 MB.
 const DIGESTS_MAX: usize = 1_000_000;
 
 #[cfg(test)]
@@ -75,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_readers_of_a_changed_output_diverge_and_so_do_theirs() {
+    fn divergence_propagates_to_indirect_readers() {
         let digests = OutcomeDigests::default();
         digests.lock().diverged.insert(TaskId(1));
         for (task, producer, wanted) in [(3, 2, None), (4, 1, Some(1)), (5, 4, Some(4))] {

@@ -24,7 +24,7 @@ pub struct OutcomeWatch<'a> {
     /// The awaited tasks that the master is watching: as many ranges as fit in a frame.
     watched: TaskSet,
     stream: Option<OutcomeStream>,
-    /// Whether the master must be told the tasks again.
+    /// Whether the subscription must be renewed.
     is_outdated: bool,
     /// Whether no frame of an earlier subscription can be in the stream.
     is_stream_fresh: bool,
@@ -37,7 +37,6 @@ pub struct OutcomeWatch<'a> {
 /// Tasks that are no longer awaited.
 #[derive(Debug, Default)]
 pub struct WatchedOutcomes {
-    /// The outcomes of some.
     pub outcomes: Vec<Outcome>,
     /// Tasks whose outcomes never come, because another command has taken them or they are batch jobs.
     pub taken: TaskSet,
@@ -118,7 +117,11 @@ impl<'a> OutcomeWatch<'a> {
 
     async fn step(&mut self) -> Result<WatchedOutcomes, ClientError> {
         let is_shared = self.master_use == MasterUse::Shared;
-        if self.early.iter().any(|it| self.awaited.contains(it.task)) {
+        if self
+            .early
+            .iter()
+            .any(|outcome| self.awaited.contains(outcome.task))
+        {
             let early = std::mem::take(&mut self.early);
             return Ok(self.accept(early));
         }
@@ -156,7 +159,7 @@ impl<'a> OutcomeWatch<'a> {
         Ok(arrivals)
     }
 
-    /// Tells the master the tasks now. Otherwise [`OutcomeWatch::next`] does it.
+    /// Subscribes to the awaited tasks now, instead of in the next call of [`OutcomeWatch::next`].
     ///
     /// # Errors
     /// Returns the same errors as [`OutcomeWatch::next`].
@@ -173,14 +176,14 @@ impl<'a> OutcomeWatch<'a> {
         Ok(())
     }
 
-    /// Returns the awaited ones of `outcomes`.
+    /// Returns the `outcomes` of awaited tasks, and stops waiting for those tasks.
     fn accept(&mut self, mut outcomes: Vec<Outcome>) -> WatchedOutcomes {
-        let is_new = |it: &mut Outcome| {
-            self.watched.remove(it.task);
-            self.awaited.remove(it.task)
+        let is_new = |outcome: &mut Outcome| {
+            self.watched.remove(outcome.task);
+            self.awaited.remove(outcome.task)
         };
         let new = outcomes.extract_if(.., is_new).collect();
-        // At a shared master the others are repeated, because a new subscription sends all again.
+        // A shared master resends the remaining outcomes with the next subscription.
         if self.master_use == MasterUse::Exclusive {
             self.early.extend(outcomes);
         }
@@ -198,8 +201,8 @@ impl<'a> OutcomeWatch<'a> {
         }
         let pending = timeout(CHECK_TIMEOUT, self.client.pending(&self.watched)).await;
         let pending = pending.unwrap_or(Ok(None))?;
-        // Outcomes that were sent before the reply have arrived before it, and count first.
-        if self.stream.iter().any(|it| !it.receiver.is_empty()) {
+        // Outcomes that were sent before the reply are already queued, and must be handled first.
+        if self.stream.iter().any(|stream| !stream.receiver.is_empty()) {
             return Ok(WatchedOutcomes::default());
         }
         self.is_check_due = false;
@@ -210,8 +213,8 @@ impl<'a> OutcomeWatch<'a> {
         })
     }
 
-    /// Subscribes so that the end of the stream can be believed. A master of wire version 8 has no
-    /// other way to say that an outcome is gone.
+    /// Resubscribes so that no stale frame can signal the end of the stream. A master of wire
+    /// version 8 has no other way to report that an outcome is gone.
     async fn subscribe_afresh(&mut self) -> Result<(), ClientError> {
         self.is_outdated = true;
         self.client.watch(Vec::new()).await?;
@@ -228,7 +231,9 @@ impl<'a> OutcomeWatch<'a> {
     /// Ends the wait for the watched tasks that are not `pending`, and returns them.
     fn end_taken(&mut self, pending: &TaskSet) -> TaskSet {
         let without = |set: &TaskSet, other: &TaskSet| -> TaskSet {
-            set.ranges().flat_map(|it| other.absent_in(it)).collect()
+            set.ranges()
+                .flat_map(|range| other.absent_in(range))
+                .collect()
         };
         let taken = without(&self.watched, pending);
         self.watched = without(&self.watched, &taken);
@@ -237,7 +242,7 @@ impl<'a> OutcomeWatch<'a> {
     }
 }
 
-/// The time between two looks for outcomes that another command has taken.
+/// The interval between checks for outcomes that another command has taken.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The longest that such a look holds up outcomes.
+/// How long a check for taken outcomes may delay other outcomes.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);

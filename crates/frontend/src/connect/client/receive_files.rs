@@ -26,11 +26,9 @@ use crate::receive::result_places::ResultPlaces;
 /// A file to download.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DownloadTarget {
-    /// Its name below the target directory.
+    /// The path relative to the target directory.
     pub name: RelPath,
-    /// Its contents.
     pub file: FileRef,
-    /// Whether it may be executed.
     pub executable: bool,
 }
 
@@ -40,7 +38,7 @@ pub(super) struct Download<'a> {
     path: PathBuf,
     /// Files that are not written yet, in order.
     remaining: &'a [ResultFile],
-    /// The next file with the bytes that have arrived, between the tries of its transfer (X3).
+    /// The partially received next file, kept between retries of its transfer (X3).
     interrupted: Option<TempFile>,
 }
 
@@ -72,7 +70,7 @@ impl<'a> Download<'a> {
         self.interrupted.as_ref().map_or(0, TempFile::written_bytes)
     }
 
-    /// Gives up the next file.
+    /// Skips the next file and returns it.
     pub(super) fn skip(&mut self) -> Option<&'a ResultFile> {
         let (first, rest) = self.remaining.split_first()?;
         self.remaining = rest;
@@ -80,11 +78,12 @@ impl<'a> Download<'a> {
         Some(first)
     }
 
-    /// Places the next files if they are direct outputs. Returns whether they are.
+    /// Moves the next files into place if they are direct outputs. Returns false if the next file
+    /// is not a direct output.
     pub(super) async fn take_direct(&mut self) -> Result<bool, ClientError> {
         let batch = next_batch(self.remaining).iter();
         let batch =
-            Vec::from_iter(batch.map_while(|it| Some((it.clone(), it.direct_path.clone()?))));
+            Vec::from_iter(batch.map_while(|file| Some((file.clone(), file.direct_path.clone()?))));
         if batch.is_empty() {
             return Ok(false);
         }
@@ -132,7 +131,7 @@ impl<'a> Download<'a> {
         let stored = self
             .remaining
             .iter()
-            .take_while(|it| it.direct_path.is_none());
+            .take_while(|file| file.direct_path.is_none());
         let first = &self.remaining[..stored.take(PACK_FILES).count()];
         // The master keeps small files in segments, so they come over the connection.
         let large = first
@@ -187,7 +186,8 @@ impl<'a> Download<'a> {
         Ok(())
     }
 
-    /// Completes the next file if its beginning has arrived before. Returns false if it has not.
+    /// Resumes a partial download of the next file. Returns false if the file must be downloaded
+    /// from the start.
     async fn resume(&mut self, link: &Link) -> Result<bool, TransferFailure> {
         let (root, next) = (Arc::clone(&self.root), &self.remaining[..1]);
         if !link.has_current_bulk_protocol() {

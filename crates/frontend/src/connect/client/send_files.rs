@@ -31,7 +31,7 @@ use super::local_store::LocalStore;
 use crate::parallel_files;
 use crate::submit::submit_ensemble::join_blocking;
 
-/// What the uploads of one client share.
+/// State shared by all uploads of one client.
 #[derive(Debug, Default)]
 pub(super) struct Uploads {
     /// Bytes of files sent so far, for the progress display.

@@ -42,46 +42,45 @@ pub(super) enum SessionRequest {
     Watch(Frame, mpsc::Sender<Outcomes>),
     /// Tell the master that the user has these outcomes.
     Delivered(Delivered),
-    /// Tell the master or foreman the time of pools. It is not repeated on a new connection.
+    /// Report the time usage of pools. The report is not resent after a reconnect.
     Pools(Pools),
-    /// A lost site. It has no reply.
+    /// Make the master forget a lost site. The request has no reply.
     ForgetSite(ForgetSite),
     /// The master is about to be stopped. The request has no reply.
     WithdrawReserves,
 }
 
-/// The receiver of the reply to a frame.
+/// The channel that delivers the reply to a request.
 #[derive(Debug)]
 pub(super) enum ReplySender {
-    /// To the submit with this sequence number.
+    /// The reply to the submit with this sequence number.
     Submitted(u64, oneshot::Sender<Result<Vec<TaskRange>, SubmitRefusal>>),
-    /// To a release of keys.
+    /// Confirms that keys were released.
     Released(oneshot::Sender<()>),
-    /// To a cancellation.
+    /// The number of cancelled tasks.
     Cancelled(oneshot::Sender<u64>),
     Updated(oneshot::Sender<Updated>),
-    /// New numbers of tasks that run again; none if the release of the master does not do it.
+    /// The old and new numbers of retried tasks; `None` if the master does not support retries.
     Retried(oneshot::Sender<Option<Vec<(TaskId, TaskId)>>>),
-    /// All times in which hosts get no tasks; none if the release of the master has no such times.
+    /// All drain windows; `None` if the master does not support drains.
     Drained(oneshot::Sender<Option<Vec<DrainWindow>>>),
-    /// The tasks for which workers may be started; none if the release of the master does not say.
+    /// The tasks for which workers may be started; `None` if the master does not report demand.
     Demand(oneshot::Sender<Option<Demand>>),
-    /// The task numbers and limits; none if the release of the master does not tell them.
+    /// The task numbers and limits; `None` if the master does not report them.
     Queue(oneshot::Sender<Option<QueueInfo>>),
-    /// The states of tasks; none if the release of the master does not tell them.
+    /// The states of tasks; `None` if the master does not report them.
     States(oneshot::Sender<Option<Vec<StateRange>>>),
     /// A submit; none if the master does not know it.
     Submit(oneshot::Sender<Option<SubmitRecord>>),
-    /// To the question of a view with this number.
+    /// The answer to the `Inspect` query with this id.
     Inspected(u64, oneshot::Sender<Answer>),
-    /// To a status request.
     Status(oneshot::Sender<StatusReply>),
-    /// To a request for a history or a list.
+    /// A history or a task list.
     Explained(ExplainSubject, oneshot::Sender<Vec<Sentence<Explanation>>>),
-    /// To the request for a file at a site with this number.
+    /// The reply to the site file lookup with this id.
     Data(u64, oneshot::Sender<Result<FileRef, DataUnavailable>>),
     Writable(u64, oneshot::Sender<muster_proto::wire::DataWritten>),
-    /// To the read of live output with this number.
+    /// The reply to the live output read with this id.
     OutputRead(u64, oneshot::Sender<Result<OutputChunk, OutputUnavailable>>),
 }
 
@@ -278,7 +277,7 @@ impl Session {
         }
     }
 
-    /// Whether the peer is a master that tells its task numbers and states.
+    /// Whether the peer is a master that reports its task numbers and states.
     fn has_incarnations(&self) -> bool {
         self.options.role == Role::Master && self.version > LAST_VERSION
     }
@@ -382,7 +381,8 @@ impl Session {
         self.answer_submit(submitted.sequence, result);
     }
 
-    /// Passes on the tasks of keys. Their outcomes are wanted, also if they have come before.
+    /// Answers a submit of keyed tasks. Their outcomes are forwarded again, even if they were
+    /// delivered before.
     fn answer_keyed_tasks(&mut self, keyed: KeyedTasks) {
         for task in &keyed.tasks {
             self.delivered.remove(*task);
@@ -483,8 +483,7 @@ impl Session {
     }
 
     fn answer_writable(&mut self, reply: muster_proto::wire::DataWritten) {
-        let is_asker =
-            |it: &ReplySender| matches!(it, ReplySender::Writable(ask, _) if *ask == reply.ask);
+        let is_asker = |waiting: &ReplySender| matches!(waiting, ReplySender::Writable(ask, _) if *ask == reply.ask);
         if let Some(ReplySender::Writable(_, sender)) = self.take_reply(is_asker) {
             sender.send(reply).ok();
         }

@@ -20,7 +20,6 @@ use super::{Client, ClientError, TaskRange};
 /// Tasks of one template, with what the master keeps of their submit.
 #[derive(Debug, Default)]
 pub struct NewTasks {
-    /// The tasks.
     pub bodies: Vec<TaskBody>,
     /// The row and the digest of each task, or nothing; see [`Rows`].
     pub rows: Vec<(u64, u64)>,
@@ -300,7 +299,7 @@ fn split_into_frames(
         bytes += weight + ROWS_BYTES;
         if frames
             .last()
-            .is_none_or(|it| it.tasks.len() == BATCH_MAX || bytes > BODY_BYTES_MAX)
+            .is_none_or(|frame| frame.tasks.len() == BATCH_MAX || bytes > BODY_BYTES_MAX)
         {
             frames.push(empty());
             bytes = base + weight + ROWS_BYTES;

@@ -62,8 +62,8 @@ impl Client {
             .note_named(tasks.ranges().next_back().as_slice());
     }
 
-    /// Returns the states of issued `tasks` by the master's journal, in order. None if its release
-    /// does not tell them.
+    /// Returns the states of issued `tasks` as recorded in the master's journal, in order. Returns
+    /// `None` if the master's release does not report them.
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
@@ -146,7 +146,7 @@ impl Client {
             states
                 .into_iter()
                 .filter(is_pending)
-                .map(|it| it.range)
+                .map(|found| found.range)
                 .collect()
         }))
     }
@@ -238,5 +238,5 @@ fn known_state(state: TaskState) -> KnownState {
     }
 }
 
-/// Requests for the history of a task that are unanswered at a time.
+/// The most task history requests in flight at once.
 const EXPLAINS_AT_ONCE_MAX: usize = 64;

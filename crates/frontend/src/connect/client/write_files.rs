@@ -31,13 +31,12 @@ use crate::receive::result_places::ResultPlaces;
 /// A result file to write, with its metadata.
 #[derive(Clone, Debug)]
 pub struct ResultFile {
-    /// Its name below the directory, its contents, and whether it may be executed.
     pub target: DownloadTarget,
-    /// The task that returns it.
+    /// The task that produced the file.
     pub task: TaskId,
     /// The file's permissions and time, or `None` to use the defaults for a new file.
     pub attributes: Option<FileAttributes>,
-    /// Its path on this host, if it is a direct output and in no store.
+    /// The path on this host, if the file is a direct output that is in no store.
     pub direct_path: Option<PathBuf>,
 }
 
@@ -65,7 +64,7 @@ pub(crate) struct TempFile {
     /// The last component of the file's name.
     name: OsString,
     contents: WrittenContents,
-    /// The path that it had as a direct output.
+    /// The original path, if the file is a direct output.
     origin: Option<PathBuf>,
     /// The length so far, including the skipped regions of a sparse file.
     bytes: u64,
@@ -75,10 +74,10 @@ pub(crate) struct TempFile {
     path: PathBuf,
 }
 
-/// What is known of the bytes of a temporary file.
+/// Where the digest of a temporary file comes from.
 #[derive(Debug)]
 enum WrittenContents {
-    /// They are hashed while they are written.
+    /// The bytes are hashed as they are written.
     Hashed(Box<blake3::Hasher>),
     /// The file was renamed. A worker has hashed it.
     Moved(Digest),
@@ -94,12 +93,10 @@ impl WrittenContents {
 }
 
 impl ResultFile {
-    /// The digest of its contents.
     pub(super) fn digest(&self) -> Digest {
         self.target.file.digest
     }
 
-    /// The length of its contents.
     pub(super) fn bytes(&self) -> u64 {
         self.target.file.bytes
     }
@@ -243,7 +240,7 @@ impl DownloadDir {
         self.sync_names(&dir)
     }
 
-    /// Makes the new entries of a directory durable, if the files in it are to be.
+    /// Syncs a directory's entries to disk, if durability is required.
     fn sync_names(&self, dir: &OwnedFd) -> io::Result<()> {
         if self.durability == Durability::Synced {
             publish::sync(&dir.try_clone()?.into())
@@ -252,7 +249,8 @@ impl DownloadDir {
         }
     }
 
-    /// Returns the directory in which a file is written, and its name there. A link of the user's leads on.
+    /// Returns the directory and name under which a file is written, following the user's symbolic
+    /// links.
     fn locate(&self, name: &RelPath) -> io::Result<(OwnedFd, OsString)> {
         let (parent, last) = name
             .as_str()
@@ -322,7 +320,8 @@ impl TempFile {
         self.contents.digest() == digest
     }
 
-    /// Gives the file its length, permissions and time. It is ready for [`publish_all`] then.
+    /// Sets the file's length, permissions and modification time, in preparation for
+    /// [`publish_all`].
     pub(crate) fn complete(self) -> io::Result<TempFile> {
         if self.bytes >= HOLE_BYTES_MIN as u64
             && matches!(self.contents, WrittenContents::Hashed(_))
@@ -341,7 +340,7 @@ impl TempFile {
     fn set_attributes(&self, attributes: FileAttributes, before: Option<u32>) -> io::Result<()> {
         let mode = match before {
             _ if !has_default_mode(attributes) => Some(u32::from(attributes.mode)),
-            // Who may read it may also execute it.
+            // Add an execute bit for each read bit.
             Some(before) if attributes.is_executable() => Some(before | (before & 0o444) >> 2),
             before => before,
         };
@@ -390,21 +389,24 @@ impl Draft for TempFile {
     }
 }
 
-/// Gives complete files their names, in order, and returns a result for each.
+/// Renames complete files to their final names, in order, and returns a result for each.
 pub(crate) fn publish_all(files: &[TempFile]) -> Vec<io::Result<()>> {
     publish::publish(
         files,
-        files.first().map(|it| it.durability).unwrap_or_default(),
+        files
+            .first()
+            .map(|file| file.durability)
+            .unwrap_or_default(),
     )
 }
 
-/// Returns the first of `files` that are published together: not too many, and none that is a
-/// directory of another.
+/// Returns the prefix of `files` to publish together. A batch is limited in files and bytes, and
+/// ends before a file whose path is below an earlier file's path.
 pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
     let is_apart = |(at, file): &(usize, &ResultFile)| {
         files[..*at]
             .iter()
-            .all(|it| file.target.name.below(&it.target.name).is_none())
+            .all(|earlier| file.target.name.below(&earlier.target.name).is_none())
     };
     let mut bytes = 0_u64;
     let has_room = |(_, file): &(usize, &ResultFile)| {
@@ -426,7 +428,7 @@ impl Drop for TempFile {
         if *self.is_renamed.get_mut() || self.is_kept && self.bytes > 0 {
             return;
         }
-        // If the directory refuses, a file with a temporary name stays.
+        // If the cleanup fails, the temporary file is left behind.
         match (&self.contents, &self.origin) {
             (WrittenContents::Moved(_), Some(origin)) => {
                 renameat(&self.dir, &self.temp_name, CWD, origin).ok()
@@ -441,13 +443,13 @@ pub(crate) fn path_of(name: &RelPath) -> PathBuf {
     OsString::from_vec(name.as_bytes().into_owned()).into()
 }
 
-/// Returns whether something got its permissions by default: then the user's umask applies.
+/// Whether the mode is a default mode, to which the user's umask applies.
 fn has_default_mode(attributes: FileAttributes) -> bool {
     matches!(attributes.mode, 0o666 | 0o777)
 }
 
-/// Returns whether the link `name` stays in the directory that `name` begins in, by its text and whatever other links there
-/// are: `..` stands at its beginning only.
+/// Whether the symbolic link `name` points inside the download directory. `..` is allowed only at
+/// the start of `target`, because after another link it could lead anywhere.
 fn stays_inside(name: &RelPath, target: &[u8]) -> bool {
     let parts = target
         .split(|byte| *byte == b'/')
@@ -483,24 +485,24 @@ fn random_name() -> String {
     format!(".muster-{random:016x}.part")
 }
 
-/// Files that share their syncs. Each holds two descriptors meanwhile.
+/// The most files that are synced together. Each holds two file descriptors until then.
 pub(crate) const BATCH_FILES_MAX: usize = 32;
 
 /// The size at which a batch ends. Until then, the files that it replaces also use disk space.
 const BATCH_BYTES: u64 = 8 << 20;
 
-/// Links that lead from one to the next, as in the kernel.
+/// The longest chain of symbolic links to follow, as in the kernel.
 const LINKS_MAX: usize = 40;
-/// Zeros that become a hole: less would make many small pieces of a file.
+/// The shortest run of zeros that is written sparsely. Shorter runs would fragment the file.
 const HOLE_BYTES_MIN: usize = 64 << 10;
 
 #[cfg(test)]
 /// Whether the written bytes match the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WriteResult {
-    /// They match, and the file has its name.
+    /// The digest matches, and the file has its final name.
     Written,
-    /// They differ, and the file is removed.
+    /// The digest differs, and the file was removed.
     DigestMismatch,
 }
 
@@ -576,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_contents_leave_nothing_and_keep_what_was_there() {
+    fn digest_mismatch_keeps_the_existing_file() {
         let dir = tempfile::tempdir().expect("a directory");
         place(dir.path(), "out", b"old", false).expect("placed");
         let root = open(dir.path()).expect("a root");
@@ -597,7 +599,7 @@ mod tests {
     }
 
     #[test]
-    fn links_of_the_user_lead_on_and_stay() {
+    fn user_symlinks_are_followed_and_preserved() {
         let dir = tempfile::tempdir().expect("a directory");
         let (root, scratch) = (dir.path().join("root"), dir.path().join("scratch"));
         fs::create_dir_all(&root).expect("a directory");
@@ -613,7 +615,7 @@ mod tests {
     }
 
     #[test]
-    fn links_of_tasks_stay_inside() {
+    fn task_symlinks_cannot_leave_the_directory() {
         let dir = tempfile::tempdir().expect("a directory");
         let root = open(&dir.path().join("root")).expect("a root");
         let link = |name: &str, target: &[u8]| {
@@ -635,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn results_of_one_name_are_kept_apart_and_so_is_what_the_user_changes() {
+    fn results_do_not_overwrite_other_results_or_user_edits() {
         let dir = tempfile::tempdir().expect("a directory");
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).expect(name);
         fs::write(dir.path().join("old"), "old").expect("a file");

@@ -9,17 +9,17 @@ use super::edit::Edit;
 pub(super) enum ArgumentPart {
     /// `{}`
     Whole,
-    /// `{.}`, `{..}`, `{...}`: without so many extensions, if it has so many.
+    /// `{.}`, `{..}`, `{...}`: the argument without this many extensions, if it has that many.
     Stem(usize),
-    /// `{/}`: what follows its last slash.
+    /// `{/}`: the text after the last slash.
     Base,
-    /// `{//}`: its directory, as `dirname` prints it.
+    /// `{//}`: the directory, as `dirname` prints it.
     Directory,
-    /// `{+/}`: what precedes its last slash.
+    /// `{+/}`: the text before the last slash.
     DirectoryOrNothing,
-    /// `{/.}`, `{/..}`, `{/...}`: its last component without so many extensions.
+    /// `{/.}`, `{/..}`, `{/...}`: the last component without this many extensions.
     BaseStem(usize),
-    /// `{+.}`, `{+..}`, `{+...}`: so many extensions, without the first dot.
+    /// `{+.}`, `{+..}`, `{+...}`: this many trailing extensions, without the first dot.
     Extensions(usize),
     /// `{= s/A/B/ =}`, and the forms of `--plus`.
     Edited(Arc<Edit>),

@@ -16,7 +16,7 @@ pub(super) fn assigned_words(script: &Script, values: &[Vec<String>]) -> Vec<Com
     read_computed(script, values).words
 }
 
-/// What the computed words of a script say.
+/// The result of evaluating the words of a script that contain variables or command substitutions.
 #[derive(Debug, Default)]
 pub(super) struct ComputedWords {
     /// The words whose parts are all known.
@@ -59,7 +59,7 @@ pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> Computed
             computed.words.extend(
                 filled
                     .iter()
-                    .flat_map(|it| expand(&to_word(it), script, &[])),
+                    .flat_map(|parts| expand(&to_word(parts), script, &[])),
             );
         }
         match (word.literal().as_deref(), &loop_variable) {
@@ -105,10 +105,10 @@ impl KnownVariables<'_> {
         let text = if word.parts.contains(&DOLLAR) {
             text_of(self.fill(word, &[vec![STAR]]).first()?)
         } else {
-            // It follows the output of a command, as in `$(dirname x)/*.fq`.
+            // The word follows a command substitution, as in `$(dirname x)/*.fq`.
             format!(
                 "*{}",
-                Some(text_of(&word.parts)).filter(|it| it.starts_with('/'))?
+                Some(text_of(&word.parts)).filter(|text| text.starts_with('/'))?
             )
         };
         let is_path = text.contains(['.', '/']) && text.contains(char::is_alphanumeric);
@@ -118,7 +118,7 @@ impl KnownVariables<'_> {
     /// Returns the values that a word takes, if an unknown variable has the values `unknown`.
     fn fill(&mut self, word: &Word, unknown: &[Value]) -> Vec<Value> {
         if word.is_computed && !word.parts.contains(&DOLLAR) {
-            // A command's output is a part of it.
+            // The word contains a command substitution.
             return Vec::new();
         }
         let (mut filled, mut rest) = (vec![Value::new()], &word.parts[..]);
@@ -128,7 +128,7 @@ impl KnownVariables<'_> {
                 DOLLAR if word.is_computed => {
                     let values = Some(self.read_variable(&mut rest));
                     values
-                        .filter(|it| !it.is_empty())
+                        .filter(|values| !values.is_empty())
                         .unwrap_or_else(|| unknown.to_vec())
                 }
                 WordPart::Placeholder(index) => {
@@ -140,18 +140,20 @@ impl KnownVariables<'_> {
                     continue;
                 }
             };
-            let joined = filled
-                .iter()
-                .flat_map(|start| choices.iter().map(move |it| [&start[..], it].concat()));
+            let joined = filled.iter().flat_map(|start| {
+                choices
+                    .iter()
+                    .map(move |choice| [&start[..], choice].concat())
+            });
             filled = joined
-                .filter(|it| it.len() <= PARTS_MAX)
+                .filter(|parts| parts.len() <= PARTS_MAX)
                 .take(VALUES_MAX)
                 .collect();
         }
         filled
     }
 
-    /// Reads `name` or `{name...}` behind a `$`, and returns its values.
+    /// Reads `name` or `{name...}` after a `$`, and returns the variable's values.
     fn read_variable(&mut self, rest: &mut &[WordPart]) -> Vec<Value> {
         let is = |part: &WordPart, text| text_of(&[*part]) == text;
         let close = rest.iter().position(|part| is(part, "}"));
@@ -166,7 +168,7 @@ impl KnownVariables<'_> {
         }
         let values = self.known.get(&text_of(name)).into_iter().flatten();
         values
-            .filter_map(|it| apply(&text_of(operation), it))
+            .filter_map(|value| apply(&text_of(operation), value))
             .collect()
     }
 }
@@ -198,9 +200,9 @@ fn apply(operation: &str, value: &Value) -> Option<Value> {
             let (old, new) = operand.split_once('/').unwrap_or((operand, ""));
             &text.replacen(old, new, if is_doubled { usize::MAX } else { 1 })
         }
-        ('%', Some(start), _) => split(start, !is_doubled).map_or(&*text, |it| it.0),
+        ('%', Some(start), _) => split(start, !is_doubled).map_or(&*text, |halves| halves.0),
         ('%', None, _) => text.strip_suffix(operand).unwrap_or(&text),
-        ('#', _, Some(end)) => split(end, is_doubled).map_or(&*text, |it| it.1),
+        ('#', _, Some(end)) => split(end, is_doubled).map_or(&*text, |halves| halves.1),
         ('#', _, None) => text.strip_prefix(operand).unwrap_or(&text),
         _ => return None,
     };
@@ -219,7 +221,9 @@ fn quoted(text: &str) -> Value {
 /// Returns the length of the name of a variable at the start of `parts`.
 fn name_length(parts: &[WordPart]) -> usize {
     let is_of_name = |part: &&WordPart| match part {
-        WordPart::Bare(it) | WordPart::Quoted(it) => it.is_ascii_alphanumeric() || *it == '_',
+        WordPart::Bare(letter) | WordPart::Quoted(letter) => {
+            letter.is_ascii_alphanumeric() || *letter == '_'
+        }
         WordPart::Placeholder(_) => false,
     };
     parts.iter().take_while(is_of_name).count()
@@ -229,7 +233,7 @@ const DOLLAR: WordPart = WordPart::Quoted('$');
 const STAR: WordPart = WordPart::Bare('*');
 /// The maximum number of values of one word. Files named by further values are not uploaded.
 const VALUES_MAX: usize = 1_000;
-/// Characters of a value. A longer one is no path.
+/// The most characters in a value. A longer value cannot be a path.
 const PARTS_MAX: usize = 4_096;
 
 #[cfg(test)]
@@ -267,9 +271,11 @@ mod tests {
                 let printed = Command::new("bash").args(["-c", &line]).output().unwrap();
                 let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));
 
-                let found = assigned_words(&script, &[]).into_iter().map(|it| it.text);
+                let found = assigned_words(&script, &[])
+                    .into_iter()
+                    .map(|word| word.text);
 
-                let found = Vec::from_iter(found.filter(|it| !it.starts_with("v=")));
+                let found = Vec::from_iter(found.filter(|word| !word.starts_with("v=")));
                 let wanted = String::from_utf8(printed.stdout).unwrap();
                 assert_eq!(found, Vec::from_iter(wanted.lines()), "{line}");
             }

@@ -10,7 +10,7 @@ use super::sources::{ArgumentSources, Column};
 /// The meaning of a pair of braces.
 pub(super) enum Braces {
     Placeholder(Placeholder),
-    /// They stay text, but look like a placeholder.
+    /// The braces are kept as text, although they look like a placeholder.
     Doubtful(Doubt),
     Text,
 }
@@ -18,7 +18,7 @@ pub(super) enum Braces {
 /// The way in which braces that stay text resemble a placeholder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// `{= =}` with other Perl than substitutions.
+    /// `{= =}` with Perl code other than substitutions.
     Perl,
     /// A form of `--plus` that Muster lacks, or whose pattern it cannot compile.
     UnsupportedForm,
@@ -28,7 +28,7 @@ pub(super) enum Doubt {
     Position,
     /// A name that no column has, without a suffix such as `/.`.
     Name(String),
-    /// The position of an argument, directly behind a class of a regular expression.
+    /// A valid argument position directly after a character class, as in `[0-9]{2}`.
     Repetition,
     /// `${name}`, where the column with this index has exactly that name.
     Variable(usize),
@@ -39,7 +39,10 @@ pub(super) enum Doubt {
 /// Reads the braces with which `text` begins, and returns their meaning and their length in bytes.
 /// `before` is the text that precedes them, back to the last placeholder.
 pub(super) fn read(before: &str, text: &str, sources: &ArgumentSources) -> (Braces, usize) {
-    if let Some((inside, _)) = text.strip_prefix("{=").and_then(|it| it.split_once("=}")) {
+    if let Some((inside, _)) = text
+        .strip_prefix("{=")
+        .and_then(|rest| rest.split_once("=}"))
+    {
         return (read_expression(inside, sources), inside.len() + 4);
     }
     let Some(end) = text[1..].find(['{', '}']).map(|at| at + 1) else {
@@ -51,7 +54,7 @@ pub(super) fn read(before: &str, text: &str, sources: &ArgumentSources) -> (Brac
     (read_plain(before, &text[1..end], sources), end + 1)
 }
 
-/// Reads what stands between `{=` and `=}`.
+/// Parses the text between `{=` and `=}`.
 fn read_expression(text: &str, sources: &ArgumentSources) -> Braces {
     let (name, rest) = text.split_once(' ').unwrap_or((text, ""));
     let (position, perl) = match sources.find(name) {
@@ -137,7 +140,7 @@ fn read_plus(inside: &str, sources: &ArgumentSources) -> Option<Braces> {
 
 /// Reads braces that no source fills, and that may have been meant to name a column.
 fn read_name(before: &str, name: &str, sources: &ArgumentSources) -> Braces {
-    /// Whole programs of awk.
+    /// Statements that form a complete awk program, as in `{print}`.
     const STATEMENTS: [&str; 5] = ["print", "next", "exit", "getline", "nextfile"];
     if let Some((name, format)) = name.split_once(':')
         && sources.find(name).is_some()
@@ -148,13 +151,15 @@ fn read_name(before: &str, name: &str, sources: &ArgumentSources) -> Braces {
         return Braces::Doubtful(Doubt::Format);
     }
     let is_name = name.starts_with(|first: char| first.is_alphabetic() || first == '_')
-        && (name.chars()).all(|it| it.is_alphanumeric() || " _-.".contains(it))
+        && (name.chars())
+            .all(|character| character.is_alphanumeric() || " _-.".contains(character))
         && !name.contains("..")
         && !STATEMENTS.contains(&name.split(' ').next().unwrap_or_default());
     // curl has `%{name}`, git has `@{name}` and `^{name}`, and TeX has `\command{name}`.
     let tex_command = before.rsplit_once('\\').map(|(_, command)| command);
     let is_foreign = before.ends_with(['%', '@', '^'])
-        || tex_command.is_some_and(|it| it.len() > 1 && it.chars().all(char::is_alphabetic));
+        || tex_command
+            .is_some_and(|command| command.len() > 1 && command.chars().all(char::is_alphabetic));
     if is_name && !is_foreign && sources.has_table() {
         Braces::Doubtful(Doubt::Name(name.to_owned()))
     } else {
@@ -167,7 +172,7 @@ fn edited(position: Position, edit: Edit) -> Braces {
     Braces::Placeholder(Placeholder::Argument(position, part))
 }
 
-/// Splits a text behind the whole number with which it begins, if it does.
+/// Splits `text` into a leading integer, which may be empty, and the rest.
 fn split_number(text: &str) -> (&str, &str) {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
     let rest = unsigned.trim_start_matches(|character: char| character.is_ascii_digit());
@@ -196,17 +201,19 @@ fn find_position(number: &str, sources: &ArgumentSources) -> Option<Position> {
 /// Whether a text ends with a class of a regular expression, such as `[0-9]` or `\d`.
 fn ends_with_class(text: &str) -> bool {
     const RANGES: [&str; 7] = ["0-9", "1-9", "a-z", "A-Z", "a-f", "A-F", ":]"];
-    let class = text.strip_suffix(']').and_then(|it| it.rsplit_once('['));
+    let class = text
+        .strip_suffix(']')
+        .and_then(|rest| rest.rsplit_once('['));
     class.is_some_and(|(_, class)| RANGES.iter().any(|range| class.contains(range)))
         || [r"\d", r"\w"].iter().any(|class| text.ends_with(class))
 }
 
-/// Whether a number that is no position repeats what precedes it, as in `(ab){3}` or `A{10}`.
+/// Whether a number that is not a valid position is a repetition count, as in `(ab){3}` or `A{10}`.
 fn is_repetition(before: &str, count: &str, sources: &ArgumentSources) -> bool {
     let is_next_position = count.parse() == Ok(sources.width() + 1);
     before.ends_with([']', ')'])
         || ends_with_class(before)
-        || before.ends_with(|it: char| it.is_alphanumeric() || it == '.') && !is_next_position
+        || before.ends_with(|last: char| last.is_alphanumeric() || last == '.') && !is_next_position
 }
 
 /// Joins the words of each `{= ... =}` that was typed without quotes, as GNU parallel does.
@@ -216,7 +223,7 @@ pub fn join_expressions(words: Vec<String>) -> Vec<String> {
     for (at, word) in words.into_iter().enumerate() {
         let is_open = |last: &str| {
             (last.rsplit_once("{="))
-                .is_some_and(|(_, it)| !it.contains("=}") && !it.starts_with('}'))
+                .is_some_and(|(_, rest)| !rest.contains("=}") && !rest.starts_with('}'))
         };
         match joined.last_mut() {
             Some(last) if Some(at) <= last_end && is_open(last) => *last += &format!(" {word}"),

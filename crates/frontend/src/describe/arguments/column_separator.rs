@@ -9,7 +9,7 @@ use super::edit::compile;
 pub struct ColumnSeparator {
     /// The text, with tabs for `\t`.
     text: String,
-    /// The pattern, unless the text stands for itself.
+    /// `None` if the text is matched literally.
     pattern: Option<Regex>,
 }
 
@@ -32,27 +32,29 @@ impl ColumnSeparator {
         if pattern.is_none() && (text.contains('\\') || text.contains("(?")) {
             return Err("Muster cannot match this pattern as Perl does".to_owned());
         }
-        // A text such as `||` or `**` is no usable pattern.
+        // Text such as `||` or `**` is not a usable pattern.
         let pattern = pattern.filter(|pattern| !pattern.is_match("") || text.ends_with('*'));
         Ok(ColumnSeparator { text, pattern })
     }
 
-    /// Creates a separator that stands for itself.
+    /// Creates a separator that is matched literally.
     pub(super) fn literal(text: &str) -> ColumnSeparator {
         let (text, pattern) = (text.to_owned(), None);
         ColumnSeparator { text, pattern }
     }
 
-    /// Returns the separator for these entries, and perhaps a warning. A pattern that every entry
-    /// contains as it is written, such as ` | `, stands for itself.
+    /// Returns the separator for these entries, and an optional warning. A pattern that every entry
+    /// contains verbatim, such as ` | `, is matched literally.
     pub fn for_entries(&self, entries: &[String]) -> (ColumnSeparator, Option<String>) {
         let literal = ColumnSeparator::literal(&self.text);
-        let is_written = entries.iter().all(|it| it.contains(&self.text));
+        let is_written = entries.iter().all(|entry| entry.contains(&self.text));
         // Signed numbers in aligned columns contain ` +`.
         if self.pattern.is_none() || !is_written || self.text.ends_with(['+', '*']) {
             return (self.clone(), None);
         }
-        let differs = entries.iter().any(|it| self.split(it) != literal.split(it));
+        let differs = entries
+            .iter()
+            .any(|entry| self.split(entry) != literal.split(entry));
         let warning = format!(
             "--colsep '{}' is taken as text, because every entry contains it; GNU parallel takes \
              it as a pattern. '{}' is the pattern for this text",
@@ -62,7 +64,7 @@ impl ColumnSeparator {
         (literal, differs.then_some(warning))
     }
 
-    /// Divides an entry, and removes the blanks around its parts.
+    /// Splits an entry, and trims the whitespace around its parts.
     pub(super) fn split<'a>(&self, entry: &'a str) -> Vec<&'a str> {
         let (mut parts, mut rest) = (Vec::new(), entry);
         while let Some((start, end)) = self.find(rest) {
@@ -87,7 +89,6 @@ impl ColumnSeparator {
         self.find(text).is_some()
     }
 
-    /// Returns its text.
     pub(super) fn text(&self) -> &str {
         &self.text
     }

@@ -16,7 +16,7 @@ use super::sources::{ArgumentSources, Row};
 #[derive(Clone, Debug)]
 pub struct CommandPattern {
     pub(super) words: Vec<PatternWord>,
-    /// The shell, if the only word is a line for one.
+    /// Set if the command is a single string that a shell runs.
     pub(super) shell: Option<Shell>,
     /// Whether the arguments were appended, because no word has a placeholder.
     pub(super) appends_arguments: bool,
@@ -59,7 +59,7 @@ impl CommandPattern {
     /// Appends the arguments if no word has a placeholder, as GNU parallel does.
     #[must_use]
     pub fn or_appending(mut self, sources: &ArgumentSources) -> CommandPattern {
-        if sources.is_empty() || self.words.iter().any(|it| it.text.has_placeholders()) {
+        if sources.is_empty() || self.words.iter().any(|word| word.text.has_placeholders()) {
             return self;
         }
         self.appends_arguments = true;
@@ -98,8 +98,8 @@ impl CommandPattern {
         self.words.iter().all(|word| word.script.is_none())
     }
 
-    /// Returns whether it uses, other than as the start of a path, the directory of an argument
-    /// that has another one in the sandbox.
+    /// Whether the command uses an argument's directory, other than as a path prefix, although the
+    /// argument is in a different directory in the sandbox.
     pub fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
         let is_dirname = |word: &Word| word.literal().as_deref() == Some("dirname");
         self.words
@@ -108,16 +108,19 @@ impl CommandPattern {
             || row != sandbox_row
                 && self
                     .scripts()
-                    .any(|(_, it)| it.words.iter().any(is_dirname))
+                    .any(|(_, script)| script.words.iter().any(is_dirname))
     }
 
     /// Returns the wildcards and tested files of `row` that have an unknown part, as patterns.
     pub fn unknown_patterns(&self, row: &Row) -> Vec<String> {
         let computed = self
             .scripts()
-            .filter(|(_, it)| it.words.iter().any(|it| it.is_computed));
+            .filter(|(_, script)| script.words.iter().any(|word| word.is_computed));
         let patterns = computed.flat_map(|(text, script)| {
-            let values = Vec::from_iter(text.placeholders().map(|it| it.values(row)));
+            let values = Vec::from_iter(
+                text.placeholders()
+                    .map(|placeholder| placeholder.values(row)),
+            );
             read_computed(script, &values).unknown_patterns
         });
         patterns.collect()
@@ -206,8 +209,8 @@ impl CommandPattern {
         let mut found = Vec::new();
         for (at, word) in self.words.iter().enumerate() {
             if let Some(script) = &word.script {
-                let shared = script.words.iter().filter(|it| !has_placeholder(it));
-                let shared = shared.flat_map(|it| expand(it, script, &[]));
+                let shared = script.words.iter().filter(|word| !has_placeholder(word));
+                let shared = shared.flat_map(|word| expand(word, script, &[]));
                 let shared = shared.chain(assigned_words(script, &[]));
                 found.extend(with_inner_scripts(shared.collect(), 1));
             } else if !word.text.has_placeholders() {
@@ -269,7 +272,11 @@ impl PatternWord {
         if self.text.only_placeholder().is_some() {
             return words_of_text(&self.text.fill(row), 1);
         }
-        let values: Vec<Vec<String>> = self.text.placeholders().map(|it| it.values(row)).collect();
+        let values: Vec<Vec<String>> = self
+            .text
+            .placeholders()
+            .map(|placeholder| placeholder.values(row))
+            .collect();
         let mut found = Vec::new();
         for (at, word) in script.words.iter().enumerate() {
             if !has_placeholder(word) {
@@ -281,9 +288,13 @@ impl PatternWord {
             let before = at.checked_sub(1).and_then(|at| script.words[at].literal());
             // The shell, or a shell that it starts with `-c`, reads the filled word again.
             if unquoted.any(|(index, _)| word.parts.contains(&WordPart::Placeholder(index)))
-                || before.is_some_and(|it| it.starts_with('-') && it.ends_with('c'))
+                || before.is_some_and(|option| option.starts_with('-') && option.ends_with('c'))
             {
-                found.extend(expanded.iter().flat_map(|it| words_of_text(&it.text, 2)));
+                found.extend(
+                    expanded
+                        .iter()
+                        .flat_map(|word| words_of_text(&word.text, 2)),
+                );
             }
             found.extend(expanded);
         }

@@ -10,14 +10,14 @@ use regex_lite::{Captures, Regex};
 #[derive(Debug, Default)]
 pub(super) struct Edit {
     steps: Vec<Step>,
-    /// Whether a script reads the result as it is, as after `uq()`.
+    /// Whether the result is inserted into a script without quoting, as `uq()` requests.
     pub is_unquoted: bool,
 }
 
 #[derive(Debug)]
 enum Step {
     Substitute(Substitution),
-    /// Replaces an argument that Perl takes for false.
+    /// Replaces an argument that is false in Perl: the empty string or `0`.
     Default(String),
     /// Keeps up to `length` bytes from `start`.
     Substring {
@@ -101,7 +101,8 @@ impl Substitution {
             changed.push_str(&text[copied..found.start()]);
             self.replace(&groups, &mut changed);
             (copied, start) = (found.end(), found.end());
-            // Unlike `Regex::replace_all`, Perl accepts an empty match directly behind another.
+            // Unlike `Regex::replace_all`, Perl accepts an empty match directly after another
+            // match.
             let next = text[start..].chars().next();
             if !self.is_global || found.is_empty() && next.is_none() {
                 break;
@@ -124,7 +125,7 @@ impl Substitution {
     }
 }
 
-/// Parses `s/A/B/FLAGS` with any delimiter, and returns the text behind it.
+/// Parses `s/A/B/FLAGS` with any delimiter, and also returns the remaining text.
 fn parse_substitution(text: &str) -> Option<(Substitution, &str)> {
     let text = text.strip_prefix('s')?;
     let open = text.chars().next()?;
@@ -175,7 +176,7 @@ fn split_delimited(text: &str, open: char, close: char) -> Option<(&str, &str)> 
     None
 }
 
-/// Compiles a pattern, unless Perl would read it in another way than `regex_lite` does.
+/// Compiles a pattern. Returns `None` if Perl and `regex_lite` would interpret it differently.
 pub(super) fn compile(pattern: &str) -> Option<Regex> {
     let mut plain = String::new();
     let mut characters = pattern.chars().peekable();
@@ -225,8 +226,8 @@ fn parse_replacement(text: &str) -> Option<Vec<Replacement>> {
                     .collect::<String>()
                     .parse()
                     .ok()
-                    .filter(|it| *it > 0)?;
-                // Behind a bare variable, a bracket or brace would be an index.
+                    .filter(|group| *group > 0)?;
+                // After a bare variable, a bracket or brace would start an index.
                 let is_closed = if has_braces {
                     characters.next() == Some('}')
                 } else {
@@ -259,7 +260,9 @@ fn parse_pattern_form(text: &str) -> Option<Substitution> {
     const OPERATORS: [&str; 12] = [
         "##", "#", "%%", "%", "//", "/#", "/%", "/", "^^", "^", ",,", ",",
     ];
-    let operator = OPERATORS.into_iter().find(|it| text.starts_with(it))?;
+    let operator = OPERATORS
+        .into_iter()
+        .find(|operator| text.starts_with(operator))?;
     let (pattern, mut replacement) = match &text[operator.len()..] {
         rest if operator.starts_with('/') => {
             let (pattern, replacement) = rest.split_once('/')?;

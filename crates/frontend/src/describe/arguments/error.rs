@@ -12,52 +12,43 @@ pub enum InvalidArguments {
         "there is no command: write it after --, as in: muster run -- convert {{}} {{.}}.png ::: *.jpg"
     )]
     NoCommand,
-    /// `:::+` or `::::+` is not after anything.
+    /// `:::+` or `::::+` has no preceding source.
     #[error("{0} needs an earlier ::: to link its arguments to")]
     Unlinked(&'static str),
     /// A file of arguments cannot be read.
     #[error("cannot read arguments from {file}: {source}")]
-    File {
-        /// The file.
-        file: String,
-        /// The system's error.
-        source: io::Error,
-    },
+    File { file: String, source: io::Error },
     /// A table has no header, or a quote in it is never closed.
     #[error(
         "{file} is not a table: its first line must name the columns, and every quote must be \
          closed"
     )]
-    NoTable {
-        /// The file.
-        file: String,
-    },
+    NoTable { file: String },
     /// A row of a table is not as wide as its header.
     #[error(
         "row {row} of {file} has {found} fields; its header has {wanted}. Correct the row, or name the separator with --colsep and the line of the header with --header"
     )]
     Ragged {
-        /// The file.
         file: String,
         /// The row; the header is row 1.
         row: usize,
-        /// The number of fields that it has.
+        /// The number of fields in the row.
         found: usize,
-        /// The wanted number of fields.
+        /// The number of fields in the header.
         wanted: usize,
     },
-    /// Braces nearly name a column of a table.
+    /// A placeholder looks like a misspelt column name.
     #[error("{{{text}}} is not a column; did you mean {{{column}}}?")]
     Misspelt {
         /// The text between the braces.
         text: String,
-        /// The column.
+        /// The closest column name.
         column: String,
     },
-    /// Braces name no column, and the command uses no other.
+    /// A placeholder names an unknown column, and the command uses no valid column.
     #[error("{written} is not a column; {columns}")]
     NoColumn {
-        /// The braces.
+        /// The placeholder as written, including its braces.
         written: String,
         /// A sentence about the columns.
         columns: String,
@@ -69,7 +60,7 @@ pub enum InvalidArguments {
         arguments = counted(width, "argument")
     )]
     NoPosition {
-        /// The braces.
+        /// The placeholder as written, including its braces.
         written: String,
         /// The number of arguments of a task.
         width: usize,
@@ -103,10 +94,9 @@ pub enum InvalidArguments {
         "standard input is a file: take arguments from its lines with :::: -, or write < /dev/null"
     )]
     UnusedInput,
-    /// A row or a value of a table may mean several things.
+    /// A row or a value of a table is ambiguous.
     #[error("{file}, line {line}: {what}")]
     UnclearTable {
-        /// The file.
         file: String,
         /// The line, counted from 1.
         line: u64,
@@ -116,14 +106,13 @@ pub enum InvalidArguments {
     /// An argument would become shell code at the place of its placeholder.
     #[error("the argument {value:?} cannot be quoted inside {place}; {remedy}")]
     Unquotable {
-        /// The argument.
         value: String,
         /// The shell construct around the placeholder.
         place: &'static str,
         /// What the user can do instead.
         remedy: &'static str,
     },
-    /// A text is no range of numbers.
+    /// An array is not a valid range of numbers.
     #[error("{0:?} is not an array: write FIRST-LAST or FIRST-LAST:STEP, such as 1-1000")]
     NoArray(String),
     /// There are more combinations than can be counted.

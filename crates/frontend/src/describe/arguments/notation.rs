@@ -24,7 +24,8 @@ pub fn check_notation(
     let mut placeholders = texts.flat_map(PlaceholderText::placeholders);
     let mut check = Check {
         sources,
-        uses_arguments: placeholders.any(|it| matches!(it, Placeholder::Argument(..))),
+        uses_arguments: placeholders
+            .any(|placeholder| matches!(placeholder, Placeholder::Argument(..))),
         warnings: Vec::new(),
     };
     for word in &command.words {
@@ -52,7 +53,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks the braces of a text that stay text. `words` are the words that it consists of.
+    /// Checks the braces in `text` that are not replaced. `words` is the same text split into
+    /// words.
     fn check_braces(
         &mut self,
         text: &PlaceholderText,
@@ -71,7 +73,8 @@ impl Check<'_> {
                     "{braces} is not replaced, because a task has only {arguments}",
                     arguments = counted(width, "argument")
                 )),
-                // A suffix such as `{%.fq}` or `{%_R1.fq}` is no format and no template of another language.
+                // A suffix such as `{%.fq}` or `{%_R1.fq}` cannot be another language's format or
+                // template.
                 Doubt::NeedsPlus if is_whole_word || is_file_suffix(braces) => self.warn(format!(
                     "{braces} is not replaced; with --plus it is a placeholder"
                 )),
@@ -112,7 +115,8 @@ impl Check<'_> {
         }
         // Code of other languages has blanks, quotes or parentheses around its braces.
         let is_path = |word: &String| {
-            let is_plain = |it: char| it.is_alphanumeric() || "_-./=:,+{}".contains(it);
+            let is_plain =
+                |character: char| character.is_alphanumeric() || "_-./=:,+{}".contains(character);
             word.contains(braces) && word.replace(braces, "").chars().all(is_plain)
         };
         if words.iter().any(is_path) {
@@ -129,7 +133,7 @@ impl Check<'_> {
         let assignment = format!("{name}=");
         if !words
             .iter()
-            .any(|it| it.starts_with(&assignment) || it == name)
+            .any(|word| word.starts_with(&assignment) || word == name)
         {
             self.warn(format!(
                 "${{{name}}} is a shell variable, so it is not replaced; {{{name}}} is the column"
@@ -137,20 +141,20 @@ impl Check<'_> {
         }
     }
 
-    /// Warns where GNU parallel would make several words of one.
+    /// Warns if GNU parallel would split this word into several words.
     fn check_several_values(&mut self, word: &PatternWord) {
         let pieces = &word.text.pieces;
         // A shell divides a script as GNU parallel does, except that `-N` repeats the text around.
-        let is_blank = |it: char| word.script.is_some() && it.is_whitespace();
+        let is_blank = |character: char| word.script.is_some() && character.is_whitespace();
         let is_inside = |at: usize| {
             let before = at.checked_sub(1).map(|at| &pieces[at]);
-            before.is_some_and(|it| !matches!(it, Piece::Text(text) if text.ends_with(is_blank)))
-                || (pieces.get(at + 1)).is_some_and(
-                    |it| !matches!(it, Piece::Text(text) if text.starts_with(is_blank)),
-                )
+            before.is_some_and(
+                |piece| !matches!(piece, Piece::Text(text) if text.ends_with(is_blank)),
+            ) || (pieces.get(at + 1)).is_some_and(
+                |piece| !matches!(piece, Piece::Text(text) if text.starts_with(is_blank)),
+            )
         };
-        let is_several =
-            |at: &usize| matches!(&pieces[*at], Piece::Placeholder(it) if it.has_several_values());
+        let is_several = |at: &usize| matches!(&pieces[*at], Piece::Placeholder(placeholder) if placeholder.has_several_values());
         let is_joined = (word.script.is_none() || self.sources.takes_several())
             && (0..pieces.len()).filter(is_several).any(is_inside);
         if is_joined {
@@ -161,7 +165,7 @@ impl Check<'_> {
         }
     }
 
-    /// Warns of an operator of the shell, or of quotes for one, in an argument of a program.
+    /// Warns if a program's argument contains a shell operator or shell quotes.
     fn check_operators(&mut self, command: &CommandPattern) {
         let words = command
             .words
@@ -169,7 +173,10 @@ impl Check<'_> {
             .take_while(|word| word.script.is_none());
         let words: Vec<String> = words.map(|word| outline(&word.text)).collect();
         for (at, word) in words.iter().enumerate().skip(1) {
-            let is_of_find = word == ";" && words[..at].iter().any(|it| it.starts_with("-exec"));
+            let is_of_find = word == ";"
+                && words[..at]
+                    .iter()
+                    .any(|earlier| earlier.starts_with("-exec"));
             if let Some(operator) = find_operator(word).filter(|_| !is_of_find) {
                 self.warn(format!(
                     "'{operator}' is an argument of {}, and no shell reads it; to use it as an \
@@ -186,8 +193,9 @@ impl Check<'_> {
     }
 }
 
-/// Returns an operator that is a word of its own, or that stands where users of GNU parallel put
-/// one, as in `>{}.out` and `{};`. In other places it belongs to a pattern or to code.
+/// Finds a shell operator that is a separate word, or is placed where GNU parallel users put
+/// operators, as in `>{}.out` and `{};`. Elsewhere the same characters belong to a pattern or to
+/// code.
 fn find_operator(word: &str) -> Option<&'static str> {
     const OPERATORS: [&str; 17] = [
         "2>&1", ">&2", "&>>", "2>>", "<<<", "&>", "2>", "1>", ">>", "||", "&&", "|&", ">", "<",
@@ -199,7 +207,7 @@ fn find_operator(word: &str) -> Option<&'static str> {
         };
         let is_redirection = operator.ends_with(['>', '<']);
         let has_target = is_redirection && (after.starts_with("{}") || after.starts_with("/dev/"));
-        let is_path = |it: char| it.is_alphanumeric() || "_-./{}".contains(it);
+        let is_path = |character: char| character.is_alphanumeric() || "_-./{}".contains(character);
         if before.is_empty() {
             after.is_empty() || after.starts_with(' ') || has_target && !after.contains('>')
         } else if after.is_empty() {
@@ -237,7 +245,9 @@ fn outline(text: &PlaceholderText) -> String {
 
 /// Whether braces have the form `{%SUFFIX}` with the end of a file's name.
 fn is_file_suffix(braces: &str) -> bool {
-    let extension = braces.rsplit_once('.').map(|(_, it)| it);
+    let extension = braces.rsplit_once('.').map(|(_, extension)| extension);
     (braces.starts_with("{%.") || braces.starts_with("{%_"))
-        && extension.is_some_and(|it| it.starts_with(char::is_alphabetic) && it.len() > 2)
+        && extension.is_some_and(|extension| {
+            extension.starts_with(char::is_alphabetic) && extension.len() > 2
+        })
 }

@@ -10,7 +10,7 @@ use super::sources::{ArgumentSources, Row};
 #[derive(Clone, Debug)]
 pub struct PlaceholderText {
     pub(super) pieces: Vec<Piece>,
-    /// The braces that stay text and look like placeholders.
+    /// The braces that look like placeholders but are not replaced.
     doubts: Vec<(String, Doubt)>,
 }
 
@@ -24,7 +24,7 @@ pub(super) enum Piece {
 pub(super) enum Placeholder {
     /// `{}`, `{1}`, `{name}` and their variants.
     Argument(Position, ArgumentPart),
-    /// `{#}`, `{0#}`: the number of the row, counted from 1, with at least so many digits.
+    /// `{#}`, `{0#}`: the row number, counted from 1 and padded with zeros to `digits`.
     Number { digits: usize },
     /// `{##}`: the number of rows.
     Total(u64),
@@ -35,16 +35,18 @@ pub(super) enum Placeholder {
 /// The arguments of a row that a placeholder stands for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
-    /// All, which are at most so many. Derived values follow them.
+    /// All arguments, up to this count. Derived values follow the arguments and are excluded.
     All(usize),
-    /// The one with this index.
+    /// The argument at this index.
     At(usize),
-    /// Of at most so many arguments, the one at this place from the end, counted from 1.
+    /// The maximum argument count, and a position counted from the end, where 1 is the last
+    /// argument.
     FromEnd(usize, usize),
 }
 
 impl PlaceholderText {
-    /// Parses the placeholders that `sources` can fill. Other braces stay text; without sources all do.
+    /// Parses the placeholders that `sources` can fill. Other braces are kept as text, and so are
+    /// all braces if there are no sources.
     pub fn new(text: &str, sources: &ArgumentSources) -> PlaceholderText {
         let (mut pieces, mut doubts) = (Vec::new(), Vec::new());
         let mut plain = String::new();
@@ -83,7 +85,7 @@ impl PlaceholderText {
     /// Returns whether the text depends on the slot, which is known only when a task starts.
     pub fn has_slot(&self) -> bool {
         self.placeholders()
-            .any(|it| matches!(it, Placeholder::Slot))
+            .any(|placeholder| matches!(placeholder, Placeholder::Slot))
     }
 
     /// Returns the text with the arguments of `row`.
@@ -91,13 +93,13 @@ impl PlaceholderText {
         self.fill_by(|placeholder| placeholder.values(row))
     }
 
-    /// Returns the text with the arguments of `row`, each as `change` returns it.
+    /// Fills in the arguments of `row`, after applying `change` to each.
     pub fn fill_with(&self, row: &Row, change: impl Fn(&str) -> String) -> String {
         self.fill_by(|placeholder| {
             placeholder
                 .values(row)
                 .iter()
-                .map(|it| change(it))
+                .map(|argument| change(argument))
                 .collect()
         })
     }
@@ -105,18 +107,24 @@ impl PlaceholderText {
     /// Returns the text as a path on this host. A file from outside the current directory has only
     /// its base name in `sandbox_row`, so `{//}` and `{+/}` are filled from `row`.
     pub fn fill_local(&self, row: &Row, sandbox_row: &Row) -> String {
-        self.fill_by(|it| it.values(if it.is_directory() { row } else { sandbox_row }))
+        self.fill_by(|placeholder| {
+            placeholder.values(if placeholder.is_directory() {
+                row
+            } else {
+                sandbox_row
+            })
+        })
     }
 
     /// See [`CommandPattern::loses_directory`](super::CommandPattern::loses_directory).
     pub(super) fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
         self.pieces.iter().enumerate().any(|(at, piece)| {
             let next = self.pieces.get(at + 1);
-            let Piece::Placeholder(it) = piece else {
+            let Piece::Placeholder(placeholder) = piece else {
                 return false;
             };
-            it.is_directory()
-                && it.values(row) != it.values(sandbox_row)
+            placeholder.is_directory()
+                && placeholder.values(row) != placeholder.values(sandbox_row)
                 && !matches!(next, Some(Piece::Text(text)) if text.starts_with('/'))
         })
     }
@@ -143,26 +151,27 @@ impl PlaceholderText {
             .filter(|_| self.pieces.len() == 1)
     }
 
-    /// Iterates over the braces that stay text and look like placeholders.
+    /// Iterates over the braces that look like placeholders but are not replaced.
     pub(super) fn doubts(&self) -> impl Iterator<Item = &(String, Doubt)> {
         self.doubts.iter()
     }
 }
 
 impl Placeholder {
-    /// Returns its values: none for a position that this row lacks, and several for `{}`.
+    /// Returns the placeholder's values: none for a position that this row lacks, and several for
+    /// `{}`.
     pub(super) fn values(&self, row: &Row) -> Vec<String> {
         match self {
             Placeholder::Argument(position, part) if !row.given.is_empty() => {
                 let values = position.of(&row.values).iter().zip(position.of(&row.given));
                 values
-                    .map(|(it, given)| part.of_renamed(it, given))
+                    .map(|(argument, given)| part.of_renamed(argument, given))
                     .collect()
             }
             Placeholder::Argument(position, part) => position
                 .of(&row.values)
                 .iter()
-                .map(|it| part.of(it))
+                .map(|argument| part.of(argument))
                 .collect(),
             Placeholder::Number { digits } => vec![format!("{:01$}", row.number, digits)],
             Placeholder::Total(total) => vec![total.to_string()],
@@ -170,13 +179,13 @@ impl Placeholder {
         }
     }
 
-    /// Whether a script reads its values as they are.
+    /// Whether the values are inserted into a script without quoting.
     pub(super) fn is_unquoted(&self) -> bool {
         matches!(self, Placeholder::Slot)
-            || matches!(self, Placeholder::Argument(_, ArgumentPart::Edited(it)) if it.is_unquoted)
+            || matches!(self, Placeholder::Argument(_, ArgumentPart::Edited(edit)) if edit.is_unquoted)
     }
 
-    /// Whether it stands for more than one argument.
+    /// Whether the placeholder expands to more than one argument.
     pub(super) fn has_several_values(&self) -> bool {
         matches!(self, Placeholder::Argument(Position::All(2..), _))
     }

@@ -2,10 +2,10 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// One change of a sequence of rows. It maps places after the change to places before it.
+/// A selection or reordering of rows, which maps new positions to old positions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RowOrder {
-    /// Only these places, in this order.
+    /// Only the rows at these positions, in this order.
     Listed(Vec<u64>),
     /// The `kept` positions that are not in the sorted list `skipped`, followed by `appended`.
     Skipping {
@@ -13,12 +13,12 @@ pub(super) enum RowOrder {
         skipped: Vec<u64>,
         appended: Vec<u64>,
     },
-    /// A pseudorandom permutation of `count` places.
+    /// A pseudorandom permutation of `count` rows.
     Shuffled { count: u64, seed: u64 },
 }
 
 impl RowOrder {
-    /// Returns the number of places after the change.
+    /// Returns the number of rows after the change.
     pub fn len(&self) -> u64 {
         match self {
             RowOrder::Listed(places) => places.len() as u64,
@@ -27,7 +27,7 @@ impl RowOrder {
         }
     }
 
-    /// Returns the former place of the row at `at`; none past the end.
+    /// Returns the old position of the row at `at`; `None` past the end.
     pub fn place_before(&self, at: u64) -> Option<u64> {
         (at < self.len()).then(|| match self {
             RowOrder::Listed(places) => places[at as usize],
@@ -51,7 +51,7 @@ impl RowOrder {
         })
     }
 
-    /// Returns the new place of the row that was at `at`; none if it is left out.
+    /// Returns the new position of the row that was at `at`; `None` if the row is left out.
     pub fn place_after(&self, at: u64) -> Option<u64> {
         let position = |places: &[u64]| Some(places.iter().position(|place| *place == at)? as u64);
         match self {

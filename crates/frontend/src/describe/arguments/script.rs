@@ -1,7 +1,7 @@
 //! Parses a shell script just enough to find the quoting around each placeholder and the words that
 //! may name files.
 
-/// What Muster knows of a script.
+/// A parsed script.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Script {
     /// The context of each placeholder, in order.
@@ -15,7 +15,7 @@ pub(super) struct Script {
 pub(super) enum Context {
     /// Outside quotes.
     Plain,
-    /// In double quotes, or in a here document in which variables count.
+    /// In double quotes, or in a here document that expands variables.
     Double,
     /// In single quotes.
     Single,
@@ -39,9 +39,9 @@ pub(super) enum Token {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Word {
     pub parts: Vec<WordPart>,
-    /// Whether a part of it is known only when the script runs, such as a variable.
+    /// Whether part of the word, such as a variable, is known only when the script runs.
     pub is_computed: bool,
-    /// Whether it follows `>`, which empties the file of this name.
+    /// Whether the word follows `>`, which truncates the named file.
     pub is_overwritten: bool,
 }
 
@@ -75,7 +75,7 @@ impl Script {
 }
 
 impl Word {
-    /// Returns its text, if it has neither placeholders nor computed parts.
+    /// Returns the word's text, if it has neither placeholders nor computed parts.
     pub(super) fn literal(&self) -> Option<String> {
         let character = |part: &WordPart| match part {
             WordPart::Bare(character) | WordPart::Quoted(character) => Some(*character),
@@ -86,7 +86,7 @@ impl Word {
     }
 }
 
-/// Something that is open at a place of a script.
+/// A construct that the parser has entered and not yet left.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Open {
     /// Commands, up to this character.
@@ -98,7 +98,7 @@ enum Open {
     Double,
     Single,
     Escaped,
-    /// An expression with so many open parentheses.
+    /// An arithmetic expression with this many open parentheses.
     Arithmetic(u32),
 }
 
@@ -118,7 +118,7 @@ struct Parser<'a> {
     word: Word,
     /// For each `case` command that has not ended, the length of `open` at its start.
     open_cases: Vec<usize>,
-    /// The same length for the word `case`, until its `in` follows.
+    /// The length of `open` at the word `case`, until the matching `in` is read.
     case_start: Option<usize>,
     script: Script,
 }
@@ -173,7 +173,7 @@ impl Parser<'_> {
 
     fn end_word(&mut self) {
         let mut word = std::mem::take(&mut self.word);
-        // Blanks may stand between `>` and its word.
+        // Spaces may separate `>` from its word.
         self.word.is_overwritten =
             word.is_overwritten && word.parts.is_empty() && self.peek(0) == Some(' ');
         match word.literal().as_deref() {
@@ -184,7 +184,7 @@ impl Parser<'_> {
             Some("esac") => drop(self.open_cases.pop()),
             Some(_) | None => {}
         }
-        // The star of a product, or of a pattern of `case`, matches no files.
+        // A `*` in a multiplication or a `case` pattern is not a file wildcard.
         word.is_computed |= self.open.last() == Some(&Open::Condition)
             || self.is_in_case() && self.peek(0) == Some(')');
         if !word.parts.is_empty() {
@@ -219,7 +219,7 @@ impl Parser<'_> {
             self.end_word();
         }
         if ";&|)".contains(character) {
-            // It was an ordinary word, as in `ls case; for name in ...`.
+            // `case` was an ordinary word, as in `ls case; for name in ...`.
             self.case_start.take_if(|depth| *depth == self.open.len());
         }
         match character {
@@ -267,7 +267,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Reads a backslash, and the character behind it.
+    /// Reads a backslash and the character after it.
     fn read_escape(&mut self) {
         self.at += 1;
         match self.peek(0) {

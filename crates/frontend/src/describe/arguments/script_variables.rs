@@ -14,9 +14,9 @@ use super::script::Context;
 /// The language of a shell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
-    /// That of `sh`. Variables are assigned at the head of the script.
+    /// The language of `sh`. Variables are assigned at the start of the script.
     Posix,
-    /// Another one, such as that of csh or fish. Variables come from the environment.
+    /// Any other language, such as csh or fish. Variables come from the environment.
     Other,
 }
 
@@ -100,7 +100,7 @@ pub(super) fn check_value(value: &str, context: Context) -> Result<(), InvalidAr
     })
 }
 
-/// Returns whether a shell takes the text for one word as it is, within quotes and outside.
+/// Whether a shell reads the text as one literal word, both inside and outside quotes.
 fn is_plain(value: &str) -> bool {
     let is_plain = |character: char| {
         character.is_alphanumeric() && !('\u{e000}'..='\u{f8ff}').contains(&character)
@@ -126,7 +126,7 @@ mod tests {
         (tokens, parsed)
     }
 
-    /// Runs such a script, and returns what it prints.
+    /// Runs a script with `value` substituted for each `@`, and returns its output.
     fn run(shell: &str, script: &str, value: &str) -> String {
         let (tokens, parsed) = parse(script);
         let mut contexts = parsed.contexts.into_iter();

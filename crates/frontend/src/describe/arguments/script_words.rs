@@ -9,11 +9,10 @@ use super::shell_line::script_positions;
 /// A word of a command after the shell has removed its quotes and expanded its braces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandWord {
-    /// Its text.
     pub text: String,
-    /// The same as a glob pattern, if it has wildcards outside quotes.
+    /// The word as a glob pattern, if it has wildcards outside quotes.
     pub pattern: Option<String>,
-    /// Whether it follows `>`, which empties the file of this name.
+    /// Whether the word follows `>`, which truncates the named file.
     pub is_overwritten: bool,
 }
 
@@ -93,7 +92,7 @@ fn to_command_word(parts: &[WordPart], word: &Word) -> CommandWord {
     }
     let has_set = pattern
         .split_once('[')
-        .is_some_and(|(_, it)| it.contains(']'));
+        .is_some_and(|(_, rest)| rest.contains(']'));
     let is_pattern = has_set || pattern.contains(['*', '?']);
     CommandWord {
         text: text_of(parts),
@@ -159,19 +158,21 @@ fn sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
     let items: Vec<String> = match (first.as_bytes(), last.as_bytes()) {
         ([first], [last]) if first.is_ascii_alphabetic() && last.is_ascii_alphabetic() => {
             let letters = values(i32::from(*first), i32::from(*last));
-            letters.map(|it| char::from(it as u8).to_string()).collect()
+            letters
+                .map(|letter| char::from(letter as u8).to_string())
+                .collect()
         }
         _ => {
             let is_padded = [first, last]
                 .iter()
-                .any(|it| it.len() > 1 && it.starts_with('0'));
+                .any(|bound| bound.len() > 1 && bound.starts_with('0'));
             let digits = if is_padded {
                 first.len().max(last.len())
             } else {
                 0
             };
             let numbers = values(first.parse().ok()?, last.parse().ok()?);
-            numbers.map(|it| format!("{it:0digits$}")).collect()
+            numbers.map(|number| format!("{number:0digits$}")).collect()
         }
     };
     let quoted = |item: &String| item.chars().map(WordPart::Quoted).collect();
@@ -181,5 +182,5 @@ fn sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
 /// The maximum number of brace expansion steps per word. Files named by further items are not
 /// uploaded.
 const EXPANSIONS_MAX: usize = 20_000;
-/// Scripts within scripts that are read.
+/// The deepest nesting of scripts that is parsed.
 const SCRIPT_DEPTH_MAX: u32 = 3;

@@ -15,10 +15,10 @@ impl Shell {
     /// # Errors
     /// Fails if the text names no program.
     pub fn parse(text: &str) -> Result<Shell, String> {
-        let chosen =
-            shlex::split(text).filter(|words| words.first().is_some_and(|it| !it.is_empty()));
+        let chosen = shlex::split(text)
+            .filter(|words| words.first().is_some_and(|program| !program.is_empty()));
         let mut chosen = chosen.ok_or("expected a program such as zsh, or 'bash -o pipefail'")?;
-        // Bash reads `~/.bashrc` if it takes itself for a command of sshd.
+        // Bash reads `~/.bashrc` if it believes that sshd started it.
         if base_name(&chosen[0]) == "bash" {
             chosen.insert(1, "--norc".to_owned());
         }
@@ -40,7 +40,11 @@ impl Shell {
     }
 
     pub(super) fn dialect(&self) -> Dialect {
-        if self.chosen.first().is_none_or(|it| is_posix_shell(it)) {
+        if self
+            .chosen
+            .first()
+            .is_none_or(|program| is_posix_shell(program))
+        {
             Dialect::Posix
         } else {
             Dialect::Other
@@ -51,23 +55,30 @@ impl Shell {
 /// Returns whether a single-argument command is a shell command, because it cannot be a program
 /// name.
 pub fn is_shell_line(word: &str) -> bool {
-    let is_special = |it: char| it.is_whitespace() || "|&;<>()$`\"'*?#~=%!".contains(it);
+    let is_special =
+        |character: char| character.is_whitespace() || "|&;<>()$`\"'*?#~=%!".contains(character);
     word.trim().contains(is_special)
 }
 
-/// Returns the positions of scripts in a command: `TEXT` in `sh OPTIONS -c TEXT`, wherever that stands.
+/// Returns the positions of scripts in a command: `TEXT` in each `sh OPTIONS -c TEXT`.
 pub(super) fn script_positions(words: &[impl AsRef<str>]) -> Vec<usize> {
     let shells = (0..words.len()).filter(|at| is_posix_shell(words[*at].as_ref()));
-    shells.filter_map(|at| script_behind(words, at)).collect()
+    shells
+        .filter_map(|at| find_script_operand(words, at))
+        .collect()
 }
 
 /// Returns the position of the first operand of the shell at `shell`, if its options include `-c`.
-fn script_behind(words: &[impl AsRef<str>], shell: usize) -> Option<usize> {
+fn find_script_operand(words: &[impl AsRef<str>], shell: usize) -> Option<usize> {
     let (mut at, mut has_script) = (shell + 1, false);
     loop {
         let word = words.get(at)?.as_ref();
         let letters = word.strip_prefix(['-', '+']);
-        let letters = letters.filter(|it| it.chars().all(|it| it.is_alphanumeric() || it == '-'));
+        let letters = letters.filter(|letters| {
+            letters
+                .chars()
+                .all(|letter| letter.is_alphanumeric() || letter == '-')
+        });
         at += match letters {
             None => return has_script.then_some(at),
             Some("" | "-") => return Some(at + 1).filter(|at| has_script && *at < words.len()),
@@ -98,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_a_word_that_no_program_has_as_its_name() {
+    fn shell_commands_are_distinguished_from_program_names() {
         assert!(
             ["gzip -k {}", "cat<x", "A=1 prog"]
                 .into_iter()

@@ -15,46 +15,34 @@ use super::text_file;
 pub enum Column {
     /// Values as given.
     Listed {
-        /// The name by which placeholders refer to it.
+        /// The name by which placeholders refer to the column.
         name: Option<String>,
-        /// The arguments.
         values: Vec<String>,
     },
     /// `count` numbers from `first` in steps of `step`.
-    Numbers {
-        /// The first value.
-        first: u64,
-        /// The step.
-        step: u64,
-        /// The number of values.
-        count: u64,
-    },
+    Numbers { first: u64, step: u64, count: u64 },
     /// The values of several columns, one column after the other.
     Joined(Vec<Column>),
     /// One part of each entry of a list. An entry may have too few parts.
     Divided {
-        /// The name by which placeholders refer to it.
+        /// The name by which placeholders refer to the column.
         name: Option<String>,
-        /// The arguments.
         values: Vec<Option<String>>,
     },
-    /// The first `period` values of a column, again and again until there are `count`.
+    /// The first `period` values of a column, cycled to a length of `count`.
     Repeated {
-        /// The column.
         column: Box<Column>,
-        /// The number of its values that are used.
         period: u64,
-        /// The number of values.
         count: u64,
     },
 }
 
-/// Columns that advance together, as long as the shortest.
+/// Columns that are zipped together. The group ends with its shortest column.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Group {
-    /// At least one.
+    /// Never empty.
     pub columns: Vec<Column>,
-    /// Whether they are the columns of a table, which other options for lists leave alone.
+    /// Whether the columns come from a table. Options for lists do not apply to tables.
     pub is_table: bool,
 }
 
@@ -172,13 +160,13 @@ impl Column {
 }
 
 impl Group {
-    /// Makes a group of columns.
     pub fn of(columns: Vec<Column>) -> Group {
         let is_table = false;
         Group { columns, is_table }
     }
 
-    /// Makes one group of several, as `--link` does. Shorter ones begin again until the longest ends.
+    /// Zips several groups into one, as `--link` does. Shorter groups are cycled until the longest
+    /// ends.
     pub fn link(groups: Vec<Group>) -> Group {
         let lengths = || groups.iter().map(Group::len);
         let has_empty = lengths().any(|length| length == 0);
@@ -203,7 +191,7 @@ impl Group {
         self.columns.iter().map(Column::len).min().unwrap_or(0)
     }
 
-    /// Makes several columns of each list, whose entries are divided at `separator`. Returns warnings.
+    /// Splits each list into several columns at `separator`. Returns warnings.
     pub fn split_values(&mut self, separator: &ColumnSeparator) -> Vec<String> {
         let mut warnings = Vec::new();
         for column in std::mem::take(&mut self.columns) {
@@ -242,13 +230,13 @@ impl Group {
 }
 
 fn split_column(entries: &[String], separator: &ColumnSeparator) -> Vec<Column> {
-    let rows: Vec<Vec<&str>> = entries.iter().map(|it| separator.split(it)).collect();
+    let rows: Vec<Vec<&str>> = entries.iter().map(|entry| separator.split(entry)).collect();
     let width = rows.iter().map(Vec::len).max().unwrap_or(1);
     let column = |at: usize| Column::Divided {
         name: None,
         values: Vec::from_iter(
             rows.iter()
-                .map(|row| row.get(at).map(|it| (*it).to_owned())),
+                .map(|row| row.get(at).map(|field| (*field).to_owned())),
         ),
     };
     (0..width).map(column).collect()
@@ -332,7 +320,7 @@ impl ArgumentSources {
             || self.columns().any(|column| column.name().is_some())
     }
 
-    /// Says in a sentence which names the columns have.
+    /// Lists the column names for an error message.
     pub(crate) fn describe_columns(&self) -> String {
         const NAMES_SHOWN_MAX: usize = 20;
         let names = self
@@ -374,7 +362,7 @@ impl ArgumentSources {
         self.groups.iter().map(Group::len).product()
     }
 
-    /// Keeps only the tasks at these places. They keep their numbers.
+    /// Keeps only the tasks at these positions. The tasks keep their numbers.
     pub fn select(&mut self, rows: Vec<u64>) {
         self.orders = vec![RowOrder::Listed(rows)];
     }
@@ -399,7 +387,7 @@ impl ArgumentSources {
         });
     }
 
-    /// Returns the place, counted from 0, of the task with this number.
+    /// Returns the position, counted from 0, of the task with this number.
     pub fn place_of(&self, number: u64) -> Option<u64> {
         let at = number
             .checked_sub(1)
@@ -468,7 +456,8 @@ impl ArgumentSources {
             !name.trim().is_empty() && called == name.trim().to_lowercase()
         };
         let exact = self.columns().position(is_exact);
-        let derived = || Some(self.width() + self.derived_names.iter().position(|it| it == name)?);
+        let derived =
+            || Some(self.width() + self.derived_names.iter().position(|known| known == name)?);
         let found = exact.filter(|_| !name.is_empty()).or_else(derived);
         found.or_else(|| self.columns().position(is_same))
     }
@@ -544,7 +533,8 @@ fn read_list(
     Ok(parse_list(&text))
 }
 
-/// Numbers of an array that is given in parts and is held as a list. More are computed on demand.
+/// The most numbers of a comma-separated array that are stored as a list. Larger arrays are
+/// computed on demand.
 const LISTED_NUMBERS_MAX: u64 = 1_000_000;
 
 /// A word that begins a source, such as `:::`.

@@ -32,14 +32,14 @@ pub struct TableOptions {
 /// The place of a header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HeaderPlace {
-    /// The user has not said it. A table's header is found; a list has none.
+    /// Not specified. A table's header is detected, and a list has no header.
     #[default]
     Unknown,
     /// The first entry of each list, and the first row of a table.
     First,
     /// The first row of a table from this line on, counted from 1.
     Line(u64),
-    /// There is none.
+    /// There is no header.
     Absent,
 }
 
@@ -55,12 +55,12 @@ pub enum Cells {
     DecimalComma,
 }
 
-/// Something about a table that may have another reading.
+/// An ambiguity in a table.
 #[derive(Debug)]
 struct TableDoubt {
     line: u64,
     cause: String,
-    /// The options that settle it.
+    /// The options that resolve the ambiguity.
     remedy: String,
 }
 
@@ -121,7 +121,7 @@ pub fn read_measurements(
         .flexible(true)
         .from_writer(Vec::new());
     for record in layout.header.iter().chain(&layout.rows) {
-        // Memory takes any record.
+        // Writing to memory cannot fail.
         drop(plain.write_record(record.fields.iter().map(|field| &field.text)));
     }
     let plain = plain.into_inner().unwrap_or_default();

@@ -52,7 +52,7 @@ fn without_a_placeholder_the_argument_is_appended() {
 }
 
 #[test]
-fn sources_are_crossed_and_the_last_turns_fastest() {
+fn last_source_of_a_product_varies_fastest() {
     assert_eq!(
         expanded(&["e", "{1}{2}", ":::", "a", "b", ":::", "1", "2"]),
         [["e", "a1"], ["e", "a2"], ["e", "b1"], ["e", "b2"]]
@@ -98,7 +98,7 @@ fn lines_of_files_are_arguments() {
 }
 
 #[test]
-fn every_part_of_an_argument_has_its_hole() {
+fn placeholders_select_parts_of_a_path() {
     for (value, stem, base, directory, base_stem) in [
         ("a/b.txt", "a/b", "b.txt", "a", "b"),
         ("b.tar.gz", "b.tar", "b.tar.gz", ".", "b.tar"),
@@ -145,7 +145,7 @@ fn every_part_of_an_argument_has_its_hole() {
 }
 
 #[test]
-fn a_word_stays_one_word_and_keeps_what_is_no_hole() {
+fn substitution_preserves_word_boundaries_and_other_braces() {
     for (word, fill_placeholder_words) in [
         ("<{}>", "<x y>"),
         ("{}{}", "x yx y"),
@@ -184,7 +184,7 @@ fn a_placeholder_by_itself_gives_a_word_for_each_argument() {
 }
 
 #[test]
-fn an_argument_that_looks_like_a_hole_is_not_filled_again() {
+fn placeholders_in_arguments_are_not_expanded() {
     assert_eq!(
         expanded(&["e", "{1}-{2}", ":::", "{2}", ":::", "{1}"]),
         [["e", "{2}-{1}"]]
@@ -249,7 +249,7 @@ fn braces_of_other_languages_stay_text_without_a_warning() {
 }
 
 #[test]
-fn braces_that_cannot_be_obeyed_are_refused_or_warned_of() {
+fn invalid_placeholders_cause_an_error_or_warning() {
     let sources = table("sample,n\nliver,3\n");
     for (text, is_refused, wanted) in [
         ("e {= $_=uc =}", true, "Perl"),
@@ -272,7 +272,7 @@ fn braces_that_cannot_be_obeyed_are_refused_or_warned_of() {
         let line = CommandPattern::shell_line(text, Shell::default(), &sources);
         let checked = check_notation(&line, &[], &sources);
         assert_eq!(checked.is_err(), is_refused, "{text}");
-        let said = checked.map_or_else(|error| error.to_string(), |it| it.concat());
+        let said = checked.map_or_else(|error| error.to_string(), |warnings| warnings.concat());
         assert!(said.contains(wanted), "{text}: {said}");
     }
 }
@@ -318,8 +318,9 @@ fn the_words_of_a_line_are_those_that_bash_reads() {
             line.own_words(&sources.row(0).unwrap()),
         ]
         .concat();
-        let shown =
-            |it: &CommandWord| format!("{}{}", it.text, it.pattern.as_ref().map_or("", |_| "?"));
+        let shown = |word: &CommandWord| {
+            format!("{}{}", word.text, word.pattern.as_ref().map_or("", |_| "?"))
+        };
         Vec::from_iter(words.iter().map(shown)).join("|")
     };
     for (text, wanted) in [
@@ -381,7 +382,7 @@ fn table(text: &str) -> ArgumentSources {
 }
 
 #[test]
-fn arrays_are_counted_and_not_held() {
+fn arrays_are_generated_lazily() {
     let parse_array = |text: &str| -> Vec<String> {
         let sources =
             ArgumentSources::new(vec![Column::parse_array(text).expect(text).into()]).expect("few");
@@ -415,7 +416,7 @@ fn arrays_are_counted_and_not_held() {
 }
 
 #[test]
-fn mistakes_are_told() {
+fn invalid_command_lines_are_reported() {
     let told = |line: &[&str]| {
         let line: Vec<String> = line.iter().map(|&word| word.to_owned()).collect();
         split_command_line(&line, &mut no_files, &Column::parse_lines)

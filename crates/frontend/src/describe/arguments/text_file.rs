@@ -3,8 +3,8 @@
 use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
 use muster_proto::os_text;
 
-/// Returns the text of a list without a byte-order mark. Bytes that are no UTF-8 stay: they may
-/// name files.
+/// Returns the text of a list without a byte-order mark. Invalid UTF-8 is preserved, because it may
+/// be part of a file name.
 fn decode_list(text: &str) -> String {
     let plain = || text.strip_prefix('\u{feff}').unwrap_or(text).to_owned();
     decode_utf_16(&os_text::decode(text)).unwrap_or_else(plain)
@@ -14,15 +14,15 @@ fn is_blank(character: char) -> bool {
     matches!(character, ' ' | '\t' | '\r' | '\n')
 }
 
-/// Returns the text of a file that people write, as editors and spreadsheets save it, with plain line ends. Bytes that are no text
-/// stand as in command lines.
+/// Decodes a file that an editor or spreadsheet saved, and normalises its line endings. Invalid
+/// UTF-8 is encoded as in command lines.
 pub fn plain_text(bytes: &[u8]) -> String {
     let text = decode_list(&os_text::encode(bytes));
     let text = text.trim_end_matches(is_blank);
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-/// Returns the lines of a list, whatever ends them, without blank lines at the end.
+/// Splits a list at any kind of line ending, and drops trailing blank lines.
 pub(super) fn lines(text: &str) -> Vec<String> {
     let text = decode_list(text).replace("\r\n", "\n");
     let mut lines: Vec<String> = text.split(['\n', '\r']).map(str::to_owned).collect();
@@ -30,7 +30,8 @@ pub(super) fn lines(text: &str) -> Vec<String> {
     lines
 }
 
-/// Returns the text of a table. Windows-1252 is taken for what its bytes say where each stands alone between letters.
+/// Decodes a table from UTF-16 or UTF-8. Falls back to Windows-1252 if no two non-ASCII bytes are
+/// adjacent.
 ///
 /// # Errors
 /// Returns the number of the first line that cannot be decoded, counted from 1.

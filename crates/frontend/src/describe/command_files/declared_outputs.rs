@@ -50,30 +50,31 @@ impl DeclaredOutputs {
         self.directories.contains(directory) || self.has_pattern_directory
     }
 
-    /// Whether an output names or matches `path`. A pattern that takes everything says nothing about it.
+    /// Whether an output names or matches `path`. Patterns that match everything are ignored.
     pub fn covers(&self, path: &str) -> bool {
         self.covering(path)
             .iter()
-            .any(|it| !it.trim_matches(['*', '/']).is_empty())
+            .any(|output| !output.trim_matches(['*', '/']).is_empty())
     }
 
     /// Whether a `path` that the wildcard of a command matches is an output. An output that is
     /// broader than the wildcard, as `*.fq` is for `s1_L*.fq`, also matches the inputs.
     pub(super) fn is_result_of(&self, wildcard: &str, path: &str) -> bool {
         let wildcard = wildcard.trim_start_matches("./");
-        let is_broader = |it: &&str| *it != wildcard && PathPattern::new(it).covers(wildcard);
+        let is_broader =
+            |output: &&str| *output != wildcard && PathPattern::new(output).covers(wildcard);
         self.has_name(path) || !self.covering(path).iter().all(is_broader)
     }
 
     /// Returns the outputs that are `path`, match it, or are a directory above it.
     fn covering(&self, path: &str) -> Vec<&str> {
         let path = normalize(path);
-        let names = with_directories(&path).filter_map(|it| self.names.get(it));
+        let names = with_directories(&path).filter_map(|ancestor| self.names.get(ancestor));
         let ends = path.char_indices().map(|(at, _)| at).chain([path.len()]);
         let patterns = ends
             .filter_map(|end| self.patterns.get(&path[..end]))
             .flatten();
-        let patterns = patterns.filter(|it| PathPattern::new(it).covers(&path));
+        let patterns = patterns.filter(|pattern| PathPattern::new(pattern).covers(&path));
         names.chain(patterns).map(String::as_str).collect()
     }
 }

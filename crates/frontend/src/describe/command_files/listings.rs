@@ -13,7 +13,7 @@ use muster_proto::os_text;
 
 use crate::describe::sandbox_path::{is_pattern, local_path};
 
-/// The names in directories. Paths are as [`os_text`] says, and begin at one directory.
+/// Cached directory listings. Paths are relative to a base directory, and encoded with [`os_text`].
 #[derive(Debug)]
 pub(crate) struct Listings {
     base: PathBuf,
@@ -40,7 +40,7 @@ impl Listings {
         let is_listed = matches!(first, ".." | "")
             || self
                 .names("")
-                .binary_search_by(|it| it.as_str().cmp(first))
+                .binary_search_by(|name| name.as_str().cmp(first))
                 .is_ok();
         is_listed.then(|| fs::metadata(self.base.join(local_path(path))).ok())?
     }
@@ -72,7 +72,7 @@ impl Listings {
         let prefix = name.split(['*', '?', '[']).next().unwrap_or_default();
         // Looking for the longest plain part is much faster than matching.
         let before_set = name.split('[').next().unwrap_or_default();
-        let longest = before_set.split(['*', '?']).max_by_key(|it| it.len());
+        let longest = before_set.split(['*', '?']).max_by_key(|part| part.len());
         let (longest, pattern) = (
             unescape(longest.unwrap_or_default()),
             PathPattern::new(name),
@@ -103,8 +103,9 @@ impl Listings {
             return Arc::clone(names);
         }
         let entries = fs::read_dir(self.base.join(local_path(directory)));
-        let name_of =
-            |it: fs::DirEntry| os_text::encode(it.file_name().as_encoded_bytes()).into_owned();
+        let name_of = |entry: fs::DirEntry| {
+            os_text::encode(entry.file_name().as_encoded_bytes()).into_owned()
+        };
         let mut names: Vec<String> = entries
             .into_iter()
             .flatten()
@@ -135,7 +136,7 @@ fn unescape(text: &str) -> String {
     os_text::encode(&os_text::decode(text)).into_owned()
 }
 
-/// Names that are kept: about 100 MB.
+/// The most names to cache, which take about 100 MB.
 const CACHED_NAMES_MAX: usize = 2_000_000;
 /// The maximum number of matches for one pattern component. Far fewer would be uploaded.
 const MATCHES_MAX: usize = 1_000_000;

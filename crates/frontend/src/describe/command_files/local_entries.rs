@@ -15,7 +15,7 @@ pub enum LocalEntry {
     GoesAlong,
     /// A directory above the limit.
     Large,
-    /// Nothing of this host, or the current directory or one above it.
+    /// No such file or directory, or the current directory or one of its ancestors.
     None,
 }
 
@@ -29,7 +29,7 @@ pub struct LocalEntries {
 }
 
 impl LocalEntries {
-    /// Words name entries of the current directory.
+    /// Creates a filter that resolves arguments relative to the current directory.
     pub fn of_current_dir() -> LocalEntries {
         LocalEntries {
             current_dir: Some(std::env::current_dir().unwrap_or_default()),
@@ -57,7 +57,7 @@ impl LocalEntries {
         self.current_dir.is_some()
     }
 
-    /// Looks for what `text` names.
+    /// Classifies the path `text`.
     pub fn find(&self, text: &str) -> LocalEntry {
         let Some(current_dir) = self.current_dir.as_ref().filter(|_| !text.is_empty()) else {
             return LocalEntry::None;
@@ -106,13 +106,17 @@ pub(super) fn is_within_limit(paths: &[String]) -> bool {
     }
     let (directories, files): (Vec<PathBuf>, Vec<PathBuf>) = paths
         .iter()
-        .map(|it| local_path(it))
-        .partition(|it| it.is_dir());
-    let bytes = files.iter().flat_map(fs::metadata).map(|it| it.len()).sum();
+        .map(|path| local_path(path))
+        .partition(|path| path.is_dir());
+    let bytes = files
+        .iter()
+        .flat_map(fs::metadata)
+        .map(|metadata| metadata.len())
+        .sum();
     bytes <= DIRECTORY_BYTES_MAX && is_small(directories, bytes, paths.len() as u64)
 }
 
-/// Returns the words for an amount above the limit.
+/// Describes the upload limit for a warning.
 pub(super) fn describe_limit() -> String {
     format!(
         "more than {} MiB or {DIRECTORY_FILES_MAX} files",
@@ -120,8 +124,8 @@ pub(super) fn describe_limit() -> String {
     )
 }
 
-/// Returns whether directories are within the limits, beside so many bytes and files. Counts no
-/// more than it has to.
+/// Whether the `pending` directories, added to the `bytes` and `files` already counted, are within
+/// the limits. Stops as soon as a limit is exceeded.
 fn is_small(mut pending: Vec<PathBuf>, mut bytes: u64, mut files: u64) -> bool {
     while let Some(path) = pending.pop() {
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
@@ -145,5 +149,5 @@ fn is_small(mut pending: Vec<PathBuf>, mut bytes: u64, mut files: u64) -> bool {
 /// The maximum size of a directory that is uploaded because an argument names it. Copying this much
 /// takes about a second.
 const DIRECTORY_BYTES_MAX: u64 = 256 << 20;
-/// Files and directories of such a directory.
+/// The most entries in a directory that is uploaded because an argument names it.
 const DIRECTORY_FILES_MAX: u64 = 20_000;

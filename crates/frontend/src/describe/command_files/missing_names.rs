@@ -1,4 +1,4 @@
-//! Tells that a path does not exist, without asking the file server for each path.
+//! Detects missing paths without a request to the file server for each path.
 //!
 //! Any argument may name a file, but most do not: `--array 1-100000` has only numbers. After many
 //! failed look-ups in one directory, a single listing answers the rest.

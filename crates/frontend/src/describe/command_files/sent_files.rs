@@ -14,25 +14,27 @@ impl SentFiles {
     pub fn covers(&self, path: &str) -> bool {
         let path = normalize(path);
         let has_all = self.0.contains("") && !path.starts_with("..");
-        has_all || with_directories(&path).any(|it| self.0.contains(it))
+        has_all || with_directories(&path).any(|ancestor| self.0.contains(ancestor))
     }
 
     /// Returns whether the set covers `path` or contains a path below it.
     pub fn overlaps(&self, path: &str) -> bool {
         let below = normalize(path) + "/";
         let mut from_below = self.0.range(below.clone()..);
-        self.covers(path) || from_below.next().is_some_and(|it| it.starts_with(&below))
+        self.covers(path)
+            || from_below
+                .next()
+                .is_some_and(|sent| sent.starts_with(&below))
     }
 
     /// Iterates over the paths that are outside the current directory.
     pub fn outside(&self) -> impl Iterator<Item = String> {
         let paths = self.0.iter();
         paths
-            .filter(|it| it.starts_with('/') || it.starts_with("../"))
+            .filter(|path| path.starts_with('/') || path.starts_with("../"))
             .cloned()
     }
 
-    /// Iterates over the paths.
     pub fn paths(&self) -> impl Iterator<Item = &String> {
         self.0.iter()
     }

@@ -11,8 +11,8 @@ use crate::describe::sandbox_name::SandboxName;
 
 /// Returns the row with the words by which the command finds its files, and these files.
 ///
-/// A file from outside the current directory gets its base name. If another file has that, the command gets the path that
-/// leads there from the current directory.
+/// A file from outside the current directory gets its base name. If that name is taken, the command
+/// gets the file's path relative to the current directory.
 pub(super) fn name_arguments(
     row: &Row,
     entries: &LocalEntries,

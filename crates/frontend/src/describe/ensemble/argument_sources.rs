@@ -13,7 +13,7 @@ use crate::describe::arguments::{
 };
 use crate::describe::sandbox_path::local_path;
 
-/// Returns the words of the command, its arguments, and the warnings about these.
+/// Returns the words of the command, its argument sources, and any warnings.
 pub(super) fn parse_arguments(
     spec: &EnsembleSpec,
 ) -> Result<(Vec<String>, ArgumentSources, Vec<String>), EnsembleError> {
@@ -82,9 +82,12 @@ fn read_table_of(
     let texts = texts.chain(file_texts(spec)).chain(value_texts(spec));
     let used_names = Vec::from_iter(texts.flat_map(names_in_braces));
     let mut options = spec.argument_options.table.clone();
-    // Beside a list, a separator that the table does not have is that of the list.
-    let has_list = spec.each_line.is_some() || spec.command.iter().any(|it| it.starts_with(":::"));
-    options.separator.take_if(|it| has_list && !it.is_in(&text));
+    // If there is also a list, a separator that does not occur in the table is meant for the list.
+    let has_list =
+        spec.each_line.is_some() || spec.command.iter().any(|word| word.starts_with(":::"));
+    options
+        .separator
+        .take_if(|separator| has_list && !separator.is_in(&text));
     read_table(file, &text, &options, &used_names)
 }
 
@@ -122,7 +125,7 @@ fn takes_standard_input(spec: &EnsembleSpec, command: &[String]) -> Result<bool,
         || options.table.header == HeaderPlace::First
         || options.arguments_per_task.is_some();
     let has_placeholder = |word: &String| has_list_placeholder(word, options.has_plus);
-    // These have braces of their own.
+    // These programs use braces in their own syntax.
     let program = command[0].rsplit('/').next().unwrap_or_default();
     let has_own_braces = matches!(program, "find" | "xargs" | "awk" | "parallel");
     let is_wanted = has_list_option || !has_own_braces && command.iter().any(has_placeholder);

@@ -15,11 +15,11 @@ use crate::describe::sandbox_path::local_path;
 pub(super) struct ParsedCommand {
     /// The command as the user wrote it.
     pub given: CommandPattern,
-    /// Its words, with files from other directories by their names in the sandbox.
+    /// The command's words, with files from other directories replaced by their sandbox names.
     pub words: Vec<String>,
-    /// The same, parsed.
+    /// The parsed form of `words`.
     pub pattern: CommandPattern,
-    /// These files.
+    /// The files whose paths were replaced in `words`.
     pub renamed_files: Vec<NamedFile>,
     /// The program, if it runs from its place on this host.
     pub unsent_program: Option<String>,
@@ -89,7 +89,7 @@ impl ParsedCommand {
                 && !PlaceholderText::new(word, sources).has_placeholders()
                 && entries.contains(word);
             if is_file && at == 0 && is_in_python_environment(word) {
-                // It finds its libraries by the place in which it is.
+                // The program finds its libraries relative to its own location.
                 let absolute = absolute_text(word);
                 self.unsent_program = Some(std::mem::replace(word, absolute));
             } else if is_file
@@ -107,7 +107,7 @@ impl ParsedCommand {
 /// Whether the arguments are command lines, as in a file of commands.
 fn has_command_lines(sources: &ArgumentSources) -> bool {
     let is_line = |value: &String| is_shell_line(value) && !local_path(value).is_file();
-    let mut rows = (0..LOOKED_AT_ROWS_MAX).map_while(|at| sources.row(at));
+    let mut rows = (0..SEARCHED_ROWS_MAX).map_while(|at| sources.row(at));
     sources.width() == 1 && rows.any(|row| row.values.iter().any(is_line))
 }
 
@@ -116,7 +116,8 @@ fn is_exported_function(name: &str) -> bool {
     !name.contains(['=', '\0']) && std::env::var_os(format!("BASH_FUNC_{name}%%")).is_some()
 }
 
-/// Returns whether a program is in an environment of Python, which it recognises by a file beside its directory.
+/// Whether a program is in a Python virtual environment, which has a `pyvenv.cfg` next to the
+/// program's directory.
 fn is_in_python_environment(word: &str) -> bool {
     let path = local_path(word);
     let top = path.parent().and_then(Path::parent);
@@ -128,5 +129,5 @@ fn absolute_text(word: &str) -> String {
     os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
 }
 
-/// Arguments among which one must be a line.
-const LOOKED_AT_ROWS_MAX: u64 = 100_000;
+/// The most rows that are searched for an argument that is a shell command.
+const SEARCHED_ROWS_MAX: u64 = 100_000;

@@ -27,7 +27,6 @@ impl Ensemble {
         paths
     }
 
-    /// Returns whether it declares any output.
     pub(crate) fn has_outputs(&self) -> bool {
         !self.outputs.is_empty()
     }
@@ -73,22 +72,24 @@ impl Ensemble {
 
     /// Returns whether a file is a program, or the script that the command gives to an interpreter.
     pub(crate) fn executes(&self, path: &str) -> bool {
-        let is_interpreter = |word: &str| {
-            let name = word.rsplit('/').next().unwrap_or(word);
-            INTERPRETERS
-                .contains(&name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '.'))
-        };
+        let is_interpreter =
+            |word: &str| {
+                let name = word.rsplit('/').next().unwrap_or(word);
+                INTERPRETERS.contains(&name.trim_end_matches(|character: char| {
+                    character.is_ascii_digit() || character == '.'
+                }))
+            };
         let words = self
             .command
             .iter()
-            .flat_map(|it| it.split(|c: char| c.is_whitespace() || ";&|<>()'\"".contains(c)));
-        let words = Vec::from_iter(words.filter(|it| !it.is_empty() && !it.starts_with('-')));
+            .flat_map(|word| word.split(|c: char| c.is_whitespace() || ";&|<>()'\"".contains(c)));
+        let words = Vec::from_iter(words.filter(|word| !word.is_empty() && !word.starts_with('-')));
         local_path(path)
             .metadata()
-            .is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
+            .is_ok_and(|metadata| metadata.is_file() && metadata.mode() & 0o111 != 0)
             || words
                 .windows(2)
-                .any(|it| is_interpreter(it[0]) && it[1] == path)
+                .any(|pair| is_interpreter(pair[0]) && pair[1] == path)
     }
 
     /// Returns the exported variables that the command reads, and the functions of bash that it calls.
@@ -111,7 +112,9 @@ impl Ensemble {
         }
         let mut texts = self.command.clone();
         while let Some(text) = texts.pop() {
-            for name in text.split(|it: char| !it.is_alphanumeric() && it != '_') {
+            for name in
+                text.split(|character: char| !character.is_alphanumeric() && character != '_')
+            {
                 if let Some(body) = env::var_os(format!("BASH_FUNC_{name}%%"))
                     && values.insert(format!("{name}()"), body.clone()).is_none()
                 {

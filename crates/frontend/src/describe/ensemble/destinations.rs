@@ -43,8 +43,8 @@ impl Ensemble {
         Ok(parse_destinations(self.destination_texts(row), &outputs)?)
     }
 
-    /// Refuses a place to which two tasks would write. The second would fail there, and its repeat
-    /// would replace the result of the first.
+    /// Rejects a destination to which two tasks would write. The second task would fail, and its
+    /// retry would overwrite the first task's result.
     pub(super) fn check_destinations(&self) -> Result<(), EnsembleError> {
         let mut writers = BTreeMap::new();
         let places = (0..CHECKED_ROWS_MAX).take_while(|_| !self.destinations.is_empty());

@@ -53,7 +53,7 @@ impl Ensemble {
             _ => REPEATABLE_BYTES_MAX,
         };
         let mut single = files.single_files();
-        single.retain(|(name, _)| !shared.iter().any(|it| is_within(name, &it.name)));
+        single.retain(|(name, _)| !shared.iter().any(|input| is_within(name, &input.name)));
         let inputs = single
             .iter()
             .filter_map(|(name, path)| direct.add(name, path, bytes_max));
@@ -70,7 +70,7 @@ pub(super) fn is_within(name: &RelPath, top: &RelPath) -> bool {
     top.as_str() == HERE || name.below(top).is_some()
 }
 
-/// The copies that a command has made.
+/// The input copies that a command has staged for its local workers.
 #[derive(Debug)]
 pub(super) struct DirectInputs {
     dir: PathBuf,
@@ -79,7 +79,7 @@ pub(super) struct DirectInputs {
     /// Hashes of the paths that earlier tasks have named.
     seen: HashSet<u64>,
     hasher: RandomState,
-    /// The numbers and lengths of the copies that may still wait, oldest first.
+    /// The number and size of each copy that a worker may not have taken yet, oldest first.
     waiting: VecDeque<(u64, u64)>,
     waiting_bytes: u64,
     waiting_bytes_max: u64,
@@ -130,7 +130,9 @@ impl DirectInputs {
             changed_ns: changed_ns(&found),
         };
         let copied = copy_input(path, &input, &DirectInput::path(&self.dir, input.number));
-        copied.inspect_err(|error| self.give_way(error)).ok()?;
+        copied
+            .inspect_err(|error| self.discard_copies_if_full(error))
+            .ok()?;
         self.next_number += 1;
         self.waiting
             .push_back((input.number, disk_bytes(input.bytes)));
@@ -140,7 +142,7 @@ impl DirectInputs {
 
     fn has_room(&mut self, bytes: u64) -> bool {
         while self.waiting_bytes + disk_bytes(bytes) > self.waiting_bytes_max {
-            let is_taken = |it: &&(u64, u64)| !DirectInput::path(&self.dir, it.0).exists();
+            let is_taken = |copy: &&(u64, u64)| !DirectInput::path(&self.dir, copy.0).exists();
             let Some(&(_, taken)) = self.waiting.front().filter(is_taken) else {
                 return false;
             };
@@ -150,12 +152,13 @@ impl DirectInputs {
         true
     }
 
-    /// Removes all copies if the disk or the quota is full. Their tasks copy the user's files.
-    fn give_way(&mut self, error: &io::Error) {
+    /// Removes all staged copies if the disk or quota is full. The affected tasks then copy the
+    /// user's original files.
+    fn discard_copies_if_full(&mut self, error: &io::Error) {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         if matches!(error.kind(), StorageFull | QuotaExceeded) {
             for (number, _) in self.waiting.drain(..) {
-                // A worker may have taken it.
+                // A worker may already have taken the copy.
                 fs::remove_file(DirectInput::path(&self.dir, number)).ok();
             }
             (self.waiting_bytes, self.waiting_bytes_max) = (0, 0);
@@ -171,11 +174,11 @@ fn disk_bytes(bytes: u64) -> u64 {
 
 /// The free space below which all files go through the stores.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-/// Bytes of the copies that wait for their tasks.
+/// The most bytes of staged copies that may wait for their tasks.
 const WAITING_BYTES_MAX: u64 = 8 << 30;
 /// The largest file that is copied for its first task although others may name it too.
 const REPEATABLE_BYTES_MAX: u64 = 16 << 20;
-/// Paths that are remembered. One that is forgotten costs one more copy.
+/// The most paths to remember. Forgetting a path costs one extra copy.
 const SEEN_MAX: usize = 1 << 20;
 /// The lag of file times behind the clock, in milliseconds.
 const TICK_MS: i64 = 20;

@@ -25,7 +25,7 @@ pub(crate) struct DirectoryFiles {
 /// A regular file of this host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct LocalFile {
-    /// Its name at the worker.
+    /// The file's name at the worker.
     pub name: Vec<u8>,
     pub path: PathBuf,
     pub bytes: u64,
@@ -36,7 +36,6 @@ pub(crate) struct LocalFile {
 pub(crate) enum ArchiveEntry {
     /// A file of this host.
     File { path: PathBuf, name: Vec<u8> },
-    /// A directory.
     Directory {
         name: Vec<u8>,
         attributes: FileAttributes,
@@ -166,7 +165,8 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
 }
 
 impl DirectoryFiles {
-    /// Divides ordered files. The largest are sent by themselves, as many as a task can list.
+    /// Splits sorted files into individual uploads and archives. The largest files are uploaded
+    /// individually, up to the number that a task can list.
     pub(crate) fn of_many(files: Vec<LocalFile>) -> DirectoryFiles {
         let mut large = Vec::from_iter(files.iter().enumerate());
         large.retain(|(_, file)| file.bytes > ARCHIVED_FILE_BYTES_MAX);
@@ -204,8 +204,8 @@ fn stays_inside(name: &[u8], target: &[u8]) -> bool {
     !target.starts_with(b"/")
 }
 
-/// Divides ordered entries among archives. Only the names decide where an archive ends. A changed, added or removed file so
-/// changes one archive, and only that is sent again.
+/// Groups sorted entries into archives. The boundaries depend only on the names, so a changed,
+/// added or removed file alters one archive, and only that archive is uploaded again.
 fn group_into_archives(entries: &[ArchiveEntry]) -> Vec<Vec<ArchiveEntry>> {
     // With a power of two, a directory that doubles keeps every second boundary.
     let mean = (entries.len() / ARCHIVES_MEAN_MAX)
@@ -226,5 +226,5 @@ const SEPARATE_FILES_MAX: usize = 256;
 const ARCHIVED_FILE_BYTES_MAX: u64 = 1 << 20;
 /// Files per archive, on average, for up to [`ARCHIVES_MEAN_MAX`] archives.
 const ARCHIVE_FILES_MEAN: usize = 128;
-/// Archives per directory, on average at most.
+/// The upper bound on the expected number of archives per directory.
 const ARCHIVES_MEAN_MAX: usize = 64;

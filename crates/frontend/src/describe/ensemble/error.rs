@@ -24,7 +24,7 @@ pub enum EnsembleError {
     RowValue {
         /// The task's number.
         number: u64,
-        /// The beginning of its arguments.
+        /// The start of the row's arguments.
         arguments: String,
         /// The option with its placeholders.
         option: String,
@@ -38,7 +38,6 @@ pub enum EnsembleError {
     Unfilled {
         /// The option with its text.
         option: String,
-        /// The cause.
         reason: String,
     },
     /// A command line cannot be executed.
@@ -46,35 +45,24 @@ pub enum EnsembleError {
     Argv {
         /// The task's number.
         number: u64,
-        /// The error.
         source: InvalidArgv,
     },
     /// A file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
     File {
-        /// The file.
         path: PathBuf,
-        /// The system's error.
         source: std::io::Error,
     },
     /// A name is not valid in a sandbox.
     #[error("{name:?} cannot be a file's name in a task's directory: {source}")]
-    Name {
-        /// The name.
-        name: String,
-        /// The error.
-        source: InvalidPath,
-    },
+    Name { name: String, source: InvalidPath },
     /// Two different files would have the same name.
     #[error("task {number} would get both {} and {} as {name}; name one of them with --input PATH=NAME", one.display(), other.display())]
     SameName {
         /// The task's number; 0 for the files of all tasks.
         number: u64,
-        /// The name.
         name: RelPath,
-        /// One file.
         one: PathBuf,
-        /// The other.
         other: PathBuf,
     },
     /// An output of another task would have the name of a different input.
@@ -82,7 +70,7 @@ pub enum EnsembleError {
         "two different inputs would be called {0}; give one another name with --input-from TASK:OUTPUT=NAME"
     )]
     MadeTwice(RelPath),
-    /// Tasks in place are to get an output of another task.
+    /// An in-place task takes another task's output as an input.
     #[error(
         "--in-place copies no files, so it cannot be used with --input-from; use --after, and let both tasks run in place"
     )]
@@ -94,10 +82,9 @@ pub enum EnsembleError {
     PassedInPlace {
         /// The predecessor.
         task: muster_proto::TaskId,
-        /// The file.
         name: String,
     },
-    /// The master has not taken an input, for this reason.
+    /// An input could not be uploaded to the master, for this reason.
     #[error("{0}")]
     NotSent(String),
     /// A task names too many outputs of its predecessors.
@@ -113,9 +100,9 @@ pub enum EnsembleError {
         new = counted(tasks, "new task")
     )]
     FewPredecessors {
-        /// The tasks of the ensemble.
+        /// The number of tasks in the ensemble.
         tasks: u64,
-        /// The tasks that the option names.
+        /// The number of tasks that `--after-each` names.
         predecessors: u64,
     },
     /// Results cannot be written to a directory.
@@ -123,7 +110,6 @@ pub enum EnsembleError {
     Place {
         /// The directory, or what is in its way.
         path: PathBuf,
-        /// The system's error.
         source: std::io::Error,
     },
     /// Several tasks would return the same file.
@@ -133,15 +119,13 @@ pub enum EnsembleError {
         match number { 0 => "every task".to_owned(), number => format!("task {number} and an earlier task") }
     )]
     SharedOutput {
-        /// The second task of that file; 0 if it is every task.
+        /// The second task that returns the file; 0 if every task returns it.
         number: u64,
-        /// The file.
         name: String,
     },
 }
 
 impl EnsembleError {
-    /// The error of a file.
     pub(super) fn file(path: &Path, source: std::io::Error) -> EnsembleError {
         EnsembleError::File {
             path: path.to_owned(),

@@ -34,7 +34,7 @@ impl Ensemble {
         }
     }
 
-    /// Returns a digest of the options and variables that all its tasks have.
+    /// Returns a digest of the options and variables that all tasks share.
     pub(crate) fn options_digest(&self) -> u64 {
         TaskDigests::of(&self.settings).digest(&TaskBody::default())
     }
@@ -60,7 +60,7 @@ impl Ensemble {
         self.settings.failure_limit = Some(limit);
     }
 
-    /// Returns a digest of its command without the arguments.
+    /// Returns a digest of the command without its arguments.
     pub(crate) fn command_digest(&self) -> u64 {
         super::short_digest(&self.command)
     }
@@ -87,7 +87,8 @@ impl TaskDigests<'_> {
         let files = contents(template.files(), &[&template.outputs]);
         let mut bytes = Vec::new();
         tagged::append(&(Vec::from_iter(variables), directory, files), &mut bytes);
-        // Every other field counts, also one that is added later. These limits change no result.
+        // Hash all other fields, including fields added later. The concurrency and rate limits are
+        // left out because they do not affect results.
         let options = Template {
             running_max: None,
             start_interval: None,
@@ -134,8 +135,8 @@ impl TaskDigests<'_> {
     }
 }
 
-/// Returns the names and digests of inputs. An output directory that other tasks have created
-/// meanwhile is sent along empty, and does not count.
+/// Returns the names and digests of inputs. Skips the empty archives of output directories, because
+/// other tasks may have created those directories in the meantime.
 fn contents<'a>(
     inputs: impl Iterator<Item = &'a InputFile>,
     outputs: &[&[OutputFile]],
@@ -147,7 +148,7 @@ fn contents<'a>(
                 .iter()
                 .copied()
                 .flatten()
-                .any(|it| it.name == input.name)
+                .any(|output| output.name == input.name)
     };
     let counted = inputs.filter(|input| !is_output_dir(input));
     counted

@@ -21,11 +21,12 @@ use crate::describe::sandbox_path::local_path;
 /// An input option. Its texts may contain placeholders.
 #[derive(Debug)]
 pub(super) struct InputOption {
-    /// The ways to split its text into a path and a name, longest path first. At least one.
+    /// The ways to split the option's value into a path and a name, longest path first. Never
+    /// empty.
     splits: Vec<SplitInput>,
 }
 
-/// An input whose path and name are told apart.
+/// An input option split into a path and a name.
 #[derive(Debug)]
 struct SplitInput {
     kind: InputOptionKind,
@@ -62,8 +63,8 @@ impl InputOption {
         InputOption { splits }
     }
 
-    /// Parses `PATH` or `PATH=NAME`. Both parts may contain `=`: the longest path that exists
-    /// counts, for each task anew.
+    /// Parses `PATH` or `PATH=NAME`. Both parts may contain `=`, so each task uses the longest path
+    /// that exists.
     pub(super) fn parse(
         kind: InputOptionKind,
         text: &str,
@@ -91,23 +92,24 @@ impl InputOption {
         path.has_placeholders() || name.as_ref().is_some_and(PlaceholderText::has_placeholders)
     }
 
-    /// Returns it as a word of the command, if it is a path or pattern whose files keep their names.
+    /// Returns the input as a command word, if it is a path or pattern whose files keep their
+    /// names.
     pub(super) fn as_word(&self, row: &Row) -> Option<CommandWord> {
         let whole = Some(&self.splits[0])
-            .filter(|it| it.kind == InputOptionKind::Path && self.splits.len() == 1)?;
+            .filter(|split| split.kind == InputOptionKind::Path && self.splits.len() == 1)?;
         let mut word = CommandWord::literal(whole.path.fill(row));
-        word.pattern =
-            Some(whole.path.fill_with(row, escape_pattern)).filter(|it| is_input_pattern(it));
+        word.pattern = Some(whole.path.fill_with(row, escape_pattern))
+            .filter(|pattern| is_input_pattern(pattern));
         Some(word)
     }
 
-    /// Returns the path that it reads, if its files get other names or forms than they have there.
+    /// Returns the source path, if the input is renamed, unpacked or cut on its way to the sandbox.
     pub(super) fn converted_path(&self, row: &Row) -> Option<String> {
         let shortest = self.splits.last().filter(|_| self.as_word(row).is_none())?;
         shortest.file_path(row)
     }
 
-    /// Returns whether it names files of predecessors, and none of this host.
+    /// Whether the input names outputs of predecessors and no local files.
     pub(super) fn is_only_passed(&self, row: &Row, passed: &[Dependency]) -> bool {
         let Some(word) = passed.first().and_then(|_| self.as_word(row)) else {
             return false;
@@ -115,7 +117,7 @@ impl InputOption {
         let mut names = passed.iter().filter_map(Dependency::input_name);
         let is_here = word.pattern.as_ref().map_or_else(
             || local_path(&word.text).exists(),
-            |it| matching_paths(it).is_ok(),
+            |pattern| matching_paths(pattern).is_ok(),
         );
         let pattern = PathPattern::new(&normalize(
             &word.pattern.unwrap_or_else(|| escape_pattern(&word.text)),
@@ -137,8 +139,8 @@ impl InputOption {
             .add_to(sandbox_files, input_files, row, sandbox_row)
     }
 
-    /// Returns the names of its files in the sandbox. A pattern stands for its matches, which may
-    /// become more.
+    /// Returns the sandbox names of the input's files. A pattern is not expanded, because it may
+    /// match more files later.
     pub(super) fn names(&self, row: &Row, sandbox_row: &Row) -> Vec<String> {
         let whole = self.splits[0].path.fill_with(row, escape_pattern);
         if is_input_pattern(&whole) {
@@ -146,11 +148,11 @@ impl InputOption {
         }
         self.plan(row, sandbox_row)
             .into_iter()
-            .map(|it| it.name)
+            .map(|input| input.name)
             .collect()
     }
 
-    /// Returns the files that it names, without reading them.
+    /// Returns the files that the input names, without reading them.
     pub(super) fn plan(&self, row: &Row, sandbox_row: &Row) -> Vec<PlannedInput> {
         let found = self.splits.iter().find_map(|split| {
             let (text, pattern) = (
@@ -163,12 +165,12 @@ impl InputOption {
                 .filter(|_| split.kind == InputOptionKind::Path);
             (matches.is_some() || local_path(&text).exists()).then_some((split, text, matches))
         });
-        // A URL or a file at a site is not here. Its name is the shortest one.
+        // A URL or a file at a site does not exist locally, so split at the last `=`.
         let other = &self.splits[self.splits.len().min(2) - 1];
         let (split, source, matches) = found.unwrap_or_else(|| (other, other.path.fill(row), None));
         let given = split.name.as_ref().map(|name| name.fill(sandbox_row));
         let own_name = |path: &str| {
-            let name = SandboxName::of(path).map(|it| it.name.as_str().to_owned());
+            let name = SandboxName::of(path).map(|named| named.name.as_str().to_owned());
             name.unwrap_or_else(|_| path.to_owned())
         };
         let Some(matches) = matches else {
@@ -202,7 +204,7 @@ impl InputOption {
             .filter_map(|split| Some((split, split.file_path(row)?)));
         let paths: Vec<(&SplitInput, String)> = paths.collect();
         let here = paths.iter().find(|(_, path)| local_path(path).exists());
-        // Renamed ones first: a site is asked again for each path that it does not have.
+        // Try only splits with a name, because each missing path costs another request to the site.
         let elsewhere = || {
             paths.iter().skip(1).find(|(_, path)| {
                 FileRef::of_reference(path).is_some()
@@ -255,7 +257,7 @@ impl SplitInput {
         Some(text)
     }
 
-    /// Adds the file or directory that it names, or all that its pattern matches.
+    /// Adds the named file or directory, or all matches of the pattern.
     fn add_local_paths(
         &self,
         sandbox_files: &mut SandboxFiles,
@@ -268,7 +270,7 @@ impl SplitInput {
             return add_current_dir(sandbox_files, input_files);
         }
         let name = self.name.as_ref().map(|name| name.fill(sandbox_row));
-        // Wildcards in an argument are its text.
+        // Wildcard characters that come from an argument are literal.
         let pattern = self.path.fill_with(row, escape_pattern);
         if !is_input_pattern(&pattern) {
             return add_local(sandbox_files, input_files, &text, name.as_deref());
@@ -315,7 +317,7 @@ impl SplitInput {
                 {
                     let own_name = text
                         .rsplit('/')
-                        .find(|it| !matches!(*it, "" | "*"))
+                        .find(|component| !matches!(*component, "" | "*"))
                         .unwrap_or(&text);
                     let name = name_or(own_name)?;
                     return sandbox_files.insert(input_files, name, path, vec![file], kind);
@@ -355,7 +357,7 @@ impl SplitInput {
     }
 }
 
-/// Adds a file or directory of this host, under `name` or else where its path finds it.
+/// Adds a local file or directory under `name`, or under a name derived from its path.
 fn add_local(
     sandbox_files: &mut SandboxFiles,
     input_files: &mut InputFiles,

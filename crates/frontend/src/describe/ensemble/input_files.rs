@@ -28,7 +28,7 @@ pub struct InputFiles {
     hashed: BTreeMap<PathBuf, HashedFile>,
     /// Each directory is read once, however many tasks name it.
     directories: BTreeMap<PathBuf, Arc<PackedDirectory>>,
-    /// The number of files that these list.
+    /// The number of files listed in `directories`.
     listed_count: usize,
     handed_out: BTreeSet<Digest>,
     files: Vec<(Digest, PathBuf)>,
@@ -108,7 +108,7 @@ impl InputFiles {
         let has_changed =
             || fs::metadata(path).is_ok_and(|now| Stamp::of(&now) != Stamp::of(&metadata));
         let file = match self.hash_file(path, &metadata) {
-            // Others write to it.
+            // Another process is writing to the file.
             Err(_) if has_changed() => {
                 let copy = self.copy_changing(path, metadata.len()).map_err(failed)?;
                 self.add_generated(&copy).map_err(failed)?
@@ -209,7 +209,7 @@ impl InputFiles {
         file
     }
 
-    /// Adds a piece of a file, from the first to the last byte of `range`.
+    /// Adds the bytes from `first` to `last` of a file, inclusive.
     pub(super) fn add_piece(&mut self, path: &Path, first: u64, last: u64) -> io::Result<FileRef> {
         let piece = self.generated.write_piece(path, first, last)?;
         self.add_generated(&piece)

@@ -14,9 +14,9 @@ use crate::TaskRange;
 /// What the tasks of an ensemble wait for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TaskDependency {
-    /// All of them wait for these tasks.
+    /// Every task has this dependency.
     Common(Dependency),
-    /// Each waits for the task with the same place in these ranges.
+    /// Each task waits for the task at the same position in these ranges.
     Each(Vec<TaskRange>),
 }
 
@@ -24,8 +24,8 @@ impl TaskDependency {
     /// Returns the tasks that must succeed.
     pub fn successes(&self) -> Vec<TaskRange> {
         match self {
-            TaskDependency::Common(it) if it.kind == DependencyKind::Succeeded => {
-                vec![(it.first, it.last)]
+            TaskDependency::Common(common) if common.kind == DependencyKind::Succeeded => {
+                vec![(common.first, common.last)]
             }
             TaskDependency::Common(_) => Vec::new(),
             TaskDependency::Each(ranges) => ranges.clone(),
@@ -70,8 +70,8 @@ impl Ensemble {
                         });
                     }
                 }
-                TaskDependency::Common(it)
-                    if it.output().is_some() && self.in_place().is_some() =>
+                TaskDependency::Common(common)
+                    if common.output().is_some() && self.in_place().is_some() =>
                 {
                     return Err(EnsembleError::MadeInPlace);
                 }
@@ -112,17 +112,19 @@ impl Ensemble {
         &self.dependencies
     }
 
-    /// What a task waits for.
+    /// Returns the dependencies of the task with this number, without the skipped predecessors.
     pub(crate) fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
         let all = self
             .dependencies
             .iter()
-            .filter_map(move |it| it.of_task(number));
-        all.flat_map(|it| {
-            if it.kind != DependencyKind::Succeeded {
-                return vec![it];
+            .filter_map(move |dependency| dependency.of_task(number));
+        all.flat_map(|dependency| {
+            if dependency.kind != DependencyKind::Succeeded {
+                return vec![dependency];
             }
-            let left = self.skipped_predecessors.absent_in((it.first, it.last));
+            let left = self
+                .skipped_predecessors
+                .absent_in((dependency.first, dependency.last));
             left.into_iter()
                 .map(|(first, last)| Dependency {
                     first,
@@ -142,7 +144,7 @@ impl Ensemble {
     ) -> Result<Vec<InputFile>, EnsembleError> {
         let made: Vec<Dependency> = self
             .dependencies_of(0)
-            .filter(|it| it.output().is_some())
+            .filter(|dependency| dependency.output().is_some())
             .collect();
         if let Some(name) = find_rival(&made, sandbox_files.explicit_names()) {
             return Err(EnsembleError::MadeTwice(name.clone()));
@@ -155,8 +157,9 @@ impl Ensemble {
     }
 }
 
-/// Returns the name of an input that another task makes, and that a different input has too: one of
-/// `given` or of a third task. A made file may lie in a given directory, and wins there.
+/// Returns the name of a predecessor's output that conflicts with an input in `given` or with
+/// another predecessor's output. An output inside a given directory is not a conflict, and
+/// overwrites the file there.
 pub(crate) fn find_rival<'a>(
     dependencies: &'a [Dependency],
     given: &[RelPath],
@@ -164,7 +167,7 @@ pub(crate) fn find_rival<'a>(
     let mut made: BTreeMap<&str, (&RelPath, &Dependency)> = BTreeMap::new();
     for (name, dependency) in dependencies
         .iter()
-        .filter_map(|it| Some((it.input_name()?, it)))
+        .filter_map(|dependency| Some((dependency.input_name()?, dependency)))
     {
         if made
             .insert(name.as_str(), (name, dependency))
@@ -190,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn different_inputs_of_one_name_are_rivals_and_a_file_in_a_given_directory_is_none() {
+    fn input_names_conflict_except_inside_a_given_directory() {
         let rival = |made: &[(u64, &str)], given: &[&str]| {
             let path = |text: &str| RelPath::new(text).unwrap();
             let made = made.iter().map(|(task, name)| Dependency {

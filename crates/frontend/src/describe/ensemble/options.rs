@@ -40,7 +40,7 @@ pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
 /// Returns the other texts that may have placeholders: the values of `--env`, resources and time.
 pub(super) fn value_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
     let variables = spec.options.env.iter();
-    let variables = variables.filter_map(|it| Some(it.split_once('=')?.1));
+    let variables = variables.filter_map(|assignment| Some(assignment.split_once('=')?.1));
     variables.chain(spec.row_options.iter().map(|(_, text)| text.as_str()))
 }
 
@@ -102,6 +102,6 @@ pub(super) fn destination_options(
 ) -> Vec<[PlaceholderText; 2]> {
     let texts = spec.options.output_to.iter();
     texts
-        .map(|(name, place)| [name, place].map(|it| PlaceholderText::new(it, sources)))
+        .map(|(name, place)| [name, place].map(|text| PlaceholderText::new(text, sources)))
         .collect()
 }

@@ -29,7 +29,7 @@ pub(super) struct PassedFiles {
     common: OutputIndex,
     /// The outputs of the predecessors of individual tasks.
     own: BTreeMap<TaskId, OutputIndex>,
-    /// The one among these that writes to each place; none if several do.
+    /// The task in `own` that writes each path; `None` if several tasks do.
     writers: HashMap<String, Option<TaskId>>,
     /// The outputs of the tasks that the predecessors depend on, directly or indirectly.
     ancestors: OutputIndex,
@@ -41,11 +41,11 @@ pub(super) struct PassedFiles {
 /// Outputs, by the paths under which a command may name them.
 #[derive(Debug, Default)]
 struct OutputIndex {
-    /// By their places, relative to this directory.
+    /// Outputs by destination path, relative to the current directory.
     placed: BTreeMap<String, Output>,
-    /// By their names in the sandbox; none for a name that several tasks declare.
+    /// Outputs by sandbox name; `None` for a name that several tasks declare.
     named: BTreeMap<String, Option<Output>>,
-    /// The tasks that declare each pattern, by that and by the directory before it.
+    /// The tasks that declare each pattern, keyed by directory prefix and pattern.
     patterns: BTreeMap<(String, String), Vec<TaskId>>,
 }
 
@@ -56,7 +56,7 @@ struct Output {
 }
 
 impl Ensemble {
-    /// Reads from the records of this computer which outputs its predecessors declare.
+    /// Reads the predecessors' declared outputs from this computer's records.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
@@ -73,10 +73,10 @@ impl Ensemble {
         for dependency in &self.dependencies {
             let is_common = matches!(dependency, TaskDependency::Common(_));
             let tasks = dependency.successes().into_iter().flat_map(tasks_of);
-            for task in tasks.filter(|it| !self.skipped_predecessors.contains(*it)) {
+            for task in tasks.filter(|task| !self.skipped_predecessors.contains(*task)) {
                 let Some(found) = records
                     .find(client, task)?
-                    .filter(|it| it.planned.is_some())
+                    .filter(|found| found.planned.is_some())
                 else {
                     unknown.insert(task);
                     continue;
@@ -98,7 +98,7 @@ impl Ensemble {
                 .own
                 .values()
                 .chain([&passed.common])
-                .any(|it| !it.patterns.is_empty())
+                .any(|index| !index.patterns.is_empty())
         {
             passed.earlier = Deliveries::of_directory(records.state(), &passed.here)?;
         }
@@ -111,7 +111,7 @@ impl Ensemble {
 
     /// Warns if tasks get local files although a predecessor may write newer versions.
     fn warn_of_local_copies(&self, unknown: &TaskSet, in_place: Option<TaskId>) {
-        // A task without files cannot read an old one.
+        // A task without inputs cannot read a stale file.
         let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
         if let Some((first, _)) = unknown.ranges().next().filter(|_| has_files) {
             self.files.warn(format!(
@@ -144,8 +144,8 @@ impl Ensemble {
             .collect()
     }
 
-    /// Returns the outputs of earlier steps that are still to come to their places below `here`. The
-    /// last step that declares a place decides.
+    /// Returns the outputs of earlier steps that have not yet been downloaded below `here`. If
+    /// several steps declare a path, the last step wins.
     fn index_ancestors(
         &self,
         client: &Client,
@@ -156,7 +156,7 @@ impl Ensemble {
         for task in records.with_ancestors(client, &direct)? {
             let Some((found, planned)) = records
                 .find(client, task)?
-                .and_then(|it| Some((it, it.planned?)))
+                .and_then(|found| Some((found, found.planned?)))
             else {
                 continue;
             };
@@ -189,9 +189,9 @@ impl Ensemble {
     pub(super) fn shared_passed_files(&self) -> Result<Vec<Dependency>, EnsembleError> {
         let passed = &self.passed_files;
         self.match_words(&[&passed.common, &passed.ancestors], || {
-            let inputs = self.inputs.iter().filter(|it| !it.has_placeholders());
+            let inputs = self.inputs.iter().filter(|input| !input.has_placeholders());
             inputs
-                .filter_map(|it| it.as_word(&Row::empty()))
+                .filter_map(|input| input.as_word(&Row::empty()))
                 .chain(self.command_pattern.shared_words())
                 .collect()
         })
@@ -205,13 +205,18 @@ impl Ensemble {
     ) -> Result<Vec<Dependency>, EnsembleError> {
         let passed = &self.passed_files;
         let own = self.dependencies_of(sandbox_row.number);
-        let own = own.filter_map(|it| passed.own.get(&it.last).filter(|_| it.first == it.last));
+        let own = own.filter_map(|dependency| {
+            passed
+                .own
+                .get(&dependency.last)
+                .filter(|_| dependency.first == dependency.last)
+        });
         let words = || -> Vec<CommandWord> {
             let values = sandbox_row.values.iter().cloned().map(CommandWord::literal);
             let words = self.command_pattern.own_words(sandbox_row).into_iter();
             words
                 .chain(values)
-                .chain(self.inputs.iter().filter_map(|it| it.as_word(row)))
+                .chain(self.inputs.iter().filter_map(|input| input.as_word(row)))
                 .chain(self.command_pattern.shared_words())
                 .collect()
         };
@@ -223,10 +228,10 @@ impl Ensemble {
         };
         let paths = named
             .iter()
-            .flat_map(|it| [it.text.as_str()].into_iter().chain(parts_of(&it.text)));
+            .flat_map(|word| [word.text.as_str()].into_iter().chain(parts_of(&word.text)));
         let writers =
-            BTreeSet::from_iter(paths.filter_map(|it| *passed.writers.get(&normalize(it))?));
-        let others = writers.iter().map(|it| &passed.own[it]);
+            BTreeSet::from_iter(paths.filter_map(|path| *passed.writers.get(&normalize(path))?));
+        let others = writers.iter().map(|writer| &passed.own[writer]);
         let indexes = Vec::from_iter(
             own.chain([&passed.common])
                 .chain(others)
@@ -238,12 +243,16 @@ impl Ensemble {
         })
     }
 
-    /// Warns of an option that renames, unpacks or cuts an older file than a predecessor makes.
+    /// Warns if an option renames, unpacks or cuts a local file that a predecessor will overwrite.
     fn warn_of_converted(&self, indexes: &[&OutputIndex], row: &Row) {
-        for path in self.inputs.iter().filter_map(|it| it.converted_path(row)) {
+        for path in self
+            .inputs
+            .iter()
+            .filter_map(|input| input.converted_path(row))
+        {
             if let Some(output) = indexes
                 .iter()
-                .find_map(|it| it.placed.get(&normalize(&path)))
+                .find_map(|index| index.placed.get(&normalize(&path)))
             {
                 self.files.warn(format!(
                     "the local {} is sent as it is now, although {} will write a new one: wait \
@@ -260,21 +269,20 @@ impl Ensemble {
         indexes: &[&OutputIndex],
         words: impl FnOnce() -> Vec<CommandWord>,
     ) -> Result<Vec<Dependency>, EnsembleError> {
-        if indexes
-            .iter()
-            .all(|it| it.placed.is_empty() && it.named.is_empty() && it.patterns.is_empty())
-        {
+        if indexes.iter().all(|index| {
+            index.placed.is_empty() && index.named.is_empty() && index.patterns.is_empty()
+        }) {
             return Ok(Vec::new());
         }
         let mut found: BTreeMap<String, Output> = BTreeMap::new();
-        for word in words().iter().filter(|it| !it.is_overwritten) {
+        for word in words().iter().filter(|word| !word.is_overwritten) {
             // The task's own predecessor comes first, and wins.
             for index in indexes.iter().rev() {
                 if let Some(wildcard) = &word.pattern {
                     found.extend(index.matching(wildcard.trim_start_matches("./")));
                 }
                 let paths = [word.text.as_str()].into_iter().chain(parts_of(&word.text));
-                for path in paths.filter(|it| !it.starts_with('/')).map(normalize) {
+                for path in paths.filter(|path| !path.starts_with('/')).map(normalize) {
                     let named = index.at_or_below(&path);
                     let matched = named.is_empty().then(|| self.match_patterns(index, &path));
                     found.extend(named.into_iter().chain(matched.flatten()));
@@ -282,10 +290,13 @@ impl Ensemble {
             }
         }
         let given = self.dependencies_of(0);
-        let given = BTreeSet::from_iter(given.filter_map(|it| Some(it.input_name()?.to_string())));
+        let given = BTreeSet::from_iter(
+            given.filter_map(|dependency| Some(dependency.input_name()?.to_string())),
+        );
         let is_covered = |path: &str| {
-            with_directories(path)
-                .any(|it| given.contains(it) || it != path && found.contains_key(it))
+            with_directories(path).any(|ancestor| {
+                given.contains(ancestor) || ancestor != path && found.contains_key(ancestor)
+            })
         };
         let passed = found.iter().filter(|(path, _)| !is_covered(path));
         let passed = Vec::from_iter(passed.filter_map(|(path, output)| {
@@ -325,7 +336,7 @@ impl Ensemble {
         if local_path(path).exists() && !self.passed_files.is_earlier_result(path) {
             return None;
         }
-        let is_certain = tasks.len() == 1 && matching.all(|it| it.1 == tasks);
+        let is_certain = tasks.len() == 1 && matching.all(|other| other.1 == tasks);
         if !is_certain || is_pattern(path) || self.declared_outputs().covers(path) {
             self.files.warn(format!(
                 "{} is not taken from {}, which declares only a pattern for it: name the file in \
@@ -359,7 +370,7 @@ impl PassedFiles {
             for place in index.placed.keys() {
                 self.writers
                     .entry(place.clone())
-                    .and_modify(|it| *it = None)
+                    .and_modify(|writer| *writer = None)
                     .or_insert(Some(*task));
             }
         }
@@ -422,7 +433,8 @@ impl OutputIndex {
             .or_insert(Some(output));
     }
 
-    /// Returns the outputs whose paths begin with a text. A place wins over a name.
+    /// Returns the outputs whose paths start with `text`. Destination paths come last, so that they
+    /// override sandbox names.
     fn beginning_with<'a>(
         &'a self,
         text: &'a str,
@@ -431,13 +443,13 @@ impl OutputIndex {
         let named = self
             .named
             .range(text.to_owned()..)
-            .take_while(move |it| begins(it.0));
+            .take_while(move |entry| begins(entry.0));
         let placed = self
             .placed
             .range(text.to_owned()..)
-            .take_while(move |it| begins(it.0));
+            .take_while(move |entry| begins(entry.0));
         named
-            .filter_map(|(path, it)| Some((path, it.as_ref()?)))
+            .filter_map(|(path, output)| Some((path, output.as_ref()?)))
             .chain(placed)
     }
 
@@ -446,7 +458,9 @@ impl OutputIndex {
         let pattern = PathPattern::new(wildcard);
         let found = self.beginning_with(wildcard.split(['*', '?', '[']).next().unwrap_or_default());
         let found = found.filter(|(path, _)| pattern.covers(path));
-        found.map(|(path, it)| (path.clone(), it.clone())).collect()
+        found
+            .map(|(path, output)| (path.clone(), output.clone()))
+            .collect()
     }
 
     /// Returns the output at a path, the part of a directory above it, or the outputs below it.
@@ -462,7 +476,7 @@ impl OutputIndex {
         let dir = format!("{path}/");
         let below = self
             .beginning_with(&dir)
-            .map(|(path, it)| (path.clone(), it.clone()));
+            .map(|(path, output)| (path.clone(), output.clone()));
         above.into_iter().chain(below).collect()
     }
 }

@@ -15,18 +15,17 @@ use crate::receive::notes::{RelatedFiles, SandboxNotice, Syntax, TaskFacts, rela
 /// An input as a user would describe it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlannedInput {
-    /// Its name in the sandbox.
+    /// The name in the sandbox.
     pub name: String,
-    /// Its path on this host, its URL, or the task that makes it.
+    /// The local path, the URL, or the task that produces the input.
     pub source: String,
 }
 
 /// One task of an ensemble.
 #[derive(Debug)]
 pub struct EnsembleTask<'a> {
-    /// The ensemble.
     pub ensemble: &'a Ensemble,
-    /// The task's place in it, counted from 0.
+    /// The task's position in the ensemble, counted from 0.
     pub at: u64,
 }
 
@@ -112,7 +111,7 @@ impl Ensemble {
         let numbers = (1..count.min(SAMPLED_ROWS)).chain([count]);
         let sample = Vec::from_iter(
             numbers
-                .filter_map(|it| self.sources.row_of(it))
+                .filter_map(|number| self.sources.row_of(number))
                 .map(paths_of),
         );
         let words = self.command_pattern.shared_words();
@@ -186,7 +185,9 @@ impl Ensemble {
     /// Returns the inputs that options give to the task of a row.
     fn given_inputs(&self, row: &Row) -> SentFiles {
         let inputs = self.inputs.iter().flat_map(|input| input.plan(row, row));
-        inputs.flat_map(|it| [it.name, it.source]).collect()
+        inputs
+            .flat_map(|input| [input.name, input.source])
+            .collect()
     }
 
     fn inputs_of_all(&self) -> SentFiles {
@@ -197,14 +198,17 @@ impl Ensemble {
             .flat_map(|part| parallel_files::map_rows(&part, |row| self.own_plan(row)))
             .flatten();
         own.chain(self.shared_plan())
-            .flat_map(|it| [it.name, it.source])
+            .flat_map(|input| [input.name, input.source])
             .collect()
     }
 
     pub(super) fn declared_outputs(&self) -> &DeclaredOutputs {
         self.declared_outputs.get_or_init(|| {
             let mut declared = DeclaredOutputs::default();
-            let differ = self.outputs.iter().any(|it| it.name.has_placeholders());
+            let differ = self
+                .outputs
+                .iter()
+                .any(|output| output.name.has_placeholders());
             for row in self
                 .surveyed_rows()
                 .take(if differ { usize::MAX } else { 1 })
@@ -223,7 +227,7 @@ impl Ensemble {
         Vec::from_iter(
             self.outputs
                 .iter()
-                .map(|it| it.name.fill_with(row, escape_pattern)),
+                .map(|output| output.name.fill_with(row, escape_pattern)),
         )
     }
 
@@ -261,21 +265,23 @@ impl TaskFacts for EnsembleTask<'_> {
 
     fn outside_inputs(&self) -> Vec<String> {
         let inputs = self.ensemble.planned_inputs(self.at).into_iter();
-        SentFiles::from_iter(inputs.map(|it| it.source))
+        SentFiles::from_iter(inputs.map(|input| input.source))
             .outside()
             .collect()
     }
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {
         let inputs = self.ensemble.planned_inputs(self.at).into_iter();
-        let sent: SentFiles = inputs.flat_map(|it| [it.name, it.source]).collect();
+        let sent: SentFiles = inputs
+            .flat_map(|input| [input.name, input.source])
+            .collect();
         paths.retain(|path| {
             !sent.overlaps(path) && !self.ensemble.declared_outputs().has_name(path)
         });
     }
 }
 
-/// The rows beside whose files related ones are looked for: the first ones, and the last.
+/// How many rows are searched for related files: the first rows and the last row.
 const SAMPLED_ROWS: u64 = 8;
 
 /// More look-ups would take so long that the first answers expire in the cache.

@@ -25,7 +25,6 @@ pub enum RowOption {
 /// The resources and the time limit of one row's task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowRequest {
-    /// Its resources.
     pub resources: Resources,
     gpu_share_milli: u32,
     time_limit: Option<Span>,
@@ -58,12 +57,13 @@ impl Ensemble {
     /// name, and then its value.
     pub fn request_words(&self, at: u64) -> Vec<String> {
         let row = self.sources.row(at).unwrap_or_else(Row::empty);
-        let words = |it: &FilledOption| [it.option.name().to_owned(), it.text.fill(&row)];
+        let words =
+            |filled: &FilledOption| [filled.option.name().to_owned(), filled.text.fill(&row)];
         self.row_options.iter().flat_map(words).collect()
     }
 
-    /// Returns the bytes that a master keeps for each change of the request from one row to the
-    /// next: there it begins a new template.
+    /// Returns the bytes that a master stores whenever consecutive rows have different requests,
+    /// because each change starts a new template.
     pub fn row_request_bytes(&self) -> u64 {
         if self.has_row_requests() {
             self.settings.weight() as u64
@@ -118,7 +118,8 @@ impl RowRequest {
     fn set(&mut self, option: RowOption, value: &str) -> Result<(), String> {
         match option {
             RowOption::Cores => {
-                self.resources.cores_milli = parse_cores(value).map_err(|it| it.to_string())?;
+                self.resources.cores_milli =
+                    parse_cores(value).map_err(|error| error.to_string())?;
             }
             RowOption::Memory => self.resources.memory_bytes = parse_memory(value)?,
             RowOption::Gpus => {

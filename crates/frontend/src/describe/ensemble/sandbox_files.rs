@@ -35,14 +35,14 @@ struct SandboxFile {
 }
 
 enum Contents {
-    /// The file at that path. It is read when all files are known.
+    /// The local file at `path`, which is read once all files are known.
     Local,
     /// One file, or several archives that are unpacked into one directory.
     Stored(Vec<FileRef>, InputKind),
 }
 
 impl SandboxFile {
-    /// Returns its contents, which may have to be read.
+    /// Returns references to the contents, hashing a local file if necessary.
     fn digests(&self, input_files: &mut InputFiles) -> Result<Vec<FileRef>, EnsembleError> {
         match &self.contents {
             Contents::Local => Ok(vec![input_files.add_file(&self.path)?.0]),
@@ -63,7 +63,7 @@ impl SandboxFiles {
         }
     }
 
-    /// Adds the files of an option by `add`.
+    /// Calls `add`, and records the files that it adds as named by an option.
     pub(super) fn add_explicit(
         &mut self,
         add: impl FnOnce(&mut SandboxFiles) -> Result<(), EnsembleError>,
@@ -84,19 +84,20 @@ impl SandboxFiles {
         let local = self
             .files
             .iter()
-            .filter(|(_, it)| matches!(it.contents, Contents::Local));
+            .filter(|(_, file)| matches!(file.contents, Contents::Local));
         local
-            .map(|(name, it)| (name.clone(), it.path.clone()))
+            .map(|(name, file)| (name.clone(), file.path.clone()))
             .collect()
     }
 
-    /// Returns the names and paths of the files of this host that are no part of a directory. There
-    /// are none if the task has many files, which go in archives.
+    /// Returns the names and paths of the local files that are not part of an input directory.
+    /// Returns nothing if the task has so many files that they are archived.
     pub(super) fn single_files(&self) -> Vec<(RelPath, PathBuf)> {
         if self.files.len() > SEPARATE_FILES_MAX {
             return Vec::new();
         }
-        let stored = (self.files.iter()).filter(|it| matches!(it.1.contents, Contents::Stored(..)));
+        let stored =
+            (self.files.iter()).filter(|entry| matches!(entry.1.contents, Contents::Stored(..)));
         let tops = Vec::from_iter(stored.map(|(name, _)| name));
         let mut files = self.local_files();
         files.retain(|(name, _)| {
@@ -105,7 +106,6 @@ impl SandboxFiles {
         files
     }
 
-    /// Removes one file.
     pub(super) fn remove_file(&mut self, name: &RelPath) {
         self.files.remove(name);
     }
@@ -167,7 +167,7 @@ impl SandboxFiles {
         Ok(())
     }
 
-    /// Adds contents that are not a file of this host as it is.
+    /// Adds contents that are already hashed, such as an archive, a piece or a file at a site.
     pub(super) fn insert(
         &mut self,
         input_files: &mut InputFiles,
@@ -275,5 +275,5 @@ impl SandboxFiles {
     }
 }
 
-/// Files of one task that are sent one by one.
+/// The most files of one task that are uploaded individually.
 const SEPARATE_FILES_MAX: usize = 1_024;

@@ -46,15 +46,16 @@ impl Ensemble {
             let last = deliveries
                 .to(&path)
                 .last()
-                .filter(|it| it.together.len() > 1);
-            let Some(saved) = last.filter(|it| !completed.contains(&it.source)) else {
+                .filter(|delivery| delivery.together.len() > 1);
+            let Some(saved) = last.filter(|delivery| !completed.contains(&delivery.source)) else {
                 continue;
             };
             if !is_intact(input_files, &path, saved.digest) {
                 continue;
             }
             let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
-            // An older complete result has kept the name of such a file.
+            // A saved file gets its task id as an extension if an older, complete result has its
+            // name.
             let is_renamed =
                 |path: &Path| path.extension() == Some(saved.source.task.to_string().as_ref());
             if files
@@ -68,7 +69,7 @@ impl Ensemble {
             } else if !sandbox_files
                 .explicit_names()
                 .iter()
-                .any(|it| name.below(it).is_some())
+                .any(|explicit| name.below(explicit).is_some())
             {
                 sandbox_files.remove(&name);
                 self.files.warn(format!(

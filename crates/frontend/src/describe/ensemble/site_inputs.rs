@@ -38,7 +38,7 @@ impl Ensemble {
         let mut unknown = None;
         for text in (0..self.task_count()).flat_map(|at| self.site_inputs_of(at)) {
             if let Some(Err(error)) = files.site_data(&text) {
-                let why = error.get_ref().and_then(|it| it.downcast_ref());
+                let why = error.get_ref().and_then(|cause| cause.downcast_ref());
                 if !matches!(
                     why,
                     Some(DataUnavailable::NoFile | DataUnavailable::BeingWritten)
@@ -65,10 +65,13 @@ impl Ensemble {
 
     fn site_inputs_of(&self, at: u64) -> Vec<String> {
         let row = self.sources.row(at).unwrap_or_else(Row::empty);
-        let inputs = self.inputs.iter().flat_map(|it| it.plan(&row, &row));
+        let inputs = self
+            .inputs
+            .iter()
+            .flat_map(|option| option.plan(&row, &row));
         inputs
-            .map(|it| it.source)
-            .filter(|it| place_of(it).is_some())
+            .map(|input| input.source)
+            .filter(|source| place_of(source).is_some())
             .collect()
     }
 }

@@ -17,7 +17,7 @@ pub struct ArgumentOptions {
     pub has_plus: bool,
     /// All sources advance together.
     pub is_linked: bool,
-    /// A task takes so many arguments.
+    /// The number of arguments that each task takes, as set by `-N`.
     pub arguments_per_task: Option<u64>,
 }
 

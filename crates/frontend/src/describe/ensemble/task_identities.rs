@@ -29,7 +29,7 @@ pub struct TaskIdentities {
 }
 
 impl TaskIdentities {
-    /// The tasks that keep their identity when their number changes.
+    /// Tasks up to this number keep their identity when they are reordered.
     pub const MOVABLE_MAX: u64 = 1_000_000;
 
     /// Prepares the identities of the ensemble that `spec` describes. Its filled texts are the
@@ -52,7 +52,9 @@ impl TaskIdentities {
             .chain(renamed);
         TaskIdentities {
             variables: variables.into_iter().map(parse).collect(),
-            places: places.map(|it| ensemble.parse_placeholders(it)).collect(),
+            places: places
+                .map(|place| ensemble.parse_placeholders(place))
+                .collect(),
             current_dir: env::current_dir().unwrap_or_default(),
             first: Vec::new(),
             repeats: HashMap::new(),
@@ -87,10 +89,10 @@ impl TaskIdentities {
         let inputs = ensemble
             .inputs
             .iter()
-            .flat_map(|it| it.names(&row, sandbox_row));
-        let outputs = ensemble.outputs.iter().map(|it| {
-            let name = it.name.fill_with(sandbox_row, escape_pattern);
-            (name, it.location == OutputLocation::Master)
+            .flat_map(|input| input.names(&row, sandbox_row));
+        let outputs = ensemble.outputs.iter().map(|output| {
+            let name = output.name.fill_with(sandbox_row, escape_pattern);
+            (name, output.location == OutputLocation::Master)
         });
         let places = self.places.iter().map(|place| {
             let path = self

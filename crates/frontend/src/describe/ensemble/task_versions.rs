@@ -135,7 +135,7 @@ impl TaskVersions {
         {
             if !local_path(&word).exists() {
                 set.named.push(self.start.recorded_text(&word));
-            } else if !self.is_surrounding(&word) {
+            } else if !self.contains_run(&word) {
                 add(word.clone(), &word, true, false);
             }
         }
@@ -164,7 +164,8 @@ impl TaskVersions {
         set
     }
 
-    /// Returns the paths that all tasks or the first ones read. It opens none of them.
+    /// Returns the input paths that all tasks share or that the first tasks read, without opening
+    /// them.
     pub(crate) fn input_paths(&self, ensemble: &Ensemble) -> BTreeSet<String> {
         let tasks = (0..ensemble.task_count().min(super::CHECKED_ROWS_MAX)).map(Some);
         let paths_of = |at: &Option<u64>| {
@@ -228,7 +229,7 @@ impl TaskVersions {
     }
 
     /// Returns whether a directory contains the run itself, as `.`, `/tmp` and the home directory do.
-    fn is_surrounding(&self, word: &str) -> bool {
+    fn contains_run(&self, word: &str) -> bool {
         let path = local_path(word);
         let inside = [
             local_path(&self.start.directory),
@@ -278,7 +279,7 @@ impl TaskVersions {
         let listing = Listing::from_iter(below.files.into_iter().map(|(name, found)| {
             let path = path.join(local_path(&name));
             if found.is_dir() {
-                // A link to a directory counts by its target's path.
+                // A symbolic link to a directory is fingerprinted by its target path.
                 return (name, short_digest(&path.read_link().ok()));
             }
             (name, fingerprint::of_file(&path, &found, None))
@@ -337,7 +338,7 @@ impl Ensemble {
             text.split_once("=/")
                 .map_or_else(|| text.clone(), |(_, path)| format!("/{path}"))
         });
-        paths.filter(|path| path.starts_with('/') && !is_of_kernel(path))
+        paths.filter(|path| path.starts_with('/') && !is_kernel_path(path))
     }
 
     /// Returns the absolute paths of files such as `../solve` in `cd case && ../solve`, in place.
@@ -375,21 +376,21 @@ impl Ensemble {
             (1..PATH_BYTES_MAX).contains(&word.len())
                 && !word.starts_with('-')
                 && !is_pattern(word)
-                && !is_of_kernel(word)
+                && !is_kernel_path(word)
         });
         words
     }
 }
 
-/// Returns whether the contents at a path differ from one moment to the next.
-fn is_of_kernel(path: &str) -> bool {
+/// Whether a path is in a kernel file system, whose contents change constantly.
+fn is_kernel_path(path: &str) -> bool {
     ["/proc", "/sys", "/dev"]
         .iter()
         .any(|top| local_path(path).starts_with(top))
         && !path.starts_with("/dev/shm/")
 }
 
-/// Fingerprints that are cached.
+/// The most fingerprints to cache.
 const KNOWN_MAX: usize = 100_000;
-/// A longer word is a script or data, and no path.
+/// A longer argument is a script or data, not a path.
 const PATH_BYTES_MAX: usize = 1_024;

@@ -45,7 +45,7 @@ fn is_executable(input: &InputFile) -> bool {
 }
 
 #[test]
-fn names_of_files_keep_their_text_as_long_as_they_stay_inside() {
+fn paths_inside_the_current_directory_are_not_renamed() {
     for (path, word, name) in [
         ("a", "a", "a"),
         ("d/a b.txt", "d/a b.txt", "d/a b.txt"),
@@ -77,7 +77,7 @@ fn names_of_files_keep_their_text_as_long_as_they_stay_inside() {
 }
 
 #[test]
-fn an_argument_that_is_a_file_goes_along_under_the_name_the_command_is_given() {
+fn file_argument_is_uploaded_under_its_sandbox_name() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("a.dat"), "alpha").expect("a file");
     let line = [
@@ -208,7 +208,7 @@ fn an_archive_is_unpacked_into_the_directory_that_its_option_names() {
 }
 
 #[test]
-fn a_large_directory_travels_in_archives_of_which_a_change_touches_one() {
+fn changing_one_file_of_a_large_directory_changes_one_archive() {
     const FILES: usize = 2_000;
     let dir = tempfile::tempdir().expect("a directory");
     let file = |n: usize| dir.path().join(format!("many/deep/{n}"));
@@ -217,7 +217,7 @@ fn a_large_directory_travels_in_archives_of_which_a_change_touches_one() {
         fs::write(file(n), n.to_string()).expect("a file");
     }
     fs::write(dir.path().join("many/large"), vec![7; 2 << 20]).expect("a file");
-    // What there is to send for a program that may have been run before.
+    // Returns the entry count of each upload by digest, and how many digests are not in `before`.
     let send = |before: &BTreeSet<Digest>| {
         let ensemble = ensemble(dir.path(), &["--input", "@/many", "--", "true"]);
         let mut input_files = InputFiles::default();
@@ -247,7 +247,7 @@ fn a_large_directory_travels_in_archives_of_which_a_change_touches_one() {
     };
     let known = |all: &BTreeMap<Digest, usize>| all.keys().copied().collect();
     let (all, _) = send(&BTreeSet::new());
-    // With the two directories.
+    // The two extra entries are the directories.
     assert_eq!(
         all.values().sum::<usize>(),
         FILES + 2,
@@ -267,7 +267,7 @@ fn a_large_directory_travels_in_archives_of_which_a_change_touches_one() {
 }
 
 #[test]
-fn a_piece_of_a_file_and_what_a_url_names_go_along_as_files() {
+fn pieces_and_urls_become_input_files() {
     if !muster_testkit::require_program("", "curl") {
         return;
     }
@@ -340,7 +340,7 @@ fn a_command_without_arguments_is_one_task_of_its_programs_category() {
 }
 
 #[test]
-fn files_that_a_script_or_an_option_names_go_along_once() {
+fn files_named_by_a_script_or_option_are_uploaded_once() {
     let dir = tempfile::tempdir().expect("a directory");
     for file in ["ref.txt", "a.txt", "b c.txt"] {
         fs::write(dir.path().join(file), file).expect("a file");

@@ -21,7 +21,7 @@ pub enum OptionValue {
     Text(String),
     /// A number. Sizes are bytes, and times are seconds.
     Number(f64),
-    /// An option without a value is given, or is taken back.
+    /// Turns an option without a value on or off.
     Flag(bool),
     /// A name and its value: a variable, or the name of an input and its source.
     Named(String, String),

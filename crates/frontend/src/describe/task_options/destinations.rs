@@ -49,23 +49,23 @@ pub(crate) fn parse_destinations(
             let last = os_text::decode(name.parts().last().unwrap_or_default());
             place += &*os_text::encode_except(&last, char::is_control);
         }
-        let parts = Vec::from_iter(place.split('/').filter(|it| !matches!(*it, "" | ".")));
+        let parts = Vec::from_iter(place.split('/').filter(|part| !matches!(*part, "" | ".")));
         let place = DataPlace::parse(&parts.join("/")).ok_or_else(|| invalid(FORM))?;
-        let is_returned = |it: &&OutputFile| {
-            it.location == OutputLocation::Master
-                && matches!(it.when, ReturnWhen::Always | ReturnWhen::Success)
+        let is_returned = |output: &&OutputFile| {
+            output.location == OutputLocation::Master
+                && matches!(output.when, ReturnWhen::Always | ReturnWhen::Success)
         };
         if let Some(other) = outputs
             .iter()
             .filter(is_returned)
-            .find(|it| it.overlaps(&name))
+            .find(|output| output.overlaps(&name))
         {
             return Err(invalid(&format!(
                 "the output {} returns the same files; name each file once",
                 other.name
             )));
         }
-        if destinations.iter().any(|it| it.place == place) {
+        if destinations.iter().any(|other| other.place == place) {
             return Err(invalid(
                 "another output of the task has the same destination",
             ));

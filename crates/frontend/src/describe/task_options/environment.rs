@@ -7,7 +7,6 @@ use muster_proto::os_text;
 /// The variables that are passed on without being named.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PassedVariables {
-    /// None.
     None,
     /// All variables except the ones that describe a process's location and resources, because a
     /// task gets its own values for them.

@@ -18,7 +18,7 @@ impl ExcludedNames {
     /// Fails if the list is empty or malformed, or no host can have one of its names.
     pub fn parse(text: &str) -> Result<ExcludedNames, String> {
         let names = expand_hosts(text)?;
-        let is_letter = |it: char| it.is_alphanumeric() || "._-".contains(it);
+        let is_letter = |character: char| character.is_alphanumeric() || "._-".contains(character);
         let is_name = |name: &String| name.len() <= HOST_BYTES_MAX && name.chars().all(is_letter);
         if names.is_empty() || !names.iter().all(is_name) {
             return Err(
@@ -51,20 +51,20 @@ pub fn check_excluded(names: &[String]) -> Result<(), InvalidOption> {
 
 /// Returns a warning if some of the excluded names are not among the `known` ones.
 pub fn describe_unknown(excluded: &[String], known: &BTreeSet<String>) -> Option<String> {
-    let is_unknown = |name: &&String| !known.iter().any(|it| names_host(name, it));
+    let is_unknown = |name: &&String| !known.iter().any(|host| names_host(name, host));
     let mut unknown = excluded.iter().filter(is_unknown);
     let first = unknown.next()?;
     let others = match unknown.count() {
         0 => String::new(),
         count => format!(" (nor {count} more of the names)"),
     };
-    let candidates = known.iter().filter(|it| !excluded.contains(it));
+    let candidates = known.iter().filter(|host| !excluded.contains(host));
     let nearest = candidates
-        .map(|it| it.split('.').next().unwrap_or(it))
-        .map(|it| {
+        .map(|host| host.split('.').next().unwrap_or(host))
+        .map(|host| {
             (
-                strsim::osa_distance(&it.to_lowercase(), &first.to_lowercase()),
-                it,
+                strsim::osa_distance(&host.to_lowercase(), &first.to_lowercase()),
+                host,
             )
         })
         .filter(|(distance, _)| *distance <= 2 && distance * 3 <= first.len())

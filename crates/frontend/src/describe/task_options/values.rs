@@ -13,7 +13,7 @@ pub const SPECULATE_DEFAULT: &str = "2";
 
 const JOBS_MAX: u32 = 1_000_000;
 
-/// Parses memory or disk space in bytes. A size above [`BYTES_MAX`] counts as that.
+/// Parses memory or disk space in bytes, capped at [`BYTES_MAX`].
 pub fn parse_memory(text: &str) -> Result<u64, String> {
     match quantity::parse_memory(text) {
         Err(InvalidValue::TooLarge) => Ok(BYTES_MAX),
@@ -21,7 +21,7 @@ pub fn parse_memory(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Parses a time above zero. A time above [`SPAN_MAX`] counts as that.
+/// Parses a positive duration, capped at [`SPAN_MAX`].
 pub fn parse_time(text: &str) -> Result<Span, String> {
     match quantity::parse_span(text) {
         Err(InvalidValue::TooLong) => Ok(SPAN_MAX),
@@ -71,9 +71,9 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 /// The GPUs of a task: whole devices, or a share of one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct GpuAmount {
-    /// The number of devices that it sees.
+    /// The number of devices that the task sees.
     pub devices: u32,
-    /// The thousandths of its one device that it uses; 0 if it has its devices to itself.
+    /// The task's share of a single device, in thousandths; 0 for exclusive use.
     pub share_milli: u32,
 }
 

@@ -14,7 +14,7 @@ use super::{EmbeddedError, create_private_dir, loopback_address};
 pub struct EmbeddedCatalog {
     /// The addresses of the replicas.
     pub addresses: Vec<String>,
-    /// The authority whose certificates they accept.
+    /// The authority whose certificates the replicas accept.
     pub authority: Authority,
     stop_sender: watch::Sender<bool>,
     supervisors: Tasks,
@@ -27,7 +27,7 @@ impl EmbeddedCatalog {
     /// Fails if the directory cannot be used, or a child does not become ready.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub async fn start(dir: &Path, count: u32) -> Result<EmbeddedCatalog, EmbeddedError> {
         create_private_dir(dir)?;
         let authority = Authority::open_or_create(&dir.join("keys"))?;

@@ -24,11 +24,11 @@ pub(super) struct ProcessSpec {
     name: String,
     args: Vec<String>,
     dir: PathBuf,
-    /// The directory of its authority.
+    /// The key directory of the child's authority.
     keys: PathBuf,
-    /// The port on which it listens; 0 until it has chosen one, `None` if it does not listen.
+    /// The listening port; 0 until the child has chosen one, and `None` if it does not listen.
     port: Option<u16>,
-    /// The address at which it listens.
+    /// The listening address.
     ip: IpAddr,
 }
 
@@ -51,13 +51,13 @@ impl ProcessSpec {
         self
     }
 
-    /// Lets it listen on a port that it chooses at its first start and keeps.
+    /// Makes the child listen on a free port, which it keeps across restarts.
     pub(super) fn with_listener(mut self) -> ProcessSpec {
         self.port = Some(0);
         self
     }
 
-    /// Lets it listen at this address instead of loopback.
+    /// Makes the child listen on `ip` instead of loopback.
     pub(super) fn with_ip(mut self, ip: IpAddr) -> ProcessSpec {
         self.ip = ip;
         self
@@ -214,7 +214,7 @@ async fn wait_for_stop(stop: &mut watch::Receiver<bool>) {
     let _asked = stop.wait_for(|stop| *stop).await.is_ok();
 }
 
-/// A process. Dropped, it is killed.
+/// A child process that is killed on drop.
 #[derive(Debug)]
 struct Process {
     child: std::process::Child,
@@ -275,7 +275,7 @@ fn read_log_end(log: &Path) -> io::Result<String> {
 
 /// Time for a child to start. It takes milliseconds, on a loaded machine some seconds.
 const START_TIMEOUT: Span = Span::secs(20);
-/// Interval between looks for a port file; a start takes a few of them.
+/// The polling interval for the port file. A start takes a few intervals.
 const PORT_FILE_POLL: Duration = Duration::from_millis(2);
 /// Time for a child to exit before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);

@@ -58,7 +58,7 @@ pub fn warn_of_discarded(
 impl DroppedFiles {
     pub(super) fn add(&mut self, ran: &RunResult) {
         let unnamed = ran.dropped_names(DropReason::Unnamed);
-        let names: Vec<String> = unnamed.map(|it| it.as_str().to_owned()).collect();
+        let names: Vec<String> = unnamed.map(|name| name.as_str().to_owned()).collect();
         if names.is_empty() {
             return;
         }
@@ -98,16 +98,17 @@ impl DroppedFiles {
     fn widen_patterns(&mut self, name: &str) {
         let is_plain = |text: &str| {
             text.chars()
-                .all(|it| it.is_alphanumeric() || " _-.".contains(it))
+                .all(|character| character.is_alphanumeric() || " _-.".contains(character))
         };
         let (directory, base) = name.rsplit_once('/').unwrap_or(("", name));
-        let extension = base.rsplit_once('.').map(|(_, it)| it);
+        let extension = base.rsplit_once('.').map(|(_, extension)| extension);
         // An extension with a number differs from task to task.
-        let extension = extension.filter(|it| is_plain(it) && it.starts_with(char::is_alphabetic));
-        let last = extension.map_or("*".to_owned(), |it| format!("*.{it}"));
-        let directories = directory.split('/').filter(|it| !it.is_empty());
+        let extension = extension
+            .filter(|extension| is_plain(extension) && extension.starts_with(char::is_alphabetic));
+        let last = extension.map_or("*".to_owned(), |extension| format!("*.{extension}"));
+        let directories = directory.split('/').filter(|part| !part.is_empty());
         let mut parts: Vec<String> = directories
-            .map(|it| if is_plain(it) { it } else { "*" }.to_owned())
+            .map(|part| if is_plain(part) { part } else { "*" }.to_owned())
             .collect();
         let mut key = (parts.len(), last);
         if self.patterns.len() >= PATTERNS_MAX && !self.patterns.contains_key(&key) {
@@ -155,5 +156,5 @@ impl DroppedFiles {
     }
 }
 
-/// Patterns in one hint. For more, it names the pattern that matches everything.
+/// The most patterns in one hint. Beyond this, the hint suggests `*`.
 const PATTERNS_MAX: usize = 4;

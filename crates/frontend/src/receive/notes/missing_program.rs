@@ -60,27 +60,29 @@ fn name_in_message(line: &str, has_code: bool) -> Option<&str> {
     is_missing.then(|| name.trim_matches(['\'', '‘', '’']))
 }
 
-/// Returns a sentence that begins with a blank and says what may help; nothing if that is unknown.
+/// Returns a hint that starts with a space, or an empty string if there is no advice.
 pub(super) fn advice(name: &str) -> String {
     if name.contains([' ', '=']) && !local_path(name).exists() {
         return " To run a shell command line, put all of it in one pair of quotes.".to_owned();
     }
     let is_program = |path: &str| {
         let found = local_path(path).metadata();
-        found.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+        found.is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
     };
     let (directory, base) = name.split_at(name.rfind('/').map_or(0, |at| at + 1));
     let search_path = env::var("PATH").unwrap_or_default();
     let searched = search_path
         .split(':')
-        .map(|it| format!("{it}/"))
+        .map(|dir| format!("{dir}/"))
         .chain(["./".to_owned()]);
     let directories = match directory {
         "" => searched.collect(),
         directory => vec![directory.to_owned()],
     };
     let listings = Listings::below(".");
-    let paths = directories.iter().flat_map(|it| listings.starting_with(it));
+    let paths = directories
+        .iter()
+        .flat_map(|dir| listings.starting_with(dir));
     let distance = |path: &str| strsim::osa_distance(base, path.rsplit('/').next().unwrap_or(path));
     let near =
         paths.filter(|path| distance(path) <= (base.len() / 3).clamp(1, 2) && is_program(path));

@@ -32,8 +32,8 @@ impl RelatedFiles {
         let others = sample
             .iter()
             .flat_map(|paths| paths.iter().take(SAMPLED_PATHS_MAX));
-        // A source with one argument gives all tasks the same.
-        let is_common = |path| sample.len() > 1 && sample.iter().all(|it| it.contains(path));
+        // A source with a single argument gives every task the same path.
+        let is_common = |path| sample.len() > 1 && sample.iter().all(|paths| paths.contains(path));
         let shared = shared.iter().map(|word| (word, true));
         let words = shared.chain(others.map(|word| (word, is_common(word))));
         // Some programs take the common start of several files, as `plink --bfile` does.
@@ -45,18 +45,18 @@ impl RelatedFiles {
         for (word, is_shared) in words {
             let word = word.trim_start_matches("./");
             let found = listings.metadata(word);
-            if word.is_empty() || found.as_ref().is_some_and(|it| it.is_dir()) {
+            if word.is_empty() || found.as_ref().is_some_and(|metadata| metadata.is_dir()) {
                 continue;
             }
             let is_program = found
                 .as_ref()
-                .is_some_and(|it| it.permissions().mode() & 0o111 != 0);
+                .is_some_and(|metadata| metadata.permissions().mode() & 0o111 != 0);
             let stem = word
                 .rsplit_once('.')
-                .filter(|(_, it)| found.is_some() && !it.contains('/'));
+                .filter(|(_, extension)| found.is_some() && !extension.contains('/'));
             let stem = stem
                 .map(|(stem, _)| stem)
-                .filter(|it| !it.is_empty() && !it.ends_with('/'));
+                .filter(|stem| !stem.is_empty() && !stem.ends_with('/'));
             for (start, path) in [word].into_iter().chain(stem).flat_map(|start| {
                 let paths = listings.starting_with(&format!("{start}."));
                 paths.into_iter().map(move |path| (start, path))
@@ -129,7 +129,7 @@ fn is_leftover(ending: &str) -> bool {
         || matches!(job, Some(Ok(_)))
 }
 
-/// Paths of one task beside which files are looked for.
+/// The most paths per task that are searched for companion files.
 const SAMPLED_PATHS_MAX: usize = 64;
 /// Index file suffixes of samtools, tabix, bwa, bowtie2, Picard, BLAST and others.
 const INDEX_ENDINGS: [&str; 24] = [

@@ -18,7 +18,6 @@ use crate::describe::sandbox_path::{is_current_dir, local_path};
 
 /// The files of the tasks of one command.
 pub struct SandboxNotice<'a> {
-    /// The way in which options are written.
     pub syntax: Syntax,
     /// The inputs that all tasks get.
     pub shared: Vec<String>,
@@ -71,7 +70,8 @@ impl SandboxNotice<'_> {
         ))
     }
 
-    /// Collects the entries below `prefix` that are neither inputs nor outputs. Returns whether any is.
+    /// Collects the entries below `prefix` that are neither inputs nor outputs. Returns whether it
+    /// also found an input or output.
     fn find_unsent(&self, reader: &mut Reader, prefix: &str, unsent: &mut Vec<String>) -> bool {
         let mut has_declared = false;
         for path in reader.list(prefix) {
@@ -170,7 +170,7 @@ impl Reader {
     /// Returns the number and the size of the files at a path, and collects its private parts.
     fn measure(&mut self, path: &str, private: &mut Vec<(String, u64)>) -> (u64, u64) {
         let (place, before) = (local_path(path), private.len());
-        // Such a link is sent as a link.
+        // A symbolic link within the directory is uploaded as a link, so it adds no size.
         let is_inner_link = path.contains('/')
             && place
                 .read_link()
@@ -279,5 +279,5 @@ const PRIVATE_NAMES: [&str; 9] = [
 const LARGE_BYTES: u64 = 50 << 20;
 const LISTED_ENTRIES_MAX: usize = 100_000;
 const NAMES_MAX: usize = 12;
-/// More files with one extension are written as a pattern.
+/// Above this count, files with the same extension are shown as a pattern.
 const SAME_KIND_MAX: usize = 3;

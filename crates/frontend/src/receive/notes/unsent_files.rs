@@ -26,26 +26,35 @@ impl UnsentFiles {
         let listings = self.listings.entry(directory.to_owned());
         let listings = listings.or_insert_with(|| Listings::below(directory));
         let mentions: BTreeSet<Mention<'_>> = stderr.lines().flat_map(mentions).collect();
-        let found = mentions.iter().flat_map(|it| it.local_paths(listings));
+        let found = mentions
+            .iter()
+            .flat_map(|mention| mention.local_paths(listings));
         let mut paths = Vec::from_iter(found.collect::<BTreeSet<String>>());
         let absent = mentions
             .iter()
-            .filter(|it| it.is_set_off && it.text.contains(['.', '/']));
-        let absent = absent.filter(|it| listings.metadata(it.text).is_none());
-        let absent = Vec::from_iter(absent.map(|it| it.text.trim_start_matches("./")));
+            .filter(|mention| mention.is_set_off && mention.text.contains(['.', '/']));
+        let absent = absent.filter(|mention| listings.metadata(mention.text).is_none());
+        let absent = Vec::from_iter(absent.map(|mention| mention.text.trim_start_matches("./")));
         if !absent.is_empty() {
             paths.extend(find_beside(&task.outside_inputs(), &absent, listings));
         }
-        let parents = absent.iter().filter_map(|it| Some(it.rsplit_once('/')?.0));
-        let parents = parents.filter(|it| !it.starts_with(['/', '.']) && !it.is_empty());
-        let parents = parents.filter(|it| listings.metadata(it).is_some_and(|it| it.is_dir()));
+        let parents = absent
+            .iter()
+            .filter_map(|path| Some(path.rsplit_once('/')?.0));
+        let parents =
+            parents.filter(|parent| !parent.starts_with(['/', '.']) && !parent.is_empty());
+        let parents = parents.filter(|parent| {
+            listings
+                .metadata(parent)
+                .is_some_and(|found| found.is_dir())
+        });
         let mut parents = Vec::from_iter(parents.map(str::to_owned).filter(|_| paths.is_empty()));
         // A file that the task has written was not missing.
         let is_written = |path: &str| {
             let mut names = ran.file_names().map(|name| name.as_str());
             names.any(|name| {
                 name.strip_prefix(path)
-                    .is_some_and(|it| it.is_empty() || it.starts_with('/'))
+                    .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
             })
         };
         for (noted, paths) in [
@@ -105,11 +114,13 @@ impl UnsentFiles {
 /// Returns the files of these names beside inputs from other directories, which have only their
 /// base names in a sandbox.
 fn find_beside(inputs: &[String], names: &[&str], listings: &Listings) -> BTreeSet<String> {
-    let directories = inputs.iter().filter_map(|it| Some(it.rsplit_once('/')?.0));
+    let directories = inputs
+        .iter()
+        .filter_map(|input| Some(input.rsplit_once('/')?.0));
     let directories = BTreeSet::from_iter(directories).into_iter();
-    let paths = directories.flat_map(|it| names.iter().map(move |name| format!("{it}/{name}")));
+    let paths = directories.flat_map(|dir| names.iter().map(move |name| format!("{dir}/{name}")));
     paths
-        .filter(|path| listings.metadata(path).is_some_and(|it| it.is_file()))
+        .filter(|path| listings.metadata(path).is_some_and(|found| found.is_file()))
         .collect()
 }
 
@@ -129,28 +140,29 @@ fn widen(names: &[String]) -> Vec<String> {
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Mention<'a> {
     text: &'a str,
-    /// Whether the message sets it off, as in `cat: NAME: No such file` or `cannot open 'NAME'`.
+    /// Whether the message delimits the text, as in `cat: NAME: No such file` or `cannot open
+    /// 'NAME'`.
     is_set_off: bool,
 }
 
 impl Mention<'_> {
-    /// Returns the files of this host that it stands for.
+    /// Returns the local files that the mention refers to.
     fn local_paths(&self, listings: &Listings) -> Vec<String> {
         let text = self.text.trim_start_matches("./").trim_end_matches('/');
-        // A plain word such as "data" names a file only where a message sets it off.
+        // A plain word such as "data" is taken as a file name only if the message delimits it.
         let is_path = self.is_set_off || text.contains(['.', '/']);
         if !is_path || !text.contains(char::is_alphanumeric) {
             return Vec::new();
         }
         let exists = |path: &&str| {
             let found = listings.metadata(path);
-            found.is_some_and(|it| it.is_file() || it.is_dir() && self.is_set_off)
+            found.is_some_and(|metadata| metadata.is_file() || metadata.is_dir() && self.is_set_off)
         };
         if text.starts_with('/') {
             // The directory of a sandbox is called `box`, and is empty by now or on another host.
             let name = text
                 .split_once("/box/")
-                .map(|(_, it)| it.trim_start_matches("here/"));
+                .map(|(_, rest)| rest.trim_start_matches("here/"));
             let found = name.filter(|name| exists(name) && !local_path(text).exists());
             return Vec::from_iter(found.map(str::to_owned));
         }
@@ -168,11 +180,12 @@ impl Mention<'_> {
 /// Returns the parts of a line that may be paths.
 fn mentions(line: &str) -> Vec<Mention<'_>> {
     const QUOTES: [char; 7] = ['\'', '"', '`', '‘', '’', '“', '”'];
-    let is_between =
-        |it: char| it.is_whitespace() || QUOTES.contains(&it) || ":;,=()[]<>".contains(it);
+    let is_between = |character: char| {
+        character.is_whitespace() || QUOTES.contains(&character) || ":;,=()[]<>".contains(character)
+    };
     let words: Vec<&str> = line
         .split(is_between)
-        .map(|it| it.trim_end_matches(['.', '!']))
+        .map(|word| word.trim_end_matches(['.', '!']))
         .collect();
     let mention = |is_set_off| move |text| Mention { text, is_set_off };
     let mut found: Vec<Mention<'_>> = words.iter().copied().map(mention(false)).collect();
@@ -185,7 +198,7 @@ fn mentions(line: &str) -> Vec<Mention<'_>> {
         let before_colons = line
             .split(": ")
             .skip(1)
-            .filter_map(|it| it.rsplit(' ').next());
+            .filter_map(|part| part.rsplit(' ').next());
         let set_off = quoted
             .chain(between_colons)
             .chain(before_colons)

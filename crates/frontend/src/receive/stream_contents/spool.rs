@@ -18,7 +18,7 @@ pub struct SpooledStream {
     spool: Arc<Spool>,
     offset: u64,
     bytes: u64,
-    /// The value of [`FORKS`] when it was written.
+    /// The value of [`FORKS`] when the stream was written.
     forks: u64,
 }
 
@@ -27,7 +27,7 @@ struct Spool {
     file: File,
     /// The offset of the next stream.
     end: AtomicU64,
-    /// The only process that appends to it.
+    /// The only process that may append to the file.
     pid: u32,
 }
 
@@ -88,7 +88,7 @@ impl Drop for SpooledStream {
         if self.forks == FORKS.load(Ordering::SeqCst) {
             let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             let bytes = self.bytes.next_multiple_of(BLOCK_BYTES);
-            // A file system without holes frees the blocks when the file is closed.
+            // Without support for sparse files, the blocks are freed when the file is closed.
             fallocate(&self.spool.file, flags, self.offset, bytes).ok();
         }
     }

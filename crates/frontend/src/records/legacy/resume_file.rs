@@ -75,7 +75,8 @@ impl ResumeFile {
                     .then_some((record.task, at))
             }));
         }
-        // A command that writes this file gives its tasks no submit. These only have their numbers.
+        // The commands that wrote this file created no submits, so a task in a submit is a
+        // different task with the same number.
         let mut from = *first;
         while from <= *last
             && client.keeps_submits()
@@ -108,7 +109,7 @@ impl ResumeFile {
                         None => numbering.is_issued(task),
                     });
                     for (task, number) in tasks {
-                        // Of a row that was submitted again, the last task counts.
+                        // If a row was resubmitted, use its last task.
                         if let Some(earlier) = tasks_by_number.insert(number, task)
                             && numbers.get(&earlier) == Some(&number)
                         {

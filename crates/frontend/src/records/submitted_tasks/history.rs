@@ -72,7 +72,7 @@ impl<'a> SubmitHistory<'a> {
         parts.flat_map(|part| part.lost(self.numbering)).collect()
     }
 
-    /// Returns the lost tasks of which no command has told the user, and notes that one has now.
+    /// Returns the lost tasks that no command has reported yet, and marks them as reported.
     pub fn take_unreported_losses(&self) -> UnreportedLosses {
         let take = |tasks: &SubmittedTasks, lost: &mut TaskSet| {
             for part in tasks.parts.values() {

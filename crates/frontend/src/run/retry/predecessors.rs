@@ -14,7 +14,7 @@ use crate::{Client, to_ranges};
 /// `later` yet. The `skipped` tasks keep their numbers.
 ///
 /// # Errors
-/// The master cannot be reached.
+/// Fails if the master cannot be reached.
 pub async fn redirect(
     client: &Client,
     dependencies: Vec<TaskDependency>,
@@ -24,7 +24,7 @@ pub async fn redirect(
     let mut open = TaskSet::default();
     for dependency in &dependencies {
         match dependency {
-            TaskDependency::Common(it) => open.insert_range((it.first, it.last)),
+            TaskDependency::Common(common) => open.insert_range((common.first, common.last)),
             TaskDependency::Each(ranges) => open.extend(ranges.iter().copied()),
         }
     }
@@ -52,17 +52,17 @@ pub async fn redirect(
     for dependency in dependencies {
         match dependency {
             // The failure has happened, whatever a later run does.
-            TaskDependency::Common(it) if it.kind == DependencyKind::Failed => {
-                redirected.push(TaskDependency::Common(it))
+            TaskDependency::Common(common) if common.kind == DependencyKind::Failed => {
+                redirected.push(TaskDependency::Common(common))
             }
-            TaskDependency::Common(it) => {
-                let tasks = tasks_of((it.first, it.last)).map(latest);
+            TaskDependency::Common(common) => {
+                let tasks = tasks_of((common.first, common.last)).map(latest);
                 let tasks: TaskSet = tasks.map(|task| (task, task)).collect();
                 redirected.extend(tasks.ranges().map(|(first, last)| {
                     TaskDependency::Common(Dependency {
                         first,
                         last,
-                        kind: it.kind.clone(),
+                        kind: common.kind.clone(),
                     })
                 }));
             }

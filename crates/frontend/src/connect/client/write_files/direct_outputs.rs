@@ -17,8 +17,9 @@ use rustix::io::Errno;
 use super::{DownloadDir, ResultFile, TempFile, WrittenContents, path_of, random_name};
 
 impl DownloadDir {
-    /// Gives the file `source` a temporary name at the place of `file`. Returns none if it is
-    /// missing or damaged. It is back at `source` unless it is published.
+    /// Moves or copies `source` to a temporary name in the destination directory of `file`. Returns
+    /// `None` if `source` is missing or damaged. A moved file that is never published is moved
+    /// back.
     pub(crate) fn take_direct(
         &self,
         file: &ResultFile,
@@ -33,7 +34,7 @@ impl DownloadDir {
         }
         let (dir, name) = self.locate(&file.target.name)?;
         let temp_name = random_name();
-        if !is_like_new(&opened, found.gid(), &dir)?
+        if !has_new_file_attributes(&opened, found.gid(), &dir)?
             || renameat(CWD, source, &dir, &temp_name).is_err()
         {
             return self.copy_direct(file, opened, source);
@@ -84,10 +85,10 @@ impl DownloadDir {
 }
 
 impl TempFile {
-    /// Removes the original of a direct output that was copied, when the copy has its name.
+    /// Removes the original of a copied direct output, after the copy has been published.
     pub(crate) fn remove_origin(&self) {
         if let (Some(origin), WrittenContents::Hashed(_)) = (&self.origin, &self.contents) {
-            // What stays is removed with the command's directory.
+            // If this fails, the file is removed later with the command's directory.
             fs::remove_file(origin).ok();
         }
     }
@@ -95,7 +96,7 @@ impl TempFile {
 
 /// Whether a file of the group `gid` has the group and the extended attributes of one that is
 /// created in `dir`.
-fn is_like_new(file: &File, gid: u32, dir: &OwnedFd) -> io::Result<bool> {
+fn has_new_file_attributes(file: &File, gid: u32, dir: &OwnedFd) -> io::Result<bool> {
     let found = rustix::fs::fstat(dir)?;
     let inherits_group = Mode::from_raw_mode(found.st_mode).contains(Mode::SGID);
     let new_gid = if inherits_group {
@@ -113,5 +114,4 @@ fn is_like_new(file: &File, gid: u32, dir: &OwnedFd) -> io::Result<bool> {
     Ok(gid == new_gid && default_acl.is_err_and(is_absent) && is_plain)
 }
 
-/// The permissions that this process does not give to new files.
 static UMASK: LazyLock<u32> = LazyLock::new(|| crate::describe::in_place::umask().into());

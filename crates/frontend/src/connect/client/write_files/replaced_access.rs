@@ -20,9 +20,9 @@ impl TempFile {
         let has_group = self
             .file
             .metadata()
-            .is_ok_and(|it| it.gid() == there.st_gid)
+            .is_ok_and(|metadata| metadata.gid() == there.st_gid)
             || fchown(&self.file, None, Some(there.st_gid)).is_ok();
-        if has_group && self.keep_list() {
+        if has_group && self.copy_acl() {
             mode
         } else {
             // The group gets no more than all others.
@@ -30,8 +30,8 @@ impl TempFile {
         }
     }
 
-    /// Copies the access control list. Returns whether both files have the same then.
-    fn keep_list(&self) -> bool {
+    /// Copies the access control list. Returns whether both files now have the same list.
+    fn copy_acl(&self) -> bool {
         let dir = format!("/proc/self/fd/{}", self.dir.as_raw_fd());
         let mut list = [0_u8; LIST_BYTES_MAX];
         match lgetxattr(Path::new(&dir).join(&self.name), LIST_NAME, &mut list) {
@@ -40,7 +40,7 @@ impl TempFile {
             }
             Err(rustix::io::Errno::RANGE) => false,
             Err(_) => {
-                // The directory may have given one to the new file.
+                // The new file may have inherited a list from its directory.
                 fremovexattr(&self.file, LIST_NAME).ok();
                 true
             }

@@ -50,7 +50,7 @@ fn open_unused(dir: &File, name: &str, wanted: &ResultFile, owner: u32) -> Optio
         OFlags::RDWR | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = Some(File::from(openat(dir, name, flags, mode).ok()?)).filter(try_lock)?;
     let found = file.metadata().ok()?;
-    // Its last writer may have published it just before the lock was free.
+    // The previous writer may have published the file just before releasing the lock.
     let has_name = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?.st_ino == found.ino();
     let is_own = found.is_file() && found.nlink() == 1 && found.uid() == owner;
     (has_name && is_own && found.len() <= wanted.bytes()).then_some(file)

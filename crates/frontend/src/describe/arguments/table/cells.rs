@@ -20,7 +20,10 @@ pub(super) enum ValueKind {
 impl ValueKind {
     pub(super) fn of(text: &str) -> ValueKind {
         const MISSING: [&str; 7] = ["", "-", "na", "n/a", "nan", "null", "none"];
-        if MISSING.iter().any(|it| it.eq_ignore_ascii_case(text)) {
+        if MISSING
+            .iter()
+            .any(|marker| marker.eq_ignore_ascii_case(text))
+        {
             ValueKind::Missing
         } else if parse_number(text).is_some() {
             ValueKind::Number
@@ -34,7 +37,7 @@ impl ValueKind {
     }
 }
 
-/// Returns the kind that all values of a column reach, without the missing ones.
+/// Returns the lowest kind among a column's values, ignoring missing values.
 pub(super) fn column_kind(rows: &[Record], at: usize) -> ValueKind {
     let kinds = rows.iter().map(|row| ValueKind::of(row.text(at)));
     let least = kinds.filter(|kind| *kind != ValueKind::Missing).min();
@@ -95,7 +98,7 @@ pub(super) fn convert_decimal_commas(
         let is_list = |text: &str| {
             text.contains(',')
                 && !is_decimal(text)
-                && text.split(',').all(|it| parse_number(it).is_some())
+                && text.split(',').all(|part| parse_number(part).is_some())
         };
         if !is_declared && (first.is_none() || values().any(|(_, text)| is_list(text))) {
             continue;
@@ -115,7 +118,7 @@ pub(super) fn convert_decimal_commas(
         for field in layout
             .rows
             .iter_mut()
-            .filter_map(|it| it.fields.get_mut(at))
+            .filter_map(|row| row.fields.get_mut(at))
         {
             field.text = with_decimal_point(&field.text).unwrap_or(std::mem::take(&mut field.text));
         }
@@ -123,7 +126,8 @@ pub(super) fn convert_decimal_commas(
     Ok(doubt)
 }
 
-/// Finds the heading of a section, a first row that has units, or a last one that is labelled as a total and has the sums.
+/// Finds a row that is probably not data: a section heading, a first row with units, or a last row
+/// with totals.
 pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
     const REMEDY: &str =
         "it runs as a task unless you remove it; --verbatim confirms that it is data";
@@ -175,7 +179,7 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
     let is_sum = |at: &usize| {
         let sum: f64 = above
             .iter()
-            .filter_map(|it| parse_number(it.text(*at)))
+            .filter_map(|row| parse_number(row.text(*at)))
             .sum();
         parse_number(last.text(*at)).is_some_and(|total| (sum - total).abs() <= 1e-3 * sum.abs())
     };
@@ -183,7 +187,8 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
     is_total.then(|| TableDoubt::new(last.line, "this row seems to have totals", REMEDY))
 }
 
-/// Finds the first value that a program will not read as a person does. It stays as it is.
+/// Finds the first value that a program would read differently than a person does. The value is not
+/// changed.
 pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
     let fault = |text: &str| {
         let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
@@ -196,7 +201,8 @@ pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
         } else if text.contains(['\u{a0}', '\u{202f}']) {
             Some("has a no-break space")
         } else {
-            let is_wide = |it: char| ('０'..='９').contains(&it) || "．－".contains(it);
+            let is_wide =
+                |character: char| ('０'..='９').contains(&character) || "．－".contains(character);
             text.chars().all(is_wide).then_some("has full-width digits")
         }
     };
@@ -204,7 +210,7 @@ pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
         let (text, fault) = row
             .fields
             .iter()
-            .find_map(|it| Some((&it.text, fault(&it.text)?)))?;
+            .find_map(|field| Some((&field.text, fault(&field.text)?)))?;
         let cause = format!("{text:?} {fault}, and reaches the program as it is");
         Some(TableDoubt::new(
             row.line,
@@ -214,5 +220,5 @@ pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
     })
 }
 
-/// What separates thousands where the comma is the decimal mark.
+/// The thousands separators that are used with a decimal comma.
 const THOUSANDS_MARKS: [char; 4] = ['.', ' ', '\u{a0}', '\u{202f}'];

@@ -13,13 +13,13 @@ use super::{HeaderPlace, TableDoubt, TableOptions};
 /// The use of a table.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose<'a> {
-    /// Its rows fill a command, whose braces have these names and positions.
+    /// The rows fill a command whose placeholders have these names and positions.
     Arguments(&'a [&'a str]),
-    /// The simulator reads it, and finds its columns itself.
+    /// The simulator reads the table, and selects the columns itself.
     Measurements,
 }
 
-/// One reading of a table.
+/// One interpretation of a table.
 pub(super) struct Layout {
     pub separator: Separator,
     /// The rows above the table.
@@ -31,7 +31,8 @@ pub(super) struct Layout {
     has_used_name: bool,
 }
 
-/// Returns the best reading with its doubts; `None` if the text has no row, or an open quote.
+/// Returns the best layout and its ambiguities; `None` if the text has no row, or an unclosed
+/// quote.
 pub(super) fn find(
     text: &str,
     options: &TableOptions,
@@ -48,11 +49,12 @@ pub(super) fn find(
         Some(separator) => read(separator)?,
         None => {
             let present = ['\t', ';', ',', '|'].into_iter();
-            let present = present.filter(|it| *it == ',' || text.contains(*it));
-            let readings = present.filter_map(|it| read(Separator::of(it)));
-            // A table of one column has commas, like any table that shows no separator.
+            let present =
+                present.filter(|separator| *separator == ',' || text.contains(*separator));
+            let readings = present.filter_map(|separator| read(Separator::of(separator)));
+            // A table without any separator is treated as comma-separated with one column.
             let readings = readings
-                .filter(|it| it.width > 1 || it.separator.text() == ",")
+                .filter(|layout| layout.width > 1 || layout.separator.text() == ",")
                 .collect();
             choose(readings, || read(Separator::Blanks), purpose, &mut doubts)?
         }
@@ -67,7 +69,7 @@ pub(super) fn find(
     Some((layout, doubts))
 }
 
-/// Chooses among the readings by single characters, and the one by blanks.
+/// Chooses among the layouts with single-character separators and the whitespace-separated layout.
 fn choose(
     mut readings: Vec<Layout>,
     read_blanks: impl FnOnce() -> Option<Layout>,
@@ -75,23 +77,24 @@ fn choose(
     doubts: &mut Vec<TableDoubt>,
 ) -> Option<Layout> {
     // The sort is stable, so the order of the separators decides among equals.
-    readings.index_sort_by_key(|it| std::cmp::Reverse(it.rank()));
+    readings.index_sort_by_key(|layout| std::cmp::Reverse(layout.rank()));
     let mut readings = readings.into_iter();
     let best = readings.next()?;
-    let mut rival = readings.find(|it| it.width > 1 && it.rank() == best.rank());
+    let mut rival = readings.find(|layout| layout.width > 1 && layout.rank() == best.rank());
     if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
-        let blanks =
-            read_blanks().filter(|it| it.has_used_name || it.rank() == (false, true, true));
+        let blanks = read_blanks()
+            .filter(|layout| layout.has_used_name || layout.rank() == (false, true, true));
         let is_needed = |blanks: &Layout| blanks.has_used_name || uses_second_column(purpose);
         match blanks {
             Some(blanks) if is_needed(&blanks) => return Some(blanks),
-            blanks => rival = rival.or(blanks.filter(|it| !it.rows.is_empty())),
+            blanks => rival = rival.or(blanks.filter(|layout| !layout.rows.is_empty())),
         }
     }
-    // A decimal comma in each row is no second separator.
+    // A decimal comma in each row is not a competing separator.
     let is_decimal = |rival: &Layout| best.separator.text() == ";" && rival.separator.text() == ",";
-    if let Some(rival) = rival.filter(|it| !is_decimal(it)) {
-        let [used, other] = [&best, &rival].map(|it| it.separator.text().replace('\t', r"\t"));
+    if let Some(rival) = rival.filter(|rival| !is_decimal(rival)) {
+        let [used, other] =
+            [&best, &rival].map(|layout| layout.separator.text().replace('\t', r"\t"));
         doubts.push(TableDoubt::new(
             best.first_line(),
             format!("both '{used}' and '{other}' could separate the fields, and '{used}' is used"),
@@ -102,7 +105,10 @@ fn choose(
 }
 
 fn uses_second_column(purpose: Purpose<'_>) -> bool {
-    let is_later = |name: &&str| name.parse::<i32>().is_ok_and(|it| !matches!(it, 0 | 1));
+    let is_later = |name: &&str| {
+        name.parse::<i32>()
+            .is_ok_and(|position| !matches!(position, 0 | 1))
+    };
     match purpose {
         Purpose::Arguments(names) => names.iter().any(is_later),
         Purpose::Measurements => true,
@@ -137,7 +143,7 @@ impl Layout {
         Some(Layout {
             has_used_name: header
                 .as_ref()
-                .is_some_and(|it| has_any_name(it, used_names)),
+                .is_some_and(|header| has_any_name(header, used_names)),
             separator,
             titles,
             header,
@@ -146,14 +152,14 @@ impl Layout {
         })
     }
 
-    /// Returns the first row of another width than the table.
+    /// Returns the first row whose width differs from the table's.
     pub(super) fn ragged_row(&self) -> Option<&Record> {
         self.rows.iter().find(|row| row.fields.len() != self.width)
     }
 
     fn rank(&self) -> (bool, bool, bool) {
         let is_rectangular = self.ragged_row().is_none();
-        // A ragged table with columns is an error to report, and no table of one column.
+        // A ragged table must be reported as an error, not read as a single column.
         let has_columns = self.width > 1;
         (
             self.has_used_name,
@@ -167,7 +173,7 @@ impl Layout {
             .iter()
             .chain(&self.rows)
             .next()
-            .map_or(1, |it| it.line)
+            .map_or(1, |record| record.line)
     }
 
     fn describe_titles(&self) -> Option<TableDoubt> {
@@ -185,7 +191,7 @@ impl Layout {
         let first = self.header.as_ref()?;
         let (line, votes) = (first.line, Votes::count(first, &self.rows));
         let is_all_numbers =
-            (first.fields.iter()).all(|it| ValueKind::of(&it.text) == ValueKind::Number);
+            (first.fields.iter()).all(|field| ValueKind::of(&field.text) == ValueKind::Number);
         let is_like = |at| ValueKind::of(first.text(at)) == column_kind(&self.rows, at);
         let is_like_all = (0..self.width)
             .all(|at| is_like(at) && ValueKind::of(first.text(at)) > ValueKind::Word);
@@ -208,7 +214,7 @@ impl Layout {
 struct Votes {
     for_header: usize,
     for_data: usize,
-    /// Whether a number, or a word that takes its place such as `NA`, stands above numbers.
+    /// Whether the row has a number, or a substitute such as `NA`, above a numeric column.
     has_value: bool,
 }
 
@@ -250,11 +256,11 @@ fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
     // `{2}` is a position, whatever the first row holds. `{2020}` can only be a name.
     let is_position = |name: &str| {
         name.parse::<i64>()
-            .is_ok_and(|it| it <= row.fields.len() as i64)
+            .is_ok_and(|position| position <= row.fields.len() as i64)
     };
     let names = used_names
         .iter()
-        .filter(|it| !it.trim().is_empty() && !is_position(it));
+        .filter(|name| !name.trim().is_empty() && !is_position(name));
     let names: Vec<String> = names.map(|name| name.trim().to_lowercase()).collect();
     (row.fields.iter()).any(|field| names.contains(&field.text.to_lowercase()))
 }
@@ -279,7 +285,7 @@ fn count_titles(rows: &[Record]) -> usize {
 fn drop_empty_end(rows: &mut [Record]) -> Option<usize> {
     let first_width = rows.first()?.fields.len();
     let used_width = |row: &Record| {
-        let last = (row.fields.iter()).rposition(|it| it.is_quoted || !it.text.is_empty());
+        let last = (row.fields.iter()).rposition(|field| field.is_quoted || !field.text.is_empty());
         last.map_or(0, |at| at + 1)
     };
     let width = rows.iter().map(used_width).max()?;
@@ -289,13 +295,14 @@ fn drop_empty_end(rows: &mut [Record]) -> Option<usize> {
     Some(width.min(first_width))
 }
 
-/// Empties a first line `sep=;`, and the fences of a code block. Returns the separator that is named.
+/// Strips a leading `sep=;` line or the fences of a code block. Also returns the separator that
+/// `sep=` names.
 fn strip_frame(text: &str) -> (String, Option<Separator>) {
     let (first, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
     let mark = first.trim_matches([' ', '"']).to_ascii_lowercase();
     let named = mark
         .strip_prefix("sep=")
-        .map(|it| Vec::from_iter(it.chars()));
+        .map(|separator| Vec::from_iter(separator.chars()));
     match named.as_deref() {
         Some([separator]) => (rest.to_owned(), Some(Separator::of(*separator))),
         _ if first.starts_with("```") => {
@@ -306,6 +313,6 @@ fn strip_frame(text: &str) -> (String, Option<Separator>) {
     }
 }
 
-/// Rows above a header that are looked at.
+/// The most rows that are searched for a header.
 const TITLES_MAX: usize = 100;
 const TITLE_CHARS_MAX: usize = 40;

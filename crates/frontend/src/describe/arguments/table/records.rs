@@ -10,19 +10,19 @@ use crate::describe::arguments::column_separator::ColumnSeparator;
 /// A row of a table.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
-    /// The line on which it begins, counted from 1.
+    /// The line on which the record begins, counted from 1.
     pub line: u64,
     pub fields: Vec<Field>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Field {
-    /// What stands between its quotes; without quotes, its text without the blanks around it.
+    /// The text between the quotes, or the trimmed text of an unquoted field.
     pub text: String,
     pub is_quoted: bool,
 }
 
-/// What stands between the fields of a table.
+/// The field separator of a table.
 #[derive(Clone, Debug)]
 pub(super) enum Separator {
     Given(ColumnSeparator),
@@ -36,15 +36,18 @@ impl Record {
         self.fields.get(at).map_or("", |field| &field.text)
     }
 
-    /// Returns the number of fields that have a text.
+    /// Returns the number of non-empty fields.
     pub(super) fn filled_count(&self) -> usize {
-        self.fields.iter().filter(|it| !it.text.is_empty()).count()
+        self.fields
+            .iter()
+            .filter(|field| !field.text.is_empty())
+            .count()
     }
 
     pub(super) fn is_comment(&self) -> bool {
         self.fields
             .first()
-            .is_some_and(|it| !it.is_quoted && it.text.starts_with('#'))
+            .is_some_and(|field| !field.is_quoted && field.text.starts_with('#'))
     }
 }
 
@@ -53,7 +56,7 @@ impl Separator {
         Separator::Given(ColumnSeparator::literal(&character.to_string()))
     }
 
-    /// Returns its text as `--colsep` takes it.
+    /// Returns the separator as it is written for `--colsep`.
     pub(super) fn text(&self) -> &str {
         match self {
             Separator::Given(given) => given.text(),
@@ -85,7 +88,7 @@ pub(super) fn read_records(text: &str, separator: &Separator) -> Option<Vec<Reco
     let mut records = Vec::new();
     while !reader.rest.is_empty() {
         let record = reader.read_record()?;
-        if (record.fields.iter()).any(|it| it.is_quoted || !it.text.is_empty()) {
+        if (record.fields.iter()).any(|field| field.is_quoted || !field.text.is_empty()) {
             records.push(record);
         }
     }

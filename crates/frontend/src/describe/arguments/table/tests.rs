@@ -244,8 +244,8 @@ proptest! {
         prop_assert_eq!(sources.len(), table.len() as u64);
         for (at, row) in (0..).zip(&table) {
             let read = sources.row(at).unwrap().values;
-            let read = Vec::from_iter(read.iter().map(|it| os_text::decode(it).into_owned()));
-            let wanted = Vec::from_iter(row.iter().map(|it| String::from_iter(it.nfc()).into_bytes()));
+            let read = Vec::from_iter(read.iter().map(|cell| os_text::decode(cell).into_owned()));
+            let wanted = Vec::from_iter(row.iter().map(|cell| String::from_iter(cell.nfc()).into_bytes()));
             prop_assert_eq!(read, wanted);
         }
     }
@@ -265,7 +265,8 @@ fn value() -> impl Strategy<Value = String> {
 
 /// Returns the rows of a table as one text, and its warnings.
 fn rows(text: &str, options: &TableOptions, names: &[&str]) -> Result<(String, String), String> {
-    let (group, warnings) = read_table("t", text, options, names).map_err(|it| it.to_string())?;
+    let (group, warnings) =
+        read_table("t", text, options, names).map_err(|error| error.to_string())?;
     let sources = ArgumentSources::new(vec![group]).unwrap();
     let rows = (0..sources.len()).map(|at| sources.row(at).unwrap().values.join(" "));
     Ok((Vec::from_iter(rows).join("|"), warnings.join("\n")))
