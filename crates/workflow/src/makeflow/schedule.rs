@@ -267,8 +267,8 @@ impl Schedule {
 pub(super) fn uses_of_files(makeflow: &Makeflow, graph: &Graph) -> Vec<Option<u32>> {
     let mut uses = vec![None; makeflow.files.len()];
     for rule in &makeflow.rules {
-        let mut seen = BTreeSet::new();
-        for input in rule.inputs.iter().filter(|input| seen.insert(input.file)) {
+        // A rule releases a file once for each mention, so each mention counts as a use.
+        for input in &rule.inputs {
             if graph.maker_of(makeflow, input.file).is_some() {
                 *uses[input.file as usize].get_or_insert(0) += 1;
             }

@@ -82,6 +82,19 @@ fn failed_rule_blocks_only_its_dependents() {
     assert_eq!(schedule.counts(), [1, 0, 1, 1]);
 }
 
+#[test]
+fn input_named_twice_stays_until_its_last_reader_ends() {
+    let makeflow =
+        read("a:\n\ttouch a\nb: a->x a->y\n\ttouch b\nc: a\n\ttouch c\n").expect("a workflow");
+    let graph = Graph::of(&makeflow).expect("a graph");
+    let mut schedule = Schedule::new(&makeflow, &graph, &[false; 3], Collection::AtCount(1));
+    let deleted = [0, 1, 2].map(|rule| {
+        schedule.start(rule);
+        schedule.succeed(&makeflow, &graph, rule).len()
+    });
+    assert_eq!(deleted, [0, 0, 1]);
+}
+
 /// Generates random sequences of workflow tokens.
 fn odd_text() -> impl Strategy<Value = String> {
     let parts = [
