@@ -140,7 +140,7 @@ impl Run<'_> {
                 self.start(number, block)?;
                 self.running.insert(number, block);
             }
-            if self.blocks.running() == 0 {
+            if self.blocks.is_finished() {
                 break;
             }
             match self.blocks.next()? {

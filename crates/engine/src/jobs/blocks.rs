@@ -85,9 +85,10 @@ impl Blocks {
         })
     }
 
-    /// The number of blocks that run or wait.
-    pub fn running(&self) -> usize {
-        self.running
+    /// Returns whether no further event will come. After an interrupt, the caller must still
+    /// receive [`BlockEvent::Interrupted`], or it would mistake partial results for complete ones.
+    pub fn is_finished(&self) -> bool {
+        self.running == 0 && !self.is_interrupted()
     }
 
     /// Whether another block is wanted.

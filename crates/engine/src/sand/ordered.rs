@@ -153,7 +153,7 @@ pub fn run_blocks(
                 }
             }
         }
-        if blocks.running() == 0 {
+        if blocks.is_finished() {
             break;
         }
         match blocks.next()? {
