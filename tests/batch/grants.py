@@ -118,6 +118,8 @@ def check(system: str, kind: str, options: str, task_options: str) -> None:
             print(f"{system} {kind} {options} {task_options}: ran {peaks(site)}, granted {wanted}", flush=True)
             for job in wanted if kind != "pool" else ():
                 site.run(*scheduler.cancel.split(), job, check=False)
+        if kind != "pool":
+            until("the job's processes exit", lambda: not site.run("pgrep", "-f", f"{site.place}/(logs|muster (worker|__))", check=False))
         study, rank, secret = (site.place / "logs/variables.1").read_text().split("|")
     assert (study, rank) == (VARIABLES["STUDY"], "")
     # sbatch itself exports the whole environment.

@@ -237,8 +237,16 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Re
     // A process that `pbsdsh` has started has only the system's directories in `PATH`.
     let search_path =
         Vec::from_iter(["PATH", "PBS_O_PATH"].into_iter().filter_map(variable)).join(":");
+    // Slurm and Grid Engine also install a `qstat`, so prefer the directory that has PBS's launcher.
+    let dir = std::env::split_paths(&search_path)
+        .find(|dir| {
+            ["pbsdsh", "qstat"]
+                .iter()
+                .all(|name| dir.join(name).exists())
+        })
+        .unwrap_or_default();
     let run = |program: &str, option: &str, names: &BTreeSet<String>| {
-        let mut command = Command::new(program);
+        let mut command = Command::new(dir.join(program));
         command.env("PATH", &search_path).arg(option).args(names);
         read_output(command, PBS_TIMEOUT).unwrap_or_default()
     };
