@@ -13,12 +13,16 @@ use muster_pool::systems::SRUN_ON_EACH_NODE;
 /// The nodes of a batch job.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Allocation {
-    /// A job of Slurm.
-    Slurm { nodes: usize },
-    /// A job of PBS.
-    Pbs { nodes: usize },
+    Slurm {
+        nodes: usize,
+    },
+    Pbs {
+        nodes: usize,
+    },
     /// A job of Grid Engine. Its script runs on the first host.
-    GridEngine { hosts: Vec<HostSlots> },
+    GridEngine {
+        hosts: Vec<HostSlots>,
+    },
 }
 
 /// A host of a parallel environment of Grid Engine.
@@ -29,7 +33,7 @@ pub struct HostSlots {
 }
 
 impl Allocation {
-    /// Returns that of this process, if it runs in a job of one of these systems.
+    /// Detects the Slurm, PBS or Grid Engine job in which this process runs, if any.
     pub fn of_this_job() -> Option<Allocation> {
         let file = |name| fs::read_to_string(env::var_os(name)?).ok();
         if variable("SLURM_JOB_ID").is_some() {
@@ -46,7 +50,6 @@ impl Allocation {
         }
     }
 
-    /// Returns the number of its nodes.
     pub fn nodes(&self) -> usize {
         match self {
             Allocation::Slurm { nodes } | Allocation::Pbs { nodes } => (*nodes).max(1),
@@ -54,15 +57,16 @@ impl Allocation {
         }
     }
 
-    /// Whether it has a node besides this host. The shell of `salloc` runs on a login node.
+    /// Whether the job has a node other than this host. Even a one-node job can, because the shell
+    /// of `salloc` runs on a login node.
     pub fn has_other_hosts(&self) -> bool {
         let is_outside =
             matches!(self, Allocation::Slurm { .. }) && variable("SLURMD_NODENAME").is_none();
         self.nodes() > 1 || is_outside
     }
 
-    /// Returns a warning for a command that uses one node of several. A step of several nodes runs
-    /// the command on each.
+    /// Returns a warning if the command uses only one of the job's nodes. A multi-node Slurm step
+    /// needs no warning, because it runs the command on every node.
     pub fn warn_of_idle_nodes(&self) -> Option<String> {
         let is_on_each = variable("SLURM_STEP_NUM_NODES").is_some_and(|nodes| nodes != "1")
             && variable("SLURM_STEP_ID").is_some_and(|step| step.parse::<i32>().is_ok());
@@ -115,7 +119,10 @@ fn read_hosts(text: &str) -> Vec<HostSlots> {
     for line in text.lines() {
         let mut words = line.split_whitespace();
         let Some(name) = words.next() else { continue };
-        let slots = words.next().and_then(|it| it.parse().ok()).unwrap_or(1);
+        let slots = words
+            .next()
+            .and_then(|count| count.parse().ok())
+            .unwrap_or(1);
         match hosts.iter_mut().rfind(|host| host.name == name) {
             Some(host) => host.slots = host.slots.saturating_add(slots),
             None => hosts.push(HostSlots {

@@ -23,7 +23,7 @@ pub mod values;
 pub use after::AfterArgs;
 pub use catalog::{CatalogAddressArgs, CatalogClientArgs, CatalogReadArgs, NoCatalog};
 pub use daemon::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent, exit_with_parent};
-pub use event_source::{EventSource, LAST_RUN, LogPlace, NoEvents, read_history};
+pub use event_source::{EventSource, LAST_RUN, LogLocation, NoEvents, read_history};
 pub use journal_dir::{default_state_dir, journal_dir};
 pub use keys::KeysArgs;
 pub use manager::ManagerListenArgs;

@@ -26,7 +26,6 @@ pub struct RecordError {
     pub path: PathBuf,
     /// The record's number.
     pub record: u64,
-    /// The error.
     pub source: InvalidRecord,
 }
 
@@ -51,7 +50,7 @@ impl Diagnostic for EarlierMaster {
     }
 }
 
-/// Options that the parser of the command line has accepted cannot be used.
+/// The options passed clap's checks, but are invalid.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct InvalidOptions(pub String);

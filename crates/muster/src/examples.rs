@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-/// Adds the examples to `command` and all below it.
+/// Adds the examples to the subcommands of `command`.
 pub fn add_examples(command: Command) -> Command {
     examples().fold(command, |command, (path, examples)| {
         let text = format!("Examples:\n  {}", examples.join("\n  "));
@@ -18,7 +18,7 @@ fn add(command: Command, path: &str, text: &str) -> Command {
     }
 }
 
-/// The commands, each followed by what people write with it.
+/// Each command, followed by its indented examples.
 const EXAMPLES: &str = "
 run
     muster run --in-place gzip -k {} ::: *.txt
@@ -475,7 +475,7 @@ mod tests {
         below.collect()
     }
 
-    /// Parses a command line up to the first character that is for the shell.
+    /// Parses a command line up to the first shell operator.
     fn parse(line: &str) -> Result<clap::ArgMatches, clap::Error> {
         let end = line.find([';', '|', '>', '&']).unwrap_or(line.len());
         let words = line[..end].split_whitespace();

@@ -27,7 +27,9 @@ pub fn group_commands(command: Command) -> Command {
 /// If `arguments` ask for it by `-h`, reduces the help of `run` and `submit` to one screen.
 /// Only the help changes; all options are still accepted.
 pub fn shorten(command: Command, arguments: &[OsString]) -> Command {
-    let flag = arguments.iter().find(|it| *it == "-h" || *it == "--help");
+    let flag = arguments
+        .iter()
+        .find(|argument| *argument == "-h" || *argument == "--help");
     if flag.is_none_or(|flag| flag != "-h") {
         return command;
     }
@@ -210,7 +212,9 @@ mod tests {
     fn each_command_is_in_one_group() {
         let mut command = command_line();
         command.build();
-        let shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let shown = command
+            .get_subcommands()
+            .filter(|subcommand| !subcommand.is_hide_set());
         let mut shown: Vec<&str> = shown.map(Command::get_name).collect();
         let grouped = GROUPS.iter().flat_map(|(_, commands)| *commands);
         let mut grouped: Vec<&str> = grouped.map(|(name, _)| *name).collect();

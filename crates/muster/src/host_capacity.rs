@@ -20,7 +20,6 @@ pub struct HostCapacity {
 }
 
 impl HostCapacity {
-    /// Returns the capacity of this host.
     pub fn of_this_host() -> HostCapacity {
         HostCapacity::of(host::Grant::current())
     }
@@ -33,10 +32,10 @@ impl HostCapacity {
         }
     }
 
-    /// Returns the most of each resource that a task of the ensemble needs.
+    /// Returns the per-resource maximum over all tasks of the ensemble.
     ///
     /// # Errors
-    /// The host is too small for the own request of a row.
+    /// Fails if a row requests more than this host has.
     pub fn largest_request(&self, ensemble: &Ensemble) -> Result<Resources, HostTooSmall> {
         let mut largest = *ensemble.resources();
         for (at, request) in (0..).map_while(|at| Some((at, ensemble.request_of(at)?))) {
@@ -65,7 +64,7 @@ impl HostCapacity {
         }
     }
 
-    /// Returns the same with at most so many cores.
+    /// Caps the number of cores at `cores`, if given.
     pub fn with_cores_max(self, cores: Option<u32>) -> HostCapacity {
         HostCapacity {
             cores: self.cores.min(cores.unwrap_or(u32::MAX)),
@@ -155,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workers_are_as_many_as_the_machine_has_room_for() {
+    fn worker_count_follows_host_capacity() {
         let capacity = HostCapacity {
             cores: 8,
             gpus: 2,

@@ -61,7 +61,9 @@ pub fn master_addresses(
     }
     if let Some(host) = joined::host(args.keys.as_deref()).filter(|_| projects.is_empty()) {
         for (address, peer) in host.peers_at(host.parents()) {
-            let name = peer.filter(|it| it.role == Role::Master).map(|it| it.name);
+            let name = peer
+                .filter(|peer| peer.role == Role::Master)
+                .map(|peer| peer.name);
             projects.extend(name.map(|name| (name, vec![address])));
         }
     }

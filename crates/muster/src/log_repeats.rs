@@ -27,12 +27,11 @@ struct RecentLines(BTreeMap<String, RecentLine>);
 #[derive(Clone, Copy, Debug)]
 struct RecentLine {
     written: Time,
-    /// The number of repetitions since.
+    /// Repetitions suppressed since the line was last written.
     skipped: u64,
 }
 
 impl RepeatFilter {
-    /// Creates a filter.
     pub fn new() -> RepeatFilter {
         RepeatFilter {
             clock: Clock::start(),
@@ -69,7 +68,7 @@ impl Write for LineWriter<'_> {
 }
 
 impl RecentLines {
-    /// Returns what is written of a line; none if it is only counted.
+    /// Returns the text to write, or `None` if the line is a suppressed repetition.
     fn filter(&mut self, now: Time, line: &str) -> Option<String> {
         let message = without_time(line);
         let mut skipped = 0;
@@ -108,7 +107,7 @@ fn without_time(line: &str) -> &str {
     &line[end.unwrap_or(0)..]
 }
 
-/// Adds to a line how often it was not written.
+/// Appends the number of suppressed repetitions to a line.
 fn with_count(line: &str, skipped: u64) -> String {
     if skipped == 0 {
         return line.to_owned();
@@ -120,9 +119,9 @@ fn with_count(line: &str, skipped: u64) -> String {
     }
 }
 
-/// A line is written once in this time.
+/// Minimum time between two writes of the same line.
 const INTERVAL: Span = Span::secs(60);
-/// Different lines of a minute that are remembered.
+/// Maximum number of distinct lines that are tracked.
 const LINES_MAX: usize = 1_000;
 
 #[cfg(test)]

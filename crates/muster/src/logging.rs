@@ -21,7 +21,8 @@ pub enum LogFormat {
 /// Starts logging. `MUSTER_LOG` overrides what is logged, in the syntax of `RUST_LOG`.
 pub fn init(format: LogFormat) {
     let level = match format {
-        // The library warns of each packet to an address without a route. Clients try all addresses.
+        // Silence `quinn_udp`, which warns about every packet to an unroutable address. Clients
+        // cause such packets because they try all addresses.
         LogFormat::Command => "warn,quinn_udp=error",
         LogFormat::Daemon | LogFormat::DaemonJson => "info,quinn_udp=error",
     };
@@ -119,7 +120,7 @@ mod tests {
     use super::with_present_names;
 
     #[test]
-    fn a_directive_for_the_former_crate_covers_those_made_from_it() {
+    fn legacy_log_targets_map_to_current_crates() {
         assert_eq!(
             with_present_names("info,muster_node=trace"),
             "info,muster_node=trace,muster_transport=trace,muster_transfer=trace,muster_executor=trace,muster_frontend=trace"

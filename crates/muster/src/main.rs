@@ -281,7 +281,7 @@ fn parse_arguments() -> Result<Muster, clap::Error> {
 }
 
 fn main() -> process::ExitCode {
-    // Before any thread starts, because this process forks.
+    // The fork server must start before any thread does.
     if env::args_os()
         .nth(1)
         .is_some_and(|word| word == worker::FORK_SERVER)
@@ -293,7 +293,7 @@ fn main() -> process::ExitCode {
     }
     let muster = parse_arguments().unwrap_or_else(|mut error| {
         if error.kind() == ErrorKind::UnknownArgument {
-            // It would become a word of the command.
+            // Drop clap's tip to add `--`, which would make the option part of the task's command.
             error.remove(ContextKind::Suggested);
             let option = error.get(ContextKind::InvalidArg).map(ToString::to_string);
             let command = env::args_os().nth(1).unwrap_or_default();

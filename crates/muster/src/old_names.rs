@@ -5,7 +5,7 @@ mod makeflow;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// A name, the words that it stands for, and options that have other names here.
+/// An emulated program: its name, the equivalent Muster arguments, and its renamed options.
 struct OldName {
     name: &'static str,
     words: &'static [&'static str],
@@ -59,12 +59,12 @@ const NAMES: [OldName; 15] = [
     old("sand_align_kernel", &["sand", "align-kernel"]),
 ];
 
-/// Returns the names.
+/// Returns the names of all emulated programs.
 pub fn names() -> Vec<&'static str> {
     NAMES.map(|old| old.name).into()
 }
 
-/// Returns the arguments of this process. If it was started under one of the names, its command comes first.
+/// Translates `argv` into Muster's syntax if it invokes an emulated program.
 pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
     let name = words.first().and_then(|path| Path::new(path).file_name());
     let known = NAMES
@@ -85,7 +85,7 @@ pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
     words
 }
 
-/// Gives an option its name here. Its value may follow at once.
+/// Translates an option to its Muster name, keeping any attached value.
 fn rename_option(word: OsString, options: &[(&str, &str)]) -> OsString {
     let Some(text) = word.to_str() else {
         return word;

@@ -43,14 +43,14 @@ pub struct Waiter<'a> {
     tolerated: u64,
 }
 
-/// Leaves the failures that a wait for `all` has seen for the next one. It does that before they are
-/// acknowledged, because it may be killed or time out.
-struct FailureKeeper<'a> {
+/// Saves the failures that `wait all` sees, so that the next wait reports them too. They are saved
+/// before the results are acknowledged, because this wait may be killed or time out.
+struct FailureRecorder<'a> {
     printer: &'a mut RunPrinter,
     all_of: Option<MasterId>,
 }
 
-impl RunObserver for FailureKeeper<'_> {
+impl RunObserver for FailureRecorder<'_> {
     fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
         let before = self.printer.exit_code();
         self.printer.observe(event)?;
@@ -67,7 +67,7 @@ impl RunObserver for FailureKeeper<'_> {
 }
 
 impl<'a> Waiter<'a> {
-    /// Begins a run that takes the results of `people`. Without them, it only submits.
+    /// Starts a run that collects the results of `people`. With `None`, the run only submits.
     ///
     /// # Errors
     /// The master cannot be reached, or the state directory is unusable.
@@ -201,7 +201,7 @@ impl<'a> Waiter<'a> {
     /// Takes the results that the master still has or will have.
     async fn take_results(&mut self, selection: &WaitSelection) -> Result<(), CommandError> {
         self.printer.watched = selection.watched.clone();
-        let mut observer = FailureKeeper {
+        let mut observer = FailureRecorder {
             printer: &mut self.printer,
             all_of: selection.all_of.is_some().then_some(selection.master),
         };
@@ -253,8 +253,8 @@ async fn complete(
     let Some((name, before)) = last_wait else {
         return Ok(exit);
     };
-    // `all` does not select what an earlier wait has taken. The same command, repeated, must not
-    // turn its failures into a success.
+    // `all` excludes results that an earlier wait collected. Repeating the command must not turn
+    // that wait's failures into a success.
     let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
     if before.exit != ExitCode::Success && !(before.is_complete && has_new_tasks) {
         eprintln!(
@@ -293,5 +293,5 @@ fn worse(one: ExitCode, other: ExitCode) -> ExitCode {
     }
 }
 
-/// The time between two looks of `wait all` for tasks that were submitted meanwhile.
+/// How often `wait all` checks for newly submitted tasks.
 const NEW_TASKS_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,8 @@ use muster_proto::diagnostic::CommandError;
 
 use crate::args::MasterAddressArgs;
 
-/// Runs a task at a site. Returns why it has not run there.
+/// Runs an empty task at a site. The inner result is the worker's name, or the reason why the task
+/// did not run there.
 pub fn probe_site(
     site: &str,
     inputs: &[String],

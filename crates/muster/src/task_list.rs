@@ -30,7 +30,7 @@ pub enum ListFormat {
     Csv,
 }
 
-/// The wanted tasks.
+/// Selects tasks by number, state, phase or category.
 pub struct TaskFilter {
     ranges: Vec<TaskRange>,
     property: Option<Property>,
@@ -115,7 +115,9 @@ impl TaskFilter {
 
     /// Whether a task has the selected state, phase or category.
     pub fn holds(&self, record: &TaskRecord) -> bool {
-        self.property.as_ref().is_none_or(|it| it.holds(record))
+        self.property
+            .as_ref()
+            .is_none_or(|property| property.holds(record))
     }
 
     /// Returns the same selection of numbers, with tasks of any state and category.
@@ -170,7 +172,7 @@ impl TaskFilter {
         self.for_each_at(client, &places, visit).await
     }
 
-    /// Does the same with what workers have said of their tasks.
+    /// Like `for_each`, but completes the records with the given worker reports.
     async fn for_each_at(
         &self,
         client: &Client,
@@ -204,10 +206,10 @@ impl TaskFilter {
         Ok(())
     }
 
-    /// Checks the same by the master's numbers.
+    /// Like `check_last`, but uses a numbering that was already fetched.
     ///
     /// # Errors
-    /// The last submit is selected, and lost.
+    /// Fails if the master has lost the selected submit.
     pub fn check_last_in(&self, numbering: &Numbering) -> Result<(), BadSelector> {
         self.last
             .as_ref()
@@ -227,7 +229,7 @@ async fn ask_places(client: &Client) -> Result<TaskPlaces, CommandError> {
     Ok(places)
 }
 
-/// The master is of an earlier release, which does not list these.
+/// The master runs an earlier release, which cannot list the named items (tasks or workers).
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the master runs an earlier release, which lists no {0}: restart the master with this release"

@@ -24,7 +24,8 @@ pub struct JobDir {
 struct SharedParent(PathBuf);
 
 impl JobDir {
-    /// Creates it below `MUSTER_SCRATCH`, or else on the node's disk, or else in the state directory.
+    /// Creates the directory below `MUSTER_SCRATCH`, or else on the node's disk, or else in the
+    /// state directory.
     pub fn create() -> Result<JobDir, CommandError> {
         if let Some(base) = dirs::named_scratch() {
             match JobDir::below(&base) {
@@ -50,12 +51,12 @@ impl JobDir {
         Ok(JobDir::below(&base)?)
     }
 
-    /// Creates it below a directory that other users and hosts may share.
+    /// Creates the directory below `base`, which other users and hosts may share.
     pub fn below(base: &Path) -> Result<JobDir, FileError> {
         let parent = jobs_below(base);
         let create =
             || claim_private(&parent).and_then(|()| Scratch::create(&parent, Cleanup::Remove));
-        // The last worker before this one may remove the parent in between.
+        // Retry once, because an exiting worker may remove the parent between the two steps.
         let created = create().or_else(|error| {
             if error.kind() == io::ErrorKind::NotFound {
                 create()
@@ -86,12 +87,12 @@ impl Drop for SharedParent {
 /// Locks the first state directory of this user and host that no running worker uses. Its cache is used again.
 ///
 /// Hosts may share a home directory without sharing its locks, so the host's name is a part of the path.
-pub fn lock_free_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
+pub fn lock_unused_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
     let workers = dirs::data()?.join("workers");
     let host = daemon::host_name();
     for n in 1..=WORKERS_PER_HOST_MAX {
         let dir = workers.join(format!("{host}-{n}"));
-        take_over(&workers.join(n.to_string()), &dir);
+        migrate_legacy_dir(&workers.join(n.to_string()), &dir);
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
         made.map_err(|source| FileError::new(&dir, source))?;
         if let Ok(lock) = DirLock::acquire(&dir) {
@@ -101,13 +102,13 @@ pub fn lock_free_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
     Err(TooManyWorkers.into())
 }
 
-/// Renames the state directory of an earlier release, whose path was without a host, unless a worker uses it.
-fn take_over(former: &Path, dir: &Path) {
+/// Migrates an unused state directory from an earlier release, whose paths had no host name.
+fn migrate_legacy_dir(former: &Path, dir: &Path) {
     if former.exists()
         && !dir.exists()
         && let Ok(_lock) = DirLock::acquire(former)
     {
-        // If that fails, the cache begins anew.
+        // If the rename fails, the worker starts with an empty cache.
         fs::rename(former, dir).ok();
     }
 }
@@ -137,10 +138,10 @@ mod tests {
         fs::create_dir(&former).expect("a directory");
         fs::write(former.join("cached"), "a file").expect("a disk");
         let used = DirLock::acquire(&former).expect("nobody has it");
-        take_over(&former, &new);
+        migrate_legacy_dir(&former, &new);
         assert!(!new.exists());
         drop(used);
-        take_over(&former, &new);
+        migrate_legacy_dir(&former, &new);
         assert!(new.join("cached").exists() && !former.exists());
     }
 }

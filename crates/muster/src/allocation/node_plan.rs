@@ -44,7 +44,7 @@ impl NodePlan {
     }
 }
 
-/// Whether the command's value of a variable holds on the other nodes of its job.
+/// Whether an environment variable has the same value on every node of the job.
 pub fn is_same_on_all_nodes(name: &str) -> bool {
     // Slurm gives each node all its variables; the other systems do not.
     const OF_WHOLE_JOB: &str =
@@ -73,19 +73,17 @@ impl PlanDir {
         write().map_err(|source| FileError::new(&self.0, source))
     }
 
-    /// Reads the plan.
     pub fn read(&self) -> Result<NodePlan, FileError> {
         let path = self.0.join(PLAN);
         let plan = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
         plan.map_err(|source| FileError::new(&path, source))
     }
 
-    /// Returns the directory of the keys.
     pub fn keys(&self) -> PathBuf {
         self.0.join("keys")
     }
 
-    /// Records what a node has. Returns false if another process has done so for this node.
+    /// Claims a node and records its capacity. Returns false if another process has claimed it.
     pub fn claim(
         &self,
         node: &str,
@@ -111,14 +109,14 @@ impl PlanDir {
         entries.filter_map(|entry| read(entry.path())).collect()
     }
 
-    /// Tells the nodes to end their workers, by emptying the plan. NFS shows a changed file at the
-    /// next `open`, and a new one only much later.
+    /// Tells the nodes to stop their workers, by truncating the plan. NFS shows a changed file at
+    /// the next `open`, but a new file only much later.
     pub fn stop(&self) {
-        // Otherwise the workers leave when they have lost their foreman.
+        // If this fails, the workers still exit once they lose their foreman.
         File::create(self.0.join(PLAN)).ok();
     }
 
-    /// Whether the workers are to end.
+    /// Whether the workers have been told to stop.
     pub fn is_stopped(&self) -> bool {
         match File::open(self.0.join(PLAN)).and_then(|file| file.metadata()) {
             Ok(plan) => plan.len() == 0,

@@ -51,7 +51,7 @@ fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
 }
 
 impl AfterArgs {
-    /// Whether tasks need not wait.
+    /// Whether no dependency option was given.
     pub fn is_empty(&self) -> bool {
         let selections = [
             &self.after,
@@ -92,7 +92,7 @@ impl AfterArgs {
             return Ok(found);
         }
         let numbering = master.with_client(async |client| Ok(client.numbering().await?))?;
-        // In the order in which they are named, which counts for --after-each.
+        // Keeps the user's order, because `--after-each` pairs tasks by position.
         let ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
             let named = TaskSelector::parse_at(text, master)?.ranges(name)?;
             let existing = existing_tasks(text, name, &numbering)?;

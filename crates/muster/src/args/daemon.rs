@@ -60,16 +60,17 @@ impl DaemonArgs {
         self.options_with_keys(self.keys_dir()?, state_dir, listen)
     }
 
-    /// Returns the options of a master or foreman, whose files `MUSTER_SCRATCH` moves.
+    /// Returns the options of a master or foreman, with the scratch directory from
+    /// `MUSTER_SCRATCH`.
     ///
     /// # Errors
-    /// As [`DaemonArgs::options`], or that directory cannot be used.
+    /// Fails like [`DaemonArgs::options`], or if the scratch directory cannot be used.
     pub fn options_with_scratch(
         &self,
         state_dir: PathBuf,
         listen: SocketAddr,
     ) -> Result<DaemonOptions, CommandError> {
-        // The whole state of an embedded federation is there already.
+        // An embedded federation already keeps all its state in the scratch directory.
         let scratch_dir = if self.is_embedded() {
             None
         } else {
@@ -89,7 +90,7 @@ impl DaemonArgs {
     /// # Errors
     /// There is no home directory.
     pub fn keys_dir(&self) -> Result<PathBuf, CommandError> {
-        // An empty variable is as none.
+        // An empty `MUSTER_KEYS` is treated as unset.
         let given = self.keys.clone();
         let given = given.filter(|keys| !keys.as_os_str().is_empty());
         Ok(given.map_or_else(dirs::keys, Ok)?)
@@ -104,7 +105,7 @@ impl DaemonArgs {
         Ok(joined.map_or_else(Vec::new, |joined| joined.parents()))
     }
 
-    /// Returns the same with another directory of keys.
+    /// Like `options`, but with an explicit key directory.
     ///
     /// # Errors
     /// The system refuses to bind the process to its parent.
@@ -236,7 +237,7 @@ pub fn exit_with_parent(parent: Option<u32>) -> Result<(), DaemonError> {
      give {option}"
 )]
 pub struct NoParent {
-    /// The option that names one.
+    /// The option to suggest for specifying a parent.
     pub option: &'static str,
 }
 

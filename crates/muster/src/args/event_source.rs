@@ -49,15 +49,20 @@ impl EventSource {
     ///
     /// # Errors
     /// Nothing was named, and this host has several projects.
-    pub fn find(&self) -> Result<(String, LogPlace), CommandError> {
+    pub fn find(&self) -> Result<(String, LogLocation), CommandError> {
         let state = dirs::state()?;
-        let last = || ("last run".to_owned(), LogPlace::File(state.join(LAST_RUN)));
+        let last = || {
+            (
+                "last run".to_owned(),
+                LogLocation::File(state.join(LAST_RUN)),
+            )
+        };
         let mut master = self.master.clone();
         let name = match self.of.as_deref() {
             Some("last") => return Ok(last()),
-            // A directory without a log may only have the name of a project.
+            // A directory without a log may just happen to be named like a project.
             Some(path) if Path::new(path).exists() && !log_in(Path::new(path)).is_dir() => {
-                return Ok((path.to_owned(), LogPlace::File(log_in(Path::new(path)))));
+                return Ok((path.to_owned(), LogLocation::File(log_in(Path::new(path)))));
             }
             Some(project) => master.project.insert(project.to_owned()).clone(),
             None => match master.name() {
@@ -73,29 +78,29 @@ impl EventSource {
             .replicas_or_joined(master.keys.as_deref())
             .is_some();
         if !log.is_file() {
-            return Ok((name, LogPlace::Master(master)));
+            return Ok((name, LogLocation::Master(master)));
         }
         if master.master.is_some() || has_catalog {
             let serves = async |client: &Client| Ok(client.keeps_submits());
             match master.with_client(serves) {
-                Ok(true) => return Ok((name, LogPlace::Master(master))),
+                Ok(true) => return Ok((name, LogLocation::Master(master))),
                 Ok(false) => {}
                 Err(_) => {
                     eprintln!(" the master does not answer; this is the event log on this host")
                 }
             }
         }
-        Ok((name, LogPlace::File(log)))
+        Ok((name, LogLocation::File(log)))
     }
 
     /// Returns the event log, or a copy of it if it is on another host.
     ///
     /// # Errors
-    /// It is not known, or its master cannot be reached or does not send it.
+    /// Fails if the log is not found, or its master is unreachable or does not send it.
     pub fn log(&self) -> Result<LogFile, CommandError> {
         match self.find()? {
-            (_, LogPlace::File(path)) => Ok(LogFile::Own(path)),
-            (name, LogPlace::Master(master)) => {
+            (_, LogLocation::File(path)) => Ok(LogFile::Own(path)),
+            (name, LogLocation::Master(master)) => {
                 let copy = master.with_client(download)?;
                 Ok(LogFile::Copy(copy.ok_or(NoEvents { name })?))
             }
@@ -108,8 +113,8 @@ impl EventSource {
     /// There is neither a log nor a master.
     pub fn history(&self) -> Result<(String, History), CommandError> {
         let (name, master) = match self.find()? {
-            (name, LogPlace::File(path)) => return Ok((name, read_history(&path)?)),
-            (name, LogPlace::Master(master)) => (name, master),
+            (name, LogLocation::File(path)) => return Ok((name, read_history(&path)?)),
+            (name, LogLocation::Master(master)) => (name, master),
         };
         let history = master.with_client(async |client| {
             if let Some(copy) = download(client).await? {
@@ -131,10 +136,8 @@ impl EventSource {
 
 /// Where an event log is.
 #[derive(Debug)]
-pub enum LogPlace {
-    /// In this file.
+pub enum LogLocation {
     File(PathBuf),
-    /// At this master.
     Master(MasterAddressArgs),
 }
 
@@ -143,12 +146,11 @@ pub enum LogPlace {
 pub enum LogFile {
     /// The log itself.
     Own(PathBuf),
-    /// A copy, which is deleted with this value.
+    /// A downloaded copy, which is deleted on drop.
     Copy(NamedTempFile),
 }
 
 impl LogFile {
-    /// Returns its path.
     pub fn path(&self) -> &Path {
         match self {
             LogFile::Own(path) => path,
@@ -177,10 +179,10 @@ async fn download(client: &Client) -> Result<Option<NamedTempFile>, CommandError
     }
 }
 
-/// Reads a log.
+/// Reads an event log into a `History`.
 ///
 /// # Errors
-/// It cannot be read.
+/// Fails if the file cannot be read.
 pub fn read_history(path: &Path) -> Result<History, FileError> {
     let read = File::open(path).and_then(|file| History::read(BufReader::new(file)));
     read.map_err(|source| FileError::new(path, source))

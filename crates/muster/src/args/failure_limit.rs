@@ -43,9 +43,7 @@ pub fn parse_failure_limit(text: &str) -> Result<FailureLimit, String> {
 /// The value of `--halt`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct HaltCondition {
-    /// The failures that are tolerated.
     pub limit: FailureLimit,
-    /// The treatment of running tasks.
     pub running_tasks: AtFailureLimit,
 }
 
@@ -72,13 +70,13 @@ impl HaltCondition {
 /// The treatment of running tasks when too many have failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AtFailureLimit {
-    /// They are told to exit.
+    /// Running tasks are told to exit.
     Stopped,
-    /// They run to their end.
+    /// Running tasks are allowed to finish.
     Kept,
 }
 
-/// Parses GNU parallel's condition for the end: `now,fail=1` or `soon,fail=10%`.
+/// Parses GNU parallel's halt condition: `now,fail=1` or `soon,fail=10%`.
 ///
 /// # Errors
 /// A message for the command line.
@@ -110,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_are_counted_or_a_part_of_all() {
+    fn failure_limit_is_a_count_or_a_percentage() {
         assert_eq!(parse_failure_limit("0"), Ok(FailureLimit::Count(0)));
         assert_eq!(parse_failure_limit("5%").map(|fails| fails.of(412)), Ok(20));
         for (text, running_tasks) in [

@@ -10,7 +10,8 @@ pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
     Ok(dirs::state()?.join("masters").join(project))
 }
 
-/// Returns the journal in the state directory `path`, that of the master in a directory which `run --keep` has printed, or `path` itself.
+/// Finds the journal below a state directory or a directory printed by `run --keep`. Falls back to
+/// `path` itself.
 pub fn journal_dir(path: &Path) -> PathBuf {
     let inner = ["journal", "federation/master/journal"];
     let mut inner = inner.iter().map(|inner| path.join(inner));

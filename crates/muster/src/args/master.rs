@@ -47,7 +47,7 @@ impl MasterAddressArgs {
         }
     }
 
-    /// Returns what the options say of the master.
+    /// Converts the options to a `MasterLocation`.
     pub fn location(&self) -> MasterLocation {
         MasterLocation {
             project: self.project.clone(),

@@ -23,12 +23,14 @@ pub async fn confirm_others(
     let issued = all.iter().flat_map(|range| numbering.issued_in(*range));
     let issued: TaskSet = issued.map(|issued| issued.range()).collect();
     let states = client.durable_states(&issued).await?.unwrap_or_default();
-    let open = states.iter().filter(|it| it.state == KnownState::Open);
+    let open = states
+        .iter()
+        .filter(|tasks| tasks.state == KnownState::Open);
     let [own, others] = [true, false].map(|is_own| {
         Vec::from_iter(
             open.clone()
-                .filter(|it| it.is_own == is_own)
-                .map(|it| it.range),
+                .filter(|tasks| tasks.is_own == is_own)
+                .map(|tasks| tasks.range),
         )
     });
     if others.is_empty() {

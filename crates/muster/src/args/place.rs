@@ -77,7 +77,7 @@ impl PlaceArgs {
         let max_local = self.max_local.or(self.local_cores);
         let max_local = max_local.unwrap_or_else(|| host::cores() as usize);
         let workers = self.on.clone().map_or(workers, Workers::Project);
-        let excluded = Vec::from_iter(self.exclude.iter().flat_map(|it| it.0.clone()));
+        let excluded = Vec::from_iter(self.exclude.iter().flat_map(|names| names.0.clone()));
         if !excluded.is_empty() && matches!(workers, Workers::None | Workers::Local) {
             let batch_type = &self.batch_type;
             return Err(Unsupported(format!(
@@ -96,5 +96,5 @@ impl PlaceArgs {
     }
 }
 
-/// Jobs on this host at a time.
+/// Maximum number of jobs running on this host at once.
 const LOCAL_MAX: usize = 1_000;

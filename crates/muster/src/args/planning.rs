@@ -55,7 +55,7 @@ pub struct Replay {
 }
 
 impl PlanningArgs {
-    /// Returns which earlier outcomes count.
+    /// Returns which earlier outcomes let a task be skipped.
     pub fn resumed(&self) -> Resumed {
         match (self.resume_failed, self.resume) {
             _ if self.replay.is_some() => Resumed::Succeeded,
@@ -66,7 +66,7 @@ impl PlanningArgs {
         }
     }
 
-    /// Returns whether the tasks are only printed, and earlier ones do not matter for that.
+    /// Whether this is a dry run that does not depend on earlier runs.
     pub fn only_prints(&self) -> bool {
         self.dry_run && self.resumed() == Resumed::Nothing
     }
@@ -105,8 +105,8 @@ impl PlanningArgs {
         }
     }
 
-    /// Leaves out the tasks whose earlier outcomes count, and finds the files that predecessors or
-    /// unsuccessful earlier tasks leave for the others.
+    /// Removes the tasks that a resume skips. For the remaining tasks, finds the files left by
+    /// their predecessors or by unsuccessful earlier tasks.
     ///
     /// # Errors
     /// The master cannot be reached, or another command is working on some of the tasks.
@@ -198,7 +198,7 @@ impl PlanningArgs {
         Ok(resume)
     }
 
-    /// Prints the tasks of a dry run. It asks the master only for inputs that lie at sites.
+    /// Prints the tasks of a dry run. Contacts the master only for inputs that are stored at sites.
     ///
     /// # Errors
     /// An input cannot be read.

@@ -30,10 +30,10 @@ impl RunName {
         }
     }
 
-    /// Reads its record below `state`.
+    /// Reads the run's record from the state directory.
     ///
     /// # Errors
-    /// There is none, or it cannot be read.
+    /// Fails if the record is missing or unreadable.
     pub fn read(self, state: &Path) -> Result<RecordedRun, CommandError> {
         let number = self.number(state);
         Ok(RecordedRun::read(state, number)?.ok_or(NotRecorded::Run(number))?)
@@ -66,8 +66,8 @@ pub struct RecordedRunArgs {
 }
 
 impl RecordedRunArgs {
-    /// Returns the number of a run and the end of its task `text`, if a run is named. Where there is
-    /// no master, the last run counts as named if it had a federation of its own.
+    /// If a run is selected, returns its number and its entry for the task `text`. When there is no
+    /// master, the last run is selected by default, provided that it was a local run.
     ///
     /// # Errors
     /// The record cannot be read, or lacks the task.
@@ -100,7 +100,7 @@ impl RecordedRunArgs {
     }
 }
 
-/// Returns whether a run had a federation of its own. Old records show that only in their tasks.
+/// Whether a run used an embedded federation. Old records show this only in their tasks.
 fn is_local(run: &RunRecord) -> Result<bool, CommandError> {
     Ok(run.start.master.is_empty()
         && (run.start.has_fingerprints

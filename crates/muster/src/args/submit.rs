@@ -50,7 +50,8 @@ pub struct SubmitArgs {
 }
 
 impl SubmitArgs {
-    /// Returns the ensemble that the options describe. Its filled text is the directory of outputs.
+    /// Returns the ensemble that the options describe. The output directory goes into
+    /// `filled_texts`, because it may contain placeholders.
     pub fn spec(&self, in_place: Option<InPlace>) -> EnsembleSpec {
         let output_dir = os_text::encode(self.receive.output_dir().as_os_str().as_encoded_bytes());
         let mut spec = EnsembleSpec {
@@ -78,7 +79,8 @@ impl SubmitArgs {
         Ok(plan)
     }
 
-    /// Returns the variables and predecessors that the options mean now, at the master `name`.
+    /// Resolves the options to their current environment variables and predecessors at the master
+    /// `name`.
     ///
     /// # Errors
     /// A selection of predecessors is wrong, or the master cannot be reached.
@@ -89,8 +91,10 @@ impl SubmitArgs {
         name: &str,
     ) -> Result<SubmitContext, CommandError> {
         let mut predecessors = self.planning.dependencies(&self.after, master, name)?;
-        predecessors
-            .retain(|it| !matches!(it, TaskDependency::Common(it) if it.output().is_some()));
+        predecessors.retain(|dependency| match dependency {
+            TaskDependency::Common(common) => common.output().is_none(),
+            TaskDependency::Each(_) => true,
+        });
         Ok(SubmitContext {
             environment: spec.settings.environment.clone(),
             predecessors,

@@ -161,10 +161,10 @@ pub(super) fn current_directory() -> String {
     text_of(std::env::current_dir().unwrap_or_default())
 }
 
-/// Checks that a master has the very tasks of the last submit.
+/// Checks that the task numbers of the last submit still refer to the same tasks at the master.
 ///
 /// # Errors
-/// It lacks some, or their numbers name other tasks there.
+/// Fails if the master lacks some of the tasks, or has reused their numbers.
 pub fn check_last(last: &LastSubmit, numbering: &Numbering) -> Result<(), BadSelector> {
     let lost = || BadSelector::Lost {
         tasks: last.ranges.clone(),
@@ -215,7 +215,7 @@ pub fn existing_tasks(
 /// Checks that the master `name` has each of these tasks.
 ///
 /// # Errors
-/// One is lost, or was never submitted.
+/// Fails if a task is lost or was never submitted.
 pub fn check_single_tasks(
     tasks: &[TaskId],
     name: &str,
@@ -268,8 +268,8 @@ fn check_not_lost(
     Ok(())
 }
 
-/// Warns of each range that spans a start on a copy. The master cannot know whether it has lost
-/// tasks of other computers there.
+/// Warns about each range that spans a restore from a backup. The master cannot know whether the
+/// restore lost tasks submitted from other computers.
 fn warn_of_restores(selected: &TaskSet, numbering: &Numbering) {
     for range in selected.ranges() {
         for issued in numbering.issued_in(range) {
@@ -284,10 +284,11 @@ fn warn_of_restores(selected: &TaskSet, numbering: &Numbering) {
     }
 }
 
-/// Checks that no number in `text` was that of a lost task of this computer and names another now.
+/// Checks that the master has not reused a number in `text` after losing a task that this computer
+/// submitted.
 ///
 /// # Errors
-/// One does.
+/// Fails if a selected number now refers to a different task.
 pub fn check_not_reissued(
     text: &str,
     name: &str,
@@ -315,10 +316,7 @@ pub fn check_not_reissued(
 pub enum BadSelector {
     /// The text is not a selector.
     #[error("{text:?} selects no tasks: write 5, 1-10, 1-10:2, 1,3, all, here or last")]
-    Syntax {
-        /// The text.
-        text: String,
-    },
+    Syntax { text: String },
     /// The text selects more separate tasks and ranges than a frame holds.
     #[error(
         "a selection may have at most {RANGES_MAX} separate numbers and ranges, and each number \
@@ -327,39 +325,26 @@ pub enum BadSelector {
     TooManyRanges,
     /// The text selects several tasks where one is wanted.
     #[error("{text:?} is not one task: write 17 or t17")]
-    NotOne {
-        /// The text.
-        text: String,
-    },
-    /// It selects a task that was not submitted yet.
+    NotOne { text: String },
+    /// A selected task has not been submitted yet.
     #[error("{task} does not exist yet: no such task was submitted")]
-    Unknown {
-        /// The task.
-        task: TaskId,
-    },
-    /// It selects tasks that were submitted from here, and that the master does not have.
+    Unknown { task: TaskId },
+    /// The master no longer has tasks that were submitted from this computer.
     #[error(
         "the master has lost {}: it was restored from an older copy, or its project was created again",
         describe_tasks(tasks)
     )]
-    Lost {
-        /// The tasks.
-        tasks: Vec<TaskRange>,
-    },
-    /// It selects a number that the master has skipped at a restore.
+    Lost { tasks: Vec<TaskRange> },
+    /// The master skipped a selected number when it was restored from a backup.
     #[error("task {} is lost, if it was submitted: the master was restored from a copy that has no task after {}", task.0, last.0)]
     Skipped {
-        /// The number.
         task: TaskId,
-        /// The last task of the copy.
+        /// The last task in the backup.
         last: TaskId,
     },
-    /// It selects a category without tasks.
+    /// The selected category has no tasks.
     #[error("no task of the category {name:?} is known")]
-    NoCategory {
-        /// The category.
-        name: String,
-    },
+    NoCategory { name: String },
     /// Tasks in an embedded federation cannot depend on another master's tasks.
     #[error("dependencies need a running master: specify its project with --on")]
     NoMaster,
@@ -450,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn what_selects_nothing_is_refused() {
+    fn invalid_selectors_are_rejected() {
         for wrong in [
             "",
             "0",
@@ -469,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_written_as_they_are_read() {
+    fn ranges_round_trip() {
         let text = "1-3,5,7-9";
         let Ok(TaskSelector::Ranges(ranges)) = TaskSelector::parse(text) else {
             panic!("ranges")

@@ -424,7 +424,8 @@ impl TaskArgs {
             checkpoint_every: self.checkpoint_every,
             allow_unchanged: self.allow_unchanged,
             in_place: self.in_place,
-            // On the command line it is an option of receiving, and may have placeholders.
+            // On the command line, `--output-dir` belongs to `ReceiveArgs` and may have
+            // placeholders.
             output_dir: None,
             cores_milli: self.cores.fixed(),
             memory_bytes: self.memory.as_ref().and_then(RowValue::fixed).unwrap_or(0),
@@ -446,7 +447,11 @@ impl TaskArgs {
             side_effects: self.side_effects,
             algorithm: self.algorithm,
             prefer: self.prefer.clone(),
-            exclude: self.exclude.iter().flat_map(|it| it.0.clone()).collect(),
+            exclude: self
+                .exclude
+                .iter()
+                .flat_map(|names| names.0.clone())
+                .collect(),
             env: self.environment.clone(),
             env_all: self.env_all,
             shell: self.shell.clone().unwrap_or_default(),
@@ -454,7 +459,7 @@ impl TaskArgs {
     }
 }
 
-/// Splits `1-100%10`.
+/// Splits an array such as `1-100%10` into its range and its concurrency limit.
 fn split_limit(text: &str) -> (&str, Option<u32>) {
     let limited = text.rsplit_once('%');
     let limited = limited.and_then(|(range, limit)| Some((range, limit.parse().ok()?)));

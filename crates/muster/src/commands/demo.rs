@@ -47,7 +47,7 @@ enum Name {
     ReplicaExchange,
 }
 
-/// Runs the ensemble, or lists all. A failed task is not an error but an exit code.
+/// Runs an example, or lists the examples. Failed tasks are reported through the exit code.
 pub fn demo(args: &DemoArgs) -> Result<ExitCode, CommandError> {
     match args.name {
         Name::List => {
@@ -153,5 +153,5 @@ fn federation_home(dir: &Path) -> Result<TempDir, FileError> {
     home.map_err(|error| FileError::new(dir, error))
 }
 
-/// Processes of each kind that a host runs well.
+/// Limit on `--sites` and `--workers`, so that one host can run all the processes.
 const PROCESSES_MAX: i64 = 256;

@@ -33,7 +33,7 @@ pub struct DiskArgs {
     json: bool,
 }
 
-/// Prints the places of Muster's files with their sizes, after cleaning them if that is asked for.
+/// Prints Muster's directories with their sizes. With `--clean`, cleans them first.
 pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
     let places = places::find()?;
     let mut sizes = measure(&places);
@@ -65,13 +65,13 @@ fn measure(places: &[DiskPlace]) -> Vec<u64> {
     let bytes_of = |place: &DiskPlace| {
         let entries = WalkDir::new(&place.path)
             .into_iter()
-            .filter_entry(|it| it.depth() == 0 || !roots.contains(it.path()));
+            .filter_entry(|entry| entry.depth() == 0 || !roots.contains(entry.path()));
         let files = entries
-            .filter_map(|it| it.ok()?.metadata().ok())
-            .filter(|it| it.is_file());
+            .filter_map(|entry| entry.ok()?.metadata().ok())
+            .filter(|metadata| metadata.is_file());
         files
-            .filter(|it| it.nlink() == 1 || linked.insert((it.dev(), it.ino())))
-            .map(|it| it.blocks() * BLOCK_BYTES)
+            .filter(|file| file.nlink() == 1 || linked.insert((file.dev(), file.ino())))
+            .map(|file| file.blocks() * BLOCK_BYTES)
             .sum()
     };
     places.iter().map(bytes_of).collect()
@@ -120,5 +120,5 @@ fn free_bytes(path: &Path) -> Option<u64> {
     )
 }
 
-/// The unit in which the system counts the space of a file.
+/// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;

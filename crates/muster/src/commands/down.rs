@@ -39,7 +39,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     let Some(name) = args
         .name
         .clone()
-        .map_or_else(only_project, |it| Ok(Some(it)))?
+        .map_or_else(only_project, |name| Ok(Some(name)))?
     else {
         return print("no project is up\n");
     };
@@ -59,9 +59,9 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
         return Err(DownError::Unknown(name).into());
     }
     let restore = restoring_commands(&site, kind, &master, &foreman)?;
-    // First, so that a refusal changes nothing.
+    // Contact the standby first, so that nothing has changed if this step fails.
     let other_master = hold_back_standby(&master)?;
-    if other_master != OtherMaster::GoesOn {
+    if other_master != OtherMaster::KeepsRunning {
         reserves::withdraw_from_sites(&master)?;
     }
     if kind == SiteKind::Joined {
@@ -85,7 +85,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     if kind == SiteKind::OfProject {
         sign_off(&site)?;
     }
-    if other_master == OtherMaster::GoesOn {
+    if other_master == OtherMaster::KeepsRunning {
         return print(&format!(
             "{name} is down on this host only, because its master on another host is in charge; `{restore}` starts it here again\n"
         ));
@@ -102,25 +102,25 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     ))
 }
 
-/// What becomes of the project's master on another host.
+/// What happens to the project's master on another host.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OtherMaster {
     None,
-    /// It is a standby that waits for the next `muster up`.
+    /// The other master is a standby, and waits for the next `muster up`.
     HeldBack,
-    GoesOn,
+    KeepsRunning,
 }
 
 /// Makes this host's master the primary, and keeps its standby from taking over.
 fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
     if master.has_argument("--standby") {
-        return Ok(OtherMaster::GoesOn);
+        return Ok(OtherMaster::KeepsRunning);
     }
     if master.installed.is_none() || !may_have_partner(master) {
         return Ok(OtherMaster::None);
     }
     let _waiting = Waiting::for_event("the standby to be told that the project stops");
-    // It may have crashed, or be of a release that does not know the request.
+    // The master may have crashed, or may run a release that does not support the request.
     master.start_if_installed(Manager::lasting())?;
     let location = primary::of_project(&master.name);
     if wait_for("the primary master to answer", Span::secs(20), || {
@@ -128,7 +128,7 @@ fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
     })
     .is_none()
     {
-        return Ok(OtherMaster::GoesOn);
+        return Ok(OtherMaster::KeepsRunning);
     }
     if !primary::is_here(&master.name) {
         if !primary::wait_for_standby(&location) {

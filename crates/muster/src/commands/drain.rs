@@ -92,7 +92,7 @@ fn change(
         let known = changed.known_names.as_ref();
         for name in names
             .iter()
-            .filter(|name| known.is_some_and(|it| !it.contains(*name)))
+            .filter(|name| known.is_some_and(|known| !known.contains(*name)))
         {
             eprintln!(
                 "muster: warning: no worker, host or site has the name {} now; `muster workers` lists them",

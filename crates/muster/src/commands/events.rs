@@ -13,7 +13,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::LogPosition;
 use tokio::time::sleep;
 
-use crate::args::{EventSource, LogPlace, NoEvents, RECONNECT_TIMEOUT};
+use crate::args::{EventSource, LogLocation, NoEvents, RECONNECT_TIMEOUT};
 use crate::output::stdout_error;
 use crate::runtime::runtime;
 
@@ -34,8 +34,8 @@ pub struct EventsArgs {
 /// Prints events.
 pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
     match args.source.find()? {
-        (_, LogPlace::File(path)) => print_file(args, &path),
-        (name, LogPlace::Master(master)) => runtime()?.block_on(async {
+        (_, LogLocation::File(path)) => print_file(args, &path),
+        (name, LogLocation::Master(master)) => runtime()?.block_on(async {
             let timeout = if args.follow {
                 RECONNECT_TIMEOUT
             } else {
@@ -67,7 +67,7 @@ async fn print_served(
             );
         }
         let mut out = io::stdout();
-        if let Some(exit) = ended_by(
+        if let Some(exit) = exit_if_pipe_closed(
             out.write_all(lines.text.as_bytes())
                 .and_then(|()| out.flush()),
         )? {
@@ -96,11 +96,11 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
         if line.ends_with(b"\n") {
             let written = out.write_all(&line);
             last_line = std::mem::take(&mut line);
-            if let Some(exit) = ended_by(written)? {
+            if let Some(exit) = exit_if_pipe_closed(written)? {
                 return Ok(exit);
             }
         } else if read == 0 {
-            if let Some(exit) = ended_by(out.flush())? {
+            if let Some(exit) = exit_if_pipe_closed(out.flush())? {
                 return Ok(exit);
             }
             if !args.follow {
@@ -120,7 +120,7 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
     }
 }
 
-/// Opens a log that has replaced a full one, behind the line that was read last; at its beginning if it lacks that line.
+/// Opens a rotated log and seeks past `last_line`, or to the start if that line is missing.
 fn open_after(path: &Path, last_line: &[u8]) -> io::Result<BufReader<File>> {
     let mut reader = BufReader::new(File::open(path)?);
     let mut line = Vec::new();
@@ -134,8 +134,8 @@ fn open_after(path: &Path, last_line: &[u8]) -> io::Result<BufReader<File>> {
     Ok(reader)
 }
 
-/// Returns how the command ends if what it writes is not read any more.
-fn ended_by(written: io::Result<()>) -> Result<Option<ExitCode>, CommandError> {
+/// Returns an exit code if a write failed with a broken pipe. Other write errors are propagated.
+fn exit_if_pipe_closed(written: io::Result<()>) -> Result<Option<ExitCode>, CommandError> {
     match written {
         Ok(()) => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Some(ExitCode::Success)),

@@ -149,7 +149,7 @@ impl ExecArgs {
             streams.finish().await.map_err(stdout_error)?;
             Ok(code)
         });
-        // Does not wait for a terminal from which nothing more comes.
+        // Do not wait for the thread that may be blocked reading the terminal.
         runtime.shutdown_background();
         code
     }
@@ -253,7 +253,8 @@ async fn run_task(
     })
 }
 
-/// Returns the exit code of a task's program. Where it has none, says why.
+/// Returns the exit code of a task's program. If the program did not produce one, prints the reason
+/// and returns a conventional code.
 fn exit_code(outcome: &Outcome) -> u8 {
     let failure = match &outcome.kind {
         OutcomeKind::Ran { ran, .. } => match &ran.result {

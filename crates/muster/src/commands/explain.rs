@@ -41,9 +41,8 @@ pub struct ExplainArgs {
     run: RecordedRunArgs,
 }
 
-/// The subject.
+/// What the user wants explained.
 enum Subject {
-    /// The Tasks.
     Tasks,
     File(Digest),
     Error(&'static str),
@@ -93,7 +92,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         && first == last
     {
         let history = client.explain(ExplainSubject::Task(*first)).await?;
-        // A master of an earlier release does not tell the command line.
+        // The history from an older master does not include the command line.
         let record = client.list_tasks(*first, *first).await?.unwrap_or_default();
         let record = record.first();
         let command = record.map(|record| shell_quote(&record.shown_command()));
@@ -101,7 +100,7 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
         if let Some(record) = record.filter(|record| record.ended_ms.is_some()) {
             let again = record.retried_as;
             let again = again.map_or_else(String::new, |new| format!("; runs again as {new}"));
-            // The last line says where it stands.
+            // Keep the task's current state as the last line.
             let last = lines.len().saturating_sub(1);
             lines.insert(last, format!("{}{again}", describe_end(record)));
         }
@@ -164,7 +163,7 @@ async fn explain_records(client: &Client, ranges: &[TaskRange]) -> Result<String
     Ok(text)
 }
 
-/// Says when the results of a task have come to this computer, and where they are.
+/// Describes when and where a task's results were downloaded.
 fn describe_delivery(run: u64, end: &TaskEntry) -> String {
     let files = match &end.delivered[..] {
         [] => String::new(),
@@ -242,7 +241,7 @@ impl Diagnostic for UnknownSubject {
     }
 }
 
-/// Tasks of one call: each is asked for by itself.
+/// Maximum number of histories fetched per command, because each needs its own request.
 const EXPLAINED_MAX: usize = 100;
 
 #[cfg(test)]

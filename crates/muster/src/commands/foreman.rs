@@ -73,7 +73,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     if args.projects.is_some() && discovery.is_none() && parents.is_empty() {
         return Err(NoCatalog.into());
     }
-    // The masters of a token need not be registered.
+    // The masters named in the invitation token may not be registered in a catalog.
     if parents.is_empty() && !args.discovery.is_given() && args.projects.is_none() {
         parents = args.daemon.addresses_of_join()?;
     }
@@ -81,7 +81,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         let option = "--parent ADDR:PORT";
         return Err(NoParent { option }.into());
     }
-    // A parent may tell of a catalog later.
+    // A parent may announce a catalog later.
     let discovery = discovery
         .or_else(|| (!args.daemon.is_embedded()).then(|| args.discovery.without_catalog()));
     let state_dir = match &args.daemon.state_dir {

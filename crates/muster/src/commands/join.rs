@@ -114,7 +114,7 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
     })?;
     let peer = joined.credentials.peer();
     let mut text = format!("This host has joined as {peer}.\n");
-    for other in joined.roles().iter().map(|it| it.credentials.peer()) {
+    for other in joined.roles().iter().map(|role| role.credentials.peer()) {
         if other != peer {
             text += &format!("It stays {other} too.\n");
         }
@@ -176,7 +176,7 @@ fn read_token(file: Option<&Path>) -> Result<String, CommandError> {
     }
 }
 
-/// Reads a line from the terminal, which does not show it. The terminal cannot take more than 4 095 characters.
+/// Reads a line from the terminal with echo disabled. Terminals limit a line to 4 095 characters.
 fn read_hidden() -> io::Result<String> {
     let shown = tcgetattr(io::stdin())?;
     let mut hidden = shown.clone();

@@ -96,14 +96,15 @@ enum Owner {
 }
 
 impl Owner {
-    /// Recognizes the role by the first record: a master opens its journal or has compacted it, a replica is
-    /// born, a foreman does neither.
+    /// Infers the role from the first record: `Opened` or `Restored` for a master, `Created` for a
+    /// catalog replica, and anything else for a foreman.
     fn of(first: &[u8]) -> Owner {
         match (
             master::MasterEvent::decode(first),
             catalog::CatalogRecord::decode(first),
         ) {
-            // A replica that founded nothing is born in bytes that open a master's epoch 0, which there is none of.
+            // The `Created` record of a replica that did not found its catalog also decodes as
+            // `Opened` with epoch 0. No master uses that epoch.
             (Ok(master::MasterEvent::Opened(opened)), _) if opened.epoch.0 > 0 => Owner::Master,
             (Ok(master::MasterEvent::Restored(_)), _) => Owner::Master,
             (_, Ok(catalog::CatalogRecord::Created(..))) => Owner::Catalog,
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_and_words_are_written_as_people_know_them() {
+    fn digests_and_arguments_are_exported_as_text() {
         let mut value = json!({
             "file": {"digest": Digest([171; 32]), "bytes": 3},
             "tail": [104, 105],

@@ -130,7 +130,7 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
     print(&format!("{token}\n"))
 }
 
-/// What an invitation or a certificate is for.
+/// Describes whom an invitation is for.
 fn described(invitation: &Invitation) -> String {
     match &invitation.name {
         Some(name) => format!("{}/{}/{name}", invitation.site, invitation.role),

@@ -26,7 +26,6 @@ pub struct LinksArgs {
     slurm: bool,
 }
 
-/// Makes the links.
 pub fn links(args: &LinksArgs) -> Result<ExitCode, CommandError> {
     let directory = &args.directory;
     fs::create_dir_all(directory).map_err(|source| FileError::new(directory, source))?;
@@ -40,7 +39,7 @@ pub fn links(args: &LinksArgs) -> Result<ExitCode, CommandError> {
         let link = directory.join(name);
         match fs::read_link(&link) {
             Ok(before) if before == program => continue,
-            // One of an earlier release.
+            // Replace a link to an earlier installation of Muster.
             Ok(before) if before.file_name() == program.file_name() => {
                 fs::remove_file(&link).map_err(|source| FileError::new(&link, source))?;
             }

@@ -79,12 +79,12 @@ pub fn local_cluster(args: &LocalClusterArgs) -> Result<(), CommandError> {
     })
 }
 
-/// Reads a line from standard input, or its end; tells whether the children are to be killed.
+/// Waits for a line or EOF on standard input. Returns whether the line is `kill`.
 async fn read_command() -> bool {
     let (sender, receiver) = oneshot::channel();
     spawn_thread(move || {
         let mut text = String::new();
-        // A read error counts as the end.
+        // A read error is treated as EOF.
         let _read = std::io::stdin().lock().take(16).read_line(&mut text);
         // The receiver is gone if a signal came first.
         sender.send(text.trim() == "kill").ok();

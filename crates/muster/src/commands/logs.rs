@@ -90,7 +90,7 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
                 .for_each(&client, note)
                 .await?;
         }
-        // Its submitter may take the outcome before this command asks for it.
+        // Subscribe early, because the submitter may collect the outcome before this command does.
         let is_early = args.follow && client.keeps_submits() && task <= numbering.last_used;
         let mut reader = Reader {
             outcomes: if is_early {
@@ -173,13 +173,13 @@ fn not_one(text: &str) -> BadSelector {
 /// Prints a stream or file of one task, from its beginning to its end.
 struct Reader<'a> {
     client: &'a Client,
-    /// The subscription to its outcome.
+    /// The subscription to the task's outcome.
     outcomes: Option<OutcomeStream>,
     task: TaskId,
     source: OutputSource,
     /// The attempt whose output was printed last.
     attempt_no: Option<AttemptNo>,
-    /// Bytes printed of that attempt.
+    /// Number of bytes printed from the current attempt.
     from: u64,
     /// Whether the last read found fewer bytes than were printed.
     is_shorter: bool,
@@ -189,7 +189,7 @@ struct Reader<'a> {
 
 /// Whether more output is available at once.
 enum Progress {
-    /// There is more.
+    /// More output can be read immediately.
     Partial,
     /// Everything written so far is printed.
     CaughtUp,
@@ -251,7 +251,7 @@ impl Reader<'_> {
         })
     }
 
-    /// Tells whether another attempt has begun; its output is printed from the beginning.
+    /// Records the current attempt. Returns true if output restarts from the beginning.
     fn switch_attempt(&mut self, attempt_no: AttemptNo) -> bool {
         let is_another = self
             .attempt_no
@@ -321,7 +321,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Prints an output from byte `from` on. A long one is fetched from the master.
+    /// Prints an output from offset `from`, downloading it from the master unless it is inline.
     async fn print_complete(
         &self,
         output: CompleteOutput<'_>,
@@ -397,7 +397,7 @@ fn is_broken_pipe(error: &CommandError) -> bool {
 
 /// The place where the complete output of an ended task is.
 enum CompleteOutput<'a> {
-    /// In its outcome.
+    /// In the task's outcome.
     Inline(&'a [u8]),
     /// In a file at the master.
     File(FileRef),

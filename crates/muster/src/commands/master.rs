@@ -160,7 +160,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Runs `muster web` beside this master. It ends with it.
+/// Runs `muster web` as a child process that exits with this master.
 fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), CommandError> {
     let mut web = Command::new(env::current_exe().map_err(DaemonError::System)?);
     web.args([
@@ -172,7 +172,7 @@ fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), Co
     ]);
     web.arg("--keys").arg(keys);
     web.args(["--with-parent", &std::process::id().to_string()]);
-    // The process ends with the thread that has started it.
+    // The parent-death signal fires when the spawning thread exits, so this thread must wait.
     spawn_thread(move || {
         for _ in 0..WEB_TRIES {
             // The master has to listen first.
@@ -189,6 +189,6 @@ fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), Co
 
 /// The cache of outputs of an embedded federation, whose state may be on a small disk.
 const EMBEDDED_CACHE_BYTES: u64 = 64 << 20;
-/// Attempts to reach this master, and the time before each.
+/// How often `muster web` is started while the master is unreachable.
 const WEB_TRIES: u32 = 10;
 const WEB_WAIT: Duration = Duration::from_millis(500);

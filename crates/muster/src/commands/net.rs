@@ -50,7 +50,7 @@ pub struct CheckArgs {
     json: bool,
 }
 
-/// A step, and what was found.
+/// One check and its result.
 #[derive(Debug)]
 struct Step {
     name: &'static str,
@@ -60,10 +60,10 @@ struct Step {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
-    Right,
-    /// There is another way.
+    Passed,
+    /// A finding that does not affect the exit status, for example because there is a fallback.
     Warning,
-    Wrong,
+    Failed,
 }
 
 /// The steps so far.
@@ -95,12 +95,12 @@ impl Steps {
         });
     }
 
-    fn add(&mut self, name: &'static str, is_right: bool, text: impl Into<String>) {
+    fn add(&mut self, name: &'static str, is_ok: bool, text: impl Into<String>) {
         let text = text.into();
-        let verdict = if is_right {
-            Verdict::Right
+        let verdict = if is_ok {
+            Verdict::Passed
         } else {
-            Verdict::Wrong
+            Verdict::Failed
         };
         self.0.push(Step {
             name,
@@ -124,32 +124,32 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
     } else {
         runtime()?.block_on(check_steps(args, &mut steps))?;
         if args.address.is_none()
-            && steps.0.iter().all(|step| step.verdict != Verdict::Wrong)
+            && steps.0.iter().all(|step| step.verdict != Verdict::Failed)
             && let Ok(status) = args
                 .master
                 .with_client(async |client| Ok(client.status().await?))
         {
-            // Without --all, only the way to the master decides the exit status.
+            // Without `--all`, only the connection to the master determines the exit status.
             status
                 .problems()
                 .for_each(|problem| steps.warn("project", problem.to_string()));
         }
     }
-    let is_right = steps.0.iter().all(|step| step.verdict != Verdict::Wrong);
+    let is_ok = steps.0.iter().all(|step| step.verdict != Verdict::Failed);
     if args.json {
         let steps = steps.0.iter().map(|step| {
-            let is_right = step.verdict == Verdict::Right;
-            json!({"step": step.name, "ok": is_right, "text": step.text})
+            let is_ok = step.verdict == Verdict::Passed;
+            json!({"step": step.name, "ok": is_ok, "text": step.text})
         });
         let steps: Vec<_> = steps.collect();
-        let json = json!({"schema": "muster.net-check/1", "ok": is_right, "steps": steps});
+        let json = json!({"schema": "muster.net-check/1", "ok": is_ok, "steps": steps});
         print(&format!("{json}\n"))?;
     } else {
         let line = |step: &Step| {
             let verdict = match step.verdict {
-                Verdict::Right => "ok",
+                Verdict::Passed => "ok",
                 Verdict::Warning => "no",
-                Verdict::Wrong => "FAILS",
+                Verdict::Failed => "FAILS",
             };
             format!(
                 "{:<12} {verdict:<6} {}\n",
@@ -159,7 +159,7 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
         };
         print(&steps.0.iter().map(line).collect::<String>())?;
     }
-    Ok(if is_right {
+    Ok(if is_ok {
         ExitCode::Success
     } else {
         ExitCode::Failed
@@ -197,11 +197,11 @@ async fn check_steps(args: &CheckArgs, steps: &mut Steps) -> Result<(), CommandE
         }
         return Ok(());
     }
-    check_way(address, &keys, steps).await
+    check_path(address, &keys, steps).await
 }
 
-/// Checks the way to an address, and who answers there.
-async fn check_way(
+/// Checks the network path to an address, and the identity of the peer.
+async fn check_path(
     address: SocketAddr,
     keys: &Path,
     steps: &mut Steps,
@@ -267,7 +267,7 @@ async fn check_way(
     Ok(())
 }
 
-/// Finds out whether the proxy leads there.
+/// Checks whether the proxy can connect to `address`.
 async fn check_proxy(proxy: &Proxy, address: SocketAddr, steps: &mut Steps) {
     match proxy.connect(address).await {
         Ok(_) => steps.add("proxy", true, format!("{proxy:?} connects to {address}")),
@@ -283,7 +283,8 @@ async fn check_proxy(proxy: &Proxy, address: SocketAddr, steps: &mut Steps) {
     }
 }
 
-/// Compares the clock of a host that has joined with that of the authority, which tells it with a certificate.
+/// Compares a joined host's clock with the certificate authority's, which reports its time when it
+/// issues a certificate.
 async fn check_clock(keys: &Path, address: SocketAddr, steps: &mut Steps) {
     let Ok(Some(joined)) = JoinedHost::open(keys) else {
         return;
@@ -295,29 +296,37 @@ async fn check_clock(keys: &Path, address: SocketAddr, steps: &mut Steps) {
             _ if ahead_ms > 0 => format!("this host is {seconds} s ahead of the authority"),
             _ => format!("this host is {seconds} s behind the authority"),
         };
-        // Certificates tolerate a day.
+        // Certificates tolerate a clock skew of one day.
         steps.add("clock", seconds < 3_600, text);
     }
 }
 
-/// The address from which packets to `far` leave. Sends nothing.
-fn own_address(far: SocketAddr) -> std::io::Result<SocketAddr> {
-    let any = if far.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+/// The address from which packets to `remote` leave. Sends nothing.
+fn own_address(remote: SocketAddr) -> std::io::Result<SocketAddr> {
+    let any = if remote.is_ipv4() {
+        "0.0.0.0:0"
+    } else {
+        "[::]:0"
+    };
     let socket = UdpSocket::bind(any)?;
-    socket.connect(far)?;
+    socket.connect(remote)?;
     socket.local_addr()
 }
 
-/// Whether the far host says that no process listens. A firewall may suppress this answer.
-async fn is_refused(far: SocketAddr) -> bool {
-    let tcp = timeout(REFUSAL_TIMEOUT, tokio::net::TcpStream::connect(far)).await;
+/// Whether the remote host reports the port as closed. A firewall may suppress this reply.
+async fn is_refused(remote: SocketAddr) -> bool {
+    let tcp = timeout(REFUSAL_TIMEOUT, tokio::net::TcpStream::connect(remote)).await;
     if matches!(tcp, Ok(Ok(_))) {
         return false;
     }
-    let any = if far.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let any = if remote.is_ipv4() {
+        "0.0.0.0:0"
+    } else {
+        "[::]:0"
+    };
     let answer = async {
         let socket = tokio::net::UdpSocket::bind(any).await?;
-        socket.connect(far).await?;
+        socket.connect(remote).await?;
         // QUIC ignores packets as short as this one.
         socket.send(&[0]).await?;
         socket.recv(&mut [0]).await
@@ -363,7 +372,7 @@ fn request_for(address: SocketAddr) -> String {
     )
 }
 
-/// Measures the way to a peer that has answered.
+/// Checks the protocol version, and measures round-trip time, loss and packet size.
 async fn measure(link: &Link, steps: &mut Steps) {
     let (mut sending, mut frames) = match exchange_hello(link, LinkSide::Dialer).await {
         Ok(streams) => streams,
@@ -404,7 +413,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
     let (sent, lost) = (measured.sent_packets, measured.lost_packets);
     let millis = measured.rtt.as_secs_f64() * 1e3;
     steps.add("round trip", true, format!("{millis:.1} ms"));
-    // QUIC repeats what is lost. Much more makes it slow.
+    // QUIC retransmits lost packets, but becomes slow well above 10% loss.
     let is_usable = lost * 10 <= sent;
     steps.add("loss", is_usable, format!("{lost} of {sent} packets"));
     steps.add(
@@ -414,8 +423,8 @@ async fn measure(link: &Link, steps: &mut Steps) {
     );
 }
 
-/// Time within which a host says that no process listens.
+/// How long to wait for a host to report a closed port.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// Requests by which the way is measured.
+/// Number of requests sent to measure the network path.
 const REQUESTS: usize = 20;
 const PAUSE: Duration = Duration::from_millis(50);

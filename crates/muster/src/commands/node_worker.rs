@@ -84,7 +84,7 @@ fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::R
     worker.arg("--keys").arg(PlanDir(args.dir.clone()).keys());
     worker.envs(plan.environment).env_remove("MUSTER_CATALOG");
     if let Some(slots) = args.slots {
-        // Grid Engine counts the slots of all hosts there.
+        // The inherited `NSLOTS` is the total over all hosts of the job.
         worker.env("NSLOTS", slots.to_string());
     }
     worker.stdin(Stdio::null()).spawn()
@@ -92,7 +92,7 @@ fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::R
 
 /// The variables with the number of a node within its job.
 const NODE_NUMBERS: [&str; 3] = ["SLURM_NODEID", "SLURM_PROCID", "PBS_NODENUM"];
-/// The time between two looks at the plan, which is on a file server.
+/// Polling interval for the plan, which is on a file server.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The time after which the worker of a command that was killed exits.
+/// How long the worker outlives a `muster run` that was killed.
 const PARENT_TIMEOUT: &str = "30s";

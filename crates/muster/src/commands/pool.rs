@@ -89,7 +89,7 @@ pub fn run(command: &PoolCommand) -> Result<ExitCode, CommandError> {
 }
 
 impl SiteArgs {
-    /// Returns the sites that may be meant: the named one, or all of this host.
+    /// Returns the site given by `--site`, or else all sites on this host.
     fn sites(&self) -> Result<Vec<Site>, CommandError> {
         let foremen = dirs::state()?.join("foremen");
         if let Some(name) = &self.site {
@@ -136,7 +136,7 @@ impl PoolArgs {
 
 /// Prints a note if no foreman is running the site's pools.
 fn note_missing_foreman(site: &Site) {
-    // One that has just started takes it in a moment.
+    // A foreman that has just started needs a moment to take the lock.
     let is_free = || site.lock().is_some();
     let is_missing = is_free() && {
         thread::park_timeout(2 * INTERVAL);

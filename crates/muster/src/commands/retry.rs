@@ -186,8 +186,8 @@ fn discard_stdin() -> Result<(), SystemError> {
     rustix::stdio::dup2_stdin(nothing).map_err(|error| SystemError(error.into()))
 }
 
-/// Places the results of selected tasks that have succeeded, and whose outputs an earlier command
-/// could not write. Returns these tasks, which need not run again, and the exit code for them.
+/// Downloads the outputs of selected successful tasks that an earlier command could not write.
+/// Returns these tasks, which need no retry, and the exit code of the download.
 async fn place_kept_results(
     client: &Client,
     filter: &TaskFilter,
@@ -223,7 +223,8 @@ async fn place_kept_results(
         json: false,
     };
     let mut waiter = Waiter::begin(client, &args, Some(People::Caller)).await?;
-    // Their streams were printed, and standard output is for the new numbers.
+    // The tasks' streams were already printed, and standard output is reserved for new task
+    // numbers.
     waiter.printer = RunPrinter::new(PrintStyle::Wait, StreamFormat::Hidden, client.durability());
     let exit = waiter
         .receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks.clone())) })
@@ -293,28 +294,28 @@ impl RetryArgs {
     /// Tasks that failed only because of a predecessor keep their options unless the user names
     /// them.
     fn changed_tasks(&self, selection: &RetrySelection) -> TaskSet {
-        let is_meant = |it: &&TaskRecord| {
+        let is_meant = |record: &&TaskRecord| {
             self.changes() != OptionChanges::default()
-                && !selection.followers.contains(it.task)
-                && (selection.is_by_number || prevented_by(it).is_none())
+                && !selection.followers.contains(record.task)
+                && (selection.is_by_number || prevented_by(record).is_none())
         };
         let changed = selection.tasks.values().filter(is_meant);
-        let fresh = changed
-            .clone()
-            .filter(|it| self.continues && !it.has_checkpoints && it.retried_as.is_none());
-        let fresh = to_ranges(fresh.map(|it| it.task));
+        let fresh = changed.clone().filter(|record| {
+            self.continues && !record.has_checkpoints && record.retried_as.is_none()
+        });
+        let fresh = to_ranges(fresh.map(|record| record.task));
         if !fresh.is_empty() {
             eprintln!(
                 " {}: the master has no checkpoint to continue from",
                 describe_tasks(&fresh)
             );
         }
-        changed.map(|it| (it.task, it.task)).collect()
+        changed.map(|record| (record.task, record.task)).collect()
     }
 }
 
-/// Prints the new numbers, and what to send for tasks that the master has not kept. Returns
-/// whether all run again.
+/// Prints the new task numbers, and how to resubmit tasks that the master no longer has. Returns
+/// whether every task was retried.
 fn report(
     retry: &Retry<'_>,
     mut tasks: Records,
@@ -379,7 +380,7 @@ fn report(
     Ok(tasks.is_empty())
 }
 
-/// The master is of an earlier release, which repeats tasks only as they were.
+/// The master runs an earlier release, which cannot change options in a retry.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the master runs an earlier release, which cannot change options in a retry: restart the \

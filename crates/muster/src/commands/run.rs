@@ -198,7 +198,7 @@ pub fn replay(mut args: RunArgs, replay: Replay) -> Result<ExitCode, CommandErro
     run(&args)
 }
 
-/// Starts the federation or connects to it, and submits and waits there.
+/// Starts or connects to the federation, submits the tasks, and waits for them.
 async fn execute(
     args: &RunArgs,
     mut plan: RunPlan,
@@ -349,7 +349,7 @@ impl RunArgs {
         self.on.is_none() && self.master.is_none()
     }
 
-    /// Keeps the events of an embedded master for `muster report last`. Returns their file.
+    /// Saves an embedded master's event log for `muster report last`, and returns the copy's path.
     async fn keep_events(
         &self,
         client: &Client,
@@ -359,7 +359,7 @@ impl RunArgs {
         if master_use == MasterUse::Shared {
             return None;
         }
-        // Answered when all events before are written.
+        // The master answers this request only after it has written all earlier events.
         client.list_tasks(TaskId(1), TaskId(1)).await.ok()?;
         let events = scratch.path().join("federation/master/events.jsonl");
         let kept = dirs::state().ok()?.join(LAST_RUN);

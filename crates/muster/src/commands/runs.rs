@@ -29,10 +29,10 @@ pub struct RunsArgs {
     json: bool,
 }
 
-/// A record with the sums of its entries.
+/// A recorded run with its task totals.
 struct RunSummary<'a> {
     run: &'a RecordedRun,
-    /// The last end of each task, by its number.
+    /// The latest outcome of each task, by task number.
     ends: BTreeMap<u64, &'a TaskEntry>,
     ok: u64,
     failed: u64,
@@ -96,27 +96,33 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
     if args.json {
         let mut shown = summary.to_json();
         shown["schema"] = json!("muster.runs/1");
-        shown["ended"] = summary.ends.values().map(|it| task_json(run, it)).collect();
+        shown["ended"] = summary
+            .ends
+            .values()
+            .map(|task| task_json(run, task))
+            .collect();
         return print(&format!("{shown}\n"));
     }
     let prefers_bash = start.description.iter().any(|submit| submit.prefers_bash);
     let planned = run
         .planned
         .values()
-        .map(|it| (it.number, (&it.command, None)));
+        .map(|task| (task.number, (&task.command, None)));
     let ended = summary
         .ends
         .iter()
-        .map(|(number, it)| (*number, (&it.command, Some(*it))));
+        .map(|(number, task)| (*number, (&task.command, Some(*task))));
     let mut table = TextTable::new([Right, Left, Right, Right, Left]);
     table.row([&"task", &"outcome", &"seconds", &"MB", &"command"]);
     for (number, (command, end)) in BTreeMap::from_iter(planned.chain(ended)) {
-        let outcome = end.map_or("not delivered", |it| it.failure.as_deref().unwrap_or("ok"));
+        let outcome = end.map_or("not delivered", |task| {
+            task.failure.as_deref().unwrap_or("ok")
+        });
         let seconds = end
-            .map(|it| format!("{:.1}", it.wall_ms as f64 / 1e3))
+            .map(|task| format!("{:.1}", task.wall_ms as f64 / 1e3))
             .unwrap_or_default();
         let memory = end
-            .map(|it| format!("{:.0}", it.memory_bytes as f64 / 1e6))
+            .map(|task| format!("{:.0}", task.memory_bytes as f64 / 1e6))
             .unwrap_or_default();
         table.row([
             &number,
@@ -166,14 +172,14 @@ fn shown(text: &str) -> String {
 
 impl RunSummary<'_> {
     fn of(run: &RecordedRun) -> RunSummary<'_> {
-        let ends = BTreeMap::from_iter(run.ended.values().map(|it| (it.number, it)));
+        let ends = BTreeMap::from_iter(run.ended.values().map(|task| (task.number, task)));
         let count = |is_meant: fn(&TaskEntry) -> bool| {
-            ends.values().filter(|it| is_meant(it)).count() as u64
+            ends.values().filter(|task| is_meant(task)).count() as u64
         };
         RunSummary {
             run,
-            ok: count(|it| it.failure.is_none()),
-            failed: count(|it| it.failure.is_some() && !it.is_cancelled),
+            ok: count(|task| task.failure.is_none()),
+            failed: count(|task| task.failure.is_some() && !task.is_cancelled),
             ends,
         }
     }

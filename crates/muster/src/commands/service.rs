@@ -142,7 +142,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     }
     match parsed.subcommand_name() {
         Some("web") => text += &format!("{address}\n"),
-        Some("catalog") if !args.words.iter().any(|it| it.starts_with("--keys")) => {
+        Some("catalog") if !args.words.iter().any(|word| word.starts_with("--keys")) => {
             text += &describe_steps(own_catalog::adopt(manager, &address)?)
         }
         Some(_) | None => warn_of_missing_link(&definition, &address),
@@ -164,10 +164,17 @@ fn restart(name: &str) -> Result<ExitCode, CommandError> {
     print(&format!("{name} runs again\n"))
 }
 
-/// Warns if the service is a foreman that finds no parent. It may be installed before its master.
+/// Warns if the service is a foreman without a parent. This is not an error, because a foreman may
+/// be installed before its master.
 fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
-    let is_foreman = definition.words().first().is_some_and(|it| it == "foreman");
-    let is_own = !definition.words().iter().any(|it| it.starts_with("--keys"));
+    let is_foreman = definition
+        .words()
+        .first()
+        .is_some_and(|word| word == "foreman");
+    let is_own = !definition
+        .words()
+        .iter()
+        .any(|word| word.starts_with("--keys"));
     let (true, Ok(address), Ok(keys), Ok(runtime)) = (
         is_foreman && is_own,
         address.parse(),
@@ -186,7 +193,7 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
             .ok()?
             .links
             .iter()
-            .all(|it| it.is_below)
+            .all(|link| link.is_below)
         {
             sleep(LINK_INTERVAL).await;
         }
@@ -200,7 +207,7 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
     }
 }
 
-/// Returns the name of the service that such a command makes; none if it is no daemon.
+/// Returns the service name for a command line, or `None` if the command is not a daemon.
 fn name_of(parsed: &ArgMatches) -> Option<String> {
     let (role, args) = parsed.subcommand()?;
     let of = |option: &str| args.get_one::<String>(option).cloned();
@@ -278,7 +285,7 @@ impl Diagnostic for NoManager {
     }
 }
 
-/// The command does not stay.
+/// The command is not a daemon that can run as a service.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "a service is a `master`, a `foreman`, `catalog start` or `web`; workers are started by the batch system"
@@ -295,6 +302,6 @@ impl Diagnostic for NoDaemon {
     }
 }
 
-/// The time in which a foreman has a link, also by TCP.
+/// How long a foreman may take to connect to a parent, including the fallback to TCP.
 const LINK_TIMEOUT: Duration = Duration::from_secs(5);
 const LINK_INTERVAL: Duration = Duration::from_millis(100);

@@ -98,7 +98,7 @@ fn find_running(master: MasterId, task: TaskId) -> Option<TaskPlace> {
         let is_task = value("MUSTER_TASK_ID") == Some(OsStr::new(&task.0.to_string()))
             && value("MUSTER_MASTER") == Some(OsStr::new(&format!("{:016x}", master.0)));
         is_task.then(|| TaskPlace {
-            // Leads into the mounts of the task.
+            // `/proc/PID/cwd` resolves inside the task's mount namespace.
             directory: process.join("cwd"),
             variables,
         })
@@ -127,7 +127,7 @@ fn find_kept(task: TaskId) -> Result<Option<TaskPlace>, CommandError> {
 }
 
 impl ShellArgs {
-    /// Says where else the task may be.
+    /// Builds the error for a task without a directory here, naming its last host if known.
     fn not_here(&self, task: TaskId) -> NoDirectory {
         let master = self.master.with_runs();
         let listed = master.with_client(async |client| Ok(client.list_tasks(task, task).await?));

@@ -128,9 +128,9 @@ async fn wait_for_stall(client: &Client) -> Result<StatusReply, CommandError> {
     }
 }
 
-/// Asks a master why tasks wait and why they have failed, if any do or have.
+/// Asks the master for the reasons behind any waiting or failed tasks.
 async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), CommandError> {
-    // A foreman has no epoch, and knows neither.
+    // A foreman reports epoch 0, and knows neither wait reasons nor failures.
     let (is_master, phases) = (live.status.epoch > 0, live.phases());
     if is_master && live.status.tasks.waiting > 0 {
         live.overview.queues = client.overview().await?.unwrap_or_default().queues;
@@ -194,11 +194,11 @@ async fn group_unretried(
             }
         }
     }
-    // The counts of a part would mislead.
+    // There are too many pages, and partial counts would be misleading.
     Ok(Vec::new())
 }
 
-/// Whether the user is an invited person, or has the authority by which one has joined.
+/// Whether the user is an invited person, or holds the authority key and has admitted one.
 fn has_invited_people(master: &MasterAddressArgs, client: &Client) -> bool {
     let keys = KeysArgs {
         keys: master.keys.clone(),

@@ -135,7 +135,9 @@ fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     let bytes = count.saturating_mul(task.weight() as u64);
     let requests = (0..).map_while(|at| ensemble.request_of(at));
     let mut last = None;
-    let templates = requests.filter(|it| last.replace(*it) != Some(*it)).count();
+    let templates = requests
+        .filter(|request| last.replace(*request) != Some(*request))
+        .count();
     let template_bytes = templates as u64 * ensemble.row_request_bytes();
     QueueSize::of(count, bytes.saturating_add(template_bytes))
 }

@@ -46,7 +46,7 @@ pub struct UpArgs {
     options: SiteOptions,
 }
 
-/// Starts what is missing, and changes what differs.
+/// Starts the project's missing services and updates those whose settings have changed.
 pub fn up(args: &UpArgs) -> Result<ExitCode, CommandError> {
     muster_deploy::services::environment::warn_of_fatal_limits();
     let (name, choice) = (&args.name, args.system.unwrap_or(PoolChoice::Auto));
@@ -170,7 +170,7 @@ fn describe_use(name: &str, not_ready: &[String], pool: Option<&Definition>) -> 
     text
 }
 
-/// Longer than a take-over, with an election in the catalog before it.
+/// How long to wait for the primary. Allows for a catalog election followed by a take-over.
 const TIMEOUT: Span = Span::secs(30);
 
 #[cfg(test)]

@@ -184,7 +184,8 @@ impl UsageArgs {
         Ok(())
     }
 
-    /// Returns the accounts of all selected projects. Each master has the batch jobs of its sites, which count once.
+    /// Returns the accounts of all selected projects. Batch jobs are counted once, although every
+    /// master that uses their site reports them.
     fn ask_masters(&self, since_ms: u64) -> Result<BTreeMap<UsageAccount, Usage>, CommandError> {
         if let Some(column) = self
             .by

@@ -125,10 +125,10 @@ async fn discard(
         }
     }
     SubmittedTasks::read(numbering.master)?.note_received(client, &discarded);
-    // The master replies when it has handled all requests before.
+    // The reply confirms that the master has handled all earlier requests.
     client.numbering().await?;
     Ok(ExitCode::Success)
 }
 
-/// The time that a wait which was given up has to tell the master what it has received.
+/// How long an interrupted or timed-out `wait` may take to acknowledge the results it received.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -59,8 +59,8 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
         let (earlier_address, earlier_token) = earlier_link()
             .filter(|_| args.with_parent.is_none())
             .unzip();
-        let earlier_address =
-            earlier_address.filter(|it| args.listen.port() == 0 && it.ip() == args.listen.ip());
+        let earlier_address = earlier_address
+            .filter(|address| args.listen.port() == 0 && address.ip() == args.listen.ip());
         let candidates = Vec::from_iter(earlier_address.into_iter().chain([args.listen]));
         let listener = TcpListener::bind(&candidates[..]).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
@@ -80,7 +80,8 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     }))
 }
 
-/// Returns the address and the token that the service had, if this process is one. Its link stays valid.
+/// If this process is a service, returns its previous address and token, so that its URL stays
+/// valid.
 fn earlier_link() -> Option<(SocketAddr, String)> {
     let (_, link) = service_dir::last_ready(&service_dir::own()?)?;
     let (address, token) = link.strip_prefix("http://")?.split_once("/?token=")?;

@@ -81,7 +81,7 @@ impl ManagerArgs {
     }
 }
 
-/// Reports wrong arguments as the command line does.
+/// Prints a usage error in clap's format, and exits.
 fn exit_with_usage(what: &str) -> ! {
     Command::new("work_queue")
         .error(ErrorKind::ValueValidation, what)

@@ -168,12 +168,12 @@ pub struct WorkerArgs {
 /// Runs a worker until it is told to exit.
 pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let clock = Clock::start();
-    // It is removed when the worker exits.
+    // The job directory is removed when the worker exits.
     let job_dir = args.job_dir()?;
     let dir = job_dir.as_ref().map(worker_dir::JobDir::state_dir);
     let (state_dir, lock) = match dir.as_ref().or(args.daemon.state_dir.as_ref()) {
         Some(dir) => (dir.clone(), daemon::lock_state_dir(dir)?),
-        None => worker_dir::lock_free_state_dir()?,
+        None => worker_dir::lock_unused_state_dir()?,
     };
     let cache_bytes_max = args
         .cache
@@ -277,7 +277,8 @@ impl WorkerArgs {
         parent: &ParentSource,
     ) -> Result<(DaemonOptions, Option<TaskProtection>), CommandError> {
         let mut options = match &self.identity {
-            // It needs no keys, and its job may have no home directory.
+            // A worker with `--identity` needs no key directory, and its job may have no home
+            // directory.
             Some(_) => self
                 .daemon
                 .options_with_keys(PathBuf::new(), state_dir, None)?,
@@ -298,7 +299,7 @@ impl WorkerArgs {
         Ok((options, protection))
     }
 
-    /// Returns the time until the worker begins to leave, if it has a limit.
+    /// Returns the time until the worker starts shutting down, if it has a time limit.
     fn time_left(&self) -> Option<Span> {
         // An embedded federation ends with its command.
         let of_job = (!self.daemon.is_embedded())
@@ -368,7 +369,7 @@ impl WorkerArgs {
             .collect()
     }
 
-    /// Returns the person whose tasks it runs, if not all are.
+    /// Returns the person to whom the worker is restricted, or an empty list if it serves everyone.
     fn served(&self) -> Result<Vec<String>, CommandError> {
         let keys = self.daemon.keys_dir().unwrap_or_default();
         Ok(self.person.person(&keys)?.into_iter().collect())
@@ -390,7 +391,7 @@ impl WorkerArgs {
         Ok(Some(credentials))
     }
 
-    /// Gets the identity from the foreman by a token, and writes it to `path`.
+    /// Redeems a token at the foreman for an identity, and writes the identity to `path`.
     fn fetch_identity(
         &self,
         token_file: &Path,
@@ -400,11 +401,11 @@ impl WorkerArgs {
         let token = fs::read_to_string(token_file)
             .and_then(|text| text.parse::<Token>().map_err(io::Error::other));
         let token = token.map_err(|source| FileError::new(token_file, source))?;
-        let patience = Duration::from_micros(self.parent_timeout.unwrap_or(TOKEN_PATIENCE).0);
+        let timeout = Duration::from_micros(self.parent_timeout.unwrap_or(TOKEN_TIMEOUT).0);
         let pem = block_on(redeem_worker_token(
             &token,
             &parent.given_addresses(),
-            patience,
+            timeout,
         ))??;
         let file = fs::File::options()
             .write(true)
@@ -427,7 +428,7 @@ impl WorkerArgs {
                 (parent.split(',').map(given_address)).partition(Result::is_ok);
             let mut errors = unknown.into_iter().filter_map(Result::err);
             if let Some(error) =
-                errors.find(|it| given.is_empty() || matches!(it, BadAddress::Form { .. }))
+                errors.find(|error| given.is_empty() || matches!(error, BadAddress::Form { .. }))
             {
                 return Err(error.into());
             }
@@ -481,5 +482,5 @@ fn parse_file_source(text: &str) -> Result<FileSource, String> {
 /// The hidden first argument of the process that forks the supervisors of a worker's slots.
 pub const FORK_SERVER: &str = "__fork-server";
 
-/// The time for which a worker asks for its identity by a token, unless it has a `--parent-timeout`.
-const TOKEN_PATIENCE: Span = Span::secs(300);
+/// How long a worker without `--parent-timeout` tries to redeem its token.
+const TOKEN_TIMEOUT: Span = Span::secs(300);

@@ -14,7 +14,7 @@ pub fn expand_arguments(words: Vec<OsString>) -> Vec<OsString> {
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
         let text = word.to_str().unwrap_or_default();
-        // Their values may look like options.
+        // The values of these options may themselves look like options.
         if ["-B", "--batch-options", "--docker-opt", "--singularity-opt"].contains(&text) {
             expanded.extend([word].into_iter().chain(words.next()));
             continue;
@@ -34,7 +34,8 @@ pub fn expand_arguments(words: Vec<OsString>) -> Vec<OsString> {
     expanded
 }
 
-/// Returns the options that a JSON file has. One that cannot be read is an option that does not exist.
+/// Reads options from a JSON file. For an unreadable file, returns an unknown option, so that clap
+/// reports an error.
 fn options_of_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
     let unreadable = || vec![OsString::from(format!("--argv-of-{}", file.display()))];
     let read = fs::read(file).ok().filter(|_| depth < ARGV_DEPTH_MAX);
@@ -57,5 +58,5 @@ fn options_of_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
     words
 }
 
-/// Files of options that name each other.
+/// Maximum nesting depth of `--argv` files.
 const ARGV_DEPTH_MAX: usize = 8;

@@ -2,7 +2,7 @@
 
 use std::io::{self, IsTerminal as _};
 
-/// Asks a question on the terminal; `None` without one.
+/// Asks a yes-or-no question. Returns `None` if standard input is not a terminal.
 pub fn confirm(question: &str) -> Option<bool> {
     if !io::stdin().is_terminal() {
         return None;

@@ -83,7 +83,12 @@ fn describe_files(
     let directory = ensemble.fill(output_dir, at);
     for output in spec.options.outputs() {
         let name = shown(&ensemble.fill_output(output.name, at));
-        if let Some((_, place)) = spec.options.output_to.iter().find(|it| it.0 == output.name) {
+        if let Some((_, place)) = spec
+            .options
+            .output_to
+            .iter()
+            .find(|destination| destination.0 == output.name)
+        {
             let _ = write!(
                 text,
                 "\n  # written to {}: {name}",

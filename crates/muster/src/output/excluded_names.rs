@@ -9,8 +9,8 @@ use tokio::time::timeout;
 
 use super::print_warnings;
 
-/// Warns of names that no worker, host or site of a running master has. A master without workers
-/// says nothing about names, and neither does one that does not answer soon.
+/// Warns about names that match no worker, host or site of a running master. Skips the check if the
+/// master has no workers or does not answer in time.
 pub async fn warn_of_excluded(client: &Client, excluded: &[String]) {
     if excluded.is_empty() {
         return;
@@ -22,9 +22,9 @@ pub async fn warn_of_excluded(client: &Client, excluded: &[String]) {
     if page.workers.is_empty() {
         return;
     }
-    let sites = status.sites.into_iter().map(|it| it.peer.site);
+    let sites = status.sites.into_iter().map(|site| site.peer.site);
     let workers = page.workers.into_iter();
-    let names = workers.flat_map(|it| [it.host, it.key.name, it.key.site]);
+    let names = workers.flat_map(|worker| [worker.host, worker.key.name, worker.key.site]);
     print_warnings(describe_unknown(excluded, &names.chain(sites).collect()));
 }
 

@@ -6,7 +6,8 @@ use muster_proto::text::quantity::counted;
 
 use super::print_warnings;
 
-/// Reports the kept tasks. Returns the exit code for them, and for a run that has ended with `exit`.
+/// Reports the tasks that a resume skipped. Turns a successful `exit` into a failure if any of them
+/// had failed or has a blocked output.
 pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
     print_warnings(kept.warnings());
     if kept.unrepeated > 0 {
@@ -29,7 +30,8 @@ pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
     }
 }
 
-/// Says that a resume has nothing to run. All tasks are called done only if nothing is in doubt.
+/// Reports that a resume has nothing to run. Says "all tasks are done" only if there are no
+/// warnings.
 pub fn report_nothing_to_run(kept: &KeptTasks) {
     if kept.failed == 0 {
         let summary = if kept.warnings().is_empty() {

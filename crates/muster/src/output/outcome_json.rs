@@ -49,8 +49,8 @@ pub fn outcome_json(
         let is_single = |output: &&ReturnedFile| output.is_written_file();
         let outputs = ran.outputs.iter().filter(is_single);
         let names = outputs
-            .map(|it| &it.name)
-            .chain(written.packed.iter().map(|it| &it.name));
+            .map(|output| &output.name)
+            .chain(written.packed.iter().map(|file| &file.name));
         line["outputs"] = json!(Vec::from_iter(
             names.map(|name| os_text::display(name.as_str()))
         ));

@@ -6,7 +6,7 @@ use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
 
-/// Writes `text` to standard output. A reader that has closed the pipe is no error.
+/// Writes `text` to standard output, ignoring a broken pipe.
 ///
 /// # Errors
 /// Standard output cannot be written.
@@ -28,8 +28,8 @@ pub fn stdout_error(source: io::Error) -> FileError {
     FileError::new("standard output", source)
 }
 
-/// Checks that what was printed has reached its disk, where a standard stream is a file. That may be
-/// the only copy of what tasks have printed (X10).
+/// Flushes standard output and error to disk if they are redirected to files, because these may
+/// hold the only copy of the tasks' output (X10).
 ///
 /// # Errors
 /// The disk is full or fails.
@@ -39,7 +39,9 @@ pub fn store_printed(durability: muster_store::Durability) -> Result<(), muster_
         ("standard error", rustix::stdio::stderr()),
     ] {
         if let Ok(file) = stream.try_clone_to_owned().map(std::fs::File::from)
-            && file.metadata().is_ok_and(|it| it.is_file() && it.len() > 0)
+            && file
+                .metadata()
+                .is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0)
         {
             muster_store::publish::flush(&file, durability)
                 .map_err(|error| muster_store::FileError::new(name, error))?;

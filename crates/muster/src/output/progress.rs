@@ -75,7 +75,7 @@ impl ProgressPrinter {
         }
     }
 
-    /// Tells whether anything may be shown.
+    /// Whether the display is disabled.
     pub fn is_silent(&self) -> bool {
         matches!(self.style, Style::Silent)
     }
@@ -137,7 +137,8 @@ impl ProgressPrinter {
         write(&text);
     }
 
-    /// Shows the bars again below what was printed. `is_line_ended` says whether that ended its last line.
+    /// Redraws the bars below other output. `is_line_ended` says whether that output ended in a
+    /// newline.
     pub fn restore(&mut self, is_line_ended: bool) {
         if let Style::Bars { drawn, lines } = &mut self.style
             && *drawn == 0
@@ -172,7 +173,8 @@ fn erase(lines: usize) -> String {
     }
 }
 
-/// Returns what replaces `drawn` lines by others. Each line is written over, so that nothing flickers.
+/// Returns the terminal output that replaces the last `drawn` lines. Overwrites them in place to
+/// avoid flicker.
 fn redraw(drawn: usize, lines: &[String]) -> String {
     let up = match drawn {
         0 => String::new(),
@@ -257,7 +259,7 @@ fn terminal_width() -> usize {
     }
 }
 
-/// Less is sent between two updates.
+/// Smallest upload that is shown. Smaller uploads finish between two updates.
 const SENT_SHOWN_MIN: u64 = 10 << 20;
 const BAR_CHARS: u64 = 20;
 const LINE_INTERVAL: Span = Span::secs(10);
@@ -269,7 +271,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_is_as_long_as_its_part() {
+    fn bar_length_is_proportional_to_progress() {
         assert_eq!(bar(0, 0), " ".repeat(20));
         assert_eq!(bar(1, 2), format!("{}{}", "#".repeat(10), " ".repeat(10)));
         assert_eq!(bar(9, 3), "#".repeat(20));

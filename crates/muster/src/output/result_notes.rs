@@ -11,7 +11,7 @@ use muster_proto::task_set::format_ranges;
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
-/// Describes results that could not be placed. This is said in any case.
+/// Describes results that could not be saved. Even a quiet command prints this.
 pub fn describe_unplaced(kept: &UnplacedResults, can_resume: bool) -> String {
     let mut text = String::new();
     if let Some(first) = &kept.first {
@@ -70,7 +70,7 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
         let kind = discriminant(&result.reason);
         match by_reason
             .iter_mut()
-            .find(|it| discriminant(&it[0].reason) == kind)
+            .find(|group| discriminant(&group[0].reason) == kind)
         {
             Some(group) => group.push(result),
             None => by_reason.push(vec![result]),
@@ -80,7 +80,10 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
         text += &describe_renamed(group[0]);
         if let others @ [_, ..] = &group[1..] {
             let count = counted(others.len(), "more result");
-            let names = list(others.iter().map(|it| shown(&it.path)), others.len());
+            let names = list(
+                others.iter().map(|result| shown(&result.path)),
+                others.len(),
+            );
             let _ = write!(text, " ({count} renamed for the same reason: {names})");
         }
         text.push('\n');
@@ -159,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn results_that_are_elsewhere_or_stayed_behind_are_named() {
+    fn renamed_and_skipped_files_are_reported() {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let notes = ResultNotes {
             left_out: names(&["s.sock"]),

@@ -35,7 +35,7 @@ pub fn hint_at_expanded_input(spec: &EnsembleSpec, ensemble: &Ensemble) -> Optio
     })
 }
 
-/// Returns a warning if an option of this command stands among the arguments of the tasks.
+/// Returns a warning if one of Muster's options appears after `:::`, among the task arguments.
 pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<String> {
     let command = std::cell::LazyCell::new(|| Options::augment_args(clap::Command::new("muster")));
     let is_option = |word: &&String| {
@@ -66,9 +66,9 @@ pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<S
     ))
 }
 
-/// Returns a warning if a line for other hosts uses a variable of this process that tasks do not get.
+/// Returns a warning if a remote shell command uses a local variable that is not passed to tasks.
 pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<String> {
-    // Each host or task has its own.
+    // Each host or task sets its own values for these variables.
     const OWN: &str =
         "HOME PATH PWD OLDPWD USER LOGNAME SHELL SHLVL TERM TMPDIR LANG HOST HOSTNAME SCRATCH _";
     const OWN_PREFIXES: &str = "MUSTER_ WORK_QUEUE_ SLURM_ PBS_ SGE_ LC_ LD_ XDG_ OMP_ CUDA_";
@@ -100,12 +100,16 @@ pub struct UnreadPipe {
 }
 
 impl UnreadPipe {
-    /// Looks at the pipe. Its writer may be slow, so commands look at their start and at their end.
+    /// Checks for unread data. Call this at the start and end of a command, because the writer may
+    /// be slow.
     pub fn check(&mut self) {
         let stdin = io::stdin();
         let found = rustix::fs::fstat(stdin.as_fd());
-        let is_pipe = found.is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::Fifo);
-        if !self.has_warned && is_pipe && rustix::io::ioctl_fionread(&stdin).is_ok_and(|it| it > 0)
+        let is_pipe =
+            found.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
+        if !self.has_warned
+            && is_pipe
+            && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0)
         {
             self.has_warned = true;
             print_warnings([

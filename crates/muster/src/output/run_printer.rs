@@ -27,14 +27,14 @@ use super::streams::TaggedStreams;
 use super::unmatched_patterns::UnmatchedPatterns;
 use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote, stdout_error};
 
-/// The command whose released way of printing applies.
+/// Selects which command's output conventions to follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PrintStyle {
-    /// Tasks are numbered by their rows, and a closed standard output ends the run in order.
+    /// Tasks are numbered by row, and a closed standard output stops the run gracefully.
     Run,
     /// Tasks have the master's numbers, and cancelled ones are reported too.
     Wait,
-    /// The task's streams are printed unchanged, and its exit status says the rest.
+    /// The task's streams are printed unchanged, and failure is reported through the exit status.
     Exec,
 }
 
@@ -47,11 +47,11 @@ pub enum StreamFormat {
     Tagged,
     /// In a line of JSON for each task.
     Json,
-    /// Not at all, because they go to files.
+    /// The streams are not printed, for example because they go to files.
     Hidden,
 }
 
-/// Prints what tasks have written, and collects what is said at the end.
+/// Prints task output, and collects the final summary.
 pub struct RunPrinter {
     pub streams: Streams,
     pub progress: ProgressPrinter,
@@ -62,7 +62,8 @@ pub struct RunPrinter {
     style: PrintStyle,
     format: StreamFormat,
     durability: Durability,
-    /// The output patterns of each submit, by its first task; none for this command's own.
+    /// The output patterns of each submit, keyed by its first task, or by `None` for this command's
+    /// submit.
     patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
     /// The unsuccessful tasks whose retries are awaited, and the retries themselves.
     superseded: [TaskSet; 2],
@@ -70,14 +71,15 @@ pub struct RunPrinter {
     own: Option<SubmitDescription>,
     /// Whether the warnings about discarded files and another environment were printed.
     has_warned: [bool; 2],
-    /// Whether something else than a task has failed.
+    /// Whether an error other than a task failure has occurred.
     has_fault: bool,
     /// The last byte that was printed since the last flush.
     last_byte: Option<u8>,
 }
 
 impl RunPrinter {
-    /// Begins without a progress display. With `durability`, printed streams are synced to the disk.
+    /// Creates a printer without a progress display. `durability` decides whether output is synced
+    /// to disk.
     pub fn new(style: PrintStyle, format: StreamFormat, durability: Durability) -> RunPrinter {
         let mut tally = Tally::new(0);
         if style == PrintStyle::Wait {
@@ -101,7 +103,7 @@ impl RunPrinter {
         }
     }
 
-    /// Expects the tasks of a plan.
+    /// Takes the task count and output patterns from a plan.
     pub fn expect(&mut self, plan: &RunPlan) {
         self.own.clone_from(&plan.start.description);
         self.tally.total = plan.ensemble.task_count();
@@ -125,7 +127,7 @@ impl RunPrinter {
         }
     }
 
-    /// Prints the failures and the warnings. Unless it `is_quiet`, notes about files follow.
+    /// Prints the failures and warnings and, unless `is_quiet` is set, the notes about files.
     pub fn summarize(&self, report: &RunReport, is_quiet: bool) {
         let [failed, retries] = self
             .superseded
@@ -259,7 +261,7 @@ impl RunPrinter {
         }
     }
 
-    /// Adds a task to the notes. Returns whether a missing program is its whole failure.
+    /// Adds a task to the notes. Returns whether a missing program fully explains its failure.
     fn add_notes(&mut self, task: &DeliveredTask<'_>, written: &TaskStreams) -> bool {
         let outcome = task.outcome;
         if let Some(EnsembleTask { ensemble, at }) = task.row.as_ref().filter(|_| !task.was_printed)
@@ -287,7 +289,8 @@ impl RunPrinter {
             .is_some_and(|missing| missing.is_whole_failure)
     }
 
-    /// Warns of what will spoil all further tasks too, while the user can still stop them.
+    /// Warns immediately about problems that will affect all later tasks, so that the user can stop
+    /// the run.
     fn warn_at_once(&mut self, task: &DeliveredTask<'_>, ran: &RunResult) {
         let submit = task.submit.map(|(_, submit)| submit).or(self.own.as_ref());
         let row = task

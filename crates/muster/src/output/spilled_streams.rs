@@ -14,7 +14,7 @@ use super::streams::TaggedStreams;
 #[derive(Debug)]
 pub struct SpilledStreams {
     dir: PathBuf,
-    /// Present while a row waits.
+    /// `None` while the map is empty.
     files: Option<SpillFiles>,
 }
 
@@ -22,7 +22,7 @@ pub struct SpilledStreams {
 struct SpillFiles {
     /// A sparse file with eight bytes for each row: the offset of its record, or 0.
     index: File,
-    /// Records of three fields, each behind its length: tag, standard output, standard error.
+    /// Records of three length-prefixed fields: tag, standard output and standard error.
     records: File,
     /// The offset of the next record.
     end: u64,

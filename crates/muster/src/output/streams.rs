@@ -32,14 +32,14 @@ enum Order {
     },
 }
 
-/// The output of a task, and the text before each line of it.
+/// A task's output, and the prefix for each of its lines.
 #[derive(Debug, Default)]
 pub struct TaggedStreams {
     pub written: TaskStreams,
     pub tag: String,
 }
 
-/// Writes a text before each line.
+/// Prefixes each line with a tag.
 struct TagWriter<'a, W> {
     out: W,
     tag: &'a str,
@@ -165,11 +165,11 @@ impl Streams {
         let TaggedStreams { written, tag } = tagged;
         if self.is_stdout_open && !is_empty(&written.stdout) {
             let mut stdout = io::stdout().lock();
-            let poured = written
+            let printed = written
                 .stdout
                 .write_to(&mut TagWriter::new(&mut stdout, &tag))
                 .and_then(|()| stdout.flush());
-            match poured {
+            match printed {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                     self.is_stdout_open = false
                 }

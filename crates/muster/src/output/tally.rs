@@ -16,17 +16,14 @@ use muster_report::escape::escape_control;
 pub struct Tally {
     /// Tasks of the ensemble.
     pub total: u64,
-    /// Tasks that succeeded.
     pub ok: u64,
-    /// Tasks that failed.
     pub failed: u64,
-    /// Tasks that were cancelled.
     pub cancelled: u64,
-    /// Tasks of more than one attempt.
+    /// Tasks that needed more than one attempt.
     pub retried: u64,
     /// The failures that no warning describes.
     pub reports: FailureReports,
-    /// What the first failed task that says so did not find.
+    /// The first missing item that a failed task reported on standard error.
     missing: Option<MissingPart>,
     sites: BTreeMap<String, SiteTally>,
     losses: Vec<(String, u64)>,
@@ -34,7 +31,7 @@ pub struct Tally {
     pub running: (u64, bool),
     /// Whether the run cannot finish at present, so that no end is predicted.
     pub is_halted: bool,
-    /// Tasks that no worker has.
+    /// Tasks that are not assigned to a worker.
     waiting: u64,
     /// The master's notes about tasks that wait.
     notes: Vec<String>,
@@ -43,9 +40,7 @@ pub struct Tally {
 /// The tasks of a site.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SiteTally {
-    /// Tasks that ended there.
     pub done: u64,
-    /// Tasks that run there.
     pub running: u64,
 }
 
@@ -69,8 +64,8 @@ impl Tally {
         }
     }
 
-    /// Counts an outcome. `command` returns the task's command line, unless a warning describes
-    /// its failure.
+    /// Counts an outcome. `command` produces the command line for the failure report; pass `None`
+    /// if a warning already describes the failure.
     pub fn count(&mut self, outcome: &Outcome, command: Option<impl FnOnce() -> Vec<String>>) {
         if outcome.attempts > 1 {
             self.retried += 1;
@@ -139,7 +134,7 @@ impl Tally {
         self.losses = status.losses;
     }
 
-    /// Notes why the first of the tasks that no worker can run waits, until the next status.
+    /// Records why the first blocked task cannot run. The next status update clears the reason.
     pub fn set_obstacle(&mut self, reason: String) {
         self.notes.insert(0, reason);
         self.is_halted |= !self.running.1;
@@ -167,7 +162,7 @@ impl Tally {
         self.sites.iter().map(|(name, site)| (name.as_str(), site))
     }
 
-    /// Returns what the first failed task that says so did not find.
+    /// Returns the first missing item that a failed task reported on standard error.
     pub fn missing(&self) -> Option<&MissingPart> {
         self.missing.as_ref()
     }
@@ -274,7 +269,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_first_failures_are_told_with_the_end_of_what_they_said() {
+    fn first_failures_are_reported_with_their_stderr_tail() {
         let mut tally = Tally::new(30);
         let words = || vec!["sim".to_owned(), "a b".to_owned()];
         let said = "reading\nno \u{1b}[31mforce field\n";

@@ -30,7 +30,7 @@ struct OpenPattern {
     text: String,
     /// Whether failed tasks are expected to match it, and not successful ones.
     is_for_failures: bool,
-    /// What the tasks that were expected to match it have made of `text`.
+    /// The expansions of `text` for the tasks that were expected to match it.
     filled: BTreeSet<String>,
 }
 
@@ -139,7 +139,8 @@ fn widen_placeholders(pattern: &str) -> String {
     widened + rest
 }
 
-/// Filled forms of one pattern that are kept. The widened pattern stands for the others.
+/// Maximum number of expansions stored per pattern. Further ones are replaced by a wildcard
+/// pattern.
 const FILLED_MAX: usize = 100;
 
 #[cfg(test)]

@@ -103,5 +103,5 @@ fn report_moved(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandErr
 
 /// The time between two requests for the states of open tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Numbers that each of these requests covers.
+/// Size of the range of task numbers that one poll covers.
 const POLLED_MAX: u64 = 10_000;

@@ -23,7 +23,7 @@ pub enum People {
 }
 
 impl People {
-    /// Whether one of them has submitted these tasks.
+    /// Whether these tasks were submitted by the selected people.
     pub fn include(self, tasks: &StateRange) -> bool {
         tasks.is_own || self == People::Everyone
     }
@@ -34,9 +34,9 @@ impl People {
 pub struct WaitSelection {
     pub(super) master: MasterId,
     pub(super) people: People,
-    /// The tasks whose results it takes.
+    /// The tasks whose results are downloaded.
     pub(super) watched: TaskSet,
-    /// The last task number that was used when they were selected.
+    /// The highest task number in use when the selection was made.
     pub(super) last_known: TaskId,
     /// The tasks that must succeed, in addition to the tasks whose results are downloaded.
     pub(super) awaited: TaskSet,

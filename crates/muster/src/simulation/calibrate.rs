@@ -16,10 +16,11 @@ use muster_sim::validation::{
 };
 use muster_transport::clock::Clock;
 
-use super::real_run::{ready, work};
+use super::real_run::{run_tasks, wait_for_slots};
 use super::workload_files::{self, StagedWorkload};
 
-/// Measures the parameters, with a federation in `dir`. A worker's restart takes no time unless `has_losses`.
+/// Measures the parameters with a federation in `dir`. The worker restart time is measured only if
+/// `has_losses` is set, and is zero otherwise.
 ///
 /// # Errors
 /// The federation does not start, or its master is gone for good.
@@ -36,7 +37,7 @@ pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, Com
     };
     let federation = EmbeddedFederation::start(plan).await?;
     let client = federation.client();
-    ready(client, 1).await?;
+    wait_for_slots(client, 1).await?;
     let parameters = HostParameters {
         fsync_us: fsync_us(&dir.join("fsync"))?,
         latency_us: latency_us(client).await?,
@@ -95,9 +96,9 @@ async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
         client.put_files(&staged.files).await?;
         staged.tasks.template.outputs.clear();
         staged.tasks.bodies = vec![TaskBody::default()];
-        let (with, _) = work(client, &staged.tasks, Clock::start()).await?;
+        let (with, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
         staged.tasks.template.inputs.clear();
-        let (without, _) = work(client, &staged.tasks, Clock::start()).await?;
+        let (without, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
         us.push(with.0.saturating_sub(without.0));
     }
     Ok(2 * TRANSFER_BYTES * 1_000_000 / median(us).max(1))
@@ -113,7 +114,7 @@ fn chain(kind: WorkloadKind, dir: &Path) -> Result<StagedWorkload, FileError> {
 /// Measures the time of a task beyond its sleep, with its files already at the master.
 async fn overhead_us(client: &Client, staged: &StagedWorkload) -> Result<u64, CommandError> {
     client.put_files(&staged.files).await?;
-    let (took, _) = work(client, &staged.tasks, Clock::start()).await?;
+    let (took, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
     let slept: u64 = staged.tasks.lengths.iter().map(|length| length.0).sum();
     Ok(took.0.saturating_sub(slept) / staged.tasks.lengths.len().max(1) as u64)
 }
@@ -126,9 +127,9 @@ async fn back_us(federation: &EmbeddedFederation) -> Result<u64, CommandError> {
         bodies: vec![TaskBody::default()],
         lengths: vec![Span::ZERO],
     };
-    let (idle, _) = work(client, &nothing, Clock::start()).await?;
+    let (idle, _) = run_tasks(client, &nothing, Clock::start()).await?;
     federation.kill_worker(0);
-    let (back, _) = work(client, &nothing, Clock::start()).await?;
+    let (back, _) = run_tasks(client, &nothing, Clock::start()).await?;
     let pause_us = u64::try_from(RESTART_DELAY.as_micros()).unwrap_or(u64::MAX);
     Ok(back.0.saturating_sub(idle.0).max(pause_us))
 }

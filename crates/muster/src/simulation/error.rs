@@ -16,19 +16,13 @@ pub enum SimError {
         nearest(near)
     )]
     Unknown {
-        /// The name.
         name: String,
         /// Similar names.
         near: Vec<String>,
     },
     /// The scenario's file cannot be read.
     #[error("cannot read {}: {source}", path.display())]
-    File {
-        /// The path.
-        path: PathBuf,
-        /// The error of the system.
-        source: io::Error,
-    },
+    File { path: PathBuf, source: io::Error },
     /// The scenario is invalid.
     #[error("{path}: {bad}")]
     Scenario {
@@ -43,28 +37,19 @@ pub enum SimError {
     /// A file does not contain reports.
     #[error("{path}: line {line} holds no report of `muster sim run --json`")]
     Saved {
-        /// The path.
         path: String,
         /// The line, from 1.
         line: usize,
     },
-    /// There is one thing to compare, or none.
+    /// A comparison has fewer than two sides.
     #[error(
         "there is nothing to compare {name} with: name another scenario or a saved report, or \
          give a --set with several values"
     )]
-    Alone {
-        /// The one.
-        name: String,
-    },
+    Alone { name: String },
     /// A journal holds nothing to replay.
     #[error("there is nothing to replay in {}: {why}", path.display())]
-    Replay {
-        /// Its directory.
-        path: PathBuf,
-        /// The reason.
-        why: NotReplayable,
-    },
+    Replay { path: PathBuf, why: NotReplayable },
 }
 
 impl Diagnostic for SimError {

@@ -22,7 +22,7 @@ pub fn is_makeflow(path: &Path, contents: &[u8]) -> bool {
     let has_rules = |keys: BTreeMap<String, IgnoredAny>| keys.contains_key("rules");
     ["makeflow", "makefile", ".mf", ".jx"]
         .iter()
-        .any(|it| name.ends_with(it))
+        .any(|suffix| name.ends_with(suffix))
         || serde_json::from_slice(contents).is_ok_and(has_rules)
 }
 
@@ -43,7 +43,8 @@ pub fn read_as_table(path: &Path) -> Result<String, CommandError> {
     })))
 }
 
-/// Returns a job for each rule. A file has the size that `.SIZE` gives, or that it has beside `path`.
+/// Returns a job for each rule. File sizes come from `.SIZE`, or else from the files next to
+/// `path`.
 pub fn jobs_of(
     path: &Path,
     makeflow: &Makeflow,
@@ -54,9 +55,9 @@ pub fn jobs_of(
     let files = Vec::from_iter((0..).zip(makeflow.files.iter()).map(|(number, name)| {
         let found = walkdir::WalkDir::new(dir.join(name)).into_iter().flatten();
         let sizes = found
-            .filter_map(|it| it.path().metadata().ok())
-            .filter(|it| it.is_file())
-            .map(|it| it.len());
+            .filter_map(|entry| entry.path().metadata().ok())
+            .filter(|metadata| metadata.is_file())
+            .map(|metadata| metadata.len());
         let bytes = makeflow
             .sizes
             .get(&number)
@@ -69,7 +70,7 @@ pub fn jobs_of(
     }));
     let named = |all: &[RuleFile]| {
         all.iter()
-            .map(|it| files[it.file as usize].clone())
+            .map(|rule_file| files[rule_file.file as usize].clone())
             .collect()
     };
     let job = |(number, rule): (u32, &Rule)| {

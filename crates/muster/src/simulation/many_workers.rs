@@ -22,29 +22,29 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::own_commands::{OwnCommands, OwnDaemon};
+use super::own_commands::{BenchCommands, BenchDaemon};
 use super::processor_time::{resident_bytes_of, seconds_of, threads_of};
 use crate::error::SystemError;
 use crate::runtime::runtime;
 
 /// The processes of a benchmark. Dropping it kills them.
 pub struct ManyWorkers {
-    commands: OwnCommands,
+    commands: BenchCommands,
     /// The master, and then the foremen.
     parents: Vec<ParentProcess>,
-    worker_processes: Vec<OwnDaemon>,
+    worker_processes: Vec<BenchDaemon>,
     /// The connection to the master.
     pub client: Client,
-    /// A thread competes with the master while this exists.
+    /// Keeps alive the busy thread that competes with the master for its core.
     competition: Arc<()>,
     _dir: TempDir,
 }
 
 struct ParentProcess {
-    daemon: OwnDaemon,
+    daemon: BenchDaemon,
     line: String,
     address: SocketAddr,
-    /// The workers below it, at any depth.
+    /// Number of workers below this process, at any depth.
     workers: u32,
 }
 
@@ -55,7 +55,7 @@ impl ManyWorkers {
     /// Starts a master and foremen in a new directory below `dir`.
     pub async fn start(dir: &Path, foremen: u32) -> Result<ManyWorkers, CommandError> {
         let dir = tempfile::tempdir_in(dir).map_err(SystemError)?;
-        let commands = OwnCommands::new(dir.path()).map_err(SystemError)?;
+        let commands = BenchCommands::new(dir.path()).map_err(SystemError)?;
         let start = |words: &str| {
             let line = format!("{words} --keys {KEYS} --share none");
             let (daemon, address) = commands
@@ -146,7 +146,7 @@ impl ManyWorkers {
             let present = activity
                 .sites
                 .iter()
-                .map(|it| it.cores_milli / 1_000)
+                .map(|site| site.cores_milli / 1_000)
                 .sum::<u64>();
             let waited = Span(clock.now().0);
             if present >= workers.into() {
@@ -154,7 +154,7 @@ impl ManyWorkers {
                 return Ok(waited.as_secs_f64());
             }
             if waited > CONNECT_TIME_MAX
-                || self.worker_processes.iter_mut().any(OwnDaemon::has_ended)
+                || self.worker_processes.iter_mut().any(BenchDaemon::has_ended)
             {
                 let text = format!(
                     "only {present} of {workers} workers have connected after {waited}; this host needs fewer workers"
@@ -178,11 +178,12 @@ impl ManyWorkers {
     }
 
     fn process_ids(&self) -> [Vec<u32>; 3] {
-        let ids = |parents: &[ParentProcess]| parents.iter().map(|it| it.daemon.id()).collect();
+        let ids =
+            |parents: &[ParentProcess]| parents.iter().map(|parent| parent.daemon.id()).collect();
         [
             ids(&self.parents[..1]),
             ids(&self.parents[1..]),
-            self.worker_processes.iter().map(OwnDaemon::id).collect(),
+            self.worker_processes.iter().map(BenchDaemon::id).collect(),
         ]
     }
 
@@ -191,7 +192,7 @@ impl ManyWorkers {
     pub fn slow_master_down(&self) -> io::Result<()> {
         let (mut others, mut one) = (sched_getaffinity(None)?, CpuSet::new());
         let core = (0..CpuSet::MAX_CPU)
-            .find(|it| others.is_set(*it))
+            .find(|cpu| others.is_set(*cpu))
             .unwrap_or(0);
         one.set(core);
         if others.count() > 1 {
@@ -223,16 +224,16 @@ impl ManyWorkers {
 
 impl Drop for ManyWorkers {
     fn drop(&mut self) {
-        let parents = self.parents.iter_mut().map(|it| &mut it.daemon);
+        let parents = self.parents.iter_mut().map(|parent| &mut parent.daemon);
         self.worker_processes
             .iter_mut()
             .chain(parents)
-            .for_each(OwnDaemon::kill);
+            .for_each(BenchDaemon::kill);
     }
 }
 
 async fn connect(
-    commands: &OwnCommands,
+    commands: &BenchCommands,
     address: SocketAddr,
     role: Role,
 ) -> Result<Client, CommandError> {
@@ -273,12 +274,12 @@ pub struct WorkersArgs {
 pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).map_err(|it| SystemError(it.into()))?;
-    rustix::process::nice(WORKER_NICENESS).map_err(|it| SystemError(it.into()))?;
+    setrlimit(Resource::Nofile, limit).map_err(|errno| SystemError(errno.into()))?;
+    rustix::process::nice(WORKER_NICENESS).map_err(|errno| SystemError(errno.into()))?;
     muster_transport::memory::return_large_buffers();
     let authority = Authority::open_or_create(Path::new(KEYS))?;
     let store = ContentStore::open(Path::new(&format!("{}-{}", args.site, args.first)))
-        .map_err(|it| SystemError(it.into()))?;
+        .map_err(|error| SystemError(error.into()))?;
     let store = StoreHandle::start(Arc::new(store.with_durability(Durability::Unsynced)))
         .map_err(SystemError)?;
     runtime()?.block_on(async {
@@ -302,9 +303,9 @@ pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
     })
 }
 
-/// The directory of the keys, below that of the commands.
+/// The key directory, relative to the commands' working directory.
 const KEYS: &str = "keys";
-/// With thousands in one thread, workers would miss their own time-outs when all dial at once.
+/// Thousands of workers in one thread would time out when they all connect at once.
 const WORKERS_PER_PROCESS_MAX: u64 = 500;
 /// Lowers the workers' priority, because real workers do not compete for their parent's CPU.
 const WORKER_NICENESS: i32 = 10;

@@ -12,22 +12,22 @@ use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 /// The directories of a benchmark's commands.
-pub struct OwnCommands {
+pub struct BenchCommands {
     program: PathBuf,
     home: PathBuf,
     work: PathBuf,
 }
 
 /// A daemon that is told to exit when this is dropped.
-pub struct OwnDaemon(Child);
+pub struct BenchDaemon(Child);
 
-impl OwnCommands {
+impl BenchCommands {
     /// Creates the directories below `dir`.
-    pub fn new(dir: &Path) -> io::Result<OwnCommands> {
+    pub fn new(dir: &Path) -> io::Result<BenchCommands> {
         let [home, work] = ["home", "work"].map(|name| dir.join(name));
         [&home, &work].into_iter().try_for_each(fs::create_dir)?;
         let program = std::env::current_exe()?;
-        Ok(OwnCommands {
+        Ok(BenchCommands {
             program,
             home,
             work,
@@ -52,26 +52,26 @@ impl OwnCommands {
     }
 
     /// Starts a daemon.
-    pub fn start(&self, line: &str) -> io::Result<OwnDaemon> {
+    pub fn start(&self, line: &str) -> io::Result<BenchDaemon> {
         let mut command = self.command(line);
         command.stdout(Stdio::null()).stderr(Stdio::null());
         // SAFETY: the closure makes one system call. A daemon must not outlive a killed benchmark.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
-        command.spawn().map(OwnDaemon)
+        command.spawn().map(BenchDaemon)
     }
 
     /// Starts a master on the loopback interface, and returns it with its address.
-    pub fn start_master(&self) -> io::Result<(OwnDaemon, String)> {
+    pub fn start_master(&self) -> io::Result<(BenchDaemon, String)> {
         let (master, address) =
             self.listen("master --project bench", ([127, 0, 0, 1], 0).into())?;
         Ok((master, address.to_string()))
     }
 
     /// Starts a daemon at an address, whose port may be 0. Returns when it listens.
-    pub fn listen(&self, line: &str, address: SocketAddr) -> io::Result<(OwnDaemon, SocketAddr)> {
+    pub fn listen(&self, line: &str, address: SocketAddr) -> io::Result<(BenchDaemon, SocketAddr)> {
         fs::remove_file(self.work.join("port")).ok();
         let daemon = self.start(&format!("{line} --listen {address} --port-file port"))?;
-        for _ in 0..START_LOOKS_MAX {
+        for _ in 0..START_POLLS_MAX {
             let text = fs::read_to_string(self.work.join("port")).unwrap_or_default();
             if let Ok(port) = text.trim().parse::<u16>() {
                 return Ok((daemon, SocketAddr::new(address.ip(), port)));
@@ -84,26 +84,24 @@ impl OwnCommands {
     }
 }
 
-impl OwnDaemon {
-    /// Returns its process ID.
+impl BenchDaemon {
     pub fn id(&self) -> u32 {
         self.0.id()
     }
 
-    /// Kills it, as a crash would.
+    /// Kills the daemon with `SIGKILL`, to simulate a crash.
     pub fn kill(&mut self) {
-        // Both fail only if it has been waited for.
+        // Both calls fail only if the process was already reaped.
         self.0.kill().ok();
         self.0.wait().ok();
     }
 
-    /// Whether it has ended.
     pub fn has_ended(&mut self) -> bool {
         !matches!(self.0.try_wait(), Ok(None))
     }
 }
 
-impl Drop for OwnDaemon {
+impl Drop for BenchDaemon {
     fn drop(&mut self) {
         if !self.has_ended() {
             kill_process(Pid::from_child(&self.0), Signal::TERM).ok();
@@ -112,7 +110,7 @@ impl Drop for OwnDaemon {
     }
 }
 
-/// Runs a command without its standard output, and returns its seconds.
+/// Runs a command with standard output discarded, and returns the elapsed seconds.
 pub fn timed(command: &mut Command) -> io::Result<f64> {
     let clock = Clock::start();
     let begun = clock.now();
@@ -125,5 +123,5 @@ pub fn timed(command: &mut Command) -> io::Result<f64> {
     Ok(clock.now().since(begun).as_secs_f64())
 }
 
-/// Looks for the port of a new daemon, which come every 10 ms.
-const START_LOOKS_MAX: u32 = 3_000;
+/// Maximum number of polls, 10 ms apart, for a new daemon's port file.
+const START_POLLS_MAX: u32 = 3_000;

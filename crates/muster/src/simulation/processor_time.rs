@@ -25,7 +25,7 @@ pub fn seconds_of(process: u32) -> f64 {
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
     let ticks = fields.split(' ').skip(USER_TICKS_FIELD).take(2);
     let ticks: f64 = ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum();
-    // Finer than ticks, but without the threads that have ended.
+    // `schedstat` is more precise than ticks, but omits threads that have exited.
     let of_thread = |thread| {
         read(&format!("task/{thread}/schedstat"))
             .split(' ')
@@ -41,9 +41,9 @@ pub fn resident_bytes_of(process: u32) -> f64 {
     let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
     let kib = status
         .split_whitespace()
-        .skip_while(|it| *it != "VmRSS:")
+        .skip_while(|word| *word != "VmRSS:")
         .nth(1);
-    kib.and_then(|it| it.parse().ok()).unwrap_or(0.0) * 1_024.0
+    kib.and_then(|number| number.parse().ok()).unwrap_or(0.0) * 1_024.0
 }
 
 /// The IDs of a process's threads.
@@ -51,10 +51,10 @@ pub fn threads_of(process: u32) -> impl Iterator<Item = i32> {
     let entries = fs::read_dir(format!("/proc/{process}/task"))
         .into_iter()
         .flatten();
-    entries.filter_map(|it| it.ok()?.file_name().to_str()?.parse().ok())
+    entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
 }
 
-/// The processes that this one has started.
+/// Returns the IDs of this process's children.
 fn children() -> Vec<u32> {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
     let lists = threads.flatten().map(|thread| {
@@ -65,7 +65,7 @@ fn children() -> Vec<u32> {
     lists.split_whitespace().flat_map(str::parse).collect()
 }
 
-/// The field after the program's name that has the time in user mode; that in the kernel follows.
+/// Index of `utime` among the `/proc/PID/stat` fields after the program name. `stime` follows it.
 const USER_TICKS_FIELD: usize = 11;
 /// Ticks of a second in `/proc`, on every common system.
 const TICKS_PER_S: f64 = 100.0;

@@ -42,7 +42,7 @@ pub async fn run(
     };
     let federation = EmbeddedFederation::start(plan).await?;
     let client = federation.client();
-    ready(client, WORKERS * workload.cores).await?;
+    wait_for_slots(client, WORKERS * workload.cores).await?;
     client.put_files(&staged.files).await?;
     let before = traffic(&client.status().await?);
     let clock = Clock::start();
@@ -54,12 +54,12 @@ pub async fn run(
         std::future::pending().await
     };
     let (makespan, results) = tokio::select! {
-        ended = work(client, &staged.tasks, clock) => ended?,
+        ended = run_tasks(client, &staged.tasks, clock) => ended?,
         never = killing => never,
     };
     let status = client.status().await?;
     federation.stop().await;
-    Ok(side(&status, &before, makespan, results))
+    Ok(summarize_run(&status, &before, makespan, results))
 }
 
 /// The event log of [`at_site`], below its directory.
@@ -101,7 +101,7 @@ pub async fn at_site(
     let site =
         ChildProcesses::start_below(address, &keys, &plan("far", 1, SITE_WORKERS), false).await?;
     client.put_files(inputs).await?;
-    ready(client, SITE_WORKERS * SITE_WORKER_CORES).await?;
+    wait_for_slots(client, SITE_WORKERS * SITE_WORKER_CORES).await?;
     let summary = run_layers(client, category, layers).await;
     site.kill().await;
     federation.stop().await;
@@ -128,7 +128,12 @@ pub async fn run_layers(
     }
     let results = await_successes(client, submitted).await?.len() as u64;
     let makespan = Span(clock.now().0);
-    Ok(side(&client.status().await?, &before, makespan, results))
+    Ok(summarize_run(
+        &client.status().await?,
+        &before,
+        makespan,
+        results,
+    ))
 }
 
 /// Takes the outcomes of tasks.
@@ -149,33 +154,33 @@ pub async fn await_successes(
             return Err(SystemError(std::io::Error::other(text)).into());
         }
         client
-            .mark_delivered(&Vec::from_iter(outcomes.iter().map(|it| it.task)))
+            .mark_delivered(&Vec::from_iter(outcomes.iter().map(|outcome| outcome.task)))
             .await?;
         all.extend(outcomes);
     }
     Ok(all)
 }
 
-/// Waits until the workers that are on their way have come, with all their slots.
+/// Waits until the connected workers offer at least `slots` slots.
 ///
 /// # Errors
 /// The master is gone for good.
-pub async fn ready(client: &Client, slots: u32) -> Result<(), CommandError> {
+pub async fn wait_for_slots(client: &Client, slots: u32) -> Result<(), CommandError> {
     loop {
         let status = client.status().await?;
-        let there: u32 = status.links.iter().map(|link| link.slots).sum();
-        if there >= slots {
+        let offered: u32 = status.links.iter().map(|link| link.slots).sum();
+        if offered >= slots {
             return Ok(());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Submits and waits for all outcomes: when the last came, and how many tasks did what they should.
+/// Submits the tasks and waits for them. Returns the makespan and the number of successes.
 ///
 /// # Errors
 /// The master is gone for good.
-pub async fn work(
+pub async fn run_tasks(
     client: &Client,
     tasks: &WorkloadTasks,
     clock: Clock,
@@ -207,9 +212,14 @@ fn traffic(status: &StatusReply) -> Vec<LinkTraffic> {
     links
 }
 
-fn side(status: &StatusReply, before: &[LinkTraffic], makespan: Span, results: u64) -> RunSummary {
+fn summarize_run(
+    status: &StatusReply,
+    before: &[LinkTraffic],
+    makespan: Span,
+    results: u64,
+) -> RunSummary {
     let tasks = &status.tasks;
-    // What was sent to find out how long packets may be is no part of the work.
+    // Subtract the traffic from before the workload, such as path MTU probes.
     let mut links = traffic(status);
     for (link, before) in links.iter_mut().zip(before) {
         link.down_bytes = link.down_bytes.saturating_sub(before.down_bytes);
@@ -227,5 +237,5 @@ fn side(status: &StatusReply, before: &[LinkTraffic], makespan: Span, results: u
     }
 }
 
-/// Between looks whether all workers have come.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Polling interval while waiting for workers to connect.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -26,18 +26,18 @@ use crate::error::SystemError;
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct RoleCosts {
     pub handshake_us: f64,
-    /// For an idle worker in each second.
+    /// Per idle worker and second.
     pub connection_us: f64,
     pub idle_worker_bytes: f64,
     /// Memory per busy worker, including its running task and the waiting tasks.
     pub busy_worker_bytes: f64,
-    /// All time during the long tasks, that for connections included.
+    /// Total CPU time during the long tasks, including the cost of connections.
     pub seconds: f64,
-    /// For a long task; these end one by one.
+    /// Per long task, when tasks finish one at a time.
     pub task_us: f64,
-    /// For a task when many workers end one at once.
+    /// Per task, when many tasks finish at once.
     pub burst_task_us: f64,
-    /// For a task of a large batch.
+    /// Per task of a large batch.
     pub batch_task_us: f64,
     pub waiting_task_bytes: f64,
     pub file_us: f64,
@@ -56,7 +56,7 @@ pub struct CostMeter {
     submits: u64,
 }
 
-/// The start of a phase.
+/// The clock and each role's CPU seconds at the start of a phase.
 struct Phase(Clock, ByRole);
 
 impl CostMeter {
@@ -84,10 +84,12 @@ impl CostMeter {
         meter.end(
             &idle,
             f64::from(workers) * IDLE_TIME.as_secs_f64(),
-            |it, us| it.connection_us = us,
+            |role, us| role.connection_us = us,
         );
-        meter.end(&connecting, workers.into(), |it, us| it.handshake_us = us);
-        meter.note_memory(workers, |it, bytes| it.idle_worker_bytes = bytes);
+        meter.end(&connecting, workers.into(), |role, us| {
+            role.handshake_us = us
+        });
+        meter.note_memory(workers, |role, bytes| role.idle_worker_bytes = bytes);
         Ok(meter)
     }
 
@@ -97,10 +99,10 @@ impl CostMeter {
         let submitted = self
             .submit(vec![TaskBody::default(); count as usize])
             .await?;
-        self.note_memory(count, |it, bytes| it.waiting_task_bytes = bytes);
+        self.note_memory(count, |role, bytes| role.waiting_task_bytes = bytes);
         self.federation.start_workers(1).await?;
         await_successes(&self.federation.client, submitted).await?;
-        self.end(&phase, count.into(), |it, us| it.batch_task_us = us);
+        self.end(&phase, count.into(), |role, us| role.batch_task_us = us);
         let files = self.workers.div_ceil(50).min(LARGE_FILES_MAX);
         let bodies = self.with_inputs(files, LARGE_FILE_BYTES).await?;
         let phase = self.begin();
@@ -108,13 +110,13 @@ impl CostMeter {
         self.end(
             &phase,
             f64::from(files) * LARGE_FILE_BYTES as f64,
-            |it, us| it.byte_ns = 1e3 * us,
+            |role, us| role.byte_ns = 1e3 * us,
         );
         Ok(())
     }
 
-    /// Runs rounds of tasks of this length, after one whose ends are evenly spread. Returns the share of
-    /// the slots that were busy from the submit until the last task began.
+    /// Runs one round of tasks with staggered end times, then several rounds of tasks of this
+    /// length. Returns the slot utilisation from the submit until the last task started.
     pub async fn measure_tasks(&mut self, length: Span) -> Result<f64, CommandError> {
         let (phase, began_ms, workers) = (self.begin(), wall_ms(), u64::from(self.workers));
         let rounds = (TASK_PHASE_MIN.0 / length.0)
@@ -154,16 +156,16 @@ impl CostMeter {
                 );
             }
         }
-        self.end(&phase, runs.len() as f64, |it, us| it.task_us = us);
+        self.end(&phase, runs.len() as f64, |role, us| role.task_us = us);
         for (role, seconds) in self.federation.processor_seconds().into_iter().enumerate() {
             self.roles[role].seconds = seconds - phase.1[role];
             self.roles[role].busy_worker_bytes =
                 (most[role] - self.bare_bytes[role]) / workers as f64;
         }
-        let last_start = runs.iter().map(|it| it.start).max().unwrap_or(0);
+        let last_start = runs.iter().map(|run| run.start).max().unwrap_or(0);
         let busy_ms: u64 = runs
             .iter()
-            .map(|it| it.end.min(last_start) - it.start)
+            .map(|run| run.end.min(last_start) - run.start)
             .sum();
         Ok(busy_ms as f64 / (workers * last_start.saturating_sub(began_ms).max(1)) as f64)
     }
@@ -175,8 +177,8 @@ impl CostMeter {
             self.run(vec![waiting(Span::ZERO); self.workers as usize])
                 .await?;
         }
-        self.end(&phase, (rounds * self.workers).into(), |it, us| {
-            it.burst_task_us = us
+        self.end(&phase, (rounds * self.workers).into(), |role, us| {
+            role.burst_task_us = us
         });
         Ok(())
     }
@@ -186,8 +188,8 @@ impl CostMeter {
         let bodies = self.with_inputs(self.workers, 1_000).await?;
         let phase = self.begin();
         self.run(bodies).await?;
-        self.end(&phase, self.workers.into(), |it, us| {
-            it.file_us = (us - it.burst_task_us).max(0.0)
+        self.end(&phase, self.workers.into(), |role, us| {
+            role.file_us = (us - role.burst_task_us).max(0.0)
         });
         Ok(())
     }
@@ -202,8 +204,8 @@ impl CostMeter {
 
     /// Returns the costs of a scenario, from the measurements of a master without foremen.
     ///
-    /// A task of a burst takes three frames: lease, report and acknowledgement. One that ends alone
-    /// takes two more for its user, and wakes the master twice.
+    /// A task in a burst needs three frames: lease, report and acknowledgement. A task that
+    /// finishes alone needs two more frames for its client, and wakes the master twice.
     pub fn costs(&self) -> Result<Costs, SystemError> {
         let master = &self.roles[0];
         self.costs_with(((master.burst_task_us - master.batch_task_us) / 3.0).max(0.0))
@@ -223,7 +225,8 @@ impl CostMeter {
         })
     }
 
-    /// Submits tasks in a new category. Its run times are unknown, so no worker gets two at first.
+    /// Submits tasks in a new category. Its run times are unknown, so workers do not prefetch at
+    /// first.
     async fn submit(
         &mut self,
         bodies: Vec<TaskBody>,
@@ -343,7 +346,7 @@ fn disk_bytes_per_s(dir: &Path) -> io::Result<u64> {
 
 /// Two intervals of keep-alives.
 const IDLE_TIME: Duration = Duration::from_secs(4);
-/// Short tasks get more than two rounds, up to this time or number.
+/// Short tasks get extra rounds until the phase lasts this long or reaches `TASKS_MAX` tasks.
 const TASK_PHASE_MIN: Span = Span::secs(8);
 const TASKS_MAX: u64 = 40_000;
 const BATCH_TASKS_MAX: u32 = 40_000;

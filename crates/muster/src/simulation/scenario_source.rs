@@ -24,12 +24,12 @@ pub struct ScenarioSource {
     pub text: String,
     /// The path as given, or the name, for error messages.
     shown: String,
-    /// The directory of its traces.
+    /// The directory against which trace paths are resolved.
     dir: PathBuf,
 }
 
 impl ScenarioSource {
-    /// Returns a scenario that is in no file.
+    /// Creates a source from text instead of a file.
     pub fn of_text(name: &str, text: String) -> ScenarioSource {
         ScenarioSource {
             name: name.to_owned(),
@@ -103,7 +103,7 @@ impl ScenarioSource {
     }
 }
 
-/// Returns the text of a trace with commas between its fields, whatever a spreadsheet has saved.
+/// Normalises a trace saved by a spreadsheet to comma-separated text.
 fn trace_text(name: &str, bytes: Vec<u8>) -> Result<String, String> {
     const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
     if bytes.starts_with(&GZIP_MAGIC) {

@@ -14,11 +14,9 @@ use muster_transport::clock::Clock;
 /// A scenario with the overrides that it was read with.
 #[derive(Debug)]
 pub struct Simulation {
-    /// Its name in reports.
+    /// The name shown in reports.
     pub name: String,
-    /// The scenario.
     pub scenario: Scenario,
-    /// The overrides.
     pub set: Vec<Override>,
 }
 
@@ -54,7 +52,7 @@ pub fn simulate_all(
     let (seeds, next) = (repeats.seeds as usize, &AtomicUsize::new(0));
     let bytes_max = all
         .iter()
-        .map(|it| expected_bytes(&it.scenario, repeats))
+        .map(|simulation| expected_bytes(&simulation.scenario, repeats))
         .max()
         .unwrap_or(0);
     let threads =
@@ -65,7 +63,7 @@ pub fn simulate_all(
             scope.spawn(move || {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(it) = all.get(number / seeds) else {
+                    let Some(simulation) = all.get(number / seeds) else {
                         return;
                     };
                     let seed = repeats.first_seed.wrapping_add((number % seeds) as u64);
@@ -73,10 +71,10 @@ pub fn simulate_all(
                         .send((
                             number,
                             simulate_scenario(
-                                &it.name,
-                                &it.scenario,
+                                &simulation.name,
+                                &simulation.scenario,
                                 seed,
-                                &it.set,
+                                &simulation.set,
                                 repeats.lists_tasks,
                             ),
                         ))
@@ -101,11 +99,11 @@ pub fn simulate_all(
     })
 }
 
-/// Estimates the memory of a simulation, by that of `million`.
+/// Estimates a simulation's memory use, extrapolating from the `million` scenario.
 fn expected_bytes(scenario: &Scenario, repeats: Repeats) -> u64 {
     let task_bytes = if repeats.lists_tasks { 1_200 } else { 300 };
     8_000 * scenario.initial_workers()
-        + task_bytes * scenario.work.iter().map(|it| it.tasks).sum::<u64>()
+        + task_bytes * scenario.work.iter().map(|work| work.tasks).sum::<u64>()
 }
 
 /// Simulates a scenario. The report lists each task if `lists_tasks`.

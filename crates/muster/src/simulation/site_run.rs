@@ -18,7 +18,7 @@ use muster_sim_report::validation::RunSummary;
 use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
-use super::own_commands::{OwnCommands, OwnDaemon};
+use super::own_commands::{BenchCommands, BenchDaemon};
 
 /// Runs the scenario in the new directory `dir`.
 ///
@@ -26,7 +26,7 @@ use super::own_commands::{OwnCommands, OwnDaemon};
 /// Fails if a daemon does not start, or if a command or a task fails.
 pub async fn run(scenario: &Scenario, dir: &Path) -> io::Result<RunSummary> {
     fs::create_dir(dir)?;
-    let commands = OwnCommands::new(dir)?;
+    let commands = BenchCommands::new(dir)?;
     let (master, address) = commands.listen(
         "master --project validation --state-dir master --share none",
         LOOPBACK,
@@ -87,8 +87,8 @@ pub async fn run(scenario: &Scenario, dir: &Path) -> io::Result<RunSummary> {
 
 /// The foremen, workers and batch jobs, which are stopped when this is dropped.
 struct Sites<'a> {
-    commands: &'a OwnCommands,
-    daemons: Vec<OwnDaemon>,
+    commands: &'a BenchCommands,
+    daemons: Vec<BenchDaemon>,
     queue_script: Option<PathBuf>,
 }
 
@@ -165,9 +165,9 @@ impl Drop for Sites<'_> {
     }
 }
 
-/// Writes the table and the inputs of a work, and returns the command that submits them.
+/// Writes the task table and input files for `work`, and returns the command that submits them.
 fn submit_command(
-    commands: &OwnCommands,
+    commands: &BenchCommands,
     work: &WorkSpec,
     master: SocketAddr,
 ) -> io::Result<Command> {
@@ -204,7 +204,11 @@ fn submit_command(
 }
 
 /// Returns a command of the owner, or of a person with a separate home directory.
-fn command_as(commands: &OwnCommands, person: Option<&String>, line: &str) -> io::Result<Command> {
+fn command_as(
+    commands: &BenchCommands,
+    person: Option<&String>,
+    line: &str,
+) -> io::Result<Command> {
     let mut command = commands.command(line);
     if let Some(person) = person {
         let home = commands.work().with_file_name(person);

@@ -10,9 +10,7 @@ use muster_sim::validation::{Workload, WorkloadTasks};
 /// The tasks of a workload, and the files that the master must have before they are submitted.
 #[derive(Debug)]
 pub struct StagedWorkload {
-    /// The tasks.
     pub tasks: WorkloadTasks,
-    /// Their input files.
     pub files: Vec<(Digest, PathBuf)>,
 }
 

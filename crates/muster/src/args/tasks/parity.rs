@@ -84,7 +84,7 @@ fn options() -> Vec<String> {
     let names = command
         .get_arguments()
         .filter_map(|option| option.get_long());
-    // It stands among the options for receiving results, which `wait` has too.
+    // `--output-dir` belongs to `ReceiveArgs`, which `wait` shares.
     names.chain(["output-dir"]).map(str::to_owned).collect()
 }
 

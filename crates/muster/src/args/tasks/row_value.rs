@@ -7,7 +7,7 @@ use std::fmt::Display;
 pub enum RowValue<T> {
     /// The value of every task.
     Fixed(T),
-    /// A text that each row fills.
+    /// Text whose placeholders are expanded for each row.
     Filled(String),
 }
 
@@ -26,7 +26,7 @@ impl<T: Copy> RowValue<T> {
         }
     }
 
-    /// Returns the value of every task, if they have the same.
+    /// Returns the value if it is the same for all tasks.
     pub fn fixed(&self) -> Option<T> {
         match self {
             RowValue::Fixed(value) => Some(*value),

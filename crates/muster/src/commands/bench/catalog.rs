@@ -92,23 +92,26 @@ async fn measure(args: &CatalogArgs) -> Result<Measured, CommandError> {
         .map(|n| client(&replicas, n))
         .collect::<Result<_, _>>()?;
     let first = clients.first().ok_or(NoCatalog)?;
-    while first.status(PATIENCE).await?.voters.len() < args.replicas as usize {
+    while first.status(REQUEST_TIMEOUT).await?.voters.len() < args.replicas as usize {
         sleep(Duration::from_millis(50)).await;
     }
     let clock = Clock::start();
-    let registrations_per_s = all(clock, &clients, args.depth, args.projects, register).await?;
+    let registrations_per_s =
+        measure_throughput(clock, &clients, args.depth, args.projects, register).await?;
     let projects = args.projects;
     let known = move |client, n: u32| look_up(client, n % projects);
-    let lookups_per_s = all(clock, &clients, args.depth, args.lookups, known).await?;
-    let registration_ms = one(clock, async |n| register(first.clone(), projects + n).await).await?;
-    let lookup_ms = one(clock, async |n| look_up(first.clone(), n).await).await?;
+    let lookups_per_s =
+        measure_throughput(clock, &clients, args.depth, args.lookups, known).await?;
+    let registration_ms =
+        measure_latency(clock, async |n| register(first.clone(), projects + n).await).await?;
+    let lookup_ms = measure_latency(clock, async |n| look_up(first.clone(), n).await).await?;
     let mut listed = 0;
-    let list_ms = one(clock, async |_| {
+    let list_ms = measure_latency(clock, async |_| {
         let filter = Filter {
             kind: KeyKind::Project,
             names: Pattern::Glob("bench-*7".to_owned()),
         };
-        let list = first.list(&filter, Freshness::Linearizable, PATIENCE);
+        let list = first.list(&filter, Freshness::Linearizable, REQUEST_TIMEOUT);
         listed = list.await?.0.len();
         Ok(())
     })
@@ -136,7 +139,7 @@ fn client(replicas: &EmbeddedCatalog, n: u32) -> Result<CatalogClient, CommandEr
         site: "home".to_owned(),
         name: format!("bench-{n}"),
     })?;
-    // Each begins with another replica: lookups are answered by all of them.
+    // Each client starts at a different replica, to spread the lookups over all replicas.
     let mut addresses = replicas.addresses.clone();
     let count = addresses.len();
     addresses.rotate_left(n as usize % count);
@@ -163,24 +166,24 @@ async fn register(client: CatalogClient, n: u32) -> Result<(), CommandError> {
         value,
         lease: Span::secs(3_600),
     };
-    client.command(command, PATIENCE).await?;
+    client.command(command, REQUEST_TIMEOUT).await?;
     Ok(())
 }
 
 async fn look_up(client: CatalogClient, n: u32) -> Result<(), CommandError> {
     client
-        .get(key(n), Freshness::Linearizable, PATIENCE)
+        .get(key(n), Freshness::Linearizable, REQUEST_TIMEOUT)
         .await?;
     Ok(())
 }
 
 /// Runs `count` requests, with `depth` at once in each client; returns requests per second.
-async fn all<F>(
+async fn measure_throughput<F>(
     clock: Clock,
     clients: &[CatalogClient],
     depth: u32,
     count: u32,
-    what: impl Fn(CatalogClient, u32) -> F + Clone + Send + 'static,
+    request: impl Fn(CatalogClient, u32) -> F + Clone + Send + 'static,
 ) -> Result<f64, CommandError>
 where
     F: Future<Output = Result<(), CommandError>> + Send + 'static,
@@ -190,11 +193,11 @@ where
     let (sender, mut ended) = mpsc::channel(1);
     let mut tasks = Tasks::new();
     for (lane, client) in (0..lanes).zip(clients.iter().cycle()) {
-        let (client, what, sender) = (client.clone(), what.clone(), sender.clone());
+        let (client, request, sender) = (client.clone(), request.clone(), sender.clone());
         tasks.spawn("bench lane", async move {
             for n in (lane..count).step_by(lanes as usize) {
-                if let Err(error) = what(client.clone(), n).await {
-                    // One is enough to give up.
+                if let Err(error) = request(client.clone(), n).await {
+                    // The first error aborts the benchmark.
                     sender.send(error).await.ok();
                     return;
                 }
@@ -209,14 +212,14 @@ where
 }
 
 /// Returns the median latency of single requests in milliseconds.
-async fn one(
+async fn measure_latency(
     clock: Clock,
-    mut what: impl AsyncFnMut(u32) -> Result<(), CommandError>,
+    mut request: impl AsyncFnMut(u32) -> Result<(), CommandError>,
 ) -> Result<f64, CommandError> {
     let mut times = Vec::new();
     for n in 0..SINGLE_REQUESTS {
         let begun = clock.now();
-        what(n).await?;
+        request(n).await?;
         times.push(clock.now().since(begun).0);
     }
     times.sort_unstable();
@@ -226,4 +229,4 @@ async fn one(
 /// Number of single requests.
 const SINGLE_REQUESTS: u32 = 21;
 /// Time limit of one request.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -16,7 +16,7 @@ use muster_proto::diagnostic::CommandError;
 use serde::Serialize;
 
 use super::median;
-use crate::simulation::own_commands::{OwnCommands, timed};
+use crate::simulation::own_commands::{BenchCommands, timed};
 
 /// Options of `bench files`.
 #[derive(Args, Debug)]
@@ -35,15 +35,15 @@ struct FileCosts {
     schema: &'static str,
     /// The time of tasks that copy 20 kB, as a multiple of the time under `xargs -P2`.
     small_ratio: f64,
-    /// The same with 2 MB.
+    /// Like `small_ratio`, for files of 2 MB.
     large_ratio: f64,
     /// A worker's disk space for one input at 32 slots, as a multiple of its size.
     disk_ratio: f64,
     /// The number of files in the shared directory.
     directory_files: u32,
-    /// The seconds of a further task with that directory, at a worker with `--overlay always`.
+    /// Seconds per additional task that reads the shared directory, with `--overlay always`.
     overlay_s: f64,
-    /// The same with `--overlay never`.
+    /// Like `overlay_s`, with `--overlay never`.
     slot_copy_s: f64,
 }
 
@@ -76,7 +76,7 @@ pub fn run(args: &FilesArgs) -> Result<(), CommandError> {
 }
 
 fn measure(dir: &Path, percent: u32) -> io::Result<FileCosts> {
-    let commands = OwnCommands::new(dir)?;
+    let commands = BenchCommands::new(dir)?;
     let small_ratio = copy_ratio(&commands, 30 * percent, 20_000)?;
     let large_ratio = copy_ratio(&commands, 3 * percent, 2_000_000)?;
     let (_master, address) = commands.start_master()?;
@@ -100,7 +100,7 @@ fn measure(dir: &Path, percent: u32) -> io::Result<FileCosts> {
 }
 
 /// Copies `count` files in sandboxes and under `xargs`, and returns the ratio of the times.
-fn copy_ratio(commands: &OwnCommands, count: u32, bytes: usize) -> io::Result<f64> {
+fn copy_ratio(commands: &BenchCommands, count: u32, bytes: usize) -> io::Result<f64> {
     let names = Vec::from_iter((0..count).map(|number| format!("{number}.in")));
     let path_of = |name: &str| commands.work().join(name);
     for (name, number) in names.iter().zip(0..) {
@@ -130,8 +130,9 @@ fn copy_ratio(commands: &OwnCommands, count: u32, bytes: usize) -> io::Result<f6
     Ok(median(own) / median(plain))
 }
 
-/// Runs a task in each slot of a new worker whose cache is too small for as many copies.
-fn disk_ratio(commands: &OwnCommands, address: &str) -> io::Result<f64> {
+/// Returns a worker's disk usage relative to the size of an input that every slot reads. The cache
+/// is too small for one copy per slot.
+fn disk_ratio(commands: &BenchCommands, address: &str) -> io::Result<f64> {
     write_file(&commands.work().join("database"), 0, DATABASE_BYTES)?;
     let state = commands.work().join("worker");
     let options = format!("--cores {SLOTS} --cache 100M --share none --state-dir worker");
@@ -145,7 +146,7 @@ fn disk_ratio(commands: &OwnCommands, address: &str) -> io::Result<f64> {
 }
 
 /// Returns the time that one more task adds to a run whose tasks read a directory that the worker has.
-fn further_task_s(commands: &OwnCommands, address: &str, overlay: &str) -> io::Result<f64> {
+fn further_task_s(commands: &BenchCommands, address: &str, overlay: &str) -> io::Result<f64> {
     let _worker = commands.start(&format!("worker {address} --cores 1 --overlay {overlay}"))?;
     let time = |tasks: u32| {
         let line = format!("run -q --master {address} --input tree --array 1-{tasks} -- sh -c");
@@ -171,7 +172,7 @@ fn write_file(path: &Path, number: u32, bytes: usize) -> io::Result<()> {
     fs::write(path, contents)
 }
 
-/// Returns the disk space below a directory. A file with several names counts once.
+/// Returns the disk usage of a directory tree, counting hard-linked files once.
 fn disk_bytes(dir: &Path) -> io::Result<u64> {
     let (mut pending, mut seen, mut bytes) = (vec![PathBuf::from(dir)], BTreeSet::new(), 0);
     while let Some(path) = pending.pop() {
@@ -186,7 +187,7 @@ fn disk_bytes(dir: &Path) -> io::Result<u64> {
                     .into_iter()
                     .flatten()
                     .flatten()
-                    .map(|it| it.path()),
+                    .map(|entry| entry.path()),
             );
         }
     }
@@ -200,5 +201,5 @@ fn disk_bytes(dir: &Path) -> io::Result<u64> {
 const RUNS: usize = 3;
 const SLOTS: u32 = 32;
 const DATABASE_BYTES: usize = 50_000_000;
-/// Tasks over which the time of a further one is averaged.
+/// Number of additional tasks over which the time per task is averaged.
 const FURTHER_TASKS: u32 = 40;

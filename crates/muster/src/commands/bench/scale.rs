@@ -48,7 +48,7 @@ struct Measured {
     /// The sums over all foremen, and over all workers.
     foreman: RoleCosts,
     worker: RoleCosts,
-    /// What a master without foremen gives for a scenario.
+    /// Cost parameters for a simulator scenario. Measured only without foremen.
     costs: Option<Costs>,
 }
 
@@ -56,11 +56,11 @@ struct Measured {
 pub fn run(args: &ScaleArgs) -> Result<(), CommandError> {
     let (scratch, runtime) = (command_scratch(Cleanup::Remove)?, runtime()?);
     for &foremen in &args.foremen {
-        let it = runtime.block_on(measure(scratch.path(), args, foremen))?;
+        let measured = runtime.block_on(measure(scratch.path(), args, foremen))?;
         print(&if args.json {
-            format!("{}\n", serde_json::json!(it))
+            format!("{}\n", serde_json::json!(measured))
         } else {
-            describe(&it)
+            describe(&measured)
         })?;
     }
     Ok(())
@@ -102,50 +102,61 @@ async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<Measured,
     })
 }
 
-fn describe(it: &Measured) -> String {
+fn describe(measured: &Measured) -> String {
     let caption = format!(
         "{} workers below {} foremen, tasks of {} s: {:.3} of the slots busy",
-        it.workers, it.foremen, it.task_s, it.slots_busy
+        measured.workers, measured.foremen, measured.task_s, measured.slots_busy
     );
     let mut table = Table::new(caption, ["", "master", "all foremen", "all workers"]);
-    let mut row =
-        |name: &str, of: fn(&RoleCosts) -> f64| {
-            table.push([name.to_owned()].into_iter().chain(
-                [&it.master, &it.foreman, &it.worker].map(|role| amounts::number(of(role))),
-            ));
-        };
-    row("CPU time during these tasks (s)", |it| it.seconds);
-    row("  for a new worker (us)", |it| it.handshake_us);
-    row("  for an idle worker in a second (us)", |it| {
-        it.connection_us
+    let mut row = |name: &str, of: fn(&RoleCosts) -> f64| {
+        table.push(
+            [name.to_owned()].into_iter().chain(
+                [&measured.master, &measured.foreman, &measured.worker]
+                    .map(|role| amounts::number(of(role))),
+            ),
+        );
+    };
+    row("CPU time during these tasks (s)", |role| role.seconds);
+    row("  for a new worker (us)", |role| role.handshake_us);
+    row("  for an idle worker in a second (us)", |role| {
+        role.connection_us
     });
-    row("  for one of these tasks (us)", |it| it.task_us);
-    row("  for a task when all end at once (us)", |it| {
-        it.burst_task_us
+    row("  for one of these tasks (us)", |role| role.task_us);
+    row("  for a task when all end at once (us)", |role| {
+        role.burst_task_us
     });
-    row("  for a task of a large batch (us)", |it| it.batch_task_us);
-    row("  for a small input (us)", |it| it.file_us);
-    row("  for a byte of a large input (ns)", |it| it.byte_ns);
-    row("memory for an idle worker (kB)", |it| {
-        it.idle_worker_bytes / 1e3
+    row("  for a task of a large batch (us)", |role| {
+        role.batch_task_us
     });
-    row("  for a busy worker (kB)", |it| it.busy_worker_bytes / 1e3);
-    row("  for a waiting task (kB)", |it| {
-        it.waiting_task_bytes / 1e3
+    row("  for a small input (us)", |role| role.file_us);
+    row("  for a byte of a large input (ns)", |role| role.byte_ns);
+    row("memory for an idle worker (kB)", |role| {
+        role.idle_worker_bytes / 1e3
+    });
+    row("  for a busy worker (kB)", |role| {
+        role.busy_worker_bytes / 1e3
+    });
+    row("  for a waiting task (kB)", |role| {
+        role.waiting_task_bytes / 1e3
     });
     let mut text = table.plain();
     for (event, seconds) in [
-        ("their start", Some(it.connect_s)),
-        ("a killed foreman's restart", it.back_after_foreman_s),
-        ("a killed master's restart", Some(it.back_after_master_s)),
+        ("their start", Some(measured.connect_s)),
+        ("a killed foreman's restart", measured.back_after_foreman_s),
+        (
+            "a killed master's restart",
+            Some(measured.back_after_master_s),
+        ),
     ] {
         text.extend(
-            seconds.map(|it| format!("all workers are connected {it:.1} s after {event}\n")),
+            seconds
+                .map(|seconds| format!("all workers are connected {seconds:.1} s after {event}\n")),
         );
     }
     text.extend(
-        it.costs
-            .map(|it| format!("for a scenario: {}", it.to_toml())),
+        measured
+            .costs
+            .map(|costs| format!("for a scenario: {}", costs.to_toml())),
     );
     text + "\n"
 }
@@ -153,6 +164,6 @@ fn describe(it: &Measured) -> String {
 fn parse_seconds(text: &str) -> Result<f64, &'static str> {
     let seconds = text.trim_end_matches('s').parse().ok();
     seconds
-        .filter(|it| (0.01..=3_600.0).contains(it))
+        .filter(|seconds| (0.01..=3_600.0).contains(seconds))
         .ok_or("write seconds from 0.01 to 3600")
 }

@@ -107,7 +107,7 @@ pub fn run(args: &TransferArgs) -> Result<(), CommandError> {
 }
 
 fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
-    // As a daemon does.
+    // Use the same allocator settings as a daemon.
     muster_transport::memory::return_large_buffers();
     let conditions = args.conditions();
     let lengths = vec![args.bytes; args.files as usize];
@@ -137,8 +137,12 @@ fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
     let of_parts: Vec<f64> = of_parts.collect();
     let dropped = args
         .rate
-        .map(|_| median(contents.iter().map(|it| it.dropped).collect()));
-    let packet_bytes = contents.iter().map(|it| it.packet_bytes).max().unwrap_or(0);
+        .map(|_| median(contents.iter().map(|round| round.dropped).collect()));
+    let packet_bytes = contents
+        .iter()
+        .map(|round| round.packet_bytes)
+        .max()
+        .unwrap_or(0);
     let contents = speed(&contents, bytes);
     Ok(Measured {
         schema: "muster.bench.transfer/1",
@@ -192,7 +196,7 @@ fn speed(took: &[Measurement], bytes: u64) -> Speed {
         bytes_per_s: bytes as f64 / seconds,
         second_half_bytes_per_s: bytes as f64
             / 2.0
-            / median(took.iter().map(|it| it.second_half_seconds).collect()),
+            / median(took.iter().map(|round| round.second_half_seconds).collect()),
         processor_s_per_gb: processors * 1e9 / bytes.max(1) as f64,
     }
 }

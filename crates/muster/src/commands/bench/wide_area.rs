@@ -85,7 +85,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         })?;
         let layers = Vec::from_iter(
             work.iter()
-                .map(|it| Vec::from_iter(it.tasks.iter().map(|it| it.0.clone()))),
+                .map(|layer| Vec::from_iter(layer.tasks.iter().map(|task| task.0.clone()))),
         );
         let mut times = Vec::new();
         for _ in 0..args.rounds {
@@ -116,8 +116,8 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         if args.json {
             print(&format!("{}\n", serde_json::json!(measured)))?;
         }
-        let [time, least, simulated] =
-            [seconds, least_seconds, measured.simulated_seconds].map(|it| format!("{it:.2} s"));
+        let [time, least, simulated] = [seconds, least_seconds, measured.simulated_seconds]
+            .map(|seconds| format!("{seconds:.2} s"));
         let ratio = format!("{:.2}", measured.ratio);
         table.row([&shape.description(), &time, &least, &ratio, &simulated]);
     }

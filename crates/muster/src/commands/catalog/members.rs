@@ -63,7 +63,7 @@ impl Diagnostic for UnknownMember {
     }
 }
 
-/// Returns the replicas, also without a quorum.
+/// Returns the replicas. Works even without a quorum.
 pub async fn list_members(
     client: &CatalogClient,
     time_limit: Duration,

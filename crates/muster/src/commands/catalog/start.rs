@@ -76,11 +76,12 @@ fn known_replicas(keys: &Path) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// Returns the replica's site. Instead of the default, a host that has joined for a replica has its own.
+/// Returns the replica's site. If this host joined with the catalog role, the site in its
+/// certificate replaces the default.
 fn site_of(args: &StartArgs) -> Result<String, CommandError> {
     let host = joined::host(Some(&args.daemon.keys_dir()?)).filter(|_| args.site == "home");
-    let roles = host.iter().flat_map(|it| it.roles());
-    let mut peers = roles.map(|it| it.credentials.peer().clone());
-    let own = peers.find(|it| it.role == muster_proto::Role::Catalog);
-    Ok(own.map_or_else(|| args.site.clone(), |it| it.site))
+    let roles = host.iter().flat_map(|host| host.roles());
+    let mut peers = roles.map(|role| role.credentials.peer().clone());
+    let own = peers.find(|peer| peer.role == muster_proto::Role::Catalog);
+    Ok(own.map_or_else(|| args.site.clone(), |peer| peer.site))
 }

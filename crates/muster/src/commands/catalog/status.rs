@@ -35,11 +35,11 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             let mut rows: Vec<(Member, Option<ReplicaStatus>)> = Vec::new();
             for member in members {
                 let own = CatalogClient::of_replica(member.addresses.clone(), credentials.clone());
-                let standing = own.status(REPLICA_TIMEOUT.min(time_limit)).await.ok();
+                let replica = own.status(REPLICA_TIMEOUT.min(time_limit)).await.ok();
                 own.close().await;
                 // Another replica may have taken over the address.
-                let standing = standing.filter(|standing| standing.node == member.node);
-                rows.push((member, standing));
+                let replica = replica.filter(|replica| replica.node == member.node);
+                rows.push((member, replica));
             }
             Ok(rows)
         })?;
@@ -61,10 +61,10 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
         &"revision",
         &"state",
     ]);
-    for (member, standing) in &rows {
+    for (member, replica) in &rows {
         let name = &member.peer.name;
         let address = member.addresses.first().map_or("", String::as_str);
-        match standing {
+        match replica {
             Some(s) => table.row([
                 name,
                 &address,
@@ -80,19 +80,19 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     print(&table.to_string())
 }
 
-fn replica_json(member: &Member, standing: Option<&ReplicaStatus>) -> Json {
+fn replica_json(member: &Member, replica: Option<&ReplicaStatus>) -> Json {
     let mut json = member_json(member);
-    json["reached"] = json!(standing.is_some());
-    if let Some(standing) = standing {
-        json["role"] = json!(standing.raft_role());
-        json["leader"] = json!(standing.leader.map(format_id));
-        json["term"] = json!(standing.term);
-        json["committed"] = json!(standing.committed);
-        json["applied"] = json!(standing.applied);
-        json["revision"] = json!(standing.revision.0);
-        json["hash"] = json!(format!("{:016x}", standing.hash));
+    json["reached"] = json!(replica.is_some());
+    if let Some(replica) = replica {
+        json["role"] = json!(replica.raft_role());
+        json["leader"] = json!(replica.leader.map(format_id));
+        json["term"] = json!(replica.term);
+        json["committed"] = json!(replica.committed);
+        json["applied"] = json!(replica.applied);
+        json["revision"] = json!(replica.revision.0);
+        json["hash"] = json!(format!("{:016x}", replica.hash));
         json["voters"] = json!(
-            standing
+            replica
                 .voters
                 .iter()
                 .copied()
@@ -100,7 +100,7 @@ fn replica_json(member: &Member, standing: Option<&ReplicaStatus>) -> Json {
                 .collect::<Vec<_>>()
         );
         json["learners"] = json!(
-            standing
+            replica
                 .learners
                 .iter()
                 .copied()

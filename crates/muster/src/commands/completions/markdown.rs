@@ -20,7 +20,9 @@ pub fn pages(command: Command) -> BTreeMap<String, String> {
             .expect("a string grows");
         for (name, summary) in commands.iter().filter(|(name, _)| *name != "help") {
             writeln!(index, "| [{name}]({name}.md) | {summary} |").expect("a string grows");
-            let page = command.find_subcommand(name).map(|it| section(it, "#"));
+            let page = command
+                .find_subcommand(name)
+                .map(|subcommand| section(subcommand, "#"));
             pages.insert(format!("{name}.md"), page.unwrap_or_default());
         }
     }
@@ -28,7 +30,7 @@ pub fn pages(command: Command) -> BTreeMap<String, String> {
     pages
 }
 
-/// Returns the help of a command and of all below it.
+/// Returns the help of a command and of all its subcommands.
 fn section(command: &Command, level: &str) -> String {
     let name = command.get_bin_name().unwrap_or_default();
     // The values of variables differ from host to host.
@@ -37,8 +39,11 @@ fn section(command: &Command, level: &str) -> String {
     let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
     let own = format!("{level} {name}\n\n```text\n{}\n```\n", lines.join("\n"));
     let below = command.get_subcommands();
-    let below = below.filter(|it| !it.is_hide_set() && it.get_name() != "help");
-    below.fold(own, |page, it| format!("{page}\n{}", section(it, "##")))
+    let below =
+        below.filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help");
+    below.fold(own, |page, subcommand| {
+        format!("{page}\n{}", section(subcommand, "##"))
+    })
 }
 
 #[cfg(test)]

@@ -27,7 +27,8 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
     for _ in 0..POLLS_MAX {
         let were_taken = requests.iter().all(|request| !request.exists());
         if !requests.is_empty() {
-            // After the last request is taken, this is the time to delete the files.
+            // Wait once more after the last request is picked up, so that its daemon can delete the
+            // files.
             thread::park_timeout(POLL_INTERVAL);
         }
         if were_taken {
@@ -46,7 +47,8 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
     errors
 }
 
-/// Cleans a place, or returns the file by which its running daemon is asked to.
+/// Cleans a directory. If its daemon is running, creates a request file for the daemon instead, and
+/// returns that file's path.
 fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
     let locked = match place.purpose {
         DiskPurpose::WorkerCache => place.owner.clone(),
@@ -93,6 +95,6 @@ fn clean_stopped_worker(dir: &Path) -> io::Result<()> {
     contents.try_for_each(|path| remove_tree(&path))
 }
 
-/// Daemons look for requests every five seconds at least.
+/// Time between checks for pending requests. Daemons poll at least every five seconds.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLLS_MAX: u32 = 15;

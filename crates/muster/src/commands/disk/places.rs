@@ -18,9 +18,9 @@ use serde::Serialize;
 #[derive(Debug)]
 pub struct DiskPlace {
     pub purpose: DiskPurpose,
-    /// Its path, without links.
+    /// The canonical path.
     pub path: PathBuf,
-    /// The directory that has it, or that has a link to it.
+    /// The parent directory, determined before symbolic links are resolved.
     pub owner: PathBuf,
 }
 
@@ -43,7 +43,7 @@ pub enum DiskPurpose {
 }
 
 impl DiskPurpose {
-    /// Returns its name for people.
+    /// Returns a human-readable description.
     pub fn describe(self) -> &'static str {
         match self {
             DiskPurpose::MasterFiles => "inputs and results at a master",
@@ -132,7 +132,7 @@ impl Places {
             let is_foreman = Credentials::load(dir)
                 .ok()
                 .flatten()
-                .is_some_and(|it| it.peer().role == Role::Foreman);
+                .is_some_and(|credentials| credentials.peer().role == Role::Foreman);
             self.add(DiskPurpose::Journal, dir);
             self.add(
                 if is_foreman {
@@ -148,7 +148,7 @@ impl Places {
         }
     }
 
-    /// Adds a directory that exists. Its first purpose counts.
+    /// Adds a directory if it exists. A directory that is added twice keeps its first purpose.
     fn add(&mut self, purpose: DiskPurpose, dir: &Path) {
         if let Ok(path) = dir.canonicalize() {
             let owner = dir.parent().unwrap_or(dir).to_owned();

@@ -84,7 +84,7 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&sta
         })
     }
 
-    /// Returns the state directory of the foreman that is meant, if one is.
+    /// Returns the foreman's state directory, or `None` if the command targets a master.
     fn foreman_dir(&self) -> Result<Option<PathBuf>, CommandError> {
         if self.site.is_some() {
             return foreman_dir(self.site.as_ref()).map(Some);
@@ -93,7 +93,7 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&sta
             let has = |role| {
                 host.roles()
                     .iter()
-                    .any(|it| it.credentials.peer().role == role)
+                    .any(|joined_role| joined_role.credentials.peer().role == role)
             };
             has(Role::Foreman) && !has(Role::User)
         });
@@ -109,7 +109,7 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&sta
         change: &Drains,
     ) -> Result<ChangedDrains, CommandError> {
         let windows = drains::update(dir, |windows| {
-            windows.retain(|it| it.ends_ms > wall_ms());
+            windows.retain(|window| window.ends_ms > wall_ms());
             change.apply_to(windows);
         });
         let windows = windows.map_err(|source| FileError::new(dir, source))?;
@@ -138,7 +138,11 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&sta
 }
 
 async fn drained_by_sites(client: &Client) -> Vec<(String, String)> {
-    let notes = client.status().await.map(|it| it.notes).unwrap_or_default();
+    let notes = client
+        .status()
+        .await
+        .map(|status| status.notes)
+        .unwrap_or_default();
     let drained = notes.iter().filter_map(|note| {
         let note = note.typed()?;
         let NoteKind::Drained { name } = &note.kind else {
@@ -151,28 +155,31 @@ async fn drained_by_sites(client: &Client) -> Vec<(String, String)> {
 
 async fn known_names(client: &Client) -> Option<BTreeSet<String>> {
     let workers = client.workers().await.ok()??.workers.into_iter();
-    let mut names = BTreeSet::from_iter(workers.flat_map(|it| [it.host, it.key.name, it.key.site]));
+    let mut names = BTreeSet::from_iter(
+        workers.flat_map(|worker| [worker.host, worker.key.name, worker.key.site]),
+    );
     let sites = client
         .status()
         .await
         .ok()?
         .activity
         .into_iter()
-        .flat_map(|it| it.sites);
-    names.extend(sites.map(|it| it.site));
+        .flat_map(|activity| activity.sites);
+    names.extend(sites.map(|site| site.site));
     Some(names)
 }
 
-/// Waits until a foreman, which reads its file every two seconds, names the drains that have begun.
+/// Waits until the foreman's status lists the active drains. The foreman rereads its drain file
+/// every two seconds.
 async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
-    for _ in 0..LOOKS_MAX {
+    for _ in 0..POLLS_MAX {
         let Ok(status) = client.status().await else {
             return;
         };
         let own = status
             .notes
             .iter()
-            .filter_map(|it| it.typed().filter(|note| note.origin.is_none()));
+            .filter_map(|status_note| status_note.typed().filter(|note| note.origin.is_none()));
         let applied = own.filter_map(|note| {
             if let NoteKind::Drained { name } = &note.kind {
                 Some(name)
@@ -180,16 +187,18 @@ async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
                 None
             }
         });
-        let begun = windows.iter().filter(|it| it.begins_ms <= wall_ms());
-        if BTreeSet::from_iter(applied) == BTreeSet::from_iter(begun.map(|it| &it.name)) {
+        let begun = windows
+            .iter()
+            .filter(|window| window.begins_ms <= wall_ms());
+        if BTreeSet::from_iter(applied) == BTreeSet::from_iter(begun.map(|window| &window.name)) {
             return;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     eprintln!(
         "muster: warning: the foreman has not applied the change; restart the foreman if it runs an earlier release"
     );
 }
 
-const LOOKS_MAX: u32 = 50;
-const LOOK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+const POLLS_MAX: u32 = 50;
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);

@@ -13,16 +13,16 @@ use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
 
 /// The paths that the command's process opens as its standard streams.
 pub struct StreamPaths {
-    /// Of standard input, output and error. Empty ones are returned with the result.
+    /// Paths for standard input, output and error. Output without a path is returned in the result.
     pub paths: Vec<String>,
     /// The input option that uploads standard input as a file, if needed.
     pub input: Option<String>,
     relays: Vec<Relay>,
-    /// Keeps what standard input contained until the process has opened its pipe.
+    /// Holds the FIFO open, so that buffered input survives until the process opens it.
     _stdin: Option<File>,
 }
 
-/// Copies what a process writes to a pipe with a name, from there to a standard stream of this process.
+/// Copies a task's output from a FIFO to a standard stream of this process.
 struct Relay {
     /// Keeps the pipe open until the process has ended.
     pipe: File,
@@ -30,8 +30,8 @@ struct Relay {
 }
 
 impl StreamPaths {
-    /// The streams of this process, for a process of the same user on this host. A terminal is read here: it answers only its
-    /// foreground job.
+    /// Exposes this process's streams to another process of the same user on this host. Terminal
+    /// input is relayed, because only the foreground job may read a terminal.
     pub fn of_this_process(scratch: &Path) -> Result<StreamPaths, CommandError> {
         let of = |number| format!("/proc/{}/fd/{number}", std::process::id());
         let (stdin, pipe) = if io::stdin().is_terminal() || is_socket(io::stdin()) {
@@ -67,7 +67,7 @@ impl StreamPaths {
         })
     }
 
-    /// Waits until all that the process has written is at its place.
+    /// Waits until the relays have copied all output.
     pub async fn finish(self) -> io::Result<()> {
         for Relay { pipe, copying } in self.relays {
             drop(pipe);
@@ -121,10 +121,10 @@ impl Relay {
     }
 }
 
-/// Makes a pipe with a name. Returns its ends, for reading and for writing.
+/// Creates a FIFO and returns its read and write ends.
 fn make_pipe(path: &Path) -> io::Result<(File, File)> {
     mkfifoat(CWD, path, Mode::RUSR | Mode::WUSR)?;
-    // Opening to read does not wait for a writer, but reading does.
+    // Open without blocking, because there is no writer yet. Then switch to blocking reads.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let reader = rustix::fs::open(path, flags, Mode::empty())?;
     rustix::fs::fcntl_setfl(&reader, OFlags::RDONLY)?;
@@ -134,11 +134,13 @@ fn make_pipe(path: &Path) -> io::Result<(File, File)> {
 
 /// Returns whether two streams lead to the same file, as after `2>&1`.
 fn is_one_file(streams: [BorrowedFd<'_>; 2]) -> bool {
-    let [a, b] = streams.map(|stream| rustix::fs::fstat(stream).map(|it| (it.st_dev, it.st_ino)));
+    let [a, b] =
+        streams.map(|stream| rustix::fs::fstat(stream).map(|stat| (stat.st_dev, stat.st_ino)));
     a.is_ok() && a == b
 }
 
-/// Copies standard input to a pipe with a name, from now on and until it ends. Returns that name, and an end to keep open.
+/// Copies standard input to a FIFO in the background. Returns the FIFO's path and a read end, which
+/// the caller must keep open.
 fn forward_stdin(scratch: &Path) -> Result<(String, File), CommandError> {
     let path = scratch.join("stdin");
     let made = make_pipe(&path).map_err(|source| FileError::new(&path, source));

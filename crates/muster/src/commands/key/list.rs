@@ -33,8 +33,8 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
         let members = members.iter().map(|member| {
             let contact = authority.last_contact(member);
             json!({
-                "host": contact.map(|it| it.host),
-                "last_contact_ms": contact.map(|it| it.at_ms),
+                "host": contact.map(|contact| contact.host),
+                "last_contact_ms": contact.map(|contact| contact.at_ms),
                 "name": member.peer.to_string(),
                 "key": member.key.to_string(),
                 "expires_ms": member.expires_ms,
@@ -110,15 +110,15 @@ fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
         };
         let key = member.key.to_string()[..KEY_DIGITS].to_owned();
         let contact = authority.last_contact(member);
-        let host = contact.map_or("-".to_owned(), |it| it.host.to_string());
+        let host = contact.map_or("-".to_owned(), |contact| contact.host.to_string());
         let ago = |at_ms| format!("{} ago", format_minutes(wall_ms().saturating_sub(at_ms)));
-        let last = contact.map_or("-".to_owned(), |it| ago(it.at_ms));
+        let last = contact.map_or("-".to_owned(), |contact| ago(contact.at_ms));
         table.row([&member.peer, &key, &host, &last, &state]);
     }
     table.to_string()
 }
 
-/// Whether its certificate expires within a week, or has expired.
+/// Whether an active member's certificate has expired or expires within a week.
 fn is_expiring(member: &JoinedMember) -> bool {
     member.revoked.is_none() && !member.is_shut_out && member.expires_ms <= wall_ms() + WARNING_MS
 }

@@ -43,8 +43,8 @@ pub struct RevokeArgs {
     master: MasterAddressArgs,
 }
 
-/// Whether a name on the command line means a member.
-fn is_meant(name: &str, member: &JoinedMember) -> bool {
+/// Whether a name on the command line matches `member`.
+fn matches_member(name: &str, member: &JoinedMember) -> bool {
     let peer = &member.peer;
     let is_key = name.len() >= KEY_DIGITS / 2 && member.key.to_string().starts_with(name);
     let is_its_standby = peer.role == muster_proto::Role::Master
@@ -64,7 +64,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
     for name in &args.names {
         let found: Vec<JoinedMember> = members
             .iter()
-            .filter(|member| is_meant(name, member))
+            .filter(|member| matches_member(name, member))
             .cloned()
             .collect();
         if found.is_empty() {
@@ -127,7 +127,7 @@ async fn offer_to_cancel(
     let location = location_at(address, &args.master.location());
     let client = location.connect(CONNECT_TIMEOUT).await?;
     let tasks = open_tasks_of(&client, people).await?;
-    // Nothing keeps a link alive while the question is open.
+    // Disconnect, because nothing keeps the connection alive while the prompt blocks.
     client.close().await;
     let count: u64 = tasks.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
     if count == 0 {
@@ -164,7 +164,7 @@ async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange
     let states = client.task_states(&all).await?;
     let open = states
         .iter()
-        .filter(|it| it.state == muster_proto::wire::KnownState::Open && !it.is_own);
+        .filter(|found| found.state == muster_proto::wire::KnownState::Open && !found.is_own);
     let mut tasks = Vec::new();
     let note = |record: &TaskRecord| {
         tasks.extend(
@@ -176,7 +176,7 @@ async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange
         );
         Ok(())
     };
-    TaskFilter::of(open.map(|it| it.range).collect())
+    TaskFilter::of(open.map(|found| found.range).collect())
         .for_each(client, note)
         .await?;
     Ok(to_ranges(tasks))

@@ -223,7 +223,7 @@ impl MakeflowArgs {
         }
     }
 
-    /// Commands around each rule's own, the innermost first.
+    /// Returns the commands that wrap each rule's command, innermost first.
     fn wrappers(&self) -> Vec<String> {
         let docker = self.docker.as_ref().map(|image| {
             format!(
@@ -241,7 +241,7 @@ impl MakeflowArgs {
         let shell = self
             .shell
             .iter()
-            .map(|it| format!("{} []", quote_line(&it.words())));
+            .map(|shell| format!("{} []", quote_line(&shell.words())));
         shell
             .chain(self.wrapper.iter().cloned())
             .chain(images)

@@ -11,14 +11,14 @@ pub struct OtherOptions {
 }
 
 impl OtherOptions {
-    /// Refuses the options whose loss would change results.
+    /// Rejects the options that cannot be ignored without changing results.
     pub fn check(&self) -> Result<(), Unsupported> {
         self.refused
             .first()
             .map_or(Ok(()), |name| Err(Unsupported(format!("--{name}"))))
     }
 
-    /// Names the options that have no effect.
+    /// Warns about each ignored option.
     pub fn warn(&self) {
         for name in &self.without_effect {
             eprintln!("muster: warning: --{name} has no effect");
@@ -79,7 +79,7 @@ fn long_name(word: &'static str) -> &'static str {
         .trim_end_matches('=')
 }
 
-/// Each is `[SHORT,]LONG`, and ends with `=` if it takes a value.
+/// The ignored options, each written as `[SHORT,]LONG` with a trailing `=` if it takes a value.
 const WITHOUT_EFFECT: &str = "A,disable-afs-check a,advertise E,wq-estimate-capacity= L,batch-log= S,submission-timeout= \
     t,keepalive-timeout= u,keepalive-interval= m,email= f,summary-log= wq-keepalive-timeout= wq-keepalive-interval= shared-fs= \
     debug-rotate-max= local-disk= gc-size= work-queue-preferred-connection= preferred-connection= batch-mem-type= file-status= \

@@ -144,5 +144,5 @@ fn find_key(host: &str, members: &[JoinedMember]) -> Result<Digest, UnknownHost>
     }
 }
 
-/// The least digits by which the beginning of a key names a member.
+/// Minimum length of a key prefix that identifies a member.
 const KEY_DIGITS_MIN: usize = 8;

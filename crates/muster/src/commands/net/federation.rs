@@ -70,7 +70,7 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
         };
         if listed
             .as_ref()
-            .is_some_and(|it| !it.projects.contains_key(name))
+            .is_some_and(|listed| !listed.projects.contains_key(name))
             && args.master.is_none()
         {
             let text = format!(
@@ -138,7 +138,7 @@ async fn read_catalog(
 async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &mut Steps) {
     let probes = members
         .iter()
-        .map(|it| Probe::of(&it.addresses, Role::Catalog, credentials));
+        .map(|member| Probe::of(&member.addresses, Role::Catalog, credentials));
     for (member, probe) in members.iter().zip(join_all(probes).await) {
         let who = member.peer.to_string();
         match probe {
@@ -148,7 +148,7 @@ async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &m
                     true,
                     format!("{who} answers {}", probe.describe()),
                 );
-                probe.judge(&who, steps);
+                probe.check_version_and_clock(&who, steps);
             }
             Err(why) => {
                 let remedy = "start it, or open its port; if it is gone for good, use `muster catalog remove`";
@@ -186,7 +186,7 @@ async fn ask_master(
             .await
             .map_err(ProbeFailure::other)?;
         let status = client.status().await.map_err(ProbeFailure::other);
-        if status.as_ref().is_ok_and(|it| it.standby.is_none()) {
+        if status.as_ref().is_ok_and(|status| status.standby.is_none()) {
             check_allowed_standbys(name, probe.address, credentials, steps).await;
         }
         client.close().await;
@@ -199,7 +199,7 @@ async fn ask_master(
                 true,
                 format!("{who} answers {}", probe.describe()),
             );
-            probe.judge(&who, steps);
+            probe.check_version_and_clock(&who, steps);
             Some(status)
         }
         Err(why) => {
@@ -214,7 +214,8 @@ async fn ask_master(
     }
 }
 
-/// Judges a project that has had no standby since its master started. Only an owner may list the allowed hosts.
+/// Checks whether a project without a connected standby expects one. Only an owner may list the
+/// allowed hosts.
 async fn check_allowed_standbys(
     project: &str,
     master: SocketAddr,
@@ -275,16 +276,22 @@ fn check_sites(
     listed: Option<&Registrations>,
     steps: &mut Steps,
 ) {
-    let registered = listed
-        .map(|it| BTreeSet::from_iter(it.foremen.keys().filter_map(|key| key.split('/').next())));
-    for site in status.activity.iter().flat_map(|it| &it.sites) {
+    let registered = listed.map(|listed| {
+        BTreeSet::from_iter(
+            listed
+                .foremen
+                .keys()
+                .filter_map(|key| key.split('/').next()),
+        )
+    });
+    for site in status.activity.iter().flat_map(|activity| &activity.sites) {
         let name = &site.site;
         if site.is_silent {
             let text = format!(
                 "{name} has lost its link to {project}: start its foreman, or run this check there; if it is gone for good, run `muster site forget {name}`"
             );
             steps.add("site", false, text);
-        } else if status.sites.iter().any(|it| it.peer.site == *name) {
+        } else if status.sites.iter().any(|linked| linked.peer.site == *name) {
             steps.add(
                 "site",
                 true,
@@ -296,7 +303,7 @@ fn check_sites(
             if site.parent_site.is_empty()
                 && registered
                     .as_ref()
-                    .is_some_and(|it| !it.contains(name.as_str()))
+                    .is_some_and(|sites| !sites.contains(name.as_str()))
             {
                 let text = format!(
                     "the foreman of {name} is not in the catalog, and would not follow a standby: run this check there, and upgrade an earlier release"
@@ -307,7 +314,7 @@ fn check_sites(
     }
 }
 
-/// Judges whether each site can get workers.
+/// Checks whether each site can get workers.
 fn check_pools(status: &StatusReply, steps: &mut Steps) {
     for (site, idle) in &status.idle_pools {
         let text = format!(
@@ -336,10 +343,10 @@ fn check_pools(status: &StatusReply, steps: &mut Steps) {
     }
 }
 
-/// Adds the facts about links, releases and certificates that are no problems yet.
+/// Reports TCP fallbacks, older releases and the next certificate expiry.
 fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
     for note in &status.notes {
-        let Some(kind) = note.typed().map(|it| &it.kind) else {
+        let Some(kind) = note.typed().map(|typed| &typed.kind) else {
             continue;
         };
         let text = format!("{project}: {note}");
@@ -352,9 +359,9 @@ fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
             steps.warn("version", text);
         }
     }
-    if let Some(left_ms) = status.certificates_left.map(|it| it.0 / 1_000) {
-        let is_right = left_ms > WARNING_MS;
-        let remedy = if is_right {
+    if let Some(left_ms) = status.certificates_left.map(|left| left.0 / 1_000) {
+        let is_ok = left_ms > WARNING_MS;
+        let remedy = if is_ok {
             ""
         } else {
             ": start a daemon on the host of the key, which renews it"
@@ -363,7 +370,7 @@ fn check_notes(project: &str, status: &StatusReply, steps: &mut Steps) {
             "the next certificate of {project} or its sites expires in {}{remedy}",
             format_minutes(left_ms)
         );
-        steps.add("certificate", is_right, text);
+        steps.add("certificate", is_ok, text);
     }
 }
 
@@ -376,10 +383,10 @@ async fn check_foremen(
 ) {
     let probes = foremen
         .values()
-        .map(|it| Probe::of(it, Role::Foreman, credentials));
+        .map(|addresses| Probe::of(addresses, Role::Foreman, credentials));
     for (name, probe) in foremen.keys().zip(join_all(probes).await) {
         if let Ok(probe) = probe {
-            probe.judge(&format!("the foreman {name}"), steps);
+            probe.check_version_and_clock(&format!("the foreman {name}"), steps);
         }
     }
 }

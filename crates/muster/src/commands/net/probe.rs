@@ -15,13 +15,13 @@ use tokio::time::timeout;
 
 use super::Steps;
 
-/// What a daemon has shown of itself.
+/// The results of probing a daemon.
 pub struct Probe {
     pub address: SocketAddr,
     version: u16,
     carrier: Carrier,
     round_trip: Duration,
-    /// The time by which its clock is ahead of this host's.
+    /// How far the daemon's clock is ahead of this host's.
     ahead_ms: i64,
 }
 
@@ -29,7 +29,7 @@ pub struct Probe {
 pub enum ProbeFailure {
     /// The daemon answers, and says why this account's key is revoked.
     Revoked(String),
-    /// Any other reason, for people.
+    /// Any other failure, as a human-readable message.
     NotReached(String),
 }
 
@@ -39,7 +39,7 @@ impl ProbeFailure {
         ProbeFailure::NotReached(error.to_string())
     }
 
-    /// Says what is wrong with the daemon `who`. `remedy` is for one that is not reached.
+    /// Describes the failure for the daemon `who`, with `remedy` if the daemon is unreachable.
     pub fn describe(&self, who: &str, addresses: &[String], remedy: &str) -> String {
         match self {
             ProbeFailure::Revoked(why) => format!(
@@ -57,7 +57,7 @@ impl Probe {
     /// Connects to the first of the addresses at which a daemon of this role answers.
     ///
     /// # Errors
-    /// The reason why the last one has failed.
+    /// Fails if no address answers in time, or with the last error if all attempts fail.
     pub async fn of(
         addresses: &[String],
         role: Role,
@@ -92,7 +92,7 @@ impl Probe {
         let (mut sending, mut frames) = hello.map_err(ProbeFailure::other)?;
         let version = frames.version();
         if role == Role::Catalog {
-            // A replica tells clients by their first frame. This one does nothing.
+            // A replica recognises a client by its first frame, so send a frame that has no effect.
             let mut bytes = Vec::new();
             Frame::from(CatalogCancel { id: 0 }).encode_for(version, &mut bytes);
             sending
@@ -100,10 +100,12 @@ impl Probe {
                 .await
                 .map_err(ProbeFailure::other)?;
         }
-        let mut told = None;
-        while version >= TENTH_VERSION && told.is_none() {
-            if let Frame::Addresses(it) = frames.next(role).await.map_err(ProbeFailure::other)? {
-                told = Some(it);
+        let mut announced = None;
+        while version >= TENTH_VERSION && announced.is_none() {
+            if let Frame::Addresses(addresses) =
+                frames.next(role).await.map_err(ProbeFailure::other)?
+            {
+                announced = Some(addresses);
             }
         }
         let probe = Probe {
@@ -111,15 +113,15 @@ impl Probe {
             version,
             carrier: link.carrier(),
             round_trip: link.statistics().rtt,
-            ahead_ms: told
-                .as_ref()
-                .map_or(0, |it| it.wall_ms.wrapping_sub(wall_ms()).cast_signed()),
+            ahead_ms: announced.as_ref().map_or(0, |announced| {
+                announced.wall_ms.wrapping_sub(wall_ms()).cast_signed()
+            }),
         };
         link.finish(CloseCode::Done).await;
         Ok(probe)
     }
 
-    /// Says how it is reached.
+    /// Describes the address, transport and round-trip time.
     pub fn describe(&self) -> String {
         let by = if self.carrier == Carrier::Tcp {
             " by TCP"
@@ -134,7 +136,7 @@ impl Probe {
     }
 
     /// Adds what is wrong with the version and the clock of the daemon `who`.
-    pub fn judge(&self, who: &str, steps: &mut Steps) {
+    pub fn check_version_and_clock(&self, who: &str, steps: &mut Steps) {
         if self.version < VERSIONS.1 {
             let text = format!(
                 "{who} speaks wire version {}, and this executable {}: upgrade it",
@@ -150,15 +152,15 @@ impl Probe {
         };
         let text = format!("{who} is {seconds} s {side} this host: run NTP on both");
         match seconds {
-            ..CLOCK_NOTED_S => {}
-            CLOCK_NOTED_S..CLOCK_WRONG_S => steps.warn("clock", text),
+            ..CLOCK_SKEW_WARNING_S => {}
+            CLOCK_SKEW_WARNING_S..CLOCK_SKEW_ERROR_S => steps.warn("clock", text),
             _ => steps.add("clock", false, text),
         }
     }
 }
 
-/// It allows for a connection by TCP between continents.
+/// Long enough for an intercontinental TCP connection.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
-const CLOCK_NOTED_S: i64 = 10;
-/// Certificates tolerate a day.
-const CLOCK_WRONG_S: i64 = 3_600;
+const CLOCK_SKEW_WARNING_S: i64 = 10;
+/// Clock skew at which the check fails. Certificates tolerate one day.
+const CLOCK_SKEW_ERROR_S: i64 = 3_600;

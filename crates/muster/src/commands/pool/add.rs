@@ -46,7 +46,7 @@ pub struct AddArgs {
     ec2: Ec2Args,
 }
 
-/// Defines a pool, which its site's foreman begins to keep.
+/// Defines a pool, which the site's foreman then manages.
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let site = args.site()?;
     let system = args.system()?;

@@ -33,7 +33,7 @@ pub struct Ec2Args {
 }
 
 impl Ec2Args {
-    /// Whether any of them is given.
+    /// Whether any EC2 option was given.
     pub fn is_given(&self) -> bool {
         self.program_url.is_some()
             || self.program_sha256.is_some()
@@ -93,8 +93,7 @@ fn parse_url(text: &str) -> Result<String, &'static str> {
         .ok_or("expected a URL with https:// or http://, or s3://BUCKET/KEY")
 }
 
-/// Whether a URL has a signature that ends within a year, in a form of S3, CloudFront, Google Cloud
-/// Storage or Azure.
+/// Whether a signed S3, CloudFront, Google Cloud Storage or Azure URL expires within a year.
 fn expires_soon(url: &str, now: Timestamp) -> bool {
     let query = url.split_once('?').map_or("", |(_, query)| query);
     let value = |name: &str| {
@@ -106,7 +105,7 @@ fn expires_soon(url: &str, now: Timestamp) -> bool {
         let day: Timestamp = format!("{}T23:59:59Z", text.get(..10)?).parse().ok()?;
         Some(day.as_second())
     };
-    // These last a week at most.
+    // Signatures with `X-Amz-` or `X-Goog-` parameters are valid for a week at most.
     value("X-Amz-Expires").or(value("X-Goog-Expires")).is_some()
         || value("X-Amz-Security-Token").is_some()
         || value("Expires").is_some_and(|end| is_soon(end.parse().ok()))

@@ -152,10 +152,10 @@ pub fn note_of(job: &Job) -> &str {
         JobEndCause::NodeFailure => "its node has failed",
     });
     let notes = [&job.failure, &job.connect_error, cause];
-    (notes.into_iter().find(|it| !it.is_empty())).unwrap_or(&job.reason)
+    (notes.into_iter().find(|note| !note.is_empty())).unwrap_or(&job.reason)
 }
 
-/// The most important of what keeps a pool from working.
+/// Returns the pool's most important problem, or an empty string.
 fn pool_note(pool: &Pool) -> String {
     let queued = pool
         .jobs

@@ -36,7 +36,7 @@ impl<'a> RecordedCommands<'a> {
         }
     }
 
-    /// Returns what the arguments of the submit of `task` meant, unless that is unknown.
+    /// Returns the environment and predecessors with which `task` was submitted, if they are known.
     fn context_of(
         &self,
         submit: &RememberedSubmit,
@@ -51,9 +51,11 @@ impl<'a> RecordedCommands<'a> {
                 environment: spec.settings.environment.clone(),
                 predecessors: Vec::new(),
             }),
-            // A release before wire version 9 has not recorded it.
+            // Releases before wire version 9 did not record the context.
             (None, Reading::Tasks { .. }) => Some(args.context(spec, self.address, self.name)?)
-                .filter(|it| !spec.options.reads_environment() && !is_later(it, task)),
+                .filter(|context| {
+                    !spec.options.reads_environment() && !has_newer_predecessor(context, task)
+                }),
         })
     }
 }
@@ -68,7 +70,7 @@ impl RetryCommand for RecordedCommands<'_> {
         let args: SubmitArgs = match (submit.is_run, reading) {
             (false, _) => parse_arguments(&submit.arguments)?,
             (true, Reading::Files) => (self.parse_run)(&submit.arguments)?,
-            // `retry --run` or a resume submits these again.
+            // The tasks of a `muster run` are resubmitted by `retry --run` or by a resume.
             (true, Reading::Tasks { .. }) => return Ok(None),
         };
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
@@ -115,13 +117,14 @@ pub(super) fn parse_arguments<T: clap::Args>(arguments: &[String]) -> Result<T, 
     args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
 }
 
-/// Whether a predecessor is not older than `task`. `last` and `all` mean other tasks now than they did.
-fn is_later(context: &SubmitContext, task: TaskId) -> bool {
+/// Whether any predecessor is at least as new as `task`. This shows that `last` or `all` now
+/// selects different tasks than in the original submit.
+fn has_newer_predecessor(context: &SubmitContext, task: TaskId) -> bool {
     context
         .predecessors
         .iter()
         .any(|dependency| match dependency {
-            TaskDependency::Common(it) => it.last >= task,
-            TaskDependency::Each(ranges) => ranges.iter().any(|it| it.1 >= task),
+            TaskDependency::Common(common) => common.last >= task,
+            TaskDependency::Each(ranges) => ranges.iter().any(|range| range.1 >= task),
         })
 }

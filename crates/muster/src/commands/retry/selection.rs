@@ -22,19 +22,19 @@ use crate::task_list::TaskFilter;
 /// The tasks of a retry.
 #[derive(Debug, Default)]
 pub struct RetrySelection {
-    /// The tasks that are to run again.
     pub tasks: Records,
     /// The entries of `tasks` that were not selected, but failed because of a selected task.
     pub followers: TaskSet,
-    /// Whether the user has named them by their numbers.
+    /// Whether the user selected the tasks by number.
     pub is_by_number: bool,
     /// Whether a task that may belong to the selection is missing.
     pub has_gaps: bool,
 }
 
 impl RetrySelection {
-    /// Finds the tasks that `text`, parsed as `filter`, selects at the master `name`, and says
-    /// which it leaves out. `submitted_again` run again without the master's knowledge.
+    /// Finds the tasks that `text`, parsed as `filter`, selects at the master `name`, and reports
+    /// skipped tasks. `submitted_again` holds resubmitted tasks that the master does not know to be
+    /// retried.
     ///
     /// # Errors
     /// The selection is wrong, the master cannot be reached, or a record cannot be read.
@@ -72,13 +72,15 @@ impl RetrySelection {
         }
         let tasks = &mut selection.tasks;
         if filter.is_by_state() {
-            tasks.retain(|task, it| it.retried_as.is_none() && !submitted_again.contains(task));
+            tasks.retain(|task, record| {
+                record.retried_as.is_none() && !submitted_again.contains(task)
+            });
         }
         follow_retries(client, tasks).await?;
         let is_open =
-            |it: &&TaskRecord| matches!(it.state, TaskState::Waiting | TaskState::Running);
-        let open = Vec::from_iter(tasks.values().filter(is_open).map(|it| it.task));
-        tasks.retain(|_, it| !is_open(&&*it));
+            |record: &&TaskRecord| matches!(record.state, TaskState::Waiting | TaskState::Running);
+        let open = Vec::from_iter(tasks.values().filter(is_open).map(|record| record.task));
+        tasks.retain(|_, record| !is_open(&&*record));
         note(open, "not retried, because still waiting or running");
         if !selection.is_by_number {
             leave_out_superseded(client, tasks, records).await?;
@@ -149,7 +151,8 @@ impl RetrySelection {
         let first = self.tasks.keys().next().copied().unwrap_or_default();
         let add = |record: &TaskRecord| {
             if record.retried_as.is_none()
-                && prevented_by(record).is_some_and(|it| self.tasks.contains_key(&it))
+                && prevented_by(record)
+                    .is_some_and(|predecessor| self.tasks.contains_key(&predecessor))
                 && self.tasks.insert(record.task, record.clone()).is_none()
             {
                 self.followers.insert(record.task);
@@ -176,7 +179,9 @@ async fn leave_out_superseded(
     tasks: &mut Records,
     records: &mut RecordedTasks,
 ) -> Result<(), CommandError> {
-    let unsuccessful = tasks.values().filter(|it| it.state != TaskState::Done);
+    let unsuccessful = tasks
+        .values()
+        .filter(|record| record.state != TaskState::Done);
     let unsuccessful = unsuccessful
         .map(|record| (record.task, record.task))
         .collect();
@@ -220,13 +225,14 @@ async fn leave_out_superseded(
         tasks
             .keys()
             .copied()
-            .filter(|it| records.submitted.place_in_run(client, *it).is_none()),
+            .filter(|task| records.submitted.place_in_run(client, *task).is_none()),
         "submitted through a library or from another computer, so Muster cannot tell whether a later run has succeeded; `wait` downloads the new outputs to its current directory, and does not overwrite files",
     );
     Ok(())
 }
 
-/// Names skipped tasks run by run, so that forcing one run does not repeat the typos of others.
+/// Reports skipped tasks per run, so that the user can force one run without repeating mistyped
+/// commands from other runs.
 fn note_skipped(
     client: &Client,
     tasks: &TaskSet,
@@ -256,7 +262,8 @@ fn note_skipped(
     Ok(())
 }
 
-/// Replaces each task whose last retry has failed too by that retry, which its followers wait for.
+/// Replaces a task with its latest retry if that retry also failed, because dependent tasks wait
+/// for the latest retry.
 async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), CommandError> {
     let retry_of = |(task, record): (&TaskId, &TaskRecord)| Some((record.retried_as?, *task));
     // The selected task that each retry stands for.

@@ -58,7 +58,7 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         );
     }
     let mut submit: SubmitArgs = parse_arguments(arguments)?;
-    // The default project may be another one by now.
+    // The default project may have changed since the submit.
     if submit.master.master.is_none() {
         submit.master.project = Some(run.start.master.clone());
     }

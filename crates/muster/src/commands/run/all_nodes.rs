@@ -31,14 +31,14 @@ use crate::allocation::Allocation;
 use crate::allocation::node_plan::{NodePlan, PlanDir};
 use crate::output::print_warnings;
 
-/// The workers on the nodes of a job. Dropping it ends them.
+/// The workers on the nodes of a batch job. They are stopped on drop.
 pub struct NodeWorkers {
     nodes: usize,
     launchers: RefCell<Vec<Child>>,
     dir: PlanDir,
-    /// What launchers and workers write.
+    /// The combined output of the launchers and workers.
     log: PathBuf,
-    /// Removes `dir`.
+    /// Removes `dir` on drop.
     _scratch: Scratch,
 }
 
@@ -67,10 +67,10 @@ impl NodeWorkers {
             is_pinned: pinning == Pinning::Always,
             ..NodePlan::new(Vec::from_iter(addresses).join(","), site_name(0))
         };
-        // MUSTER_SCRATCH may name a disk of this node.
+        // Use the shared state directory, because `MUSTER_SCRATCH` may be a node-local disk.
         let base = dirs::state()?.join("nodes");
-        let scratch =
-            std::path::absolute(&base).and_then(|it| Scratch::create(&it, Cleanup::Remove));
+        let scratch = std::path::absolute(&base)
+            .and_then(|absolute| Scratch::create(&absolute, Cleanup::Remove));
         let scratch = scratch.map_err(|source| FileError::new(&base, source))?;
         let mut workers = NodeWorkers {
             nodes: allocation.nodes(),
@@ -117,10 +117,16 @@ impl NodeWorkers {
         let clock = Clock::start();
         let started = clock.now();
         loop {
-            let connected: u64 = client.status().await?.sites.iter().map(|it| it.below).sum();
+            let connected: u64 = client
+                .status()
+                .await?
+                .sites
+                .iter()
+                .map(|site| site.below)
+                .sum();
             let waited = clock.now().since(started);
             if connected >= self.nodes as u64 {
-                self.check_room(ensemble)?;
+                self.check_capacity(ensemble)?;
                 return Ok(connected);
             } else if connected > 0 && waited > LATE_TIMEOUT {
                 let (nodes, log) = (self.nodes, self.describe_log());
@@ -140,11 +146,12 @@ impl NodeWorkers {
         }
     }
 
-    fn check_room(&self, ensemble: &Ensemble) -> Result<(), CommandError> {
+    fn check_capacity(&self, ensemble: &Ensemble) -> Result<(), CommandError> {
         let capacities = self.dir.capacities();
-        let refusals = capacities.iter().filter_map(|it| {
-            it.largest_request(ensemble)
-                .and_then(|_| it.plan(ensemble.resources(), 1, None))
+        let refusals = capacities.iter().filter_map(|capacity| {
+            capacity
+                .largest_request(ensemble)
+                .and_then(|_| capacity.plan(ensemble.resources(), 1, None))
                 .err()
         });
         let mut refusals = Vec::from_iter(refusals);
@@ -152,13 +159,13 @@ impl NodeWorkers {
         refusals
             .pop()
             .filter(|_| is_hopeless)
-            .map_or(Ok(()), |it| Err(it.into()))
+            .map_or(Ok(()), |refusal| Err(refusal.into()))
     }
 
     /// Completes when no worker is left, so that no task can end any more. Cancel safe.
     pub async fn lost(&self) -> CommandError {
         self.wait_for_end().await;
-        // The last outcomes may be on their way.
+        // The last outcomes may still be in transit.
         sleep(LAST_OUTCOMES).await;
         NodesError::AllLeft(self.describe_log()).into()
     }
@@ -166,7 +173,7 @@ impl NodeWorkers {
     /// Lets the workers remove their files and exit.
     pub async fn stop(self) {
         self.dir.stop();
-        // Dropping ends the launchers that are left.
+        // `Drop` terminates any remaining launchers.
         timeout(STOP_TIMEOUT, self.wait_for_end()).await.ok();
     }
 
@@ -178,7 +185,7 @@ impl NodeWorkers {
 
     fn is_running(&self) -> bool {
         let mut launchers = self.launchers.borrow_mut();
-        launchers.retain_mut(|it| matches!(it.try_wait(), Ok(None)));
+        launchers.retain_mut(|launcher| matches!(launcher.try_wait(), Ok(None)));
         !launchers.is_empty()
     }
 
@@ -242,7 +249,7 @@ impl Diagnostic for NodesError {
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The time after which tasks start without the nodes that are missing.
 const LATE_TIMEOUT: Span = Span::secs(15);
-/// Prologs of nodes may take minutes.
+/// How long to wait for the first worker. Node prolog scripts can take minutes.
 const START_TIMEOUT: Span = Span::secs(300);
 /// A worker exits within ten seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);

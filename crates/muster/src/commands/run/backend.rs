@@ -53,7 +53,7 @@ impl RunArgs {
         let plan = self.plan_federation(tasks.ensemble_mut())?;
         let slots = (plan.workers * plan.cores_per_worker).saturating_mul(1_000)
             / tasks.ensemble.resources().cores_milli.max(1);
-        // Several workers hold tasks in advance, so these do not start exactly in order.
+        // With several workers, prefetched tasks do not start exactly in order.
         tasks.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
         let plan = FederationPlan {
             is_pinned: self.pin,
@@ -90,8 +90,8 @@ impl RunArgs {
         Ok(Backend::AllNodes(federation, Box::new(workers)))
     }
 
-    /// Returns the places of the results. With one site on this host, files bypass the stores.
-    /// Several sites are a trial, which should show their transfers.
+    /// Returns where results are written. With one local site, files bypass the content stores.
+    /// Several local sites are meant for experiments, so their transfers remain visible.
     pub(super) fn result_places(
         &self,
         ensemble: &mut Ensemble,
@@ -103,15 +103,15 @@ impl RunArgs {
         ResultPlaces::begin(&local_path(&self.output_dir)).with_direct_dir(dir.flatten())
     }
 
-    /// Gives the tasks what workers on this host would provide: the limit of `--jobs`, and in place
-    /// the command's environment.
+    /// Adds the settings that local workers would provide implicitly: the `--jobs` limit and, with
+    /// `--in-place`, this command's environment.
     pub(super) fn adapt_to_nodes(&self, settings: &mut Template) {
         settings.running_max = self.tasks.jobs.or(self.tasks.array_limit());
         if self.tasks.in_place {
             let given = std::mem::take(&mut settings.environment);
             let mut all = select_variables(&[], PassedVariables::All);
             all.retain(|(name, _)| {
-                is_same_on_all_nodes(name) && given.iter().all(|it| it.0 != *name)
+                is_same_on_all_nodes(name) && given.iter().all(|variable| variable.0 != *name)
             });
             settings.environment = [all, given].concat();
         }
@@ -125,8 +125,10 @@ impl RunArgs {
 
     /// Refuses `--all-nodes` outside a batch job, and warns of nodes that stay idle without it.
     pub(super) fn check_nodes(&self, command: &[String]) -> Result<(), NodesError> {
-        let mut words = command.iter().flat_map(|it| it.split_whitespace());
-        // Such tasks reach the other nodes themselves.
+        let mut words = command
+            .iter()
+            .flat_map(|argument| argument.split_whitespace());
+        // Tasks that call `srun` use the other nodes themselves.
         let starts_steps = words.any(|word| word == "srun");
         match Allocation::of_this_job() {
             None if self.all_nodes && !self.planning.dry_run => return Err(NodesError::NoJob),
@@ -157,7 +159,8 @@ impl Backend {
         }
     }
 
-    /// Ends the federation, or disconnects. Where no task is to save anything, it is killed, which is faster.
+    /// Shuts down the embedded federation, or disconnects from the master. The federation is killed
+    /// when no task needs to save state, because that is faster.
     pub async fn stop(self, end: &Result<Completion, CommandError>) {
         match (self, end) {
             (Backend::Embedded(federation), Ok(_)) => federation.kill().await,

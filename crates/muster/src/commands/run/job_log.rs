@@ -23,11 +23,11 @@ use muster_transport::clock::wall_ms;
 
 use crate::output::shell_quote;
 
-/// The place of a job log.
+/// The location of a job log.
 #[derive(Debug)]
 pub struct JobLogPath {
     pub path: PathBuf,
-    /// Whether the user has named it.
+    /// Whether the path was given with `--joblog`.
     pub is_named: bool,
 }
 
@@ -41,7 +41,7 @@ pub struct JobLog {
 }
 
 impl JobLogPath {
-    /// Returns `named`, or the place of the log of this directory and command.
+    /// Uses `named`, or else the default path for the current directory and command.
     ///
     /// # Errors
     /// There is no state directory.
@@ -53,7 +53,7 @@ impl JobLogPath {
         })
     }
 
-    /// Returns the tasks of an ensemble that have ended by the log.
+    /// Returns the ensemble's tasks that the log records as finished.
     ///
     /// # Errors
     /// The log cannot be read.
@@ -72,7 +72,7 @@ impl JobLogPath {
         })
     }
 
-    /// Opens the log, if it is named. It begins anew unless the run resumes it.
+    /// Opens the log if `--joblog` was given. Truncates it unless the run is a resume.
     ///
     /// # Errors
     /// The log cannot be written.
@@ -106,7 +106,7 @@ impl JobLogPath {
 }
 
 impl JobLog {
-    /// Adds a task that has ended. A cancelled one stays open.
+    /// Buffers a line for a finished task. Cancelled tasks are omitted, so that a resume runs them.
     pub fn add(&mut self, task: &DeliveredTask<'_>, row: &EnsembleTask<'_>) {
         let ran = match &task.outcome.kind {
             _ if task.outcome.is_cancelled() => return,
@@ -141,7 +141,8 @@ fn one_line(command: &[String]) -> String {
     shell_quote(command)
 }
 
-/// Returns exit code and signal of a task. Both are 0 only for a success whose outputs are here.
+/// Returns a task's exit code and signal. Both are 0 only if the task succeeded and its outputs
+/// were delivered.
 fn exit_of(task: &DeliveredTask<'_>) -> (i32, i32) {
     let failure = match &task.outcome.kind {
         OutcomeKind::Ran { ran, .. } => ran.result.as_ref().err(),
@@ -186,8 +187,8 @@ fn not_understood(line: usize) -> io::Error {
     ))
 }
 
-/// Returns the number, the success and the command of a task's line. None for the header, for a line
-/// that a killed run has cut, and for a task that an earlier release has logged as cancelled.
+/// Parses a line into the task's number, success flag and command. Returns `None` for the header,
+/// for a line truncated by a killed run, and for a cancelled task logged by an earlier release.
 fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, ()> {
     let fields: Vec<&str> = line.splitn(9, '\t').map(str::trim).collect();
     let is_cut = HEADER.starts_with(line)
@@ -203,14 +204,14 @@ fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, 
     if (host, seconds, code, signal) == (":", "0.000", -1, 15) {
         return Ok(None);
     }
-    // Spreadsheets put quotes around a field that has some.
+    // Spreadsheets quote any field that contains quotes.
     let unquoted = command
         .strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'));
     Ok(Some((
         number,
         (code, signal) == (0, 0),
-        unquoted.map_or_else(|| command.to_owned(), |it| it.replace("\"\"", "\"")),
+        unquoted.map_or_else(|| command.to_owned(), |field| field.replace("\"\"", "\"")),
     )))
 }
 
@@ -222,16 +223,17 @@ fn has_torn_line(path: &Path) -> io::Result<bool> {
     Ok(last != *b"\n")
 }
 
-/// Returns the tasks that have ended by a log. The last line of a task counts.
+/// Maps each logged task's position to whether it succeeded. A task's last line takes precedence.
 ///
 /// The ensemble is searched only for commands that no longer have their logged number.
 fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
-    // Each end is the number of its line, and whether it is a success.
+    // Each value holds the line number and whether the task succeeded.
     let mut ends: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
     // Earlier releases have logged files by their names in the sandbox.
-    let lines_of =
-        |at| [ensemble.given_command_of(at), ensemble.command_of(at)].map(|it| one_line(&it));
-    // The logged numbers of ended tasks that are elsewhere now, by command.
+    let lines_of = |at| {
+        [ensemble.given_command_of(at), ensemble.command_of(at)].map(|command| one_line(&command))
+    };
+    // Logged tasks whose position in the ensemble has changed, by command and logged number.
     let mut moved: HashMap<String, BTreeMap<u64, (usize, bool)>> = HashMap::new();
     let mut lines = log.split(b'\n').zip(1..).peekable();
     while let Some((line, at)) = lines.next() {
@@ -261,8 +263,9 @@ fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64,
             break;
         }
         let known = ends.get(&at).copied();
-        let changes_outcome =
-            |end: &mut (usize, bool)| known.is_none_or(|it| end.0 > it.0 && end.1 != it.1);
+        let changes_outcome = |end: &mut (usize, bool)| {
+            known.is_none_or(|earlier| end.0 > earlier.0 && end.1 != earlier.1)
+        };
         let take = |line: &String| moved.get_mut(line)?.pop_if(changes_outcome);
         if let Some(end) = lines_of(at).iter().find_map(take) {
             ends.insert(at, end);
@@ -276,7 +279,7 @@ fn default_path(command: &[String]) -> io::Result<PathBuf> {
     let directory = env::current_dir()?;
     let mut hasher = blake3::Hasher::new();
     hasher.update(directory.as_os_str().as_encoded_bytes());
-    // The arguments may be others in a later run.
+    // Leave out the arguments, because a later run may use different ones.
     let command = command.iter().take_while(|word| !word.starts_with(":::"));
     command.for_each(|word| {
         hasher.update(b"\0").update(word.as_bytes());
@@ -286,7 +289,7 @@ fn default_path(command: &[String]) -> io::Result<PathBuf> {
     Ok(dir.join(&name[..16]))
 }
 
-/// Tasks among which a command with another number is searched. Later ones run again.
+/// Maximum number of tasks searched for a renumbered command. Tasks beyond the limit run again.
 const SEARCHED_TASKS_MAX: u64 = 10_000_000;
 const HEADER: &str = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand\n";
 
@@ -322,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_line_counts_also_under_another_number() {
+    fn latest_line_wins_after_renumbering() {
         let log = format!("{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta x\n2\tw\t0\t0\t0\t0\t1\t0\ta x\n");
         for (line, place) in [("a ::: x", 0), ("a ::: w x", 1), ("a ::: v w x", 2)] {
             let spec = EnsembleSpec {

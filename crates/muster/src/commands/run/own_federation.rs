@@ -12,7 +12,7 @@ use crate::host_capacity::HostCapacity;
 use crate::output::warn_of_excluded_here;
 
 impl RunArgs {
-    /// Plans the workers on this host, and gives the tasks the limits that these do not keep.
+    /// Plans the local workers, and adds to the tasks any limits that the workers do not enforce.
     ///
     /// # Errors
     /// A task is too large for this host, or excludes all its workers.
@@ -25,14 +25,15 @@ impl RunArgs {
         let plan = capacity.plan(&largest, self.sites, self.workers)?;
         let cores_of_task = largest.cores_milli.div_ceil(1_000).max(1);
         let jobs = self.tasks.jobs.or(self.tasks.array_limit());
-        let jobs = jobs.map(|jobs| jobs.min(JOBS_HERE_MAX));
+        let jobs = jobs.map(|jobs| jobs.min(LOCAL_JOBS_MAX));
         if self.lets_running_tasks_end() {
             // Otherwise workers would hold tasks that start after the last failure.
             ensemble.limit_running(self.tasks.jobs.unwrap_or(plan.workers));
         }
         if ensemble.has_row_requests() {
             // Small tasks would share the cores that are meant for one large task.
-            jobs.into_iter().for_each(|it| ensemble.limit_running(it));
+            jobs.into_iter()
+                .for_each(|limit| ensemble.limit_running(limit));
             share_limits(ensemble)?;
         }
         let plan = if ensemble.has_row_requests() && self.workers.is_none() {
@@ -44,7 +45,7 @@ impl RunArgs {
             .has_slot()
             .then_some(plan.workers * plan.cores_per_worker / cores_of_task);
         let plan = match jobs.or(slots) {
-            // One worker of each site runs so many tasks.
+            // Use one worker per site, and divide the concurrent tasks among them.
             Some(jobs) => FederationPlan {
                 workers: plan.sites,
                 cores_per_worker: cores_of_task * jobs.div_ceil(plan.sites),
@@ -62,7 +63,7 @@ impl RunArgs {
     }
 }
 
-/// Makes rows with requests of their own count together for limits such as `--jobs`.
+/// Makes limits such as `--jobs` apply across rows that have different resource requests.
 pub(super) fn share_limits(ensemble: &mut Ensemble) -> Result<(), SystemError> {
     if ensemble.has_row_requests() && ensemble.has_shared_limits() {
         // A master counts tasks of several templates together only within a submit.
@@ -71,5 +72,5 @@ pub(super) fn share_limits(ensemble: &mut Ensemble) -> Result<(), SystemError> {
     Ok(())
 }
 
-/// Tasks at once on this host.
-const JOBS_HERE_MAX: u32 = 1_000;
+/// Maximum number of tasks running at once on this host.
+const LOCAL_JOBS_MAX: u32 = 1_000;

@@ -13,7 +13,7 @@ use muster_store::publish::{self, Durability};
 /// The place where streams are written.
 #[derive(Debug)]
 pub struct ResultFiles {
-    /// A directory; with placeholders the file of a task's standard output.
+    /// A directory or, if the text has placeholders, the file for each task's standard output.
     place: PlaceholderText,
 }
 
@@ -80,7 +80,7 @@ fn component(text: &str, number: u64) -> String {
             let begin: String = text.chars().take(LENGTH_MAX / 8).collect();
             component(&format!("{begin}...{number}"), number)
         }
-        // It would be the directory itself or the one above.
+        // Unescaped, these names would refer to the directory itself or to its parent.
         "" | "." | ".." => format!("\\{text}"),
         _ => text
             .replace('\\', "\\\\")
@@ -89,7 +89,7 @@ fn component(text: &str, number: u64) -> String {
     }
 }
 
-/// Length of an argument from which on it is cut. With escapes and other encodings, a name has 255 bytes at most.
+/// Longer arguments are truncated, so that an escaped and encoded file name fits in 255 bytes.
 const LENGTH_MAX: usize = 120;
 
 #[cfg(test)]

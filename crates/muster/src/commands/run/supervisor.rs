@@ -26,7 +26,7 @@ pub struct Supervisor<'a> {
     pub run: Run<'a>,
     pub output: RunOutput,
     pub halt: Option<HaltCondition>,
-    /// Whether it still has to say why no task ends, if that happens.
+    /// Whether the one-time hint about why no task has finished is still due.
     pub explains_waiting: bool,
     /// The time at which the master was last connected, unless its absence was reported.
     pub connected_at: Option<Span>,
@@ -66,7 +66,7 @@ pub enum Completion {
     Complete,
     /// Too many tasks failed.
     FailureLimit,
-    /// The user interrupted it.
+    /// The user interrupted the run.
     Interrupted,
     /// Standard output was closed, as by `| head`.
     OutputClosed,
@@ -223,7 +223,7 @@ impl<'a> Supervisor<'a> {
             .show(&self.output.printer.tally, self.client.sent_file_bytes());
     }
 
-    /// Says once for each absence that the master is gone.
+    /// Reports an unreachable master, once per outage.
     fn report_absent_master(&mut self) {
         let now = self.output.printer.progress.elapsed();
         if self.client.is_connected() {
@@ -269,14 +269,14 @@ impl<'a> Supervisor<'a> {
     async fn update_status(&mut self) {
         if let Ok(Ok(mut status)) = timeout(STATUS_TIMEOUT, self.client.status()).await {
             if self.master_use == MasterUse::Shared {
-                // They include the losses of other runs.
+                // A shared master's counts include the lost attempts of other runs.
                 status.losses.clear();
             }
             self.run.update_slots(&status);
             let has_idle_slots = status
                 .links
                 .iter()
-                .any(|it| it.is_below && u64::from(it.leased) < u64::from(it.slots));
+                .any(|link| link.is_below && u64::from(link.leased) < u64::from(link.slots));
             let may_be_blocked = has_idle_slots && status.tasks.waiting > 0;
             self.output.printer.tally.update_status(status);
             if may_be_blocked
@@ -299,7 +299,7 @@ async fn wait_for_silence(client: &Client) {
     }
 }
 
-/// Says after a moment that running tasks are waited for. Never completes.
+/// Prints, after a delay, that the command is waiting for running tasks. Never completes.
 fn exit_hint(progress: &ProgressPrinter) -> impl Future<Output = ()> + use<> {
     let is_silent = progress.is_silent();
     async move {
@@ -317,7 +317,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time without an outcome after which the reason is printed.
 const HINT_DELAY: Span = Span::secs(5);
-/// The time after which a message says that running tasks are waited for.
+/// Delay before printing that the command is waiting for running tasks.
 const EXIT_HINT_DELAY: Duration = Duration::from_secs(1);
-/// The interval at which the window follows the slots of a running master.
+/// How often the submit window is adjusted to a shared master's slot count.
 const SLOTS_INTERVAL: Duration = Duration::from_secs(10);

@@ -101,7 +101,7 @@ fn sides_of(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, Com
     let reports = simulate_all(&simulations, Repeats::new(seed, seeds), |_| Ok(()))?;
     for (side, runs) in sides
         .iter_mut()
-        .filter(|it| it.runs.is_empty())
+        .filter(|side| side.runs.is_empty())
         .zip(reports)
     {
         side.runs = runs
@@ -123,7 +123,7 @@ fn scenarios(source: &ScenarioSource, settings: &[Vec<Override>]) -> Result<Vec<
     let mut entries = Vec::new();
     for (name, changes) in &variants {
         for setting in settings {
-            // What the command line says comes after, and so prevails.
+            // Command-line settings come last, so that they override the variant's.
             let set = [changes.as_slice(), setting].concat();
             let name = match settings.len() {
                 1 => name.clone(),
@@ -176,7 +176,7 @@ fn parse_reports(path: &str, text: &str) -> Result<Vec<Entry>, SimError> {
         let report: Value = serde_json::from_str(line).map_err(|_| wrong())?;
         match report.get("schema").and_then(Value::as_str) {
             Some(RunReport::SCHEMA) => {}
-            // The means of the runs before it.
+            // Skip the line that holds the means of the preceding runs.
             Some(Comparison::SCHEMA) => continue,
             _ => return Err(wrong()),
         }
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_compared_ends_with_usage_and_its_code() {
+    fn invalid_comparisons_are_usage_errors() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = |name: &str, text: &str| {
             let path = dir.path().join(name);

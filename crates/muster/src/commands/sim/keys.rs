@@ -59,7 +59,7 @@ pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
     print(&table.to_string())
 }
 
-/// Reads the tables below the heading "Keys" of the manual. A row has the columns that its table names.
+/// Parses the tables under the manual's "Keys" heading, finding columns by their headers.
 fn read_keys(manual: &str) -> Vec<Key> {
     let keys = manual.split("\n## Keys\n").nth(1).unwrap_or_default();
     let keys = keys.split("\n## ").next().unwrap_or_default();

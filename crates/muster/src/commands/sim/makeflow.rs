@@ -104,7 +104,8 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     ))
 }
 
-/// Returns the seconds that the rules take at a site with a scenario's default links, one on each worker.
+/// Simulates the rules at a site with default network links and one rule per worker. Returns the
+/// makespan in seconds.
 fn simulate_site(mut rules: Vec<FoundJob>, workers: usize) -> Result<f64, SimError> {
     for rule in &mut rules {
         (rule.kind.cores, rule.kind.memory_bytes) = (1, 0);
@@ -173,7 +174,8 @@ fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, Comman
     (0..).zip(&makeflow.rules).map(time).collect()
 }
 
-/// Files of the critical path that are named.
+/// Maximum number of files printed for the critical path.
 const PATH_SHOWN_MAX: usize = 5;
-/// Rules that are simulated within seconds. A scenario may have more.
+/// Largest workflow that is simulated, so that the command takes only seconds. Scenarios allow
+/// more.
 const SIMULATED_RULES_MAX: usize = 20_000;

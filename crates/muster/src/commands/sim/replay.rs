@@ -107,7 +107,7 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
 /// Reads the event log and the journal that the argument names.
 fn read_run(named: &Path) -> Result<(LoggedRun, JournaledRun), CommandError> {
     let of_project = default_state_dir(&named.to_string_lossy()).ok();
-    let of_project = of_project.filter(|it| it.is_dir() && !named.exists());
+    let of_project = of_project.filter(|dir| dir.is_dir() && !named.exists());
     let dir = journal_dir(of_project.as_deref().unwrap_or(named));
     if dir == Path::new("last") && !dir.exists() {
         return Ok((
@@ -126,7 +126,7 @@ fn read_run(named: &Path) -> Result<(LoggedRun, JournaledRun), CommandError> {
     Ok((logged, journaled))
 }
 
-/// Returns the overrides of each simulation. The first has none.
+/// Returns the overrides for each simulation, starting with the unchanged baseline.
 fn settings(args: &ReplayArgs) -> Result<Vec<Vec<Override>>, SimError> {
     let mut algorithms = args.algorithm.clone();
     if args.algorithm.is_empty() && args.set.is_empty() {

@@ -22,7 +22,7 @@ pub struct ReportFiles {
 }
 
 impl ReportFiles {
-    /// Makes options for a page alone.
+    /// Selects only the HTML report.
     pub fn page(page: Option<PathBuf>) -> ReportFiles {
         ReportFiles {
             page,
@@ -103,7 +103,7 @@ mod tests {
     use muster_proto::diagnostic::{Diagnostic, ExitCode};
 
     #[test]
-    fn others_files_are_left_alone_and_ours_are_written_anew() {
+    fn only_report_files_are_overwritten() {
         let home = tempfile::tempdir().expect("a directory");
         let dir = home.path().join("new/csv");
         let files = ReportFiles {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_takes_nothing_is_one_sentence_before_anything_runs() {
+    fn unwritable_path_fails_early_with_a_one_line_error() {
         let home = tempfile::tempdir().expect("a directory");
         let file = home.path().join("file");
         fs::write(&file, "").expect("a file");

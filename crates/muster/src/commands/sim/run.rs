@@ -80,7 +80,10 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
                     return Ok(ExitCode::Success);
                 }
             }
-            let settings = several.iter().map(|it| it.set.clone()).collect();
+            let settings = several
+                .iter()
+                .map(|simulation| simulation.set.clone())
+                .collect();
             report_sweep(args, &Sweep::new(settings, reports).map_err(JsonError)?)
         }
     }
@@ -123,7 +126,7 @@ fn means(
 
 /// Prints a report as a line of JSON, if there is one.
 pub fn print_if_json(report: Option<&RunReport>) -> Result<(), CommandError> {
-    report.map_or(Ok(()), |it| print(&json_line(it)?).map(drop))
+    report.map_or(Ok(()), |report| print(&json_line(report)?).map(drop))
 }
 
 fn report_run(args: &RunArgs, report: &RunReport) -> Result<ExitCode, CommandError> {
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_reads_as_the_manual_has_it() {
+    fn documented_options_are_parsed() {
         let command = RunArgs::augment_args(clap::Command::new("run"));
         let words = "run million --seed 3 --set a=1,2 --set b=4 --json -o r.html --csv c --svg s";
         let matches = command.try_get_matches_from(words.split(' '));

@@ -84,7 +84,7 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     }
     let mut is_near = true;
     let is_chosen =
-        |name: &str| args.workload.is_empty() || args.workload.iter().any(|it| it == name);
+        |name: &str| args.workload.is_empty() || args.workload.iter().any(|chosen| chosen == name);
     let mut report = |result: ValidationResult| {
         is_near &= result.is_near();
         print(&if args.json {
@@ -95,14 +95,14 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     };
     for kind in WorkloadKind::ALL
         .into_iter()
-        .filter(|it| is_chosen(it.name()))
+        .filter(|kind| is_chosen(kind.name()))
     {
         let workload = Workload::new(kind, args.tasks, args.seed);
         eprintln!("muster: {}: {}", kind.name(), workload.description());
-        report(runtime.block_on(both(args, &scratch, &workload, &host))?)?;
+        report(runtime.block_on(run_and_simulate(args, &scratch, &workload, &host))?)?;
     }
     let mut slow_master = None;
-    for (case, name, description) in LimitCase::ALL.into_iter().filter(|it| is_chosen(it.1)) {
+    for (case, name, description) in LimitCase::ALL.into_iter().filter(|case| is_chosen(case.1)) {
         if case.foremen().is_some() && slow_master.is_none() {
             eprintln!("muster: measuring the costs of a master");
             slow_master = Some(runtime.block_on(measure_slow_master(scratch.path()))?);
@@ -206,7 +206,7 @@ async fn run_case(
     })
 }
 
-async fn both(
+async fn run_and_simulate(
     args: &ValidateArgs,
     scratch: &Scratch,
     workload: &Workload,

@@ -305,5 +305,5 @@ fn invitations(args: &AddArgs) -> Vec<Invitation> {
     )
 }
 
-/// The life of an invitation. It is withdrawn as soon as the site has answered.
+/// How long an invitation is valid. It is withdrawn as soon as the site has answered.
 const VALID_MS: u64 = 3_600_000;

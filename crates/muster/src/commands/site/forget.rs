@@ -25,7 +25,7 @@ pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
     let name = &args.site;
     let is_lost = |status: StatusReply| {
         let mut sites = status.activity?.sites.into_iter();
-        Some(sites.find(|it| it.site == *name)?.is_lost())
+        Some(sites.find(|activity| activity.site == *name)?.is_lost())
     };
     let refusal = args.master.with_client(async |client| {
         match is_lost(client.status().await?) {

@@ -139,7 +139,8 @@ fn run_there(session: Option<&mut Session>, request: &Request) -> Result<(), Com
     })
 }
 
-/// Makes sure that the site holds the newest state of no project.
+/// Hands over every primary master that runs at the site, so that no project loses its newest
+/// state.
 fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), CommandError> {
     let refuse = |project: &str| {
         SiteError::Failed(format!(
@@ -197,7 +198,7 @@ fn running_projects(master: &MasterAddressArgs) -> Result<Vec<MasterAddressArgs>
     Ok(projects)
 }
 
-/// Ends the mirrors at the site. A primary that runs there refuses this, even with `--force`.
+/// Stops mirroring to the site's standbys. A primary at the site refuses this, even with `--force`.
 fn deny_standbys(
     authority: &Authority,
     site: &str,

@@ -17,15 +17,15 @@ use muster_report::outcome::describe_group;
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
 
-/// What the text shows beyond that which every user asks for.
+/// Selects the optional parts of the status text.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Details {
     pub is_verbose: bool,
-    /// Whether it matters how workers hide keys from tasks.
+    /// Whether other people use the federation, which makes the workers' key protection relevant.
     pub has_invited_people: bool,
 }
 
-/// Returns the status for people.
+/// Formats the status as human-readable text.
 pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     let status = &live.status;
     let mut text = format!("{}\n", escape_control(&headline(live)));
@@ -47,7 +47,7 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
             status
                 .activity
                 .as_ref()
-                .map(|it| describe_workers(&it.sites)),
+                .map(|activity| describe_workers(&activity.sites)),
         ),
     );
     if details.is_verbose || details.has_invited_people {
@@ -55,7 +55,7 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     }
     add(
         "standby",
-        Vec::from_iter(status.standby.as_ref().map(|it| it.describe())),
+        Vec::from_iter(status.standby.as_ref().map(|standby| standby.describe())),
     );
     add("reserve", describe_reserves(status));
     add("note", describe_notes(status));
@@ -72,7 +72,8 @@ pub(super) fn describe(live: &LiveProject, details: Details) -> String {
     if !live.sites().is_empty() {
         text += &tables::sites(live.sites()).columns_plain();
     }
-    // A foreman has no epoch, and is asked by its operator. An earlier release lists no sites.
+    // Always show these tables to a foreman's operator (epoch 0), and for older masters, which
+    // report no site activity.
     if details.is_verbose || status.epoch == 0 || status.activity.is_none() {
         text += &link_table(&status.links);
         text += &site_table(&status.sites);
@@ -191,8 +192,8 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
                 None => format!("{}: {}", counted(count(*tasks), "task"), queue.reason),
             }),
     );
-    // Without a busy worker the others wait for something else, such as a restart, which a note
-    // names. A master of wire version 8 gives no reasons at all.
+    // If no worker is busy, the remaining tasks are not waiting for a slot, and a note gives the
+    // cause, such as a restart. A master with wire version 8 reports no reasons at all.
     let is_busy =
         phases.running > 0 && live.status.can_progress() && live.status.activity.is_some();
     let in_turn = phases.queued.saturating_sub(explained);
@@ -274,7 +275,8 @@ fn describe_protection(status: &StatusReply) -> Vec<String> {
     lines.collect()
 }
 
-/// Warns if tasks are queued although much is idle. If tasks use GPUs, these count, and else the cores.
+/// Warns if tasks are queued while at least half the capacity is idle. Capacity means GPUs if any
+/// are in use, and cores otherwise.
 fn warn_of_idle(status: &StatusReply) -> Option<String> {
     let (sites, phases) = (&status.activity.as_ref()?.sites, status.phases());
     let sum = |of: fn(&SiteActivity) -> u64| {

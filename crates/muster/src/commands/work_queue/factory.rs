@@ -134,7 +134,7 @@ pub(super) struct FactorySizes {
     pub(super) factory_timeout: Option<f64>,
 }
 
-/// Keeps workers until it is told to end, or there have been no tasks for long enough.
+/// Runs workers until the factory is stopped or `--factory-timeout` passes without tasks.
 pub fn factory(given: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
     let system = BatchSystem::named(&given.batch_type).unwrap_or_else(|| {
         exit_with_usage("-T must be local, slurm, sge, pbs or condor; `muster pool add command` covers other systems")
@@ -211,7 +211,8 @@ impl WorkQueueFactoryArgs {
     }
 }
 
-/// Follows the configuration file and the manager. A manager at a new address gets a new pool.
+/// Polls the configuration file and the manager. Replaces the pool if the manager's address
+/// changes.
 async fn follow(
     given: &WorkQueueFactoryArgs,
     mut args: WorkQueueFactoryArgs,
@@ -260,7 +261,8 @@ async fn follow(
 /// Returns the manager's present address, and the number of its open tasks.
 async fn ask_manager(args: &WorkQueueFactoryArgs) -> Result<(SocketAddr, u64), CommandError> {
     let mut location = args.manager.location(None)?;
-    // A manager on this host needs no catalog, and a start line may still name that of Work Queue.
+    // Try without a catalog first, because a local manager needs none and an old launch script may
+    // still name Work Queue's catalog.
     if location.address().await.is_err() {
         location.catalog = args
             .catalog
@@ -290,10 +292,10 @@ async fn input_ended() -> Result<(), CommandError> {
     let input = io::stdin().as_fd().try_clone_to_owned();
     let input = input.and_then(Receiver::from_owned_fd);
     let mut input = input.map_err(DaemonError::System)?;
-    // An error is an end, too.
+    // A read error is treated as EOF.
     input.read_exact(&mut [0]).await.ok();
     Ok(())
 }
 
-/// Time between two looks at how many workers are needed.
+/// Interval between checks of how many workers are needed.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -25,14 +25,13 @@ use muster_transport::runtime::limits::spawn_thread;
 
 use super::WorkQueueFactoryArgs;
 
-/// A pool, and the thread that keeps it.
+/// A pool that is managed by a background thread.
 pub(super) struct FactoryPool {
-    /// The address of its manager.
     pub manager: SocketAddr,
     definition: Definition,
     dir: PoolDir,
     is_over: Arc<AtomicBool>,
-    /// Workers on this host exit when it is unlocked, so they end even if the factory is killed.
+    /// Local workers exit when this lock is released, even if the factory was killed.
     lock: Option<File>,
     scratch: Scratch,
 }
@@ -44,7 +43,7 @@ impl FactoryPool {
         Ok(checked.map_err(|refusal| SystemError(std::io::Error::other(refusal)))?)
     }
 
-    /// Starts a pool for a manager that has so many open `tasks`.
+    /// Starts a pool for a manager that has `tasks` unfinished tasks.
     pub async fn start(
         args: &WorkQueueFactoryArgs,
         system: &BatchSystem,
@@ -58,7 +57,8 @@ impl FactoryPool {
                 "work-queue-factory-{}",
                 rustix::process::geteuid().as_raw()
             )),
-            // Nodes see the home directory more often than one for temporary files.
+            // The home directory is more likely than the temporary directory to be shared with
+            // nodes.
             None => dirs::state()?.join("factories"),
         };
         let failed = |source| FileError::new(&base, source);
@@ -113,7 +113,7 @@ impl FactoryPool {
         })
     }
 
-    /// Applies the present options. Returns why it starts no worker for some tasks.
+    /// Applies the current options. Returns a warning if the pool cannot serve some tasks.
     pub fn update(
         &mut self,
         args: &WorkQueueFactoryArgs,
@@ -140,7 +140,7 @@ impl FactoryPool {
             .then(|| format!("no job is submitted for some tasks: {}", pool.misfit)))
     }
 
-    /// Ends all workers, and waits for that.
+    /// Stops all workers and waits for them to exit.
     pub fn remove(mut self) -> Result<(), CommandError> {
         self.definition.desired = self
             .lock
@@ -163,7 +163,7 @@ impl FactoryPool {
     }
 }
 
-/// Adds what only a pool on this host has.
+/// Adds the settings that are specific to a local pool.
 fn adapt_to_host(
     mut pool: Definition,
     args: &WorkQueueFactoryArgs,
@@ -256,7 +256,8 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
     }
 }
 
-/// Returns the address at which a manager on this host is reached from others, if it listens there.
+/// Replaces a manager's loopback address with this host's external address, if the manager answers
+/// there.
 async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
     let everywhere = any_address(address.port());
     let known = advertised_addresses(everywhere, &[]).into_iter().next();
@@ -272,9 +273,9 @@ async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
 
 const INTERVAL: Duration = Duration::from_millis(100);
 const LOCK: &str = "running";
-/// Workers on this host start at once, so idle ones need not stay.
+/// Idle timeout of local workers. It is short because they restart quickly.
 const LOCAL_IDLE_MS: u64 = 10_000;
-/// As Work Queue's workers.
+/// Default idle timeout, the same as in Work Queue.
 const IDLE_S: u64 = 900;
-/// A worker that was sized for one task must not keep the next kind from its job for long.
+/// Idle timeout of a worker sized for one task. It is short so that jobs of other sizes can start.
 const FITTED_IDLE_S: u64 = 20;

@@ -53,7 +53,7 @@ pub struct WorkQueueStatusArgs {
     _ignored: Vec<String>,
 }
 
-/// Prints how managers stand: the one that is meant, or all of this host.
+/// Prints the status of the selected manager, or of all managers known to this host.
 pub fn status(args: &WorkQueueStatusArgs) -> Result<ExitCode, CommandError> {
     if args.tasks {
         exit_with_usage("list a master's tasks with: muster status --tasks");

@@ -116,13 +116,13 @@ pub(super) struct WorkerOffer {
     pub features: Vec<String>,
 }
 
-/// Becomes `muster worker`. Returns only if that fails.
+/// Replaces this process with `muster worker`. Returns only on failure.
 pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     if args.foreman.is_some() {
         exit_with_usage("start a foreman with: muster foreman --parent HOST:PORT --site NAME");
     }
     let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
-    // By its own name this program would run this command again.
+    // Set `argv[0]`, because the name `work_queue_worker` would select this command again.
     command.arg0("muster").arg("worker").args(parent(args));
     if let Some(keys) = args.manager.keys()? {
         command.args(["--keys", &keys]);
@@ -166,7 +166,7 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
         command.arg("--state-below").arg(dir);
     }
     if let Some(program) = &args.coprocess {
-        // One of this directory, or else of the search path.
+        // Prefer a program in the current directory, and otherwise leave the lookup to `PATH`.
         let program = program.canonicalize().unwrap_or_else(|_| program.clone());
         command.args(["--inherit-environment", "--feature=coprocess"]);
         command.env("WORK_QUEUE_COPROCESS", program);
@@ -177,7 +177,7 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     Err(DaemonError::System(command.exec()).into())
 }
 
-/// Returns the words that say where the worker finds its manager.
+/// Returns the arguments that tell the worker where to find its manager.
 fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
     if let Some(address) = args.manager.address() {
         return vec![address.replace(';', ",")];

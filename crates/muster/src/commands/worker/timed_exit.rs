@@ -18,7 +18,8 @@ pub fn exit_after(
         while idle < Duration::from_micros(timeout().0) {
             thread::park_timeout(INTERVAL);
             idle = if is_needed() {
-                // The worker exits at most a twentieth later for this, and wakes up less often.
+                // Poll less often while the worker is needed. This delays the exit by at most 5% of
+                // the timeout.
                 thread::park_timeout(Duration::from_micros(timeout().0 / 20).min(20 * INTERVAL));
                 Duration::ZERO
             } else {
@@ -59,7 +60,8 @@ fn exit() {
     kill_process(getpid(), Signal::TERM).ok();
 }
 
-/// Returns whether a slot runs anything. Its supervisor is a child of the fork server, which is a child of this process.
+/// Whether any slot is running a task. The process tree is: worker, fork server, slot supervisors,
+/// tasks.
 pub fn has_task() -> bool {
     let fork_servers = children_of(getpid());
     let supervisors = fork_servers.into_iter().flat_map(children_of);
@@ -82,5 +84,5 @@ fn children_of(pid: Pid) -> Vec<Pid> {
     lists.flat_map(parse).collect()
 }
 
-/// Time between two looks.
+/// Polling interval of the timers.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -35,14 +35,15 @@ fn the_statistics_are_those_of_the_journal() {
 }
 
 #[test]
-fn tasks_take_what_they_took_and_others_the_mean() {
+fn replay_uses_recorded_run_times_or_the_mean() {
     let run = recorded_run();
     let workers = WorkerChoice {
         workers_per_site: Some(1),
         cores: None,
     };
     let report = simulate(&run, workers, &[]).expect("a scenario");
-    // 2 + 4 s that went well, 6 s that fail twice, and two of 4 s of which nothing is known; the cancelled one is none.
+    // Successes of 2 s and 4 s, a 6 s task that fails twice, and two unmeasured tasks at the mean
+    // of 4 s. The cancelled task is left out.
     let wanted = 2.0 + 4.0 + 2.0 * 6.0 + 2.0 * 4.0;
     assert_eq!(
         (report.submitted, report.received, report.failed),
@@ -56,7 +57,7 @@ fn tasks_take_what_they_took_and_others_the_mean() {
 }
 
 #[test]
-fn more_workers_and_another_policy_show() {
+fn replay_applies_worker_and_policy_overrides() {
     let run = recorded_run();
     let workers = WorkerChoice {
         workers_per_site: None,
@@ -140,7 +141,7 @@ fn simulate(
     ))
 }
 
-/// Six tasks: two go well, one fails, one is cancelled, one is given up, one has not ended.
+/// Six tasks: two succeed, one fails, one is cancelled, one is given up, and one is unfinished.
 fn recorded_run() -> JournaledRun {
     let mut run = JournaledRun::default();
     events().into_iter().for_each(|event| run.apply(event));
