@@ -8,9 +8,10 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
 
-/// Returns the root of the workspace in which cargo runs this.
+/// Returns the root of the workspace from which cargo started this program.
 pub fn root() -> PathBuf {
-    // Checkouts that build into one directory have one binary, compiled in whichever of them came first.
+    // Prefer the run-time value: checkouts that share a target directory also share this binary,
+    // which another checkout may have compiled.
     let here = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
     let here = here.unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     here.ancestors().nth(2).unwrap_or(&here).to_path_buf()
@@ -27,8 +28,8 @@ pub fn command(arguments: &[&str]) -> Command {
 
 /// Removes from a command's environment the variables by which cargo describes this package.
 ///
-/// Some build scripts read them. A cargo that finds other values than the last one runs these scripts again and rebuilds what
-/// depends on them, half of this workspace, and so does the next cargo that is started from a shell.
+/// Some build scripts read these variables. When the values change, cargo reruns the scripts and
+/// rebuilds half of the workspace, and then does so again in the next build from a shell.
 pub fn plain(command: &mut Command) {
     let told = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os() {
@@ -61,11 +62,10 @@ pub fn metadata() -> Result<Value> {
     serde_json::from_slice(&answer.stdout).context("cargo metadata did not answer in JSON")
 }
 
-/// The files of a build in the profile `dev` that other programs use.
+/// The paths of the `dev` build artifacts that other programs use.
 pub struct Artifacts {
-    /// The program.
     pub muster: PathBuf,
-    /// The extension for Python.
+    /// The Python extension module.
     pub extension: PathBuf,
 }
 
@@ -100,7 +100,7 @@ pub fn has_nextest() -> bool {
     answers(&["nextest", "--version"])
 }
 
-/// Tells whether cargo succeeds with `arguments`, showing nothing.
+/// Runs cargo silently with `arguments`, and returns whether it succeeded.
 pub fn answers(arguments: &[&str]) -> bool {
     command(arguments)
         .output()

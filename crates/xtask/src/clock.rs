@@ -2,11 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-/// A stopwatch that runs from its making.
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    /// Starts a stopwatch.
     #[expect(
         clippy::disallowed_methods,
         reason = "developer commands time themselves"
@@ -15,7 +13,6 @@ impl Stopwatch {
         Self(Instant::now())
     }
 
-    /// Returns the time since the start.
     pub fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }

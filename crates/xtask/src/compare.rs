@@ -30,7 +30,7 @@ const ROUNDS: usize = 3;
 struct Workload {
     tasks: u64,
     workers: u64,
-    /// A folder below the target directory for files of the systems.
+    /// The systems' scratch directory, under the target directory.
     scratch: PathBuf,
     muster: PathBuf,
 }
@@ -70,10 +70,10 @@ impl System {
         }
     }
 
-    /// Prepares the system.
+    /// Builds, installs or locates the system.
     ///
     /// # Errors
-    /// It cannot be used here.
+    /// Fails if the system is not available on this machine.
     fn prepare(self) -> Result<()> {
         match self {
             Self::Bare => Ok(()),
@@ -84,7 +84,7 @@ impl System {
         }
     }
 
-    /// Runs the tasks once and returns their number per second.
+    /// Runs the workload once and returns the throughput in tasks per second.
     fn measure(self, workload: &Workload, program: &Path) -> Result<f64> {
         match self {
             Self::Bare => bare::measure(workload, program),
@@ -172,7 +172,7 @@ fn python(options: &[&str]) -> Result<ExitCode> {
     }
 }
 
-/// Makes the folder below the target directory for files of the systems.
+/// Creates the systems' scratch directory under the target directory.
 fn scratch(muster: &Path) -> Result<PathBuf> {
     let target = muster.ancestors().nth(2);
     let scratch = target
@@ -187,7 +187,7 @@ fn skipped(system: System, why: &anyhow::Error) {
     eprintln!("skipped {}: {why:#}", system.name());
 }
 
-/// Returns the tasks to run: `/bin/true`, and the static one if it can be made here.
+/// Returns the programs to run: `/bin/true`, and the static null task if it builds on this machine.
 fn programs(workload: &Workload) -> Vec<PathBuf> {
     let mut programs = vec![PathBuf::from("/bin/true")];
     match null_task(workload) {
@@ -243,7 +243,7 @@ fn output_of(command: &mut Command) -> Result<String> {
     bail!("{name} failed ({}): {last}", answer.status)
 }
 
-/// Does `one` for all numbers below `count`, on so many threads.
+/// Calls `one` for each number in `0..count`, on `threads` threads.
 fn in_parallel(threads: usize, count: u64, one: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
     let next = AtomicU64::new(0);
     let some = || -> Result<()> {
@@ -262,7 +262,7 @@ fn in_parallel(threads: usize, count: u64, one: impl Fn(u64) -> Result<()> + Syn
     })
 }
 
-/// Runs a program to its end, with the output of this one.
+/// Runs a command to completion without capturing its output.
 fn run_program(command: &mut Command) -> Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
     let status = command.stdin(Stdio::null()).status();

@@ -69,7 +69,8 @@ fn git(arguments: &[&str]) -> Command {
     command
 }
 
-/// Earlier releases optimise their development builds, which takes several times as long.
+/// Profile overrides for a fast build. Earlier releases optimise their development builds, which
+/// takes several times as long.
 const QUICK_BUILD: [&str; 4] = [
     "opt-level=0",
     "package.'*'.opt-level=0",

@@ -54,7 +54,7 @@ impl Failure {
         Failure::new(name, words.iter().map(String::as_str))
     }
 
-    /// Returns a failure that only the whole `cargo xtask` command of this process repeats.
+    /// Returns a failure that is reproduced by rerunning the current `cargo xtask` command.
     pub fn of_this_command(name: &str) -> Failure {
         let arguments = Vec::from_iter(env::args().skip(1));
         Failure::of_xtask(name, &Vec::from_iter(arguments.iter().map(String::as_str)))

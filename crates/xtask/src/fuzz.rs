@@ -50,7 +50,7 @@ fn command(name: &str, crates: &[&str], seconds: u64) -> Result<Command> {
         .args(["-max_len=4096", &format!("-max_total_time={seconds}")])
         .env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1")
         .env("CARGO_PROFILE_RELEASE_STRIP", "none");
-    // Commits of journals cost nothing in memory.
+    // Journal commits are much faster on a memory-backed file system.
     if Path::new("/dev/shm").is_dir() {
         command.env("TMPDIR", "/dev/shm");
     }

@@ -94,7 +94,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Reads `--name value` pairs of whole numbers over their defaults, in the order of `known`.
+/// Parses `--name value` options with positive integer values. `known` lists the names with their
+/// defaults, and sets the order of the result.
 fn numbers<const N: usize>(options: &[&str], known: [(&str, u64); N]) -> anyhow::Result<[u64; N]> {
     let mut values = known.map(|(_, default)| default);
     for pair in options.chunks(2) {
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn options_that_cannot_be_meant_are_refused() {
+    fn invalid_options_are_rejected() {
         for bad in [
             &["--rounds"][..],
             &["--rounds", "0"],

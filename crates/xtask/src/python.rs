@@ -14,7 +14,7 @@ use crate::slow_tests::TestSelection;
 use crate::steps::{EarlyEnd, ReportStream, StepRunner, exit_code};
 use crate::{cargo, failures};
 
-/// The packages of this workspace, from its root.
+/// The Python packages, relative to the workspace root.
 const PACKAGES: [&str; 2] = ["./crates/python", "./crates/python/compat"];
 
 /// Tests that run in one call of pytest.
@@ -193,7 +193,8 @@ fn summary(name: &str, lines: &[String]) -> String {
     )
 }
 
-/// Builds and tests archives and wheels for these CPU architectures, by default for this host's.
+/// Builds and tests archives and wheels for the CPU architectures in `processors`, or for the
+/// host's architecture if the list is empty.
 pub fn release(processors: &[&str]) -> Result<ExitCode> {
     let mut command = Command::new("python3");
     command
@@ -204,7 +205,8 @@ pub fn release(processors: &[&str]) -> Result<ExitCode> {
     Ok(exit_code(status))
 }
 
-/// Measures the packages beside others of their kind, as far as these can be installed. The extension is built as for a user.
+/// Benchmarks the Python packages against Dask and Parsl, skipping either if it cannot be
+/// installed. pip builds the extension as it would for a user.
 pub fn compare(muster: &Path, options: &[&str]) -> Result<bool> {
     let environment = Environment::open("compare")?;
     let installed = environment

@@ -38,7 +38,7 @@ pub struct Runner {
 }
 
 impl Runner {
-    /// Prepares a run. If root cannot run tests as another user on this host, that is a skip.
+    /// Prepares a run. Records a skip if root cannot run tests as another user on this host.
     pub fn new() -> Result<Self> {
         let mut runner = Self {
             artifacts: cargo::artifacts()?,
@@ -61,9 +61,9 @@ impl Runner {
         Ok(runner)
     }
 
-    /// Returns a command of cargo that starts its test binaries through the runner.
+    /// Returns a cargo command that starts its test binaries through the runner.
     pub fn cargo(&self, arguments: &[&str]) -> Command {
-        // A list of strings in JSON is also one in TOML.
+        // A JSON array of strings is also valid TOML.
         let words = serde_json::json!([self.program().to_string_lossy(), SUBCOMMAND]);
         let mut command = cargo::command(arguments);
         // A runner for the target triple takes precedence over that of `.cargo/config.toml`.
@@ -99,7 +99,8 @@ impl Runner {
         Ok(report.rejected)
     }
 
-    /// Tells a test program of the program under test, and of the log of skips.
+    /// Sets the environment variables that locate the `muster` executable, the skip log and the
+    /// toolchains.
     pub fn set_variables(&self, command: &mut Command) {
         command.env("MUSTER_BIN", &self.artifacts.muster);
         command.env(skips::LOG_VARIABLE, self.log());
@@ -162,7 +163,8 @@ fn run_as_both_users(
         return Ok(status);
     }
     eprintln!("Again as root:");
-    // The summary counts the results on standard output, and has these tests already.
+    // Redirect to stderr, because the summary would count these tests twice if their results
+    // appeared on stdout again.
     let as_root = new_command()
         .arg("--exact")
         .args(tests)

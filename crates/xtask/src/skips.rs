@@ -27,13 +27,13 @@ pub struct SkipLog {
 
 /// The skips that a run accepts.
 pub enum SkipPolicy {
-    /// All, on a developer's machine.
+    /// Any skip, on a developer's machine.
     Any,
     /// Only skips with these names, in continuous integration.
     Listed(BTreeSet<String>),
 }
 
-/// The list that ends a run.
+/// The list of skipped cases that is printed at the end of a run.
 pub struct SkipReport {
     /// The lines to print.
     pub text: String,

@@ -1,12 +1,11 @@
 //! Divides the tests between `cargo xtask test` and `cargo xtask test --slow`.
 
-/// Parts of the names of Rust tests, and pytest's names of files or tests.
+/// The slow tests: substrings of Rust test names, and pytest paths or node ids.
 const LIST: &str = include_str!("../../../.config/slow-tests.txt");
 
 /// The tests that a command runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TestSelection {
-    /// Both of the following.
     All,
     /// The tests that are not listed as slow.
     Quick,
@@ -28,7 +27,7 @@ impl TestSelection {
         }
     }
 
-    /// Returns the arguments of pytest for the tests at `path`. None if it has no selected test.
+    /// Returns pytest's arguments for the selected tests under `path`, or `None` if there are none.
     pub fn python_arguments(self, path: &str) -> Option<Vec<&str>> {
         let slow = entries().filter(|entry| entry.contains(".py") && entry.starts_with(path));
         let arguments: Vec<&str> = match self {
@@ -82,7 +81,8 @@ mod tests {
         for entry in entries() {
             let uses = quick.windows(2).filter(|pair| pair[1] == entry);
             assert!(
-                uses.map(|pair| pair[0]).all(|it| it.starts_with("--")),
+                uses.map(|pair| pair[0])
+                    .all(|option| option.starts_with("--")),
                 "{entry}"
             );
             assert!(slow.contains(&entry), "{entry}");

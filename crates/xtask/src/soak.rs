@@ -1,4 +1,5 @@
-//! `cargo xtask soak`: many seeds of the simulator, then the tests of real processes with long faults, round after round.
+//! `cargo xtask soak`: runs the simulator with many seeds, and then repeats the process tests with
+//! long faults.
 
 use std::process::{Command, ExitCode};
 
@@ -20,8 +21,8 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     suite::finish(steps, &runner, ended.map(|()| summary))
 }
 
-/// Runs the long form `name` of one test of real processes. Root stays root, because the story in
-/// `tests/src/year.rs` gives each host a user.
+/// Runs one process test with `MUSTER_SOAK` set to `name`, which selects its long version. Root
+/// privileges are kept, because `tests/src/year.rs` runs each host as a different user.
 pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
@@ -31,7 +32,7 @@ pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCod
     suite::finish(steps, &runner, ended.map(|()| summary.to_owned()))
 }
 
-/// Runs 500 sequences of each model of the user's side: resumes, waits and retries, keys, studies.
+/// Runs 500 sequences of each client-side model test: resumes, waits and retries, keys and studies.
 pub fn run_models() -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
@@ -48,7 +49,8 @@ pub fn run_models() -> Result<ExitCode> {
     suite::finish(steps, &runner, ended)
 }
 
-/// Runs Folding@Work on real batch systems, with faults. Root starts these, and gives each host a user.
+/// Runs Folding@Work on real batch systems, with faults. Needs root to start the batch systems and
+/// to run each host as a different user.
 pub fn run_folding() -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = StepRunner::default();
@@ -71,7 +73,7 @@ fn run_steps(
     for (profile, part) in PROFILES {
         run_chaos(steps, profile, seeds / part)?;
     }
-    // It installs batch systems, so it is for root on a host of its own.
+    // This script installs batch systems, so it needs root on a dedicated host.
     steps.run(
         "workers on batch systems",
         Command::new("python3").arg("tests/batch/check.py"),
@@ -84,8 +86,8 @@ fn run_steps(
     Ok(())
 }
 
-/// Runs the simulator's chaos tests over `seeds` seeds of a profile, in an optimised build. With
-/// enough seeds of the profile `default`, each allowed pair of features must meet on a task.
+/// Runs the simulator's chaos tests with `seeds` seeds of a profile, in an optimised build. With
+/// enough seeds, the `default` profile must also cover each allowed pair of features on one task.
 fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), EarlyEnd> {
     let mut command = cargo::command(&["run", "--profile", suite::OPTIMISED_PROFILE]);
     command.args(["--package", suite::SIMULATOR, "--example", "chaos", "--"]);
@@ -96,8 +98,8 @@ fn run_chaos(steps: &mut StepRunner, profile: &str, seeds: u64) -> Result<(), Ea
     steps.run(&format!("chaos: {profile}"), &mut command)
 }
 
-/// The profiles, and the divisor of the number of seeds for each: faults that `default` includes get a tenth, and worlds
-/// that cost as much as a hundred others a hundredth.
+/// The chaos profiles, each with a divisor for the number of seeds. The divisor is 10 if `default`
+/// already includes the profile's faults, and 100 if a seed costs a hundred times as much.
 const PROFILES: [(&str, u64); 11] = [
     ("default", 1),
     ("pairs", 10),
@@ -112,5 +114,5 @@ const PROFILES: [(&str, u64); 11] = [
     ("standby", 1),
 ];
 
-/// The seeds within which the rarest pairs of features are reached.
+/// The number of seeds needed to cover the rarest pairs of features.
 const ALL_PAIRS_SEEDS_MIN: u64 = 20_000;

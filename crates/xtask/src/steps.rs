@@ -30,12 +30,10 @@ impl From<anyhow::Error> for EarlyEnd {
     }
 }
 
-/// The stream of a step on which its report is read while it is shown.
+/// The stream on which a step prints its test report.
 #[derive(Clone, Copy)]
 pub enum ReportStream {
-    /// Standard output.
     Stdout,
-    /// Standard error.
     Stderr,
 }
 
@@ -72,10 +70,10 @@ impl StepRunner {
             };
             let mut child = command.spawn().context("it cannot be started")?;
             if let Some(stream) = child.stdout.take() {
-                lines = shown(stream)?;
+                lines = echo_lines(stream)?;
             }
             if let Some(stream) = child.stderr.take() {
-                lines = shown(stream)?;
+                lines = echo_lines(stream)?;
             }
             Ok(child.wait()?)
         });
@@ -113,7 +111,7 @@ impl StepRunner {
         Ok(ExitCode::FAILURE)
     }
 
-    /// Prints the wall time of every step and of all.
+    /// Prints the wall time of each step, and the total.
     pub fn print_times(&self) {
         println!("\nwall time:");
         for (name, took) in &self.times {
@@ -147,7 +145,7 @@ pub fn exit_code(status: ExitStatus) -> ExitCode {
     ExitCode::from(code.unwrap_or(1))
 }
 
-fn shown(stream: impl Read) -> Result<Vec<String>> {
+fn echo_lines(stream: impl Read) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     for line in BufReader::new(stream).split(b'\n') {
         let line = String::from_utf8_lossy(&line.context("the report of a step cannot be read")?)
@@ -185,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_is_read_while_it_is_shown() {
+    fn run_tests_captures_stdout_or_stderr() {
         for (script, stream) in [
             ("echo one; echo two", ReportStream::Stdout),
             ("(echo one; echo two) >&2", ReportStream::Stderr),

@@ -18,12 +18,13 @@ use crate::tidy::dependencies::PackageGraph;
 
 /// The package of the tests of real processes.
 pub const PROCESS_TESTS: &str = "muster-tests";
-/// The tests of real processes that a change in any crate of the binary must pass: federations of all kinds run tasks. Seconds.
+/// The smoke tests that run after the tests of any crate in the binary. They run tasks on each
+/// federation topology, and take seconds.
 const QUICK_PROCESS_TESTS: &str = "topologies::";
-/// The package of the extension, which has no tests in Rust. Selected beside another package, it gives the dependencies of both the
-/// features that they have in a build of the whole workspace, so that cargo does not build them a second time.
+/// The package of the Python extension, which has no Rust tests. Selecting it along with another
+/// package enables the same dependency features as a workspace build, which avoids a rebuild.
 pub const EXTENSION: &str = "muster-python";
-/// The package whose slow tests compute, and therefore run in [`OPTIMISED_PROFILE`].
+/// The package whose slow tests are CPU-bound, and therefore run in [`OPTIMISED_PROFILE`].
 pub const SIMULATOR: &str = "muster-sim";
 /// The Cargo profile with optimisation and debug assertions.
 pub const OPTIMISED_PROFILE: &str = "optimised";
@@ -93,7 +94,7 @@ pub fn finish(
     steps.finish(ended.map(|summary| println!("\n{summary}")))
 }
 
-/// The time that the tests of faults take.
+/// The duration of the fault injection tests.
 #[derive(Clone, Copy)]
 pub enum Faults {
     /// Seconds each.

@@ -1,8 +1,8 @@
 //! `cargo xtask tidy`: the project's rules that neither the compiler nor clippy can check.
 //!
-//! Every check is a plain function over a graph or over text, so that it is itself tested on planted violations; this
-//! file only gathers the tree and hands it to them. A finding is one sentence, with file and line, that says what to
-//! do.
+//! Each check is a plain function of a dependency graph or of text, so it can be tested on planted
+//! violations. This file only reads the source tree and calls the checks. A finding names the file
+//! and line, and says in one sentence what to do.
 
 use std::fmt;
 use std::fs;
@@ -69,7 +69,7 @@ impl File {
         self.path.ends_with(".rs")
     }
 
-    /// Lines of the file with their numbers, from one.
+    /// Returns the lines with their 1-based numbers.
     fn lines(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text
             .lines()
@@ -92,7 +92,7 @@ pub fn run() -> Result<ExitCode> {
     Ok(ExitCode::FAILURE)
 }
 
-/// Checks the whole tree; the findings come sorted.
+/// Checks the whole tree, and returns the findings in sorted order.
 fn findings() -> Result<Vec<Finding>> {
     let files = files(&cargo::root())?;
     let graph = dependencies::PackageGraph::read(&cargo::metadata()?)?;

@@ -64,10 +64,10 @@ impl Contender {
         }
     }
 
-    /// Prepares the system.
+    /// Builds, installs or locates the system.
     ///
     /// # Errors
-    /// It cannot be used here.
+    /// Fails if the system is not available on this machine.
     fn prepare(self) -> Result<()> {
         match self {
             Self::Cp | Self::Copy => Ok(()),
@@ -78,7 +78,7 @@ impl Contender {
         }
     }
 
-    /// Moves the load once: inputs are in `work` below the folder, and outputs are to be there at the end.
+    /// Runs the workload once. The inputs are in `folder/work`, where the outputs must end up too.
     fn measure(self, load: &FileLoad, folder: &Path) -> Result<Taken> {
         match self {
             Self::Cp => copies::measure(load, folder, copies::Tool::Program),
@@ -94,8 +94,9 @@ impl Contender {
 /// The measurements of one run.
 struct Taken {
     seconds: f64,
-    /// Bytes that the master sent to a site, as a part of the shared file and the own inputs of that site's tasks:
-    /// Muster's to the site for which it is greatest, others' to all sites together. `None` without a master.
+    /// The bytes that the master sent, divided by the size of the inputs that the site needs.
+    /// Muster reports the site with the highest ratio, and other systems the ratio over all sites.
+    /// `None` if the system has no master.
     sent: Option<f64>,
 }
 
@@ -121,7 +122,8 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     let muster = ordinary.clone().map_or_else(cargo::release_binary, Ok)?;
     let folder = scratch(&muster)?.join("files");
     if ordinary.is_none() {
-        // This user may build and install programs. Systems that cannot be installed are named later.
+        // Build and install before dropping privileges. Systems that cannot be installed are
+        // reported later.
         Contender::Muster.prepare()?;
         let _ = Contender::WorkQueue.prepare();
         fresh(&folder)?;
@@ -203,14 +205,14 @@ fn turn(contender: Contender, load: &FileLoad, folder: &Path) -> Result<Taken> {
     settle()?;
     let taken = contender.measure(load, folder)?;
     load.check(&work)?;
-    thin(folder)?;
+    remove_large_files(folder)?;
     Ok(taken)
 }
 
 /// Removes the large files below a folder, and leaves the many small ones for the end.
 ///
 /// For some minutes, ext4 does not reuse the inodes of removed files, and creating files is slower. The next system would pay for that.
-fn thin(folder: &Path) -> Result<()> {
+fn remove_large_files(folder: &Path) -> Result<()> {
     let mut folders = vec![folder.to_owned()];
     while let Some(folder) = folders.pop() {
         for entry in fs::read_dir(&folder)? {
@@ -229,7 +231,7 @@ fn thin(folder: &Path) -> Result<()> {
 /// Files up to this size are removed at the end only.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 
-/// Makes an empty folder.
+/// Creates an empty directory, deleting any previous contents.
 pub fn fresh(folder: &PathBuf) -> Result<()> {
     match fs::remove_dir_all(folder) {
         Err(why) if why.kind() != ErrorKind::NotFound => {

@@ -24,7 +24,7 @@ pub fn prepare() -> Result<()> {
 pub fn measure(workload: &Workload, program: Option<&Path>) -> Result<f64> {
     let tasks = match program {
         Some(_) => workload.tasks,
-        // Fewer tasks without processes would end before the first full batch.
+        // With fewer null tasks, the run would finish before the first full batch.
         None => workload.tasks.max(NULL_TASKS_MIN),
     };
     let mut command = Command::new(&workload.muster);
@@ -38,7 +38,7 @@ pub fn measure(workload: &Workload, program: Option<&Path>) -> Result<f64> {
     rate(&output_of(&mut command)?)
 }
 
-/// Tasks without processes that take about a second.
+/// The number of null tasks (which start no process) that run in about a second.
 const NULL_TASKS_MIN: u64 = 200_000;
 
 /// Returns `tasks_per_s` from the output of the benchmark.
@@ -60,7 +60,7 @@ mod tests {
     use super::rate;
 
     #[test]
-    fn the_contract_of_the_bench_is_read() {
+    fn rate_is_parsed_from_bench_json() {
         let printed = r#"{"schema":"muster.bench.dispatch/1","tasks":2000,"seconds":1.0,"tasks_per_s":2000.5}"#;
         assert_eq!(rate(printed).unwrap(), 2000.5);
         assert!(rate(r#"{"schema":"muster.bench.dispatch/2","tasks_per_s":1.0}"#).is_err());

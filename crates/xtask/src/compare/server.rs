@@ -11,11 +11,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use super::succeed;
 use crate::clock::Stopwatch;
 
-/// A process that ends when this is dropped.
+/// A child process that is terminated on drop.
 pub struct Process(Child);
 
 impl Process {
-    /// Starts `command`.
     pub fn start(command: &mut Command) -> Result<Self> {
         let name = command.get_program().to_string_lossy().into_owned();
         let child = command.stdin(Stdio::null()).spawn();
@@ -24,7 +23,7 @@ impl Process {
         ))
     }
 
-    /// Fails if it has ended.
+    /// Fails if the process has exited.
     pub fn lives(&mut self) -> Result<()> {
         match self.0.try_wait()? {
             Some(status) => bail!("a server ended by itself ({status})"),
@@ -32,9 +31,9 @@ impl Process {
         }
     }
 
-    /// Sends SIGTERM. Dropping the server waits for its end.
+    /// Sends SIGTERM without waiting. `drop` waits for the process to exit.
     pub fn dismiss(&self) {
-        // It fails only if the process has ended by itself, which is as good.
+        // `kill` fails only if the process has already exited.
         let _ = Command::new("sh")
             .args(["-c", "kill -TERM $0", &self.0.id().to_string()])
             .stderr(Stdio::null())
@@ -51,8 +50,8 @@ impl Drop for Process {
             Ok(None) => Ok(None),
             Ok(Some(_)) | Err(_) => Ok(Some(())),
         };
-        let _ = until("a server leaves", LEAVE, left);
-        // Both fail only if the process has ended, which is as good.
+        let _ = until("a server leaves", SHUTDOWN_TIMEOUT, left);
+        // Both calls fail only if the process has already exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -60,11 +59,10 @@ impl Drop for Process {
 
 /// A network namespace with a loopback interface only.
 ///
-/// `makeflow` listens on all addresses of the host and has no option against it.
+/// Needed because `makeflow` always listens on all addresses of the host.
 pub struct NetworkNamespace(ObservedProcess);
 
 impl NetworkNamespace {
-    /// Makes a namespace.
     pub fn new() -> Result<Self> {
         let words = [
             "unshare",
@@ -82,7 +80,8 @@ impl NetworkNamespace {
         Ok(Self(holder))
     }
 
-    /// Starts `words` inside, in `folder`, with its output line by line, so that what it says can be waited for.
+    /// Starts the command `words` in the namespace, in `folder`. Its output is line-buffered so
+    /// that the caller can wait for a message.
     pub fn start(&self, folder: &Path, words: &[&str]) -> Result<ObservedProcess> {
         let mut command = Command::new("nsenter");
         command
@@ -125,7 +124,7 @@ impl ObservedProcess {
         bail!("it ended without saying \"{mark}\"")
     }
 
-    /// Reads its output to the end, and checks that it succeeds.
+    /// Drains the process's output, and checks that the process exits successfully.
     pub fn finish(mut self) -> Result<()> {
         let mut line = Vec::new();
         while self.lines.read_until(b'\n', &mut line)? > 0 {
@@ -150,8 +149,8 @@ pub fn until<T>(
             return Ok(found);
         }
         ensure!(watch.elapsed() < limit, "{what}: not within {limit:?}");
-        // Nothing is sent, so this ends by its timeout.
-        let _passed = silence.recv_timeout(PAUSE).is_err();
+        // Nothing is ever sent, so this call sleeps until the timeout.
+        let _passed = silence.recv_timeout(POLL_INTERVAL).is_err();
     }
 }
 
@@ -160,22 +159,22 @@ pub fn settle() -> Result<()> {
     succeed(&mut Command::new("sync"))
 }
 
-/// The time after which a server is killed that does not exit.
-const LEAVE: Duration = Duration::from_secs(10);
+/// How long a process has to exit after SIGTERM before it is killed.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between two polls.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn talker(script: &str) -> ObservedProcess {
+    fn spawn_script(script: &str) -> ObservedProcess {
         ObservedProcess::spawn(Command::new("/bin/sh").args(["-c", script])).unwrap()
     }
 
     #[test]
-    fn a_server_is_heard_until_it_says_what_is_waited_for() {
-        let mut server = talker("echo hello; echo listening on port 17.; read forever");
+    fn after_reads_output_up_to_the_marker() {
+        let mut server = spawn_script("echo hello; echo listening on port 17.; read forever");
         assert_eq!(server.after("listening on port ").unwrap(), "17");
         assert!(
             server.after("never").is_err(),
@@ -184,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_gone_when_its_owner_lets_it_go() {
-        let mut server = talker("echo begun; exec sleep 1000");
+    fn dropping_a_process_terminates_it() {
+        let mut server = spawn_script("echo begun; exec sleep 1000");
         server.after("begun").unwrap();
         let place = format!("/proc/{}", server.process.0.id());
         assert!(Path::new(&place).exists(), "it runs");
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_comes_is_given_up() {
+    fn until_fails_after_its_time_limit() {
         let found = until("a miracle", Duration::ZERO, || Ok(None::<()>));
         assert!(found.is_err());
     }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::{Entry, System, Workload};
 
-/// Shows medians, and each as a part of the bare loop over the same task.
+/// Formats each system's median rate, in tasks per second and relative to the bare loop.
 pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
     let mut text = String::new();
     let rounds = super::ROUNDS;
@@ -50,7 +50,7 @@ pub fn format_table(workload: &Workload, entries: &[Entry]) -> String {
     text
 }
 
-/// Returns the middle of what was measured, or 0 if nothing was.
+/// Returns the median, or 0 for an empty slice.
 pub fn median(measured: &[f64]) -> f64 {
     let mut sorted = measured.to_vec();
     sorted.sort_by(f64::total_cmp);

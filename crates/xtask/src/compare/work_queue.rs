@@ -1,7 +1,7 @@
-//! Work Queue, from Debian's package, which has the manager's library inside `makeflow` and no binding for Python.
+//! Measures Work Queue through `makeflow`, because Debian's package has no Python binding.
 //!
-//! The workload is a Makeflow of N rules. Each must declare an output, so each task makes one empty file; and each asks
-//! for one core by name, because a task that asks for nothing is given a whole worker.
+//! The workload is a Makeflow of N rules. A rule must declare an output, so each task creates an
+//! empty file. Each task requests one core, because a task without a request gets a whole worker.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,7 +15,7 @@ use super::server::{NetworkNamespace, ObservedProcess};
 use super::{Workload, succeed};
 use crate::clock::Stopwatch;
 
-/// `makeflow` starts MPI's libraries whether it uses them or not, and they want this package.
+/// `openmpi-bin` is needed because `makeflow` initialises MPI even when it does not use it.
 const PACKAGES: [&str; 2] = ["coop-computing-tools", "openmpi-bin"];
 
 /// The processes between the manager and the worker.
@@ -27,7 +27,7 @@ pub enum Chain {
     Foreman,
 }
 
-/// Installs the packages if they are missing and this user may.
+/// Installs the packages if they are missing and this user is root.
 pub fn prepare() -> Result<()> {
     let is_there = |tool: &str| {
         let asked = Command::new(tool)

@@ -61,7 +61,6 @@ impl Environment {
         command
     }
 
-    /// Returns the path of the interpreter.
     pub fn interpreter(&self) -> PathBuf {
         self.directory.join("bin/python")
     }

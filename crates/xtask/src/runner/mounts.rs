@@ -1,4 +1,4 @@
-//! Makes directories below a private one, such as root's home, reachable for other users.
+//! Gives other users access to directories inside a private directory, such as root's home.
 //!
 //! In a new mount namespace, an empty tmpfs covers each private ancestor, and the wanted directories
 //! are bound into it at their old paths. No permission changes, the other contents of the ancestor
@@ -31,7 +31,7 @@ pub fn make_reachable(directories: &[PathBuf]) -> Result<()> {
         "/",
         MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC,
     )?;
-    // All are opened before any is covered.
+    // Open all paths first, because the mounts hide them.
     let sources = paths
         .iter()
         .map(File::open)

@@ -20,7 +20,7 @@ pub const NOBODY: u32 = 65_534;
 const DIRECTORIES_VARIABLE: &str = "XTASK_DIRECTORIES";
 const SEARCH_PATH_VARIABLE: &str = "XTASK_SEARCH_PATH";
 
-/// The places that tests need, as lists in the format of `PATH`.
+/// The directories that tests need, as lists in the format of `PATH`.
 pub struct Toolchains {
     /// The workspace, the target directory, and the installations of Rust and Python.
     pub(super) directories: OsString,
@@ -68,7 +68,7 @@ impl Toolchains {
     }
 }
 
-/// The user's files, which are removed when this is dropped.
+/// The temporary files of the user `nobody`, removed on drop.
 pub struct Account {
     /// Belongs to root, so the user cannot replace its entries.
     directory: TempDir,
@@ -102,7 +102,7 @@ impl Account {
             }
         }
         if command.get_current_dir().is_none() {
-            // Entered again by its path, because its ancestors may get covered.
+            // Re-enter the working directory by its path, because a mount may cover its ancestors.
             command.current_dir(env::current_dir()?);
         }
         command
@@ -163,7 +163,7 @@ fn search_path(toolchains: &Toolchains) -> Result<OsString> {
     )?)
 }
 
-/// Returns the directory for temporary files, or `/tmp` if that one is private.
+/// Returns the temporary directory, or `/tmp` if other users cannot write there.
 pub(super) fn shared_temp_dir() -> PathBuf {
     let own = env::temp_dir();
     let is_writable = fs::metadata(&own).is_ok_and(|found| found.mode() & 0o007 == 0o007);

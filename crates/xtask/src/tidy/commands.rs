@@ -10,7 +10,7 @@ pub fn check(file: &File) -> Vec<Finding> {
     if !path.ends_with(".rs") || path == "main.rs" {
         return Vec::new();
     }
-    // This many `super::` lead from the file to the module `commands`.
+    // The number of `super::` segments between this file and the module `commands`.
     let depth = path
         .strip_prefix("commands/")
         .map(|below| below.split('/').count());

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::Finding;
 
-/// Crates without IO: the state machines and what they are made of.
+/// Crates without IO: the state machines and their building blocks.
 pub const PURE: [&str; 12] = [
     "proto",
     "sched",
@@ -23,7 +23,7 @@ pub const PURE: [&str; 12] = [
     "sim-report",
 ];
 
-/// Roles meet in `proto::wire` and nowhere else.
+/// The role crates, which communicate through `proto::wire` and must not depend on each other.
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Crates of the workspace that do IO; no pure crate may depend on them.
@@ -44,10 +44,10 @@ const IMPURE: [&str; 14] = [
     "muster-python",
 ];
 
-/// Crates from outside that a pure crate may not reach, however indirectly.
-const WORLDLY: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
+/// External IO crates that a pure crate must not depend on, even transitively.
+const EXTERNAL_IO_CRATES: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
 
-/// Asynchronous crates, and the packages that may name them.
+/// Async crates that only the packages in `ASYNC_ALLOWED` may depend on directly.
 const ASYNC: [&str; 2] = ["tokio", "quinn"];
 const ASYNC_ALLOWED: [&str; 13] = [
     "muster-deploy",
@@ -65,7 +65,7 @@ const ASYNC_ALLOWED: [&str; 13] = [
     "muster-benches",
 ];
 
-/// Packages, and what each may not link, however indirectly.
+/// Pairs of a package and a crate that it must not link, even transitively.
 const UNLINKED: [(&str, &str); 6] = [
     ("muster-engine", "clap"),
     ("muster-engine", "muster-sim"),
@@ -78,11 +78,11 @@ const UNLINKED: [(&str, &str); 6] = [
 /// The packages of the workspace and the resolved graph of their dependencies.
 #[derive(Default)]
 pub struct PackageGraph {
-    /// Every package of the workspace, with its manifest and the names it depends on, in any way.
+    /// The workspace packages by name, with their manifests and direct dependencies of all kinds.
     members: BTreeMap<String, Member>,
     /// Every resolved package, by cargo's identifier, with its name and what it is linked with.
     nodes: BTreeMap<String, Node>,
-    /// Names of the packages from outside that some manifest of the workspace names.
+    /// The external packages that workspace members depend on directly.
     pub outside: BTreeSet<String>,
 }
 
@@ -98,7 +98,7 @@ struct Node {
 }
 
 impl PackageGraph {
-    /// Reads the graph out of what `cargo metadata` answered.
+    /// Parses the output of `cargo metadata`.
     pub fn read(metadata: &Value) -> Result<Self> {
         let root = metadata["workspace_root"]
             .as_str()
@@ -160,7 +160,7 @@ impl PackageGraph {
         Ok(graph)
     }
 
-    /// Returns the package that `name` means: its own name, or that without the prefix `muster-`.
+    /// Returns the workspace package called `name`. The prefix `muster-` is optional.
     pub fn member(&self, name: &str) -> Option<&str> {
         let long = format!("muster-{name}");
         let named = |member: &&String| **member == name || **member == long;
@@ -252,8 +252,8 @@ fn pure(graph: &PackageGraph, name: &str, member: &Member) -> Vec<Finding> {
         );
         findings.push(Finding::of(&member.manifest, what));
     }
-    for worldly in WORLDLY {
-        if let Some(chain) = graph.chain(&member.id, worldly) {
+    for io_crate in EXTERNAL_IO_CRATES {
+        if let Some(chain) = graph.chain(&member.id, io_crate) {
             let what = format!(
                 "break the chain {}: {name} must not be able to do IO.",
                 chain.join(" -> ")
@@ -301,8 +301,9 @@ mod tests {
 
     use super::*;
 
-    /// Draws a graph from lines such as `muster-sim -> rand tokio`; a name that begins with muster is a member.
-    fn drawn(lines: &str) -> PackageGraph {
+    /// Builds a graph from lines such as `muster-sim -> rand tokio`. Names that start with `muster`
+    /// are workspace members.
+    fn parse_graph(lines: &str) -> PackageGraph {
         let is_member = |name: &str| name == "muster" || name.starts_with("muster-");
         let (mut packages, mut nodes, mut members) = (Vec::new(), Vec::new(), Vec::new());
         for line in lines.lines() {
@@ -352,7 +353,7 @@ mod tests {
     }
 
     fn found(lines: &str) -> Vec<String> {
-        check(&drawn(lines))
+        check(&parse_graph(lines))
             .iter()
             .map(Finding::to_string)
             .collect()
@@ -392,9 +393,9 @@ mod tests {
                     "crates/engine/Cargo.toml: break the chain muster-engine -> muster-slurm -> clap",
                 ],
             ),
-            // What only tests link does not make a crate impure.
+            // Dev-dependencies do not make a crate impure.
             ("muster-proto -> dev:proptest\nproptest -> mio\nmio ->", &[]),
-            // Roles do not know each other, even in tests.
+            // Roles must not depend on each other, even in tests.
             (
                 "muster-master -> dev:muster-worker\nmuster-worker -> ",
                 &[
@@ -427,9 +428,10 @@ mod tests {
     }
 
     #[test]
-    fn a_package_is_found_by_its_short_name_and_in_what_links_it() {
-        let graph =
-            drawn("muster -> muster-node\nmuster-node -> dev:muster-testkit\nmuster-testkit ->");
+    fn graph_resolves_short_names_and_linked_packages() {
+        let graph = parse_graph(
+            "muster -> muster-node\nmuster-node -> dev:muster-testkit\nmuster-testkit ->",
+        );
         assert_eq!(graph.member("node"), Some("muster-node"));
         assert_eq!(graph.member("muster"), Some("muster"));
         assert_eq!(graph.member("nod"), None);
@@ -439,8 +441,9 @@ mod tests {
 
     #[test]
     fn packages_from_outside_are_collected_from_every_manifest() {
-        let graph =
-            drawn("muster-proto -> serde dev:proptest\nserde -> derive\nproptest ->\nderive ->");
+        let graph = parse_graph(
+            "muster-proto -> serde dev:proptest\nserde -> derive\nproptest ->\nderive ->",
+        );
         assert_eq!(
             graph.outside.into_iter().collect::<Vec<_>>(),
             ["proptest", "serde"]

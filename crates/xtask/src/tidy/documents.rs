@@ -9,10 +9,10 @@ const README: &str = "README.md";
 const README_LINES_MAX: usize = 120;
 const ERRORS: &str = "docs/errors/";
 const ARCHITECTURE: &str = "ARCHITECTURE.md";
-/// Folders with which a path in a document begins.
+/// The prefixes that identify a repository path in a document.
 const FOLDERS: [&str; 5] = ["crates/", "tests/", "examples/", "benches/", "docs/"];
 
-/// Checks the documents against the code and against the packages from `outside` that some manifest names.
+/// Checks the documents against the code. `outside` lists the direct external dependencies.
 pub fn check(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
     let mut findings = dependencies(files, outside);
     findings.extend(errors(files));
@@ -21,9 +21,10 @@ pub fn check(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
     findings
 }
 
-/// Finds names of files in the documents that do not exist.
+/// Finds references to files that do not exist.
 ///
-/// Paths begin at the root. In the architecture a shorter name belongs to the folder or the crate of the path before it.
+/// Paths are relative to the workspace root. In `ARCHITECTURE.md`, a path may also be relative to
+/// the directory or crate of the previous path.
 fn paths(files: &[File]) -> Vec<Finding> {
     let exists = |path: &str| {
         let folder = format!("{}/", path.trim_end_matches('/'));
@@ -68,12 +69,18 @@ fn dependencies(files: &[File], outside: &BTreeSet<String>) -> Vec<Finding> {
             "write it: it says why each dependency is here.",
         )];
     };
-    let promised = named(files, "Cargo.toml").map(promised).unwrap_or_default();
+    let workspace_dependencies = named(files, "Cargo.toml")
+        .map(workspace_dependencies)
+        .unwrap_or_default();
     let rows: BTreeMap<&str, usize> = table
         .lines()
         .filter_map(|(number, line)| Some((row(line)?, number)))
         .collect();
-    let wanted: BTreeSet<&str> = outside.iter().map(String::as_str).chain(promised).collect();
+    let wanted: BTreeSet<&str> = outside
+        .iter()
+        .map(String::as_str)
+        .chain(workspace_dependencies)
+        .collect();
     let missing = wanted
         .iter()
         .filter(|name| !rows.contains_key(*name))
@@ -101,8 +108,8 @@ fn row(line: &str) -> Option<&str> {
     line.strip_prefix("| `")?.split('`').next()
 }
 
-/// Reads the names that the root manifest offers to the workspace from outside it.
-fn promised(manifest: &File) -> Vec<&str> {
+/// Returns the external packages in the root manifest's `[workspace.dependencies]`.
+fn workspace_dependencies(manifest: &File) -> Vec<&str> {
     let section = manifest
         .text
         .split("\n[workspace.dependencies]")
@@ -168,7 +175,7 @@ fn errors(files: &[File]) -> Vec<Finding> {
     unwritten.chain(unused).collect()
 }
 
-/// Finds every error code, two letters and four digits, that stands alone in `line`.
+/// Finds the error codes (`MU` and four digits) that occur as whole words in `line`.
 fn codes(line: &str) -> Vec<String> {
     let words = line.split(|c: char| !c.is_ascii_alphanumeric());
     let is_code = |word: &&str| {
@@ -205,7 +212,7 @@ mod tests {
 
     const TABLE: &str = "| crate | why |\n|---|---|\n| `serde` | words become bytes |\n";
 
-    /// A code that this file does not spell out, so that it does not find itself.
+    /// Builds an error code at run time, so that the check does not flag this file.
     fn code(number: u32) -> String {
         format!("{}{number:04}", concat!("M", "U"))
     }

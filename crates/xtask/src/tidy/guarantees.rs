@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_cite_guarantees_that_stand_on_the_page() {
+    fn citing_an_unlisted_guarantee_is_reported() {
         let source = format!(
             "/// Waits for the disk ({}{}).\nconst T1: u32 = 1;\n",
             'M', 2

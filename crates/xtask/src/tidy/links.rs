@@ -10,8 +10,8 @@ use super::{File, Finding};
 const BOOK: &str = "docs/";
 const SUMMARY: &str = "docs/SUMMARY.md";
 
-/// Finds links to missing files or headings, links that leave the book, and unlisted pages.
-/// `root` is searched for targets that are no text files.
+/// Finds links to missing files or headings, links that leave the book, and unlisted pages. Targets
+/// other than Markdown files are looked up under `root`.
 pub fn check(files: &[File], root: &Path) -> Vec<Finding> {
     let documents = files.iter().filter(|file| file.path.ends_with(".md"));
     let pages: BTreeMap<&str, (&File, Page)> = documents

@@ -2,14 +2,15 @@
 
 use super::{File, Finding};
 
-/// The calls that record a skip. A test's own helper that makes one is named `..._or_skip`.
+/// The calls that record a skip. A test helper that wraps one of these calls is named
+/// `..._or_skip`.
 const RECORDING_CALLS: [&str; 4] = [
     "skip(",
     "require_root(",
     "require_unprivileged(",
     "require_program(",
 ];
-/// Lines above a `return` in which such a call is looked for.
+/// How many lines above a `return` are searched for one of `RECORDING_CALLS`.
 const CONDITION_LINES: usize = 4;
 
 /// Reports each early `return` from a Rust test that no recorded skip precedes.
@@ -24,7 +25,7 @@ pub fn check(file: &File) -> Vec<Finding> {
     for (index, line) in lines.iter().enumerate() {
         let code = line.trim_start();
         if code == "#[test]" || code.starts_with("#[tokio::test") {
-            // Some test binaries start themselves as helper processes, through such an entry.
+            // A function marked "Not a test" is the entry point of a helper process.
             let mut comment = lines[..index]
                 .iter()
                 .rev()

@@ -30,7 +30,7 @@ const FORBIDDEN: [(&str, &str); 5] = [
 ];
 
 /// Names that a crate without IO may not use outside its tests.
-const WORLDLY: [(&str, &str); 5] = [
+const IO_NAMES: [(&str, &str); 5] = [
     (
         "std::fs",
         "return an output, and let the driver touch the disk.",
@@ -50,7 +50,7 @@ const WORLDLY: [(&str, &str); 5] = [
     ("SystemTime", "wall time comes in as an input."),
 ];
 
-/// Folders that exist on a build machine and on no reader's.
+/// Prefixes of home directories, whose paths are valid on one machine only.
 const HOMES: [&str; 2] = [concat!("/ho", "me/"), concat!("/ro", "ot/")];
 
 /// Checks one file against the rules of its kind.
@@ -62,7 +62,7 @@ pub fn check(file: &File) -> Vec<Finding> {
         findings.extend(tuple_parameters(file));
     }
     if is_pure(&file.path) {
-        findings.extend(worldly(file));
+        findings.extend(find_io_names(file));
     }
     findings
 }
@@ -109,8 +109,8 @@ fn forbidden(file: &File) -> Vec<Finding> {
         .collect()
 }
 
-/// Finds parameters whose type is written as a tuple: they hide a long list from Clippy. A pair that
-/// is one value, such as `TaskRange`, has a name. Relies on the line breaks of rustfmt.
+/// Finds parameters with a tuple type, which hide a long parameter list from Clippy. Named tuple
+/// types, such as `TaskRange`, are allowed. Relies on rustfmt's line breaks.
 fn tuple_parameters(file: &File) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut is_signature = false;
@@ -151,10 +151,10 @@ fn starts_path(line: &str, folder: &str) -> bool {
         .any(|(at, _)| !line[..at].ends_with(is_inside))
 }
 
-fn worldly(file: &File) -> Vec<Finding> {
+fn find_io_names(file: &File) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, line) in production(file) {
-        for (word, remedy) in WORLDLY.iter().filter(|(word, _)| line.contains(word)) {
+        for (word, remedy) in IO_NAMES.iter().filter(|(word, _)| line.contains(word)) {
             findings.push(Finding::at(
                 file,
                 number,
@@ -176,7 +176,8 @@ fn is_pure(path: &str) -> bool {
     path.ends_with(".rs") && dependencies::PURE.contains(&name) && !parts.any(is_test)
 }
 
-/// Leaves out comments and every item below `#[cfg(test)]`, whose end the indentation of rustfmt shows.
+/// Returns the numbered lines outside comments and `#[cfg(test)]` items. Relies on rustfmt's
+/// indentation to find the end of an item.
 fn production(file: &File) -> Vec<(usize, &str)> {
     let mut kept = Vec::new();
     let mut lines = file.lines();
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_comment_may_speak_of_what_code_may_not_do() {
+    fn forbidden_words_are_allowed_in_comments() {
         assert_eq!(
             found(
                 "tests/src/a.rs",
@@ -256,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_begins_with_its_reason() {
+    fn a_crate_root_needs_a_doc_comment() {
         let found = found("crates/sched/src/lib.rs", "mod queue;\n");
         assert_eq!(
             found,
@@ -265,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn long_files_and_files_named_after_nothing_are_found() {
+    fn long_files_and_mod_rs_are_reported() {
         assert_eq!(
             found("crates/node/src/a.rs", &"fn\n".repeat(LINES_MAX)),
             [""; 0]
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_of_that_name_inside_a_longer_path_is_no_home() {
+    fn a_home_prefix_inside_a_longer_path_is_allowed() {
         for home in HOMES {
             assert_eq!(
                 found("docs/manual.md", &format!("muster://fed/site{home}w1\n")),
@@ -308,8 +309,8 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_without_io_may_not_name_what_does_it() {
-        for (word, remedy) in WORLDLY {
+    fn io_in_a_pure_crate_is_reported() {
+        for (word, remedy) in IO_NAMES {
             let found = found(
                 "crates/sched/src/queue.rs",
                 &format!("//! Queues.\nuse {word};\n"),
@@ -324,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn drivers_and_the_tests_of_crates_without_io_may() {
+    fn io_is_allowed_in_drivers_and_tests() {
         assert_eq!(found("crates/store/src/disk.rs", "use std::fs;\n"), [""; 0]);
         assert_eq!(
             found("crates/sched/src/queue/tests.rs", "use std::fs;\n"),

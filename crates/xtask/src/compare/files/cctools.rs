@@ -34,7 +34,7 @@ pub enum Tree {
     TaskVine,
 }
 
-/// Installs Work Queue if it is absent and we may.
+/// Installs Work Queue if it is missing and this user is root.
 pub fn prepare_work_queue() -> Result<()> {
     work_queue::prepare()?;
     let first = folder_of("makeflow")?;
@@ -64,7 +64,7 @@ fn vine_folder() -> Result<PathBuf> {
     folder_of("vine_worker")
 }
 
-/// The first folder of the path that has `program`.
+/// Returns the first directory in `PATH` that contains `program`.
 fn folder_of(program: &str) -> Result<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     env::split_paths(&path)
@@ -73,9 +73,9 @@ fn folder_of(program: &str) -> Result<PathBuf> {
 }
 
 impl Tree {
-    /// Returns the time that the first rule takes. A foreman looks every 5 s what its workers have, and only then tells its manager:
-    /// twice that, and a little.
-    fn gathering_s(self) -> u64 {
+    /// Returns the duration of the first rule in seconds. A foreman reports its workers' resources
+    /// to the manager only every 5 s, so the rule lasts a little more than two such intervals.
+    fn startup_delay_s(self) -> u64 {
         match self {
             Self::Direct | Self::TaskVine => 1,
             Self::Foremen => 12,
@@ -91,10 +91,10 @@ impl Tree {
     }
 }
 
-/// Moves the load from the moment all workers are known until makeflow has every output.
+/// Times the workload from the moment all workers have connected until makeflow has every output.
 pub fn measure(load: &FileLoad, folder: &Path, tree: Tree) -> Result<Taken> {
     let work = folder.join("work");
-    fs::write(work.join("flow.mf"), rules(load, tree.gathering_s()))?;
+    fs::write(work.join("flow.mf"), rules(load, tree.startup_delay_s()))?;
     let namespace = NetworkNamespace::new()?;
     let mut manager = namespace.start(&work, &words(&manager(tree)?))?;
     let port = manager.after("listening for workers on port ")?;
@@ -135,7 +135,7 @@ fn bytes_sent(log: &str) -> Result<u64> {
     Ok(bytes.context("the manager's log is cut short")?.parse()?)
 }
 
-/// Starts a foreman for each site, and returns where they listen.
+/// Starts a foreman for each site, and returns the foremen and their ports.
 fn foremen(
     namespace: &NetworkNamespace,
     load: &FileLoad,
@@ -146,7 +146,7 @@ fn foremen(
     for site in 0..load.sites {
         let home = folder.join(format!("site.{site}"));
         fs::create_dir(&home)?;
-        // One after another: two at once may settle on the same port, and then one ends.
+        // Start the foremen one at a time. Otherwise two may choose the same port, and one exits.
         let (foreman, port) = work_queue::start_foreman(namespace, &home, manager)?;
         foremen.push(foreman);
         ports.push(port);
@@ -157,7 +157,7 @@ fn foremen(
 fn manager(tree: Tree) -> Result<Vec<String>> {
     let (makeflow, kind) = match tree {
         Tree::Direct | Tree::Foremen => ("makeflow".to_owned(), "wq"),
-        Tree::TaskVine => (beside("makeflow")?, "vine"),
+        Tree::TaskVine => (vine_program("makeflow")?, "vine"),
     };
     Ok([&makeflow, "-T", kind, "-p", "0", "flow.mf"]
         .map(str::to_owned)
@@ -167,7 +167,7 @@ fn manager(tree: Tree) -> Result<Vec<String>> {
 fn worker(tree: Tree, port: &str) -> Result<Vec<String>> {
     let worker = match tree {
         Tree::Direct | Tree::Foremen => "work_queue_worker".to_owned(),
-        Tree::TaskVine => beside("vine_worker")?,
+        Tree::TaskVine => vine_program("vine_worker")?,
     };
     let options = [
         "--cores",
@@ -184,8 +184,8 @@ fn worker(tree: Tree, port: &str) -> Result<Vec<String>> {
         .collect())
 }
 
-/// A program of TaskVine's release.
-fn beside(program: &str) -> Result<String> {
+/// Returns the path of `program` in the TaskVine installation.
+fn vine_program(program: &str) -> Result<String> {
     Ok(vine_folder()?.join(program).display().to_string())
 }
 
@@ -193,9 +193,9 @@ fn words(owned: &[String]) -> Vec<&str> {
     owned.iter().map(String::as_str).collect()
 }
 
-fn rules(load: &FileLoad, gathering_s: u64) -> String {
+fn rules(load: &FileLoad, startup_delay_s: u64) -> String {
     let mut text =
-        format!("CORES=1\nMEMORY=10\nDISK=10\nready:\n\tsleep {gathering_s} && echo > ready\n");
+        format!("CORES=1\nMEMORY=10\nDISK=10\nready:\n\tsleep {startup_delay_s} && echo > ready\n");
     for task in 1..=load.tasks {
         let (out, own) = (output(task), input(task));
         let command = load.command(&task.to_string());
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_manager_has_sent_is_in_the_last_line_of_its_log() {
+    fn bytes_sent_reads_the_last_log_line() {
         let log = "# timestamp bytes_sent bytes_received\n17 0 0\n18 4711 3\n";
         assert_eq!(bytes_sent(log).unwrap(), 4711);
         assert!(bytes_sent("# timestamp\n17\n").is_err());

@@ -18,7 +18,7 @@ use crate::clock::Stopwatch;
 pub enum Tool {
     /// The program `cp`, once for each file, as in a shell.
     Program,
-    /// A call in this process.
+    /// `fs::copy`, called in this process.
     Call,
 }
 
@@ -33,14 +33,14 @@ impl Tool {
     }
 }
 
-/// The folders that stand for hosts.
+/// The directories that represent the hosts.
 struct Hierarchy<'a> {
     load: &'a FileLoad,
     folder: &'a Path,
     tool: Tool,
 }
 
-/// Moves the load with as many copies at once as there are cores.
+/// Runs the workload with one concurrent copy per core.
 pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Taken> {
     let hierarchy = Hierarchy { load, folder, tool };
     let workers = load.sites * load.workers;
@@ -71,14 +71,14 @@ pub fn measure(load: &FileLoad, folder: &Path, tool: Tool) -> Result<Taken> {
 }
 
 impl Hierarchy<'_> {
-    /// Takes a task's input down to `worker`, runs the task, and takes its output up.
+    /// Copies a task's input to `worker`, runs the task, and copies its output back.
     fn run(&self, worker: u64, task: u64) -> Result<()> {
         let worker_folder = self.worker(worker);
         let site = self.site(worker / self.load.workers);
         let sandbox = worker_folder.join(format!("box.{task}"));
         let work = self.folder.join("work");
         fs::create_dir(&sandbox)?;
-        self.along(&input(task), [&work, &site, &worker_folder, &sandbox])?;
+        self.copy_through(&input(task), [&work, &site, &worker_folder, &sandbox])?;
         fs::hard_link(
             worker_folder.join(FileLoad::SHARED),
             sandbox.join(FileLoad::SHARED),
@@ -88,12 +88,12 @@ impl Hierarchy<'_> {
         run_program(shell.current_dir(&sandbox))?;
         let master = self.master();
         let up = [&sandbox, &worker_folder, &site, &master, &work];
-        self.along(&output(task), up)?;
+        self.copy_through(&output(task), up)?;
         Ok(fs::remove_dir_all(&sandbox)?)
     }
 
     /// Copies a file from each folder to the next.
-    fn along<const N: usize>(&self, name: &str, folders: [&PathBuf; N]) -> Result<()> {
+    fn copy_through<const N: usize>(&self, name: &str, folders: [&PathBuf; N]) -> Result<()> {
         folders
             .windows(2)
             .try_for_each(|pair| self.tool.copy(&pair[0].join(name), &pair[1].join(name)))
@@ -112,7 +112,7 @@ impl Hierarchy<'_> {
     }
 }
 
-/// The number of copies that are under way at once.
+/// Returns the number of cores, which is also the number of concurrent copies.
 pub fn cores() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_tools_bring_every_output() {
+    fn both_copy_tools_deliver_every_output() {
         let load = small("copies");
         load.make().unwrap();
         for (name, tool) in [("program", Tool::Program), ("call", Tool::Call)] {

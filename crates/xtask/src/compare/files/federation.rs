@@ -16,7 +16,7 @@ use super::Taken;
 use super::load::FileLoad;
 use crate::clock::Stopwatch;
 
-/// A master, its foremen and their workers, all with nothing in their stores.
+/// A master, its foremen and their workers, all started with empty stores.
 struct Federation<'a> {
     load: &'a FileLoad,
     folder: &'a Path,
@@ -24,7 +24,7 @@ struct Federation<'a> {
     master: String,
 }
 
-/// Moves the load through a federation that has just been started.
+/// Runs the workload on a new federation.
 pub fn measure(load: &FileLoad, folder: &Path) -> Result<Taken> {
     let federation = Federation::start(load, folder)?;
     let before = federation.sent()?;
@@ -44,7 +44,7 @@ pub fn measure(load: &FileLoad, folder: &Path) -> Result<Taken> {
 }
 
 impl<'a> Federation<'a> {
-    /// Starts all of it, and waits until the master knows of every worker.
+    /// Starts all daemons, and waits until the master knows of every worker.
     fn start(load: &'a FileLoad, folder: &'a Path) -> Result<Self> {
         let mut federation = Self {
             load,
@@ -75,7 +75,7 @@ impl<'a> Federation<'a> {
         Ok(federation)
     }
 
-    /// Starts one that others dial, and returns its address.
+    /// Starts a master or foreman, and returns its listening address.
     fn listener(&mut self, name: &str, words: &[&str]) -> Result<String> {
         let file = self.folder.join(format!("{name}.port"));
         let mut command = self.daemon(name, words)?;
@@ -91,7 +91,7 @@ impl<'a> Federation<'a> {
         Ok(format!("127.0.0.1:{port}"))
     }
 
-    /// The command of a standing process, which dies with this one.
+    /// Returns the command for a daemon that exits when this process does.
     fn daemon(&self, name: &str, words: &[&str]) -> Result<Command> {
         let log = fs::File::create(self.folder.join(format!("{name}.log")))?;
         let mut command = self.muster(words);
@@ -121,7 +121,7 @@ impl<'a> Federation<'a> {
         self.processes.iter_mut().try_for_each(Process::lives)
     }
 
-    /// Runs the ensemble to its end, and returns how many tasks each site ran: every task says where it is.
+    /// Runs all tasks, and returns how many ran at each site. Each task prints its site's name.
     fn run(&self) -> Result<BTreeMap<String, u64>> {
         let script = format!("{}; echo $MUSTER_SITE", self.load.command("{}"));
         let numbers = format!("1-{}", self.load.tasks);
@@ -155,7 +155,7 @@ impl<'a> Federation<'a> {
 
 impl Drop for Federation<'_> {
     fn drop(&mut self) {
-        // All are asked before the first is waited for.
+        // Signal all processes before waiting for any, so that they shut down in parallel.
         self.processes.iter().rev().for_each(Process::dismiss);
     }
 }
@@ -177,7 +177,7 @@ fn sent(status: &Value) -> Result<BTreeMap<String, u64>> {
         .collect()
 }
 
-/// The time after which a federation that is not ready is given up.
+/// How long to wait for the federation to become ready.
 const READY: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
@@ -187,7 +187,7 @@ mod tests {
     use super::sent;
 
     #[test]
-    fn what_went_to_foremen_is_read_from_the_contract_of_status() {
+    fn bytes_sent_to_foremen_are_parsed_from_status_json() {
         let status = json!({"schema": "muster.status/1", "links": [
             {"role": "foreman", "site": "a", "sent_bytes": 7},
             {"role": "client", "site": "", "sent_bytes": 9},

@@ -15,7 +15,7 @@ pub struct FileLoad {
     pub sites: u64,
     /// Workers of each site, with one core each.
     pub workers: u64,
-    /// A folder below the target directory for files of the systems.
+    /// The systems' scratch directory, under the target directory.
     pub scratch: PathBuf,
     pub muster: PathBuf,
 }
@@ -41,7 +41,8 @@ impl FileLoad {
         Ok(())
     }
 
-    /// Returns the shell command of a task, whose output is the end of the shared file and of its own.
+    /// Returns a task's shell command, which concatenates the tails of the shared file and of the
+    /// task's own input.
     pub fn command(&self, task: &str) -> String {
         let (half, shared) = (self.own_bytes / 2, Self::SHARED);
         format!("tail -q -c {half} {shared} in.{task} > out.{task}")
@@ -103,7 +104,7 @@ pub mod tests {
 
     use super::*;
 
-    /// Few and small files, in a folder of the test's own.
+    /// Returns a workload of a few small files, in a directory named after `test`.
     pub fn small(test: &str) -> FileLoad {
         let name = format!("xtask-{test}-{}", std::process::id());
         let scratch = std::env::temp_dir().join(name);
@@ -120,7 +121,7 @@ pub mod tests {
     }
 
     #[test]
-    fn the_command_makes_what_the_check_wants_and_nothing_else_passes() {
+    fn check_accepts_only_correct_outputs() {
         let load = small("load");
         load.make().unwrap();
         let work = load.scratch.join("work");

@@ -33,7 +33,7 @@ pub fn again(muster: &Path, folder: &Path) -> Result<bool> {
         .env(BINARY, muster)
         .env("HOME", folder)
         .env("TMPDIR", folder)
-        // `makeflow` wants to write where it is started.
+        // `makeflow` needs a writable working directory.
         .current_dir(folder)
         .uid(NOBODY)
         .gid(NOBODY)

@@ -8,7 +8,7 @@ use super::copies::cores;
 use super::load::FileLoad;
 use super::{Contender, Entry};
 
-/// Shows medians, each as a multiple of what `cp` took.
+/// Formats each system's median time, in seconds and relative to `cp`.
 pub fn format_table(load: &FileLoad, entries: &[Entry]) -> String {
     let mut text = format!(
         "\n{} tasks, {} MiB shared, {} KiB in and {} KiB out of each, {} sites of {} workers, medians of {ROUNDS}\n\n",
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_shown_as_a_multiple_of_cp_with_its_bytes_if_it_knows_them() {
+    fn table_shows_time_relative_to_cp_and_bytes_sent() {
         let turns = |seconds: [f64; 3], sent: Option<f64>| {
             let taken = |seconds| Taken { seconds, sent };
             seconds.into_iter().map(taken).collect()
