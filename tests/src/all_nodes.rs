@@ -119,7 +119,7 @@ impl Job {
     fn run(&self, words: &[&str]) -> Ran {
         let mut command = self.host.fixture.muster(&[&["run"], words].concat());
         let variables = self.system.variables.split(' ');
-        command.envs(variables.filter_map(|it| it.split_once('=')));
+        command.envs(variables.filter_map(|assignment| assignment.split_once('=')));
         command.env("STUDY", "fold");
         self.host.finish(command)
     }
@@ -151,7 +151,7 @@ const SLURM: System = System {
 for n in 0 1 2; do NODE=n$n SLURM_NODEID=$n "$@" & done; wait"#,
 };
 
-/// Its launcher starts two processes on each node, without the variables of its caller.
+/// A mock PBS, whose launcher starts two processes per node without the caller's environment.
 const PBS: System = System {
     variables: "PBS_JOBID=17.head PBS_NODEFILE=hosts NCPUS=1",
     hosts: "n0\nn0\nn1\nn1\nn2\nn2\n",
@@ -162,7 +162,8 @@ for n in 0 0 1 1 2 2; do
 done; wait"#,
 };
 
-/// The worker of the first host is the command's child, and has its variables.
+/// A mock Grid Engine. The first host's worker is a child of `muster run` and inherits its
+/// environment.
 const GRID_ENGINE: System = System {
     variables: "JOB_ID=17 NSLOTS=3 PE_HOSTFILE=hosts",
     hosts: "n0 1 main.q@n0 UNDEFINED\nn1 1 main.q@n1 UNDEFINED\nn2 1 main.q@n2 UNDEFINED\n",

@@ -8,7 +8,7 @@ use crate::fixture::{Fixture, finished};
 use crate::rng::Rng;
 use crate::wait::SOON;
 
-/// Arguments that are random bytes, random signs of the shell, or known to be difficult.
+/// Returns arguments made of random bytes or random shell metacharacters, and known edge cases.
 fn arguments(seed: u64) -> Vec<Vec<u8>> {
     let mut rng = Rng::new(seed);
     let signs = b"'\"$`\\ \n\t-{}()*?[]~!#&|;<>a%";

@@ -296,7 +296,7 @@ fn u1_the_hint_about_dropped_files_brings_them_back() {
 
         assert!(!second.stderr.contains("add --"), "{second:?}");
         assert!(
-            wanted.iter().all(|it| fixture.work().join(it).exists()),
+            wanted.iter().all(|name| fixture.work().join(name).exists()),
             "{first:?}"
         );
     }

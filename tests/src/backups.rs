@@ -31,7 +31,7 @@ fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history()
     let said = owner.output("master restore file");
 
     assert_eq!(
-        ["submitted", "open", "undelivered", "files"].map(|it| &written[it]),
+        ["submitted", "open", "undelivered", "files"].map(|field| &written[field]),
         [3, 1, 1, 2]
     );
     assert!(

@@ -1,4 +1,4 @@
-//! Runs the stories of `tests/network/campaign.py`: updates, budgets and the list of problems.
+//! Runs the scenarios of `tests/network/campaign.py`: updates, budgets and the list of problems.
 
 use crate::far_campuses::run_story;
 

@@ -20,7 +20,7 @@ impl Home {
         }
     }
 
-    /// Invites, and joins with keys in `dir`.
+    /// Creates an invitation and joins with it, storing the new keys in `dir`.
     fn join(&self, master: &str, dir: &str, invitation: &str) -> Ran {
         let line = format!("key invite --address {master} {invitation}");
         let invited = self.fixture.run(line, SOON).ended_with(0);
@@ -63,7 +63,7 @@ fn a_campus_joins_and_is_shut_out() {
     }
     let ran = home.fixture.run(tasks, LONG).ended_with(0);
     assert_eq!(ran.stdout.matches("input").count(), 20);
-    // Whoever runs the site may look.
+    // The site's keys may read the status, but may not submit tasks.
     let status = format!("status --master {address} --keys {keys}");
     home.fixture.run(&*status, SOON).ended_with(0);
     let submit = format!("submit --master {address} --keys {keys} true");
@@ -211,7 +211,7 @@ fn s3_a_colleague_does_not_wait_for_the_whole_queue_and_views_count_each_person(
 
     let hours = people(&address)[1]["core_hours"].take();
     assert!(hours.as_f64() >= Some(0.2 / 3_600.0), "{hours}");
-    // This list is answered when the event log has the task.
+    // The master answers this query only after the task is in the event log.
     run(format!("status --master {address} --tasks done"));
     let report = run(format!("report {}", master.state_dir().display()));
     let has_row = |cells: &[&str]| {

@@ -19,7 +19,7 @@ use crate::net::Net;
 use crate::rng::Rng;
 use crate::wait::{SOON, pass, span, until, until_true};
 
-/// A catalog of some replicas.
+/// The replicas of one catalog.
 struct Replicas<'a> {
     fixture: &'a Fixture,
     all: Vec<Daemon<'a>>,
@@ -27,12 +27,13 @@ struct Replicas<'a> {
 }
 
 impl<'a> Replicas<'a> {
-    /// Starts `count` replicas, and waits until all have a vote.
+    /// Starts `count` replicas, and waits until all are voters.
     fn start(fixture: &'a Fixture, count: usize) -> Replicas<'a> {
         Replicas::start_at(fixture, count, |_| ("127.0.0.1".to_owned(), Vec::new()))
     }
 
-    /// Does the same on hosts, given as their address and the words before a command that runs there.
+    /// Starts `count` replicas on the given hosts, and waits until all are voters. `at` returns a
+    /// host's address and the prefix that runs a command on that host.
     fn start_at(
         fixture: &'a Fixture,
         count: usize,
@@ -85,7 +86,7 @@ impl<'a> Replicas<'a> {
     }
 
     /// Waits until a write succeeds, and returns how long that took.
-    fn writable(&self) -> Duration {
+    fn wait_until_writable(&self) -> Duration {
         let clock = Clock::start();
         let ran = self.run("put healed 1 --timeout 30");
         ran.ended_with(0);
@@ -99,7 +100,7 @@ fn ask(fixture: &Fixture, addresses: &[String], line: &str) -> Ran {
     fixture.run(line, SOON)
 }
 
-/// Clients that work at the same time.
+/// The state shared by concurrent clients.
 struct Work<'a> {
     fixture: &'a Fixture,
     addresses: Vec<String>,
@@ -112,7 +113,7 @@ struct Work<'a> {
 const KEYS: u64 = 12;
 
 impl Work<'_> {
-    /// Makes calls until the work is over, and returns them with their keys.
+    /// Makes random calls until `is_over` is set, and returns the calls with their keys.
     fn client(&self, mut rng: Rng) -> Vec<(u64, Call)> {
         let mut calls = Vec::new();
         let mut seen: BTreeMap<u64, u64> = BTreeMap::new();
@@ -142,7 +143,8 @@ impl Work<'_> {
         calls
     }
 
-    /// Makes a call. Returns nothing if the catalog reports that it has changed nothing.
+    /// Performs one operation. Returns `None` if the operation is known to have failed without
+    /// effect.
     fn call(&self, key: u64, operation: Operation) -> Option<Call> {
         let key = format!("k{key}");
         let line = match operation {
@@ -217,7 +219,8 @@ fn version_after(outcome: CallResult) -> u64 {
     }
 }
 
-/// Lets clients work while `inject` makes faults, and checks the histories of all keys. Returns the number of calls.
+/// Runs clients while `inject` injects faults, and checks that each key's history is linearizable.
+/// Returns the number of calls.
 fn check_histories(
     replicas: &mut Replicas<'_>,
     clients: u64,
@@ -238,7 +241,7 @@ fn check_histories(
             .collect();
         let checked = catch_unwind(AssertUnwindSafe(|| {
             inject(replicas);
-            let healed = replicas.writable();
+            let healed = replicas.wait_until_writable();
             assert!(
                 healed < Duration::from_secs(5),
                 "writes resume after {healed:?}"
@@ -247,7 +250,7 @@ fn check_histories(
                 work.next.load(Ordering::Relaxed) > 100
             });
         }));
-        // The scope waits for the clients, also after a failure.
+        // Stop the clients even after a panic, because the scope joins them.
         work.is_over.store(true, Ordering::Relaxed);
         checked.unwrap_or_else(|panic| resume_unwind(panic));
         for client in at_work {
@@ -259,7 +262,7 @@ fn check_histories(
     let mut count = 0;
     assert!(!by_key.is_empty(), "clients got replies");
     for (key, calls) in &mut by_key {
-        // The last value is a call, too: no acknowledged write is lost.
+        // A final read checks that no acknowledged write was lost.
         calls.extend(work.call(*key, Operation::Get));
         count += calls.len();
         assert!(is_linearizable(calls), "k{key}: {calls:#?}");
@@ -278,7 +281,7 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
     let calls = check_histories(&mut replicas, 8, |replicas| {
         for n in 0..faults {
             pass(Duration::from_millis(pause + rng.below(2 * pause)));
-            // The leader in more than half of all cases.
+            // Pick the leader more than half of the time.
             let victim = match rng.below(2) {
                 0 => replicas.leader(),
                 _ => usize::try_from(rng.below(3)).expect("few replicas"),
@@ -297,7 +300,7 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
     if is_soak() {
         assert!(calls >= 4_000, "only {calls} calls");
     }
-    agree(&replicas, 3);
+    assert_replicas_agree(&replicas, 3);
 }
 
 /// The contract of settings: JSON with its schema, and exit codes.
@@ -413,7 +416,7 @@ fn histories_are_linearizable_while_replicas_are_disconnected() {
         }
     });
     println!("{calls} calls");
-    agree(&replicas, 3);
+    assert_replicas_agree(&replicas, 3);
 }
 
 /// C2, C3: five replicas continue without two of them; without three, commands fail before their deadline.
@@ -426,7 +429,7 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
         let other = (leader + 1) % 5;
         replicas.all[leader].kill();
         replicas.all[other].kill();
-        let healed = replicas.writable();
+        let healed = replicas.wait_until_writable();
         assert!(
             healed < Duration::from_secs(5),
             "writes resume after {healed:?}"
@@ -452,8 +455,8 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
     for n in 0..3 {
         replicas.all[n].start();
     }
-    replicas.writable();
-    agree(&replicas, 5);
+    replicas.wait_until_writable();
+    assert_replicas_agree(&replicas, 5);
 }
 
 /// C1: a leader that was paused while another was elected returns no outdated value.
@@ -475,7 +478,7 @@ fn a_paused_leader_returns_no_outdated_value() {
             &format!("put x new-{round} --timeout 10"),
         )
         .ended_with(0);
-        // The request waits for the paused leader before it continues.
+        // Send the request before the old leader resumes.
         let old = std::slice::from_ref(&replicas.addresses[leader]);
         let asked = thread::scope(|scope| {
             let asked = scope.spawn(|| ask(&fixture, old, "get x --timeout 10"));
@@ -505,7 +508,7 @@ fn a_wiped_replica_replaces_its_old_member() {
     assert_eq!(replicas.run("get x").ended_with(0).stdout, "1\n");
     replicas.run("put x 2").ended_with(0);
     replicas.all[0].start();
-    agree(&replicas, 3);
+    assert_replicas_agree(&replicas, 3);
 }
 
 /// Replicas can be added and removed by command, and settings can be saved and restored.
@@ -537,7 +540,7 @@ fn replicas_are_added_and_removed_by_hand() {
     assert_eq!(fresh.run("get x").ended_with(0).stdout, "1\n");
 }
 
-/// Returns the numbers of the replicas' storages.
+/// Returns the node ids of the members. A node id identifies a replica's storage.
 fn nodes(replicas: &Replicas<'_>) -> Vec<String> {
     let members = replicas.run("members --json").ended_with(0).json();
     let members = members["members"].as_array().expect("a list").clone();
@@ -546,7 +549,7 @@ fn nodes(replicas: &Replicas<'_>) -> Vec<String> {
 }
 
 /// Waits until `count` replicas have applied the same entries, and checks that their states are equal (C7).
-fn agree(replicas: &Replicas<'_>, count: usize) {
+fn assert_replicas_agree(replicas: &Replicas<'_>, count: usize) {
     let all = until("all have applied the same entries", SOON, || {
         let status = replicas.status();
         let applied: Vec<&Value> = status.iter().map(|replica| &replica["applied"]).collect();

@@ -6,7 +6,8 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
 use crate::wait::{SOON, until_true};
 
-/// Counts to four in the file `state`, and writes each number to `log`. Ends with 85 after each number.
+/// Counts to four in the file `state`, and appends each number to `log`. Exits with status 85 after
+/// each number except the last.
 const IN_STEPS: &str = "n=$(cat state 2>/dev/null || echo 0); n=$((n + 1)); echo $n > state; echo $n >> log; [ $n -ge 4 ] || exit 85";
 
 #[test]
@@ -44,7 +45,7 @@ fn a_task_saves_its_state_when_its_worker_leaves_and_goes_on_at_another() {
     assert!(story.contains("was interrupted"), "{story}");
 }
 
-/// Begins a script: `n` is the number of this stretch, and is saved in `state`.
+/// A script prefix that sets `n` to the number of this attempt, and saves it in `state`.
 const COUNT: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n > state";
 
 #[test]
@@ -244,7 +245,8 @@ fn a_program_that_is_signalled_before_its_worker_and_exits_with_0_is_continued()
     );
 }
 
-/// Prints its stretch, and ends in the third. Before, it saves when it is told to exit.
+/// A script that prints the number of its attempt and finishes in the third. Earlier attempts run
+/// until SIGTERM, and then save their state.
 const SAVES_WHEN_TOLD: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n; [ $n = 3 ] && exit; \
     trap 'echo $n > state; exit 0' TERM; touch $MARKS/$n; while :; do sleep 0.01; done";
 
@@ -426,7 +428,7 @@ fn a_leaving_worker_hands_its_snapshot_to_a_parent_that_returns() {
     master.start();
 
     assert!(worker.leave().success());
-    // No worker is there, and the user gets the snapshot.
+    // The user gets the snapshot although no worker is connected.
     fixture.run("cancel last", SOON).ended_with(0);
     assert_eq!(fixture.run("wait last", SOON).ended_with(5).stdout, "1\n");
     assert_eq!(fixture.read("state"), "1\n");

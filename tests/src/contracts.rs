@@ -178,7 +178,7 @@ fn journals_are_verified() {
         .sum::<usize>();
     assert_eq!(delivered, 50);
 
-    // An unfinished write at the end is no damage. It is reported, and the next start removes it.
+    // A torn write at the end is not corruption. It is reported, and the next start removes it.
     let segment = segment(&state);
     let mut bytes = fs::read(&segment).expect("a segment");
     let used = 1 + bytes.iter().rposition(|byte| *byte != 0).expect("records");
@@ -195,7 +195,8 @@ fn journals_are_verified() {
     assert!(master.leave().success());
     verify().ended_with(0);
 
-    // A wrong byte before the end is damage: the file is named, and the master refuses to start.
+    // A flipped bit before the end is corruption: the error names the file, and the master refuses
+    // to start.
     let mut bytes = fs::read(&segment).expect("a segment");
     bytes[used / 2] ^= 0x40;
     fs::write(&segment, bytes).expect("the segment is written");

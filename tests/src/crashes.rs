@@ -80,7 +80,6 @@ fn submitted_tasks_survive_a_kill_of_the_master() {
     }
 }
 
-/// A fault of a process.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     KillMaster,
@@ -98,7 +97,8 @@ struct Scenario<'a> {
     foremen: Vec<Daemon<'a>>,
     workers: Vec<Daemon<'a>>,
     waiting: Running,
-    /// The note of each kill of the master, and the tasks with an outcome in its journal at that time.
+    /// For each kill of the master: the ledger note, and the tasks that had an outcome in the
+    /// journal.
     accounted: Vec<(String, BTreeSet<u64>)>,
 }
 
@@ -234,7 +234,7 @@ fn assert_sums(status: &Value) {
     );
 }
 
-/// Returns the tasks that started after a note of the test.
+/// Returns the tasks that started after `note` was written to the ledger.
 fn started_after(ledger: &Ledger, note: &str) -> BTreeSet<u64> {
     let note = Line::Driver(format!("driver {note}"));
     let lines = ledger.lines().into_iter().skip_while(|line| *line != note);

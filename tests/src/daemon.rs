@@ -19,12 +19,12 @@ pub struct Daemon<'a> {
     words: Vec<String>,
     environment: Vec<(String, String)>,
     listens: bool,
-    /// Whether its words name its state directory.
-    names_state: bool,
-    /// The host it listens at.
+    /// Whether `words` already includes `--state-dir`.
+    has_state_dir_option: bool,
+    /// The IP address to listen on.
     host: String,
-    /// The words before its command, such as `ip netns exec NAME`.
-    before: Vec<String>,
+    /// A command prefix, such as `ip netns exec NAME`.
+    prefix: Vec<String>,
     child: Option<Child>,
 }
 
@@ -65,25 +65,26 @@ impl<'a> Daemon<'a> {
         daemon
     }
 
-    /// Starts a replica of the catalog: the founder, or one that joins those at `join`.
+    /// Starts a catalog replica that joins the replicas at `join`, or founds a catalog if `join` is
+    /// empty.
     pub fn catalog(fixture: &'a Fixture, name: &str, join: &[String]) -> Daemon<'a> {
         Daemon::catalog_at(fixture, name, join, "127.0.0.1".to_owned(), Vec::new())
     }
 
-    /// Starts a replica on a host, given as its address and the words before a command that runs there.
+    /// Starts a catalog replica that listens on `host`, with the command prefix `prefix`.
     pub fn catalog_at(
         fixture: &'a Fixture,
         name: &str,
         join: &[String],
         host: String,
-        before: Vec<String>,
+        prefix: Vec<String>,
     ) -> Daemon<'a> {
         let mut line = format!("catalog start --name {name}");
         if !join.is_empty() {
             line += &format!(" --join {}", join.join(","));
         }
         let mut daemon = Daemon::new(fixture, &format!("catalog-{name}"), line);
-        (daemon.host, daemon.before, daemon.listens) = (host, before, true);
+        (daemon.host, daemon.prefix, daemon.listens) = (host, prefix, true);
         daemon.start();
         daemon
     }
@@ -95,23 +96,23 @@ impl<'a> Daemon<'a> {
         daemon
     }
 
-    /// Starts a process whose line names its state directory.
+    /// Starts a process whose command line already includes `--state-dir`.
     pub fn mute_with_state(fixture: &'a Fixture, name: &str, line: impl CommandLine) -> Daemon<'a> {
         let mut daemon = Daemon::new(fixture, name, line);
-        daemon.names_state = true;
+        daemon.has_state_dir_option = true;
         daemon.start();
         daemon
     }
 
-    /// Starts a process that does not listen, behind these words.
+    /// Starts a process that does not listen, with the command prefix `prefix`.
     pub fn mute_at(
         fixture: &'a Fixture,
         name: &str,
         line: impl CommandLine,
-        before: Vec<String>,
+        prefix: Vec<String>,
     ) -> Daemon<'a> {
         let mut daemon = Daemon::new(fixture, name, line);
-        daemon.before = before;
+        daemon.prefix = prefix;
         daemon.start();
         daemon
     }
@@ -131,25 +132,25 @@ impl<'a> Daemon<'a> {
             words: line.words(),
             environment: Vec::new(),
             listens: false,
-            names_state: false,
+            has_state_dir_option: false,
             host: "127.0.0.1".to_owned(),
-            before: Vec::new(),
+            prefix: Vec::new(),
             child: None,
         }
     }
 
-    /// Starts it with its state; if it listens, returns when it can be reached.
+    /// Starts the daemon with its existing state. Waits until a listening daemon is ready.
     pub fn start(&mut self) {
         let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        let mut command = self.fixture.muster_within(&self.before, &words);
-        if !self.names_state {
+        let mut command = self.fixture.muster_within(&self.prefix, &words);
+        if !self.has_state_dir_option {
             command.arg("--state-dir").arg(self.state_dir());
         }
         for (name, value) in &self.environment {
             command.env(name, value);
         }
         if self.listens {
-            // A killed process has not removed its file.
+            // A killed process leaves a stale port file.
             let _removed = fs::remove_file(self.port_file());
             // With port 0, a daemon takes the port of its previous start again.
             let has_port = self.state_dir().join("port").exists();
@@ -171,7 +172,7 @@ impl<'a> Daemon<'a> {
         }
     }
 
-    /// Waits until it is ready, and returns its address.
+    /// Waits until the daemon is ready, and returns its address.
     pub fn address(&mut self) -> String {
         let file = self.port_file();
         let port = until(&format!("{} is ready", self.name), SOON, || {
@@ -190,34 +191,34 @@ impl<'a> Daemon<'a> {
         format!("{}:{port}", self.host)
     }
 
-    /// Kills it with SIGKILL, and waits for its end.
+    /// Sends SIGKILL, and waits for the daemon to exit.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // Both fail only for one that has ended and been waited for.
+            // Both calls fail only if the child has already been reaped.
             let _killed = child.kill();
             let _status = child.wait();
         }
     }
 
-    /// Kills it with SIGKILL, and starts it again.
+    /// Kills the daemon with SIGKILL, and restarts it.
     pub fn kill_and_start(&mut self) {
         self.kill();
         self.start();
     }
 
-    /// Suspends it for `time`.
+    /// Suspends the daemon for `time`.
     pub fn pause(&self, time: Duration) {
         self.signal(Signal::STOP);
         pass(time);
         self.signal(Signal::CONT);
     }
 
-    /// Ends it with SIGTERM, and returns its exit status.
+    /// Stops the daemon with SIGTERM, and returns its exit status.
     pub fn leave(&mut self) -> ExitStatus {
         self.leave_by(Signal::TERM)
     }
 
-    /// Ends it with a signal, and returns its exit status.
+    /// Stops the daemon with `signal`, and returns its exit status.
     pub fn leave_by(&mut self, signal: Signal) -> ExitStatus {
         self.signal(signal);
         let mut child = self.child.take().expect("it runs");
@@ -226,23 +227,21 @@ impl<'a> Daemon<'a> {
         })
     }
 
-    /// Sends it a signal.
     pub fn signal(&self, signal: Signal) {
         let child = self.child.as_ref().expect("it runs");
         kill_process(Pid::from_child(child), signal).expect("it lives");
     }
 
-    /// Returns its state directory.
     pub fn state_dir(&self) -> PathBuf {
         self.fixture.path(&self.name)
     }
 
-    /// Returns the file that contains its port while it can be reached.
+    /// Returns the file that contains the daemon's port while it is listening.
     pub fn port_file(&self) -> PathBuf {
         self.fixture.path(&format!("{}.port", self.name))
     }
 
-    /// Returns its log, including that of earlier starts.
+    /// Returns the daemon's log, including the output from before restarts.
     pub fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }

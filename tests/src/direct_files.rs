@@ -39,7 +39,8 @@ fn an_output_gets_the_access_control_list_of_a_file_that_is_created_at_its_place
     let fixture = Fixture::new();
     let dir = fixture.work().join("shared");
     fs::create_dir(&dir).expect("a directory");
-    // Version 2; then the owner, user 4242, the group, the mask and the others.
+    // The ACL format: version 2, then entries for the owner, user 4242, the group, the mask and
+    // others.
     let entries = [
         (1, 7, u32::MAX),
         (2, 6, 4_242),
@@ -147,7 +148,8 @@ fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
     (printed, all.map(describe).collect())
 }
 
-/// Lets the clock of the file system tick: an input that has just changed goes through the stores.
+/// Waits for the file system's clock to advance, because a recently modified input is transferred
+/// through the stores.
 fn await_settled() {
     crate::wait::pass(Duration::from_millis(50));
 }

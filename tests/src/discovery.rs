@@ -49,7 +49,7 @@ fn sites(count: u64) -> Vec<(String, u64)> {
     ["a", "b"].map(|site| (site.to_owned(), count)).into()
 }
 
-/// Q1: the weight of a project in the catalog holds at foremen, unless the site sets another.
+/// Q1: foremen use a project's weight from the catalog, unless the site overrides it.
 #[test]
 fn weights_in_the_catalog_divide_the_sites() {
     let fixture = Fixture::new();
@@ -131,7 +131,7 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     until_true("it is removed", SOON, || {
         projects(&fixture, &address).is_empty()
     });
-    // It cannot use its previous port again.
+    // Prevent the master from reusing its previous port.
     std::fs::remove_file(first.state_dir().join("port")).expect("it had a port");
     first.start();
     assert_ne!(first.address(), before);
@@ -194,7 +194,8 @@ fn work_continues_without_the_catalog() {
     assert_eq!(sites.ended_with(0).json()["sites"][0]["site"], "a");
 }
 
-/// A worker whose site has no foreman works for a master, and for another one when that ends.
+/// A worker whose site has no foreman connects to a master, and switches to another master when the
+/// first exits.
 #[test]
 fn a_worker_without_a_foreman_works_for_a_master() {
     let fixture = Fixture::new();
@@ -213,7 +214,8 @@ fn a_worker_without_a_foreman_works_for_a_master() {
     });
 }
 
-/// Processes without a parent or a catalog end with an error; an empty address counts as none.
+/// A process without a parent or a catalog exits with an error. An empty address is treated as
+/// unset.
 #[test]
 fn a_process_without_a_parent_or_catalog_is_refused() {
     let fixture = Fixture::new();
@@ -229,9 +231,9 @@ fn a_process_without_a_parent_or_catalog_is_refused() {
     assert!(ran.stderr.contains("MU0701"), "{ran:?}");
 }
 
-/// `net check` names the first step on the way to a master that fails.
+/// `net check` reports the first failing step of a connection to a master.
 #[test]
-fn a_check_of_the_way_names_what_fails() {
+fn net_check_reports_the_failing_step() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -338,7 +340,7 @@ fn the_list_of_projects_is_served_over_http() {
     assert_eq!(filtered[0]["project"], "shown");
     // project=="other"
     assert!(filter("cHJvamVjdD09Im90aGVyIg==").ends_with("\r\n\r\n[]\n"));
-    // port+1, and what is not base64
+    // The filter `port+1`, and invalid base64.
     for refused in ["cG9ydCsx", "!"] {
         assert!(filter(refused).starts_with("HTTP/1.1 400"), "{refused}");
     }

@@ -81,7 +81,7 @@ fn a_master_whose_journal_is_full_refuses_submits() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     disk.fill();
-    // More than the reserve of the journal.
+    // The submit is larger than the journal's reserved space.
     let long = "x".repeat(20_000);
     let many = format!("submit --master {address} --array 1-4000 -- echo {{}} {long}");
     let first = Running::start(fixture.muster(many));
@@ -125,7 +125,7 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
         .run(format!("run --master {address} -- true"), SOON)
         .ended_with(0);
     disk.fill();
-    // More than the reserve of the journal: 8 KiB for each result.
+    // At 8 KiB each, the results exceed the journal's reserved space.
     let (tasks, script) = (1_200, "printf %4096s {}; printf %4096s {} >&2");
     let all = format!("1-{tasks}");
     fixture
@@ -164,7 +164,8 @@ fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
     read_eight_inputs(&fixture, &address);
 }
 
-/// W4, X7: the same inputs are processed by a worker with space for three, of which the sandbox takes one.
+/// W4, X7: a worker processes eight inputs although it has space for only three, including the copy
+/// in the sandbox.
 #[test]
 fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
     let fixture = Fixture::new();
@@ -282,7 +283,7 @@ fn a_run_whose_files_together_exceed_its_disk_is_right() {
         .ended_with(1);
     assert_eq!(
         ran.stdout,
-        String::from_iter(names.iter().map(|it| fixture.sum_of(it)))
+        String::from_iter(names.iter().map(|name| fixture.sum_of(name)))
     );
     let refusal = ClientError::NoRoom {
         path: "large".into(),

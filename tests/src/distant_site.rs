@@ -47,7 +47,7 @@ impl<'a> Federation<'a> {
     }
 }
 
-/// Returns a command that notes a run.
+/// Returns a shell command that appends `name` to the file `runs`.
 fn note(fixture: &Fixture, name: &str) -> String {
     format!("echo {name} >> {}", fixture.path("runs").display())
 }
@@ -57,7 +57,7 @@ fn runs(fixture: &Fixture) -> Vec<String> {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Returns a command that ends when [`open_gate`] was called.
+/// Returns a shell command that blocks until [`open_gate`] is called.
 fn wait_at_gate(fixture: &Fixture) -> String {
     let gate = fixture.path("gate");
     format!("until [ -e {} ]; do sleep 0.05; done", gate.display())
@@ -67,7 +67,7 @@ fn open_gate(fixture: &Fixture) {
     fs::write(fixture.path("gate"), "").unwrap();
 }
 
-/// F8.
+/// Covers guarantee F8.
 #[test]
 fn a_site_that_is_cut_off_after_step_2_finishes_its_chains_and_nothing_runs_again() {
     let fixture = Fixture::new();
@@ -91,7 +91,7 @@ fn a_site_that_is_cut_off_after_step_2_finishes_its_chains_and_nothing_runs_agai
         let line = format!("submit {options} -- {}", sh(&script));
         fixture.run(line, SOON).ended_with(0);
     }
-    // The link keeps its order, so the site has the leases when it has run a later task.
+    // Messages arrive in order, so the site has all earlier leases once it has run this task.
     fixture.run("submit --wait true", SOON).ended_with(0);
     until_true("each chain is at step 3", SOON, || {
         runs(&fixture).len() == 2 * chains
@@ -161,7 +161,7 @@ fn intermediate_files_of_a_workflow_stay_at_the_site_and_a_later_run_takes_them_
 }
 
 #[test]
-fn two_collected_files_that_vary_do_not_void_each_other_without_end() {
+fn recomputing_nondeterministic_intermediates_terminates() {
     let fixture = Fixture::new();
     let _federation = start(&fixture);
     let rules = "MAKEFLOW_OUTPUTS=left right both\n\
@@ -211,11 +211,12 @@ fn finished_readers_run_again_if_a_lost_file_is_made_again_with_other_bytes() {
 }
 
 #[test]
-fn a_workflow_goes_on_after_a_lost_file_could_not_be_made_again_or_has_to_come_home() {
+fn a_workflow_resumes_after_losing_an_intermediate_file() {
     for (fails_again, options) in [(true, "--gc ref_cnt"), (false, "")] {
         let fixture = Fixture::new();
         let mut federation = start(&fixture);
-        let [gate, broken] = ["gate", "broken"].map(|it| fixture.path(it).display().to_string());
+        let [gate, broken] =
+            ["gate", "broken"].map(|name| fixture.path(name).display().to_string());
         let rules = format!(
             "MAKEFLOW_OUTPUTS=early late\n\
              x:\n\ttest ! -e {broken} && head -c 100 /dev/urandom > x\n\

@@ -59,7 +59,7 @@ fn an_embedded_run_is_refused_if_it_excludes_all_its_workers() {
     }
     let ran = host.run("run --sites 2 --exclude site-a --json --array 1-6 -- true");
     let outcomes = ran.ended_with(0).json_lines();
-    assert!(outcomes.len() == 6 && outcomes.iter().all(|it| it["site"] == "site-b"));
+    assert!(outcomes.len() == 6 && outcomes.iter().all(|outcome| outcome["site"] == "site-b"));
 }
 
 #[test]
@@ -76,6 +76,8 @@ fn a_resumed_run_with_other_exclusions_keeps_its_results() {
 
 fn workers_of(ran: &Ran) -> Vec<String> {
     let outcomes = ran.json_lines();
-    let names = outcomes.iter().map(|it| it["worker"].as_str().unwrap());
+    let names = outcomes
+        .iter()
+        .map(|outcome| outcome["worker"].as_str().unwrap());
     Vec::from_iter(BTreeSet::from_iter(names.map(str::to_owned)))
 }

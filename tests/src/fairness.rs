@@ -8,7 +8,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
 use crate::wait::{LONG, SOON, until_true};
 
-/// A file to which tasks append a word each.
+/// Returns the lines of the file `ran`, to which each task appends a word.
 fn lines(fixture: &Fixture) -> Vec<String> {
     let text = fs::read_to_string(fixture.path("ran")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
@@ -48,10 +48,10 @@ fn a_task_for_a_whole_worker_starts_after_the_small_ones_that_run() {
     );
 }
 
-/// Q1, by the time that tasks take and not by their number.
+/// Q1: shares are measured in run time, not in the number of tasks.
 #[test]
 fn masters_share_a_site_by_weight_whatever_their_tasks_take() {
-    // The weights of two masters, and what their tasks take in tenths of a second.
+    // The two masters' weights, and their tasks' durations in tenths of a second.
     for (weights, tenths) in [([1, 3], [2, 2]), ([1, 1], [2, 8])] {
         let fixture = Fixture::new();
         let projects = ["a", "b"];

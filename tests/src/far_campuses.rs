@@ -20,7 +20,6 @@ struct Campuses {
 }
 
 impl Campuses {
-    /// Creates the networks.
     fn create_or_skip() -> Option<Campuses> {
         if !require_root("creating networks") {
             return None;
@@ -64,7 +63,7 @@ impl Campuses {
         assert_eq!(self.answer(), "done\n");
     }
 
-    /// The words before a command that runs at a place.
+    /// Returns the prefix that runs a command in the network namespace of `place`.
     fn at(&self, place: &str) -> Vec<String> {
         let space = format!("far{}-{place}", self.number);
         ["ip", "netns", "exec", &space].map(str::to_owned).into()
@@ -78,7 +77,7 @@ impl Drop for Campuses {
     }
 }
 
-/// Links survive a firewall that changes its mind, and tasks run once.
+/// Links survive a firewall that blocks and unblocks UDP, and each task runs once.
 #[test]
 fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
     let Some(mut campuses) = Campuses::create_or_skip() else {
@@ -150,7 +149,8 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
     assert_eq!(begun(), 1_000, "each task has run once");
 }
 
-/// The story is in `tests/network/federation.py`; `cargo xtask soak campuses` runs its long form.
+/// The scenario is in `tests/network/federation.py`. `cargo xtask soak campuses` runs its long
+/// version.
 #[test]
 fn c11_a_federation_grows_and_survives_the_loss_of_its_first_host() {
     if !require_root("creating networks") {
@@ -168,7 +168,7 @@ fn c11_a_federation_grows_and_survives_the_loss_of_its_first_host() {
     assert!(ended.expect("Python runs").success());
 }
 
-/// The story is in `tests/network/book.py`; `cargo xtask soak campuses` runs ten seeds.
+/// The scenario is in `tests/network/book.py`. `cargo xtask soak campuses` runs ten seeds.
 #[test]
 fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
     if !require_root("creating networks") {
@@ -177,7 +177,8 @@ fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/book.py");
     let is_long = std::env::var("MUSTER_SOAK").is_ok_and(|name| name == "campuses");
 
-    // Seed 159 adds members first and removes a site last, so that all other steps have them all.
+    // Seed 159 adds members first and removes a site last, so that the other steps run on the full
+    // federation.
     for seed in if is_long { 1..=10 } else { 159..=159 } {
         let ended = Command::new("unshare")
             .args(["--mount", "python3", "-B", script])
@@ -219,7 +220,7 @@ fn ssh_deputy_works_until_the_first_host_is_replaced() {
     run_story("routes.py", "replace_server");
 }
 
-/// Runs a story of a script in `tests/network`.
+/// Runs the scenario `story` of a script in `tests/network`.
 pub(crate) fn run_story(script: &str, story: &str) {
     if !require_root("creating networks") {
         return;

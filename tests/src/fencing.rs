@@ -57,7 +57,7 @@ fn the_catalog_refuses_an_older_copy_after_the_name_is_free_and_takes_a_new_proj
     until_true("it is in sync", LONG, || {
         owner
             .status("p")
-            .is_some_and(|it| it["standby"]["state"] == "in_sync")
+            .is_some_and(|status| status["standby"]["state"] == "in_sync")
     });
     standby.stop();
     owner.output("submit true");
@@ -71,7 +71,7 @@ fn the_catalog_refuses_an_older_copy_after_the_name_is_free_and_takes_a_new_proj
     assert!(refused.stderr.contains("with epoch 2"), "{refused:?}");
     let _new = owner.start("new", "master --project p --state-dir new");
     until_true("the new project has the name", SOON, || {
-        owner.status("p").is_some_and(|it| it["epoch"] == 1)
+        owner.status("p").is_some_and(|status| status["epoch"] == 1)
     });
 }
 

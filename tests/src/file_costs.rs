@@ -1,4 +1,4 @@
-//! Runs the stories of `tests/network/file_costs.py`: interrupted transfers and many small files.
+//! Runs the scenarios of `tests/network/file_costs.py`: interrupted transfers and many small files.
 
 use crate::far_campuses::run_story;
 

@@ -61,14 +61,14 @@ impl<'a> Site<'a> {
         assert_eq!(ran.stdout, self.sum.repeat(count));
     }
 
-    /// Returns the status of the site.
     fn status(&self) -> Value {
         let status = self.fixture.status(&format!("--master {}", self.address));
         status["sites"][0].clone()
     }
 }
 
-/// Changes a bit in every file below `dir` that is as long as the input, and returns the number of these files.
+/// Flips a bit in every file under `dir` that has the input's size. Returns the number of files
+/// changed.
 fn damage(dir: &Path) -> usize {
     let mut damaged = 0;
     for path in below(dir) {
@@ -86,7 +86,7 @@ fn damage(dir: &Path) -> usize {
     damaged
 }
 
-/// Returns the files below a directory. Some may be removed meanwhile.
+/// Lists the files under `dir` recursively, ignoring files that are deleted during the walk.
 fn below(dir: &Path) -> Vec<PathBuf> {
     let (mut files, mut left) = (Vec::new(), vec![dir.to_owned()]);
     while let Some(path) = left.pop() {
@@ -287,7 +287,8 @@ fn a_site_downloads_a_large_input_from_its_url() {
     let mut rng = Rng::new(11);
     let mut contents = || Arc::new(rng.bytes(BYTES as u64));
     let mut sent = 0;
-    // `asked`: where the site's requests to the server begin. `rest`: the number of bytes that the master has to send.
+    // `asked` lists the expected start offsets of the HTTP requests. `rest` is the number of bytes
+    // that the master has to send.
     let mut case = |whole: &Arc<Vec<u8>>, then: Vec<Page>, asked: &[usize], rest: usize| {
         let pages = [vec![Page::Whole(Arc::clone(whole))], then].concat();
         let web = Web::serve(pages);
@@ -320,7 +321,7 @@ fn a_site_downloads_a_large_input_from_its_url() {
     case(&gone, vec![Page::Missing], &[0, 0], BYTES);
 }
 
-/// Returns the command line of a task that reads a file of a server.
+/// Returns the command line of a task whose input is a URL on `web`.
 fn read_url(master: &str, web: &Web) -> String {
     let url = web.url();
     format!("run --quiet --master {master} --url 'data={url}' -- cksum data")

@@ -22,12 +22,11 @@ pub struct Fixture {
     dir: TempDir,
     /// More variables for the environment of every process.
     environment: Vec<(&'static str, String)>,
-    /// The words before every command.
+    /// A prefix for every command, such as `ip netns exec NAME`.
     prefix: Vec<String>,
 }
 
 impl Fixture {
-    /// Makes an empty one.
     pub fn new() -> Fixture {
         let dir = tempfile::Builder::new().prefix("muster-tests-").tempdir();
         let fixture = Fixture {
@@ -40,7 +39,7 @@ impl Fixture {
         fixture
     }
 
-    /// Makes one in whose processes a silent connection counts as lost after `idle`, instead of 20 s.
+    /// Creates a fixture whose connections time out after `idle` instead of 20 s.
     pub fn with_idle_timeout(idle: Duration) -> Fixture {
         let mut fixture = Fixture::new();
         let value = ("MUSTER_IDLE_TIMEOUT_MS", idle.as_millis().to_string());
@@ -48,14 +47,14 @@ impl Fixture {
         fixture
     }
 
-    /// Makes one whose processes are all started behind these words.
+    /// Creates a fixture that prepends `prefix` to every command.
     pub fn behind(prefix: Vec<String>) -> Fixture {
         let mut fixture = Fixture::new();
         fixture.set_prefix(prefix);
         fixture
     }
 
-    /// Starts all further processes behind these words.
+    /// Prepends `prefix` to all later commands.
     pub fn set_prefix(&mut self, prefix: Vec<String>) {
         self.prefix = prefix;
     }
@@ -80,7 +79,7 @@ impl Fixture {
         self.path("keys")
     }
 
-    /// Returns a text that the environment of every process of this test contains, and no other.
+    /// Returns a string that occurs in the environment of this test's processes, and of no others.
     pub fn mark(&self) -> String {
         self.dir.path().display().to_string()
     }
@@ -90,7 +89,8 @@ impl Fixture {
         self.muster_within(&[], line)
     }
 
-    /// Does the same behind a prefix, such as `ip netns exec NAME`.
+    /// Returns a `muster` command with the prefix `before`, such as `ip netns exec NAME`. An empty
+    /// `before` selects the fixture's prefix.
     pub fn muster_within(&self, before: &[String], line: impl CommandLine) -> Command {
         let before = match before {
             [] => &self.prefix,
@@ -109,7 +109,8 @@ impl Fixture {
             .current_dir(self.work())
             .env("MUSTER_STATE", self.path("state"))
             .env("MUSTER_KEYS", self.keys())
-            // Killed processes leave their files there.
+            // Killed processes leave temporary files behind, which are then deleted with the
+            // fixture.
             .env("TMPDIR", self.path("tmp"))
             .env_remove("MUSTER_PROJECT")
             .env_remove("MUSTER_CATALOG")
@@ -119,12 +120,12 @@ impl Fixture {
         command
     }
 
-    /// Runs the program to its end; kills it at `limit`.
+    /// Runs `muster` to completion. Kills it and panics after `limit`.
     pub fn run(&self, line: impl CommandLine, limit: Duration) -> Ran {
         finished(self.muster(line), limit)
     }
 
-    /// Returns the status of a master, such as `--project p`.
+    /// Returns the status of the master that the options in `master` select, such as `--project p`.
     pub fn status(&self, master: &str) -> Value {
         let status = self.run(format!("status {master} --json"), SOON);
         status.ended_with(0).json()
@@ -162,7 +163,6 @@ impl Drop for Fixture {
 
 /// The arguments of a command: a line as typed in a shell, or a list of words.
 pub trait CommandLine {
-    /// Returns the words.
     fn words(self) -> Vec<String>;
 }
 
@@ -205,11 +205,9 @@ pub fn sh(script: &str) -> String {
 /// The result of a command that has ended.
 #[derive(Debug)]
 pub struct Ran {
-    /// Its exit code; `None` if a signal ended it.
+    /// The exit code, or `None` if a signal killed the process.
     pub code: Option<i32>,
-    /// Its standard output.
     pub stdout: String,
-    /// Its standard error.
     pub stderr: String,
 }
 
@@ -246,12 +244,12 @@ impl Ran {
     }
 }
 
-/// Tells whether tests of faults run for minutes instead of seconds.
+/// Returns whether fault injection tests should run for minutes instead of seconds.
 pub fn is_soak() -> bool {
     env::var_os("MUSTER_SOAK").is_some()
 }
 
-/// Runs `command` to its end; kills it at `limit`.
+/// Runs `command` to completion. Kills it and panics after `limit`.
 pub fn finished(mut command: Command, limit: Duration) -> Ran {
     let words = format!("{command:?}");
     let child = command
@@ -269,7 +267,6 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts `command`.
     pub fn start(mut command: Command) -> Running {
         let words = format!("{command:?}");
         let child = command
@@ -279,15 +276,15 @@ impl Running {
         Running::new(child.expect("the program starts"), words)
     }
 
-    /// Starts `command`, whose streams the test has chosen.
+    /// Starts `command` with the stdout and stderr that the caller has configured.
     pub fn with_its_streams(mut command: Command) -> Running {
         let words = format!("{command:?}");
         Running::new(command.spawn().expect("the program starts"), words)
     }
 
     fn new(mut child: Child, words: String) -> Running {
-        let stdout = child.stdout.take().map(drained);
-        let stderr = child.stderr.take().map(drained);
+        let stdout = child.stdout.take().map(spawn_reader);
+        let stderr = child.stderr.take().map(spawn_reader);
         Running {
             child,
             words,
@@ -295,12 +292,11 @@ impl Running {
         }
     }
 
-    /// Returns its process.
     pub fn child(&mut self) -> &mut Child {
         &mut self.child
     }
 
-    /// Waits for its end, and panics at `limit`.
+    /// Waits for the command to exit. Panics after `limit`.
     pub fn finish(mut self, limit: Duration) -> Ran {
         let status = until(&self.words, limit, || {
             self.child.try_wait().expect("a child")
@@ -319,23 +315,23 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Both fail only for one that has ended and been waited for.
+        // Both calls fail only if the child has already been reaped.
         let _killed = self.child.kill();
         let _status = self.child.wait();
     }
 }
 
 /// Reads a stream on a thread of its own, so that a full pipe never blocks the program.
-fn drained(mut stream: impl Read + Send + 'static) -> thread::JoinHandle<String> {
+fn spawn_reader(mut stream: impl Read + Send + 'static) -> thread::JoinHandle<String> {
     thread::spawn(move || {
         let mut bytes = Vec::new();
-        // A stream that breaks off has been read as far as it goes.
+        // After a read error, return the bytes read so far.
         let _read = stream.read_to_end(&mut bytes);
         String::from_utf8_lossy(&bytes).into_owned()
     })
 }
 
-/// Returns the path of the program under test: `MUSTER_BIN`, else one that is built now.
+/// Returns the path of the program under test. Builds the program unless `MUSTER_BIN` is set.
 fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| env::var_os("MUSTER_BIN").map_or_else(built, PathBuf::from))
@@ -356,7 +352,8 @@ fn built() -> PathBuf {
         "--message-format",
         "json",
     ];
-    // Some build scripts run again, and dependencies are rebuilt, when the variables change that describe a package.
+    // Remove cargo's package variables, because a change in them reruns some build scripts and
+    // rebuilds dependencies.
     let describes =
         |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     let mut build = Command::new(cargo);
@@ -385,5 +382,6 @@ fn built() -> PathBuf {
         .expect("cargo names the program it has built")
 }
 
-/// Searches for left-over processes at the end of a test. The second finds what the first missed; the third is reserve.
+/// The number of searches for leftover processes at the end of a test. The second search finds
+/// processes forked during the first, and the third is a safety margin.
 const SWEEPS: usize = 3;

@@ -104,7 +104,7 @@ fn an_old_snapshot_of_the_catalog_is_restored_and_written_again() {
     assert_eq!(items(&new), items(&old));
 }
 
-/// The figures change with the scheduler, but not the fields.
+/// Compares only the field names, because the values change with the scheduler.
 #[test]
 fn reports_of_the_simulator_keep_their_fields() {
     let fixture = Fixture::new();

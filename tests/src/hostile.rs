@@ -66,7 +66,7 @@ fn peers_that_break_the_protocol_are_disconnected() {
         let credentials = issue(&fixture, breach.role);
         let ending = wait_for(send(address, &credentials, &breach.bytes));
         let what = breach.what;
-        // A peer that still sends after the close may get the reset of an unknown connection.
+        // A peer that keeps sending after the close may get a stateless reset instead.
         let is_cut = matches!(
             ending,
             CloseReason::Closed(CloseCode::Protocol) | CloseReason::Restarted
@@ -161,7 +161,8 @@ fn breaches() -> Vec<Breach> {
     ]
 }
 
-/// Returns frames with invalid names, which our types refuse to build: valid frames with replaced bytes.
+/// Returns frames with invalid output names. `RelPath` rejects these names, so they are patched
+/// into encoded frames.
 fn escapes() -> Vec<Breach> {
     let cases = [
         ("an output outside the sandbox", "aa/escape", "../escape"),
@@ -226,7 +227,7 @@ fn user() -> Peer {
     peer(Role::User)
 }
 
-/// A peer with a name of its own, so that no line of the log repeats another.
+/// Returns a peer with a unique name, so that no two log lines are identical.
 fn peer(role: Role) -> Peer {
     static PEERS: AtomicU32 = AtomicU32::new(0);
     let number = PEERS.fetch_add(1, Ordering::Relaxed);
@@ -253,7 +254,7 @@ async fn control(address: SocketAddr, credentials: &Credentials) -> Link {
 async fn send(address: SocketAddr, credentials: &Credentials, bytes: &[u8]) -> CloseReason {
     let link = control(address, credentials).await;
     let (mut sending, _receiving) = link.open().await.expect("the stream");
-    // The peer may close before all of it is sent.
+    // The master may close the connection before all bytes are sent.
     let _sent = sending.write_all(bytes).await.is_ok();
     link.closed().await
 }
@@ -379,9 +380,9 @@ fn replace(bytes: &mut [u8], good: &[u8], bad: &[u8]) {
 
 /// The time in which a hostile peer must be disconnected.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time that the peer that never reads sends requests.
+/// How long the flooding peer sends requests without reading replies.
 const FLOOD: Duration = Duration::from_secs(6);
-/// The time in which other users must get a reply.
+/// The time within which other users must get a reply during the flood.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The memory that a master may use with such a peer.
+/// The limit on the master's memory during the flood.
 const RSS_BYTES_MAX: u64 = 200 << 20;

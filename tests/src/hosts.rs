@@ -39,12 +39,12 @@ pub struct Process<'a> {
     name: String,
     line: String,
     child: Option<Child>,
-    /// The address at which it listens.
+    /// The daemon's listening address.
     pub address: String,
 }
 
 impl Hosts {
-    /// Makes hosts with the true clock.
+    /// Creates hosts that use the real clock.
     pub fn new() -> Hosts {
         Hosts {
             fixture: Fixture::new(),
@@ -77,7 +77,8 @@ impl Hosts {
         fs::copy(Fixture::binary(), &self.program).unwrap();
     }
 
-    /// Sets all clocks so many days ahead, and returns when running processes have the new date.
+    /// Sets all clocks `day` days ahead of real time, and waits until running processes see the new
+    /// date.
     pub fn set_day(&self, day: u64) {
         self.write_day(day);
         pass(CLOCK_CACHE_TIME);
@@ -89,12 +90,12 @@ impl Hosts {
         fs::rename(draft, self.fixture.path("clock")).unwrap();
     }
 
-    /// Returns a host of the test's own user.
+    /// Returns a host whose commands run as the current user.
     pub fn host(&self, name: &str) -> Host<'_> {
         self.host_of(name, None)
     }
 
-    /// Returns the host of the key, on which a replica of the catalog runs.
+    /// Returns the host that holds the authority key, and starts a catalog replica on it.
     pub fn owner_with_catalog(&self) -> (Host<'_>, Process<'_>) {
         let mut owner = self.host("owner");
         let replica = owner.start("catalog", "catalog start");
@@ -102,7 +103,7 @@ impl Hosts {
         (owner, replica)
     }
 
-    /// Returns a host; with a user id, which needs root, that user's.
+    /// Returns a host whose commands run as `uid`, if given. Switching the user requires root.
     pub fn host_of(&self, name: &str, uid: Option<u32>) -> Host<'_> {
         let home = self.fixture.path(name);
         fs::create_dir_all(home.join("tmp")).unwrap();
@@ -120,7 +121,7 @@ impl Hosts {
 }
 
 impl<'a> Host<'a> {
-    /// Returns a command that runs the program here.
+    /// Returns a command that runs `muster` on this host.
     pub fn muster(&self, line: impl CommandLine) -> Command {
         let mut command = Command::new(&self.hosts.program);
         command
@@ -130,7 +131,11 @@ impl<'a> Host<'a> {
             .env("PATH", "/usr/bin:/bin")
             .env("HOME", &self.home)
             .env("TMPDIR", self.home.join("tmp"))
-            .envs(self.catalog.iter().map(|it| ("MUSTER_CATALOG", it)))
+            .envs(
+                self.catalog
+                    .iter()
+                    .map(|address| ("MUSTER_CATALOG", address)),
+            )
             .stdin(Stdio::null());
         if let Some(library) = &self.hosts.clock_library {
             command
@@ -174,7 +179,8 @@ impl<'a> Host<'a> {
         fs::write(path, contents).unwrap();
     }
 
-    /// Invites another host with these options, which joins. Returns what `join` prints.
+    /// Creates an invitation with `options`, and joins `other` with it. Returns the output of
+    /// `muster join`.
     pub fn invite(&self, other: &Host<'_>, options: &str) -> String {
         other.write("token", &self.output(format!("key invite {options}")));
         other.output("join --token-file token")
@@ -209,7 +215,7 @@ impl<'a> Host<'a> {
 }
 
 impl Process<'_> {
-    /// Starts it again with its state, at the same address.
+    /// Starts the daemon with its existing state and address, and waits until it listens.
     pub fn start(&mut self) {
         let port_file = self.host.home.join(format!("{}.port", self.name));
         fs::remove_file(&port_file).ok();
@@ -231,7 +237,7 @@ impl Process<'_> {
         self.address = format!("127.0.0.1:{port}");
     }
 
-    /// Ends it with SIGTERM.
+    /// Stops the daemon with SIGTERM, and checks that it exits successfully.
     pub fn stop(&mut self) {
         let child = self.child.as_mut().expect("it runs");
         kill_process(Pid::from_child(child), Signal::TERM).unwrap();
@@ -242,7 +248,7 @@ impl Process<'_> {
         self.child = None;
     }
 
-    /// Kills it with SIGKILL.
+    /// Kills the daemon with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().ok();
@@ -250,7 +256,6 @@ impl Process<'_> {
         }
     }
 
-    /// Sends it a signal.
     pub fn signal(&self, signal: Signal) {
         kill_process(
             Pid::from_child(self.child.as_ref().expect("it runs")),
@@ -259,7 +264,7 @@ impl Process<'_> {
         .unwrap();
     }
 
-    /// Waits until it has ended by itself with exit code 1, and returns its log.
+    /// Waits for the daemon to exit with status 1, and returns its log.
     pub fn fails(&mut self) -> String {
         let child = self.child.as_mut().expect("it runs");
         let status = until(&format!("{} ends", self.name), SOON, || {
@@ -270,12 +275,10 @@ impl Process<'_> {
         self.log()
     }
 
-    /// Returns what it has logged.
     pub fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
-    /// Stops it, and starts it with a catalog.
     pub fn restart_with_catalog(&mut self, catalog: &str) {
         self.stop();
         self.host.catalog = Some(catalog.to_owned());
@@ -299,6 +302,6 @@ impl Drop for Process<'_> {
     }
 }
 
-/// libfaketime keeps the date for one whole second, and the rest of the one in which it has read it.
+/// libfaketime caches the date for the rest of the current second and all of the next.
 const CLOCK_CACHE_TIME: Duration = Duration::from_millis(2_100);
 const LOG_LINES_SHOWN: usize = 25;

@@ -10,12 +10,13 @@ use muster_proto::rng::Rng;
 use crate::fixture::{Fixture, Ran, Running, finished};
 use crate::wait::{LONG, until_true};
 
-/// A rule whose result depends on all that it is made from, and on whatever an earlier run has left.
+/// A rule whose output depends on its inputs, command and variable, and on any leftovers of an
+/// earlier run.
 #[derive(Clone)]
 struct Rule {
     name: u64,
-    /// A file that is appended to, a directory, a file in a directory that the rule makes, or one
-    /// in a directory that it relies on.
+    /// The kind of output: 0 is a file that is appended to, 1 a directory, 2 a file in a directory
+    /// that the rule creates, and 3 a file in a directory that the rule expects to exist.
     kind: u64,
     inputs: Vec<String>,
     version: u64,
@@ -57,7 +58,8 @@ impl Rule {
     }
 }
 
-/// Fails a rule once, or kills it with its workflow, if a file says so.
+/// A script that fails rule N once if the file `failN` exists, or kills the rule and its workflow
+/// if `killN` exists.
 const FAULT: &str =
     "rm fail$1 2> /dev/null && exit 1\nrm kill$1 2> /dev/null && kill -9 $2 0\nexit 0\n";
 
@@ -74,7 +76,7 @@ fn add_rule(rng: &mut Rng, rules: &mut Vec<Rule>) {
     });
 }
 
-/// Returns the files below a directory that are results.
+/// Returns the contents of the files under `dir`, except for Makeflow's files and the user's notes.
 fn results(dir: &Path) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().flatten() {
@@ -107,7 +109,7 @@ fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> Ran {
     finished(command, LONG)
 }
 
-/// Changes one thing. Returns the path of a file that the user has added.
+/// Makes one random change, or returns the path at which the caller should add a user's file.
 fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
     let at = rng.below(rules.len() as u64) as usize;
     let (name, output) = (rules[at].name, dir.join(rules[at].output()));
@@ -153,7 +155,8 @@ fn an_incremental_run_ends_like_a_run_from_scratch() {
         let mut code = None;
         for _ in 0..8 {
             for _ in 0..3 {
-                // What is written into a directory while its rule is killed counts as the rule's.
+                // Add notes only after a successful run, because new files in the directory of a
+                // killed rule are treated as that rule's output.
                 let note = edit(rng, &dir, &mut rules).filter(|_| code == Some(0));
                 notes.extend(note.filter(|note| fs::write(dir.join(note), "mine").is_ok()));
             }
@@ -246,7 +249,7 @@ fn more_memory_repeats_no_rule_and_a_second_run_at_once_is_refused() {
 }
 
 #[test]
-fn the_log_of_the_original_counts_by_its_files_until_a_rule_is_edited() {
+fn a_cctools_makeflow_log_is_trusted_until_a_rule_is_edited() {
     let fixture = Fixture::new();
     fixture.write("a", "theirs");
     let at = muster_transport::clock::wall_ms() * 1_000 + 1;

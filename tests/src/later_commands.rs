@@ -104,7 +104,7 @@ fn a_step_reads_the_outputs_of_its_predecessors_and_not_older_files() {
 }
 
 #[test]
-fn an_output_that_was_delivered_goes_along_as_it_is_here() {
+fn a_later_task_reads_the_local_copy_of_a_delivered_output() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture, "");
     fixture

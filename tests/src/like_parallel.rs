@@ -19,7 +19,7 @@ use crate::fixture::{Fixture, Running, is_soak};
 use crate::wait::SOON;
 use generate::Case;
 
-/// What Muster has done with a case. A later verdict is further from GNU parallel.
+/// How Muster handled a case, ordered from most to least like GNU parallel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     SameBytes,
@@ -33,7 +33,7 @@ fn u1_generated_commands_give_the_bytes_of_gnu_parallel_or_name_the_difference()
         return;
     }
     let variable = |name| std::env::var(name).ok();
-    let first: u64 = variable("MUSTER_SEED").map_or(1, |it| it.parse().expect("a number"));
+    let first: u64 = variable("MUSTER_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     let count = match variable("MUSTER_SOAK").as_deref() {
         Some("parallel") => 2_000,
         _ if is_soak() => 200,
@@ -44,18 +44,18 @@ fn u1_generated_commands_give_the_bytes_of_gnu_parallel_or_name_the_difference()
         (first..first + count).map(|seed| catch_unwind(|| compare(seed)).map_err(|_| seed));
     let results = Vec::from_iter(results);
 
-    let failed = Vec::from_iter(results.iter().filter_map(|it| it.err()));
+    let failed = Vec::from_iter(results.iter().filter_map(|result| result.err()));
     assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
     let verdicts = Vec::from_iter(results.into_iter().flatten());
     let share =
-        |verdict| verdicts.iter().filter(|it| **it == verdict).count() as f64 / count as f64;
-    let [same, warned, refused] =
-        [Verdict::SameBytes, Verdict::Warned, Verdict::Refused].map(|it| 100.0 * share(it));
+        |verdict| verdicts.iter().filter(|found| **found == verdict).count() as f64 / count as f64;
+    let [same, warned, refused] = [Verdict::SameBytes, Verdict::Warned, Verdict::Refused]
+        .map(|verdict| 100.0 * share(verdict));
     println!("{count} cases: {same:.1} % same bytes, {warned:.1} % warned, {refused:.1} % refused");
     assert!(same >= 90.0);
 }
 
-/// Runs the case of a seed in all three ways.
+/// Runs the case of `seed` with GNU parallel, with Muster in place, and with Muster in a sandbox.
 fn compare(seed: u64) -> Verdict {
     let (fixture, case) = (Fixture::new(), Case::generate(seed));
     let mut parallel = Command::new("parallel");
@@ -91,7 +91,7 @@ fn compare(seed: u64) -> Verdict {
     verdicts[0].max(verdicts[1])
 }
 
-/// What a command has left. Bytes are escaped, so that a failure can be read.
+/// The observable effects of a command. Bytes are escaped to keep failure messages readable.
 #[derive(Debug, PartialEq, Eq)]
 struct Effects {
     code: Option<i32>,
@@ -99,7 +99,7 @@ struct Effects {
     files: Vec<(String, String)>,
 }
 
-/// Runs a command among the files of a case. Returns also its standard error.
+/// Runs a command in a directory with the files of `case`. Returns its effects and standard error.
 fn run(mut command: Command, case: &Case, top: &Path) -> (Effects, String) {
     let directory = top.join("here");
     for (name, contents) in &case.files {
@@ -120,9 +120,13 @@ fn run(mut command: Command, case: &Case, top: &Path) -> (Effects, String) {
     let read = |path| escape(&fs::read(path).expect("a stream"));
     let written = files(&directory)
         .into_iter()
-        .filter(|(path, it)| before.get(path) != Some(it));
-    let files =
-        written.map(|(path, it)| (escape(path.as_os_str().as_encoded_bytes()), escape(&it)));
+        .filter(|(path, contents)| before.get(path) != Some(contents));
+    let files = written.map(|(path, contents)| {
+        (
+            escape(path.as_os_str().as_encoded_bytes()),
+            escape(&contents),
+        )
+    });
     let (stdout, files) = (read(stdout), files.collect());
     (
         Effects {

@@ -1,4 +1,4 @@
-//! Runs the stories of `tests/network/login_node.py`: stalled file systems and per-user limits.
+//! Runs the scenarios of `tests/network/login_node.py`: stalled file systems and per-user limits.
 
 use crate::far_campuses::run_story;
 

@@ -70,7 +70,7 @@ fn a_directory_that_tasks_add_to_arrives_whole_and_the_user_gets_only_changes() 
 }
 
 #[test]
-fn a_made_input_wins_over_local_files_and_rivals_are_refused() {
+fn input_from_overrides_local_files_and_conflicts_are_refused() {
     let fixture = Fixture::new();
     let _federation = start(&fixture, "");
     std::fs::create_dir(fixture.work().join("d")).unwrap();

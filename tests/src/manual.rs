@@ -10,8 +10,9 @@ use crate::fixture::{Fixture, finished};
 use crate::net;
 use crate::wait::LONG;
 
-/// Stands for what takes minutes or needs the sources, and for a batch system. The program under test is installed.
-const STAND_INS: &str = r#"trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
+/// Shell functions that mock `sbatch` and the `cargo` commands, which would take minutes and need
+/// the sources. The program under test is already in `PATH`.
+const MOCK_COMMANDS: &str = r#"trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
 sbatch() { bash "$1" & }
 cargo() {
     case "$*" in
@@ -65,7 +66,7 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
         symlink("/bin/false", bin.join(name)).expect("a link");
     }
 
-    let text = format!("set -e -o pipefail -x\n{STAND_INS}{}", commands(page));
+    let text = format!("set -e -o pipefail -x\n{MOCK_COMMANDS}{}", commands(page));
     let mut command = Command::new(&prefix[0]);
     let variables = muster.get_envs();
     let path = std::env::var("PATH").expect("a search path");
@@ -147,7 +148,7 @@ fn the_page_about_several_computers_runs_as_typed() {
     );
 }
 
-/// The second time, the results of the first are there.
+/// The second pass runs with the results of the first pass present.
 #[test]
 fn the_guides_about_local_runs_run_as_typed_twice() {
     let pages = concat!(
@@ -215,7 +216,6 @@ fn the_page_about_the_simulator_runs_as_typed() {
     );
 }
 
-/// The answers that the page shows are those that its commands give.
 #[test]
 fn the_questions_about_planning_have_the_answers_of_the_page() {
     check_answers_or_skip(include_str!("../../docs/guides/planning.md"), ".", 3);

@@ -62,9 +62,9 @@ fn a_directory_from_another_task_has_the_permissions_that_it_had_there() {
 }
 
 #[test]
-fn more_large_outputs_than_a_result_lists_come_back_with_their_holes() {
+fn outputs_beyond_the_result_limit_stay_sparse() {
     let fixture = Fixture::new();
-    // Long names fill a result long before 3 072 files do.
+    // With long names, a result reaches its size limit well before its limit of 3072 files.
     let dir = format!("frames/{0}/{0}/{0}/{0}/{0}/{0}", "d".repeat(250));
     let script = format!(
         "mkdir -p {dir}; cd {dir}; for n in $(seq 200); do echo $n > $n; done; truncate -s 1100000 *"
@@ -95,7 +95,10 @@ fn a_rule_at_a_project_merges_more_files_than_a_task_lists() {
     given
         .iter()
         .for_each(|name| fixture.write(name, format!("{name}\n")));
-    let rules = String::from_iter(made.iter().map(|it| format!("{it}:\n\techo {it} > {it}\n")));
+    let rules = String::from_iter(
+        made.iter()
+            .map(|name| format!("{name}:\n\techo {name} > {name}\n")),
+    );
     let merge = format!(
         "total: {}\n\tcat p* | sort -u | wc -l > total\n",
         names.join(" ")
@@ -141,7 +144,7 @@ fn a_command_has_a_megabyte_of_arguments_or_a_longer_line() {
 
     let arguments = format!("run -q --on p -- sh -c 'echo $#' sh {}", words.join(" "));
     let arguments = fixture.run(arguments, SOON).ended_with(0);
-    // Looking for files among its 30 000 words takes seconds of processor time.
+    // Searching the command's 30 000 words for file names takes seconds of CPU time.
     let line = fixture
         .run("run -q --on p -- sh -c {} :::: line", crate::wait::LONG)
         .ended_with(0);
@@ -158,7 +161,8 @@ fn a_task_reads_the_outputs_of_more_predecessors_than_an_ordinary_frame_names() 
     let make = sh(&format!("echo {{}} > {}", name("{}")));
     let line = format!("submit --array 1-2000 --output {} -- {make}", name("{}"));
     fixture.run(line, SOON).ended_with(0);
-    let inputs = (1..=2_000).map(|it| format!("--input-from {it}:{} ", name(&it.to_string())));
+    let inputs =
+        (1..=2_000).map(|task| format!("--input-from {task}:{} ", name(&task.to_string())));
     let merge = sh("cat part* | sort -u | wc -l");
     fixture
         .run(
@@ -180,7 +184,7 @@ fn the_status_names_what_the_copies_of_slots_cost() {
     let line = format!("worker {} --cores 4 --overlay never", master.address());
     let mut worker = Daemon::new(&fixture, "worker", line);
     worker.start();
-    // Below the size from which root mounts an overlay.
+    // The file is below the size at which a root worker mounts an overlay.
     fixture.write("database", vec![1; 12 << 20]);
 
     let line = format!(

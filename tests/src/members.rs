@@ -163,7 +163,7 @@ fn p7_status_and_the_list_warn_a_week_ahead_and_a_restored_key_renews() {
     let _new = spare.start("keys", "master --project new-keys");
     until_true("it is renewed", SOON, || {
         bob.status("fold")
-            .is_some_and(|it| it["certificate_seconds_left"].as_u64() > Some(21 * 86_400))
+            .is_some_and(|status| status["certificate_seconds_left"].as_u64() > Some(21 * 86_400))
     });
 }
 

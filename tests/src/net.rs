@@ -1,19 +1,18 @@
 //! Simulated hosts: network namespaces on one bridge, each of which can be disconnected.
 //!
-//! They need iproute2, and the bridge needs root.
+//! Requires iproute2, and root to create the bridge.
 
 use std::process::{Command, Stdio};
 
 use muster_testkit::{require_root, skip};
 
-/// A network of some hosts.
+/// A bridge with one network namespace per host.
 pub struct Net {
     number: u32,
     hosts: u8,
 }
 
 impl Net {
-    /// Creates a network.
     pub fn create_or_skip(hosts: u8) -> Option<Net> {
         if !require_root("creating a network") {
             return None;
@@ -55,7 +54,7 @@ impl Net {
         lines.iter().all(|line| ip(line))
     }
 
-    /// Returns the words before a command that runs on a host.
+    /// Returns the prefix that runs a command on `host`.
     pub fn within(&self, host: u8) -> Vec<String> {
         ["ip", "netns", "exec", &self.space(host)]
             .map(str::to_owned)
@@ -101,7 +100,7 @@ impl Net {
 impl Drop for Net {
     fn drop(&mut self) {
         for host in 0..self.hosts {
-            // Removing a namespace removes what is in it, the other end of the port as well.
+            // Deleting a namespace also deletes its interfaces and their veth peers.
             ip(&format!("netns del {}", self.space(host)));
             ip(&format!("link del {}", self.port(host)));
         }
@@ -109,7 +108,7 @@ impl Drop for Net {
     }
 }
 
-/// Returns the words before a command that runs on a host with nothing but a loopback interface.
+/// Returns the prefix that runs a command in a network namespace with only a loopback interface.
 pub fn loopback_only_or_skip() -> Option<Vec<String>> {
     let is_root = rustix::process::geteuid().is_root();
     let line = if is_root {

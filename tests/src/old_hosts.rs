@@ -10,8 +10,9 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
 use crate::wait::{LONG, SOON, until_true};
 
-/// Installs a filter and becomes a program. Each rule is FIRST-LAST=ERROR, for the system calls of these numbers; `namespaces`
-/// refuses to make any.
+/// A Python script that installs a seccomp filter and then executes a program. The rule
+/// `FIRST-LAST=ERRNO` fails a range of system call numbers. The rule `namespaces` forbids creating
+/// namespaces.
 const FILTER: &str = r#"
 import ctypes, os, struct, sys
 rules, words = sys.argv[1].split(","), sys.argv[2:]
@@ -36,15 +37,15 @@ if libc.prctl(38, 1, 0, 0, 0) or libc.prctl(22, 2, filter, 0, 0):
 os.execvp(words[0], words)
 "#;
 
-/// `flock`.
+/// The system call number of `flock`, as a range.
 const FLOCK: &str = "73-73";
 
 fn filter(rules: &str) -> Vec<String> {
     ["python3", "-c", FILTER, rules].map(str::to_owned).into()
 }
 
-/// Submits, sends files, kills and cancels.
-fn try_the_core(fixture: &Fixture) {
+/// Exercises submits, file transfers, daemon crashes and cancellation.
+fn exercise_core_features(fixture: &Fixture) {
     let mut master = Daemon::master(fixture, "p");
     let address = master.address();
     let mut foreman = Daemon::foreman(fixture, "campus", std::slice::from_ref(&address));
@@ -86,36 +87,36 @@ fn try_the_core(fixture: &Fixture) {
 
 #[test]
 fn kernels_without_late_system_calls_run_tasks() {
-    // All that is younger than kernel 5.1, such as `pidfd_open`, `close_range` and `openat2`.
-    try_the_core(&Fixture::behind(filter("424-460=38")));
+    // The system calls added since Linux 5.1, such as `pidfd_open`, `close_range` and `openat2`.
+    exercise_core_features(&Fixture::behind(filter("424-460=38")));
 }
 
 #[test]
 fn containers_that_refuse_system_calls_and_namespaces_run_tasks() {
-    // No program makes threads where `clone3` is refused with another error than an old kernel's.
+    // `clone3` must fail with `ENOSYS`, as on an old kernel, or no program can create threads.
     let rules = "424-434=1,435-435=38,436-460=1,namespaces";
-    try_the_core(&Fixture::behind(filter(rules)));
+    exercise_core_features(&Fixture::behind(filter(rules)));
 }
 
 #[test]
 fn file_systems_without_locks_and_with_locks_of_one_host_are_good_enough() {
-    // `ENOLCK`, and a lock that holds nobody back.
+    // `flock` either fails with `ENOLCK`, or succeeds without locking.
     for error in [37, 0] {
-        try_the_core(&Fixture::behind(filter(&format!("{FLOCK}={error}"))));
+        exercise_core_features(&Fixture::behind(filter(&format!("{FLOCK}={error}"))));
     }
 }
 
 #[test]
 fn ordinary_users_in_a_container_run_tasks() {
     if require_unprivileged("the daemons") {
-        try_the_core(&Fixture::behind(filter("namespaces")));
+        exercise_core_features(&Fixture::behind(filter("namespaces")));
     }
 }
 
 #[test]
 fn root_runs_tasks_on_a_host_and_in_a_container() {
     if require_root("the daemons") {
-        try_the_core(&Fixture::new());
-        try_the_core(&Fixture::behind(filter("namespaces")));
+        exercise_core_features(&Fixture::new());
+        exercise_core_features(&Fixture::behind(filter("namespaces")));
     }
 }

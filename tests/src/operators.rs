@@ -7,7 +7,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, finished};
 use crate::wait::{LONG, SOON, until, until_true};
 
-/// Joins with keys in `dir`. Returns the option that names these.
+/// Joins the federation, storing the keys in `dir`. Returns the `--keys` option for that directory.
 fn join(fixture: &Fixture, master: &str, dir: &str, invitation: &str) -> String {
     let invited = fixture.run(format!("key invite --address {master} {invitation}"), SOON);
     fixture.write("token", invited.ended_with(0).stdout);
@@ -107,7 +107,7 @@ fn a_drain_at_the_foreman_covers_all_projects_and_a_lost_site_stays_until_it_is_
     let mut masters = ["p", "q"].map(|name| Daemon::master(&fixture, name));
     let parents = masters
         .each_mut()
-        .map(|it| format!("--parent {}", it.address()))
+        .map(|master| format!("--parent {}", master.address()))
         .join(" ");
     let line = format!("foreman --site nd {parents} --listen 127.0.0.1:0");
     let mut foreman = Daemon::mute_with_state(&fixture, "foreman", line);

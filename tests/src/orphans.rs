@@ -34,7 +34,7 @@ fn no_process_survives_a_killed_demo() {
     let mut demo = Running::start(fixture.muster("demo --rounds 1000"));
     until_true("the demo's federation works", SOON, || {
         let alive = proc::with_mark(&fixture.mark());
-        // Master, two foremen, four workers, and tasks of them.
+        // Wait for all four workers and at least one task.
         alive
             .iter()
             .filter(|alive| alive.line.contains(" worker "))
@@ -90,7 +90,9 @@ fn a_daemon_that_a_task_leaves_behind_ends_with_it() {
             SOON,
         )
         .ended_with(0);
-    until_true("the daemon is gone", GONE, || daemons(&fixture) == 0);
+    until_true("the daemon is gone", CLEANUP_TIMEOUT, || {
+        daemons(&fixture) == 0
+    });
 }
 
 /// Kills one worker in each round, while its two tasks have daemons.
@@ -106,7 +108,7 @@ fn kill_workers(rounds: u32) {
         worker.kill();
         until_true(
             &format!("only the master lives in round {round}"),
-            GONE,
+            CLEANUP_TIMEOUT,
             || {
                 let alive = proc::with_mark(&mark);
                 alive.iter().all(|alive| alive.line.contains(" master "))
@@ -142,7 +144,7 @@ fn signal(running: &mut Running, signal: Signal) {
 }
 
 fn assert_no_process_is_left(fixture: &Fixture) {
-    until_true("no process is left", GONE, || {
+    until_true("no process is left", CLEANUP_TIMEOUT, || {
         proc::with_mark(&fixture.mark()).is_empty()
     });
     // Detect processes that were started by a dying one.
@@ -151,8 +153,8 @@ fn assert_no_process_is_left(fixture: &Fixture) {
     assert!(left.is_empty(), "{left:#?}");
 }
 
-/// A script that starts a daemon in its own session and directory, without a stream to its task. The command line of the daemon
-/// contains the first argument.
+/// A script that starts a daemon, detached from its task's session, directory and standard streams.
+/// The daemon's command line contains the script's first argument.
 const DAEMON: &str = "(cd / && setsid sh -c 'sleep 2000; :' \"$1\" </dev/null >/dev/null 2>&1 &)";
 /// The time that processes of a task may survive (W2).
-const GONE: Duration = Duration::from_secs(2);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -15,7 +15,7 @@ pub struct Pages {
 }
 
 impl Pages {
-    /// Starts the command, and waits for its link.
+    /// Starts the command, and waits until it prints its URL.
     pub fn serve(mut web: Command) -> Pages {
         let printed = tempfile::NamedTempFile::new().expect("a file");
         web.env("MUSTER_WEB_TOKEN", TOKEN);
@@ -34,7 +34,7 @@ impl Pages {
     }
 }
 
-/// The token of the pages.
+/// The bearer token for `muster web`.
 pub const TOKEN: &str = "0123456789abcdef";
 
 /// Requests a page with the token.

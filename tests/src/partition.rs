@@ -137,7 +137,7 @@ fn an_interrupted_command_does_not_wait_for_its_transfers() {
     let relay = relay(&mut master, 14);
     fixture.write("input", Rng::new(70).bytes(LARGE));
     relay.set(NetworkConditions {
-        // Four minutes for all of it.
+        // The whole transfer would take four minutes.
         bytes_per_s: Some(LARGE / 240),
         ..NetworkConditions::GOOD
     });
@@ -238,7 +238,8 @@ fn a_killed_receiver_resumes_its_transfer() {
         ..NetworkConditions::GOOD
     });
     let running = Running::start(fixture.muster(reading(&master.address(), "input")));
-    // The segments behind a lost packet are written at once, so a later point may never be seen.
+    // The segments after a lost packet are written in one burst, so polling could miss a threshold
+    // nearer the end.
     let partial = wait_for_partial(&worker, LARGE / 2);
     worker.kill();
     let missing = LARGE - fs::metadata(partial).expect("it stays").blocks() * 512;
@@ -287,7 +288,7 @@ fn flip(path: &Path, at: u64) {
 
 /// The size of a file that can be changed during its transfer.
 const LARGE: u64 = 16 << 20;
-/// The rate of that transfer in bytes per second.
+/// The rate of a throttled transfer, in bytes per second.
 const SLOW: u64 = 4 << 20;
 
 #[test]

@@ -9,7 +9,7 @@ const FIRST: &str = "--output {}.mid 'sh first > {}.mid' ::: a";
 const SECOND: &str = "--output {}.out 'sh second < {}.mid > {}.out' ::: a";
 
 #[test]
-fn the_later_of_two_submits_has_the_name_and_the_earlier_result_is_kept() {
+fn the_later_submit_gets_the_output_name_and_the_earlier_result_is_renamed() {
     for waits in [&["wait"][..], &["wait 1", "wait 2"], &["wait 2", "wait 1"]] {
         let fixture = Fixture::new();
         let _daemons = start(&fixture);
@@ -154,7 +154,7 @@ fn a_wait_counts_the_repeat_in_place_of_the_failure() {
 }
 
 #[test]
-fn a_wait_in_another_study_keeps_the_results_of_that() {
+fn a_wait_does_not_overwrite_results_with_another_directorys_outputs() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
     fixture.write("first", "echo own");
@@ -221,7 +221,7 @@ fn a_resume_notices_edits_of_what_tasks_read_in_place() {
 }
 
 #[test]
-fn a_script_that_changes_during_its_run_is_no_log() {
+fn a_resume_reruns_a_script_that_changed_during_its_run() {
     let fixture = Fixture::new();
     fixture.write("sim", "sleep 0.1; echo 'echo new' > sim; exit");
     let line = "run --in-place --resume-changed sh sim";

@@ -89,7 +89,7 @@ fn a_killed_foreman_finds_its_jobs_again() {
     let fixture = Fixture::new();
     let mut site = Site::new(&fixture);
     let jobs = fixture.path("jobs");
-    // A batch system that starts each job at once, and knows it by the number of its process.
+    // A mock batch system that starts each job immediately, and uses its PID as the job id.
     let submit = format!(
         "sh {{script}} >{{output}} 2>&1 </dev/null & echo \"Job <$!> is submitted\"; echo $! >> {}",
         jobs.display()

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// A process with a mark.
+/// A running process that `with_mark` has found.
 #[derive(Debug)]
 pub struct Alive {
     pid: i32,
-    /// Its command line.
+    /// The command line, with spaces between the arguments.
     pub line: String,
 }
 
@@ -27,7 +27,7 @@ pub fn with_mark(mark: &str) -> Vec<Alive> {
 pub fn kill(processes: &[Alive]) {
     for alive in processes {
         if let Some(pid) = Pid::from_raw(alive.pid) {
-            // It fails for one that has ended meanwhile.
+            // The call fails if the process has already exited.
             let _killed = kill_process(pid, Signal::KILL);
         }
     }
@@ -50,11 +50,11 @@ fn marked(pid: i32, mark: &str) -> Option<Alive> {
     let line = fs::read(place.join("cmdline")).unwrap_or_default();
     let environment = fs::read(place.join("environ")).unwrap_or_default();
     let directory = fs::read_link(place.join("cwd")).unwrap_or_default();
-    let bears = contains(&line, mark)
+    let has_mark = contains(&line, mark)
         || contains(&environment, mark)
         || directory.to_string_lossy().contains(mark);
     let line = String::from_utf8_lossy(&line).replace('\0', " ");
-    bears.then_some(Alive { pid, line })
+    has_mark.then_some(Alive { pid, line })
 }
 
 fn contains(bytes: &[u8], mark: &str) -> bool {

@@ -130,7 +130,7 @@ fn p8_the_workers_of_a_pool_hide_keys_that_an_option_has_named() {
     assert!(ran.ended_with(1).stderr.contains("No such file"));
 }
 
-/// Starts a master and a worker on the key's host, and invites a submitter.
+/// Starts a master and a worker on the host with the authority key, and invites a submitter.
 fn start<'a>(hosts: &'a Hosts, options: &str) -> (Host<'a>, Host<'a>, [Process<'a>; 2]) {
     let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
     let master = owner.start("p", "master --project p");

@@ -58,7 +58,7 @@ fn the_pages_of_a_project_show_workers_that_leave_and_tasks_that_fail() {
 #[test]
 fn the_history_of_a_killed_master_is_found_wherever_its_state_is() {
     let fixture = Fixture::new();
-    // Its state is not where a master keeps it by itself.
+    // `Daemon` gives the master a non-default state directory.
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
     fixture

@@ -93,7 +93,8 @@ fn a_pools_worker_with_undelivered_results_outlasts_its_idle_timeout() {
 
     foreman.kill();
     open_gate(&fixture, 1);
-    // The idle timeout, and the time for which a leaving worker tries to deliver.
+    // Wait longer than the idle timeout plus the time that a stopping worker tries to deliver
+    // results.
     pass(Duration::from_secs(23));
     foreman.start();
 

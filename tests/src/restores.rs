@@ -25,7 +25,7 @@ fn each_take_over_from_one_copy_runs_its_own_tasks() {
         );
         numbers.push(submit(&fixture, &format!("--env WORD=old '{script}'")));
         until_true("the task runs", LONG, || began.exists());
-        // The site comes back with the old task when the new one is queued.
+        // Pause the site, so that it reports the old task only after the new task is queued.
         foreman.signal(Signal::STOP);
         master = restore(&fixture, master, "--take-over");
         fs::remove_file(&began).expect("the task ends");
@@ -99,7 +99,8 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
     submit(&fixture, "echo old");
     let waiting = Running::start(fixture.muster("run --on p --joblog log echo old"));
     until_true("the run has submitted its task", SOON, || submitted() == 2);
-    // The status counts a task before it is acknowledged. Without that, the run would submit it again.
+    // The status counts a task before it is acknowledged, and the run would resubmit an
+    // unacknowledged task. This later submit ensures that the acknowledgement has been sent.
     submit(&fixture, "echo later");
     master.kill();
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");

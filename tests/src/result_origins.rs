@@ -16,7 +16,8 @@ fn the_retry_of_a_foreign_task_replaces_no_file() {
         "test -e {} && echo stale | tee of-run of-program > new",
         repaired.display()
     ));
-    let outputs = ["of-run", "of-program", "new"].map(|it| format!("--output-on-success {it} "));
+    let outputs =
+        ["of-run", "of-program", "new"].map(|name| format!("--output-on-success {name} "));
     let line = format!("--wait {} -- {script}", outputs.concat());
     submit_foreign(&fixture, &address, &line).ended_with(1);
     let own = format!(
@@ -88,7 +89,7 @@ fn writing(text: &str) -> String {
     format!("--output out -- {}", sh(&format!("echo {text} > out")))
 }
 
-/// Submits with other records, as another computer does.
+/// Submits with a separate state directory, as if from another computer.
 fn submit_foreign(fixture: &Fixture, master: &str, line: &str) -> Ran {
     let mut submit = fixture.muster(format!("submit --master {master} {line}"));
     submit.env("MUSTER_STATE", fixture.path("another-computer"));

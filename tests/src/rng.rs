@@ -4,11 +4,11 @@ use std::env;
 
 use muster_proto::rng;
 
-/// A random number generator.
 pub struct Rng(rng::Rng);
 
 impl Rng {
-    /// Starts from the environment's `MUSTER_SEED`, else from `seed`, and prints the value, so that a failure can be repeated.
+    /// Seeds the generator from `MUSTER_SEED`, or else from `seed`. Prints the seed so that a
+    /// failure can be reproduced.
     pub fn from_env_or(seed: u64) -> Rng {
         let named = env::var("MUSTER_SEED").ok();
         let seed = named.and_then(|text| text.parse().ok()).unwrap_or(seed);
@@ -16,7 +16,8 @@ impl Rng {
         Rng::new(seed)
     }
 
-    /// Starts from `seed`, whatever the environment says: for file contents that differ between cases.
+    /// Seeds the generator from `seed` and ignores `MUSTER_SEED`, for file contents that must
+    /// differ between cases.
     pub fn new(seed: u64) -> Rng {
         Rng(rng::Rng::new(seed))
     }

@@ -27,9 +27,13 @@ fn each_task_has_the_request_of_its_row_and_the_number_of_its_place() {
         let ran = host.run(format!("{command} {options} -- {script}"));
 
         let mut outcomes = ran.ended_with(0).json_lines();
-        outcomes.retain(|it| it["stdout"].is_string());
-        outcomes.sort_by_key(|it| it["task"].as_u64());
-        let printed = Vec::from_iter(outcomes.iter().map(|it| it["stdout"].as_str().unwrap()));
+        outcomes.retain(|outcome| outcome["stdout"].is_string());
+        outcomes.sort_by_key(|outcome| outcome["task"].as_u64());
+        let printed = Vec::from_iter(
+            outcomes
+                .iter()
+                .map(|outcome| outcome["stdout"].as_str().unwrap()),
+        );
         assert_eq!(printed, expected, "{command}");
     }
 }

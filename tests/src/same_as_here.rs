@@ -82,7 +82,7 @@ impl Case<'_> {
         &from[rng.below(from.len() as u64) as usize]
     }
 
-    /// Fills the directory.
+    /// Fills `top` with random files, directories and symbolic links.
     fn fill(&mut self) {
         for (n, name) in NAMES.into_iter().enumerate() {
             let inside = Self::pick(self.rng, &self.directories).join(OsStr::from_bytes(name));
@@ -156,7 +156,7 @@ impl Case<'_> {
     }
 }
 
-/// Quotes a name for a shell. It begins with `./`, so that none is an option.
+/// Quotes a path for a shell, and prepends `./` so that the path cannot be taken for an option.
 fn quoted(name: &Path) -> Vec<u8> {
     let name = [b"./", name.as_os_str().as_bytes()].concat();
     [b"'", &*replaced(&name, b"'", b"'\\''"), b"'"].concat()

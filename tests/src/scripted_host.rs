@@ -8,7 +8,7 @@ use std::process::Command;
 use crate::fixture::{CommandLine, Fixture, Ran, finished};
 use crate::wait::LONG;
 
-/// A host with programs of its own before those of the search path.
+/// A host whose mock programs come first in `PATH`.
 pub struct Host {
     pub fixture: Fixture,
 }
@@ -45,7 +45,7 @@ impl Host {
     }
 }
 
-/// Takes the place of `crontab`: the table is a file.
+/// A mock `crontab` that keeps the table in a file.
 pub const CRONTAB: &str = r#"case $1 in
 -l) cat "$HOST/crontab" 2>/dev/null || { echo "no crontab for me" >&2; exit 1; } ;;
 -) cat > "$HOST/crontab" ;;

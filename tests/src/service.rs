@@ -7,13 +7,13 @@ use std::process::{Command, Stdio};
 use crate::scripted_host::{CRONTAB, Host};
 use crate::wait::{SOON, until, until_true};
 
-/// Takes the place of `systemctl`: it records its calls, and starts units.
+/// A mock `systemctl` that records its calls and starts units.
 const SYSTEMCTL: &str = r#"echo "$@" >> "$HOST/calls"
 [ "$2" = restart ] || exit 0
 setsid --fork sh -c "$(sed -n 's/^ExecStart=/exec /p' "$HOME/.config/systemd/user/$3.service")" > /dev/null 2>&1"#;
 
 impl Host {
-    /// Returns the process of the only service, if it runs.
+    /// Returns the PID of the only service, if it is running.
     fn process(&self) -> Option<String> {
         let list = self.run("service list").ended_with(0).stdout;
         let (_, rest) = list.split_once("runs as process ")?;
@@ -63,7 +63,7 @@ fn cron_starts_a_master_again_that_was_killed() {
 }
 
 #[test]
-fn systemd_gets_a_unit_and_its_user_a_word_about_logging_out() {
+fn install_writes_a_systemd_unit_and_suggests_lingering() {
     let host = Host::new(&[
         ("systemctl", SYSTEMCTL),
         ("loginctl", "echo no"),
@@ -107,7 +107,7 @@ fn systemd_gets_a_unit_and_its_user_a_word_about_logging_out() {
 }
 
 #[test]
-fn what_is_no_daemon_or_has_wrong_options_is_no_service() {
+fn invalid_service_commands_are_refused() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     for line in [
         "service install worker head:9123",

@@ -6,8 +6,8 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, finished};
 use crate::wait::LONG;
 
-/// Returns a script that takes one of `count` locks below `dir` for a moment, and fails if all are
-/// taken. It prints the lock.
+/// Returns a script that briefly holds one of `count` locks named `dir.N`, and prints that name.
+/// The script fails if all locks are taken.
 fn lock_script(dir: &str, count: u32) -> String {
     format!(
         "for n in $(seq {count}); do mkdir {dir}.$n 2> /dev/null || continue; \
@@ -15,7 +15,8 @@ fn lock_script(dir: &str, count: u32) -> String {
     )
 }
 
-/// Runs twelve tasks, which must succeed. Returns the ends of the different lines that they print.
+/// Runs twelve tasks, which must succeed. Returns the distinct file names of the locks that they
+/// print.
 fn locks_taken(fixture: &Fixture, options: &str, script: &str) -> Vec<String> {
     let mut command = fixture.muster(format!("run --array 1-12 --retries 0 {options} -- sh -c"));
     command.arg(script);

@@ -209,7 +209,7 @@ fn the_benchmark_of_scale_measures_each_role_and_both_restarts() {
         "/worker/seconds",
     ] {
         assert!(
-            line.pointer(field).and_then(|it| it.as_f64()) > Some(0.0),
+            line.pointer(field).and_then(|number| number.as_f64()) > Some(0.0),
             "{field}: {line}"
         );
     }
@@ -233,9 +233,9 @@ fn the_run_time_of_a_rule_at_a_project_leaves_its_wait_out() {
         fixture.run("sim from p", SOON).ended_with(0).stdout,
     )
     .expect("a file");
-    let [by_log, by_events] = ["log", "events"].map(|it| {
+    let [by_log, by_events] = ["log", "events"].map(|source| {
         let report = fixture
-            .run(format!("sim run {it}.toml --json"), SOON)
+            .run(format!("sim run {source}.toml --json"), SOON)
             .ended_with(0)
             .json();
         report["busy_cpu_days"].as_f64().expect("a number")

@@ -136,7 +136,7 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     fixture.write("results/all/y", "3");
     assert_eq!(run("--resume-changed").stdout, "a113\nb213\n");
 
-    // A site that is away makes no task fail.
+    // While the site is unreachable, the resume fails without marking any task as failed.
     nd.leave();
     let away = fixture.run(line("--resume-changed"), LONG);
     assert_ne!(away.code, Some(0));
@@ -191,7 +191,7 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
         "deleted\nreplaced\n"
     );
     assert_eq!(
-        ["deleted", "replaced", "edited"].map(|it| fixture.read(&format!("results/{it}/o"))),
+        ["deleted", "replaced", "edited"].map(|name| fixture.read(&format!("results/{name}/o"))),
         ["first\n", "first\n", "other\n"]
     );
     fs::remove_file(fixture.work().join("results/edited/o")).unwrap();
@@ -440,7 +440,7 @@ fn x12_objects_pass_no_master_while_processes_are_killed() {
             "{outcome}"
         );
     }
-    let has_run = |site| outcomes.iter().any(|it| it["site"] == site);
+    let has_run = |site| outcomes.iter().any(|outcome| outcome["site"] == site);
     assert!(has_run("a") && has_run("b"));
     assert!(sites.iter().all(|site| !site.log().contains(SECRET)));
 }
@@ -459,7 +459,8 @@ fn writable_site<'a>(fixture: &'a Fixture, parent: &str) -> Daemon<'a> {
     foreman
 }
 
-/// Waits until a site refuses a submit for this reason: a missing input, or else its rules.
+/// Waits until `site` rejects a submit with `reason`. Probes with a missing input if `reason` is
+/// "no such file", and otherwise with an output that the site's rules forbid.
 fn wait_for_site(fixture: &Fixture, site: &str, reason: &str) {
     let option = if reason == "no such file" {
         "--input "
@@ -514,8 +515,8 @@ fn stored_bytes(daemon: &Daemon<'_>) -> u64 {
     let files = files_below(&daemon.state_dir().join("files"));
     files
         .iter()
-        .filter(|it| it.0.len() > 60)
-        .map(|it| it.1)
+        .filter(|file| file.0.len() > 60)
+        .map(|file| file.1)
         .sum()
 }
 

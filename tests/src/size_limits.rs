@@ -9,7 +9,8 @@ const TOO_DEEP: &str = "limit of 64 levels of nested workflows";
 #[test]
 fn a_huge_array_is_submitted_a_window_at_a_time() {
     let fixture = Fixture::new();
-    // Long command lines get the smallest window: 2 000 tasks, and a part of as many.
+    // Long command lines get the smallest submit window: 2000 tasks, plus one batch of the same
+    // size.
     let script = sh("echo {}; [ {} != 2500 ]");
     let line = format!(
         "run -q -k --resume --joblog log --max-fails 0 --array 1-5,6-1000000000 -- {script} {}",

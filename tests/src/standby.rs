@@ -59,8 +59,8 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
     let mut pair = start(&hosts);
     let (owner, losses, tasks) = (&pair.owner, if is_soak() { 5 } else { 2 }, 120);
     (1..=tasks).for_each(|n| owner.write(&format!("{n}.in"), &format!("input {n}\n")));
-    // Each primary has tasks that are open, running and finished when it is lost. The gates go by
-    // the number of runs, because a task whose input is delayed starts after later tasks.
+    // Each primary has waiting, running and finished tasks when it is lost. A task chooses its gate
+    // by the number of completed runs, because a delayed input can change the start order.
     owner.write("runs", "");
     let (home, share) = (owner.home.display(), tasks / (losses + 1));
     let script = format!(
@@ -166,7 +166,7 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
 
     pair.masters[1].start();
 
-    // Its command waits 5 s, and a second one outlasts the standby's time-out.
+    // Each status command waits 5 s, so the two together outlast the standby's timeout.
     assert_eq!([owner.status("p"), owner.status("p")], [None, None]);
     pair.masters[1].stop();
     let _forced = pair.hosts[1].start("forced", "master --project p --take-over");
@@ -279,7 +279,7 @@ fn a_submit_whose_files_only_the_lost_primary_had_sends_them_again() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
     let (owner, at) = (&pair.owner, format!("--master {}", pair.masters[0].address));
-    // Without the catalog, the standby stays in sync although it gets nothing.
+    // Without the catalog, the standby still counts as in sync although it receives nothing.
     pair.catalog.kill();
     pair.masters[1].kill();
     owner.write("input", "sent twice\n");

@@ -7,7 +7,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, finished};
 use crate::wait::{SOON, until_true};
 
-/// A length that no file of Muster's own has.
+/// The size of the test data, chosen to differ from the size of any of Muster's own files.
 const BYTES: usize = 3_000_017;
 
 #[test]
@@ -96,7 +96,7 @@ fn a_new_master_has_its_files_in_the_scratch_directory_and_finds_them_without_th
 fn the_next_worker_of_a_job_removes_the_files_of_a_killed_one_and_then_its_own() {
     let mut fixture = Fixture::new();
     let scratch = fixture.path("scratch");
-    // A master that exists keeps its files in its state directory.
+    // Create the master first, because an existing master keeps its files in its state directory.
     drop(Daemon::master(&fixture, "p"));
     fixture.set_prefix(vec![
         "env".to_owned(),
@@ -139,7 +139,9 @@ fn disk_shows_a_cache_and_cleans_it_without_touching_a_result() {
     let shown = fixture.run("disk --json", SOON).ended_with(0).json();
     let places = shown["places"].as_array().expect("a list");
     assert!(
-        places.iter().any(|it| it["purpose"] == "master_files"),
+        places
+            .iter()
+            .any(|place| place["purpose"] == "master_files"),
         "{shown}"
     );
     assert!(shown["bytes"].as_u64() > Some(2 * BYTES as u64), "{shown}");

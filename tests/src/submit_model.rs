@@ -35,10 +35,11 @@ type Identity = (&'static str, &'static str);
 /// One execution of a task.
 #[derive(Clone, Debug)]
 struct Execution {
-    /// The number of its run.
+    /// The number of the run that submitted the task.
     run: u64,
     identity: Identity,
-    /// The input that it has read. It fails if that begins with `bad`, and copies it otherwise.
+    /// The contents of the input. The task fails if they start with `bad`, and copies them
+    /// otherwise.
     input: String,
 }
 
@@ -141,7 +142,8 @@ impl<'a> Sequence<'a> {
         self.await_ends(started);
     }
 
-    /// Runs what has changed. With `held`, that task goes on until the command is killed.
+    /// Runs `muster run --resume-changed`. If the task `held` is rerun, it blocks until the command
+    /// has been killed.
     fn resume(&mut self, directory: &'static str, held: Option<&str>) {
         self.wait();
         let is_current = |name: &&'static str| {
@@ -149,16 +151,16 @@ impl<'a> Sequence<'a> {
             let last = self
                 .delivered
                 .iter()
-                .filter(|it| it.identity == identity)
-                .max_by_key(|it| it.run);
+                .filter(|execution| execution.identity == identity)
+                .max_by_key(|execution| execution.run);
             let input = Some(&self.inputs[&identity]);
-            last.is_some_and(|it| !it.has_failed() && Some(&it.input) == input)
+            last.is_some_and(|execution| !execution.has_failed() && Some(&execution.input) == input)
                 && self.output(identity).as_ref() == input
         };
         let names = Vec::from_iter(NAMES.into_iter().filter(|name| !is_current(name)));
         let started = self.begin_run(directory, &names);
         let line = line("run --on p --resume-changed", &NAMES);
-        if let Some(held) = held.filter(|it| names.contains(it)) {
+        if let Some(held) = held.filter(|name| names.contains(name)) {
             let hold = self.fixture.path(&format!("hold-{held}"));
             fs::write(&hold, "").expect("a file");
             let mut command = Running::start(self.command(directory, &line));
@@ -188,10 +190,16 @@ impl<'a> Sequence<'a> {
         self.wait();
         fs::write(self.fixture.path("ledger"), "").expect("a ledger");
         let is_superseded = |old: &Execution| {
-            let mut later = self.delivered.iter().filter(|it| it.run > old.run);
-            later.any(|it| it.identity == old.identity && !it.has_failed())
+            let mut later = self
+                .delivered
+                .iter()
+                .filter(|execution| execution.run > old.run);
+            later.any(|execution| execution.identity == old.identity && !execution.has_failed())
         };
-        let mut started = Vec::from_iter(self.failed.extract_if(.., |it| !is_superseded(it)));
+        let mut started = Vec::from_iter(
+            self.failed
+                .extract_if(.., |execution| !is_superseded(execution)),
+        );
         for execution in &mut started {
             execution
                 .input
@@ -201,7 +209,7 @@ impl<'a> Sequence<'a> {
         self.await_ends(started);
     }
 
-    /// Takes all results, in a directory in which one of them was submitted.
+    /// Collects all results with `muster wait`, run in the directory of the first undelivered task.
     fn wait(&mut self) {
         let Some(first) = self.undelivered.first() else {
             return;
@@ -215,11 +223,13 @@ impl<'a> Sequence<'a> {
         self.check_delivery();
     }
 
-    /// Checks that each success has its own name in its own directory, unless a later run has one.
+    /// Checks that each successful task's output is in its own directory under its own name, unless
+    /// a later run has executed the same task.
     fn check_delivery(&mut self) {
         let new = std::mem::take(&mut self.undelivered);
-        for done in new.iter().filter(|it| !it.has_failed()) {
-            let is_later = |it: &Execution| it.identity == done.identity && it.run > done.run;
+        for done in new.iter().filter(|execution| !execution.has_failed()) {
+            let is_later =
+                |other: &Execution| other.identity == done.identity && other.run > done.run;
             if !new.iter().chain(&self.delivered).any(is_later) {
                 assert_eq!(
                     self.output(done.identity).as_ref(),
@@ -229,8 +239,11 @@ impl<'a> Sequence<'a> {
                 );
             }
         }
-        self.failed
-            .extend(new.iter().filter(|it| it.has_failed()).cloned());
+        self.failed.extend(
+            new.iter()
+                .filter(|execution| execution.has_failed())
+                .cloned(),
+        );
         self.delivered.extend(new);
     }
 
@@ -254,7 +267,7 @@ impl<'a> Sequence<'a> {
         let mut names = Vec::from_iter(
             wanted
                 .iter()
-                .map(|it| format!("{}{}", it.identity.0, it.identity.1)),
+                .map(|execution| format!("{}{}", execution.identity.0, execution.identity.1)),
         );
         names.sort();
         assert_eq!(self.started(), names, "{}", self.steps);
@@ -292,10 +305,10 @@ fn line(command: &str, names: &[&str]) -> String {
     )
 }
 
-/// Returns the seeds of a model test that has `quick` sequences in the suite.
+/// Returns the seeds to test: `quick` seeds normally, and more in a soak run.
 fn seeds(quick: u64) -> std::ops::Range<u64> {
     let variable = |name| std::env::var(name).ok();
-    let first: u64 = variable("MUSTER_SEED").map_or(1, |it| it.parse().expect("a number"));
+    let first: u64 = variable("MUSTER_SEED").map_or(1, |seed| seed.parse().expect("a number"));
     let count = match variable("MUSTER_SOAK").as_deref() {
         Some("resume") => 500,
         _ if crate::fixture::is_soak() => 5 * quick,

@@ -104,7 +104,7 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
     let found: Vec<String> = found.map(|(task, code)| format!("{task} {code}")).collect();
     assert_eq!(found, ["2 3", "4 4"]);
     assert_eq!(listed[0]["command"], "bash -c 'test -e good || exit 3'");
-    // From another directory: the tasks run with the files of the first one.
+    // Retry from another directory. The tasks must still use the files of the original directory.
     let text = "touch good; mkdir other; cd other
         $MUSTER retry failed --master $MASTER
         $MUSTER wait last --master $MASTER; echo $?
@@ -129,7 +129,8 @@ fn failed_tasks_run_again_with_the_files_that_the_master_has_kept() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _worker = Daemon::worker(&fixture, "w1", &address, 2);
-    // The directory in which they were submitted is gone, and one submit had its arguments from a pipe.
+    // One submit's directory is deleted before the retry, and the other submit read its arguments
+    // from a pipe.
     let text = "mkdir d; cd d; echo one > in; state=$(dirname $PWD)/good
         $MUSTER submit --master $MASTER --category fold --output out -- \
             sh -c \"test -e $state && cat in > out\"

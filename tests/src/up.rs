@@ -40,7 +40,8 @@ fn up_restarts_services_that_run_another_build() {
         host.fixture.muster("up lab"),
         host.fixture.path("other-muster"),
     );
-    // With a copy by this process, a child of another test thread could hold the file open.
+    // Use `cp`, because if this process wrote the copy, another test thread's child could inherit
+    // the open file and prevent its execution.
     assert!(
         Command::new("cp")
             .arg(usual.get_program())
@@ -105,7 +106,7 @@ fn a_run_that_is_told_to_end_does_not_wait_for_a_master_that_is_down() {
     kill_process(Pid::from_child(&run), Signal::TERM).expect("it waits");
 
     until_true("the run has ended", SOON, || {
-        run.try_wait().is_ok_and(|it| it.is_some())
+        run.try_wait().is_ok_and(|status| status.is_some())
     });
     assert!(!run.wait().expect("its status").success());
 }
@@ -195,7 +196,7 @@ fn up_refuses_a_foreman_that_was_started_by_hand() {
 #[test]
 fn a_port_that_is_taken_is_replaced_also_at_a_later_start() {
     let host = host(&[]);
-    // If this fails, the ports are taken as well.
+    // Occupy the default ports. If a bind fails, the port is already taken.
     let _defaults = [9123, 9124].map(|port| UdpSocket::bind(("127.0.0.1", port)));
     host.run("up lab --pool local").ended_with(0);
     let port = || read(&host, "state/masters/lab/port").trim().parse::<u16>();
@@ -284,7 +285,11 @@ fn a_pool_within_a_job_passes_nothing_of_that_job_on() {
     until_true("a job waits", SOON, || !read(&host, "queue").is_empty());
 
     let passed = read(&host, "environment");
-    let has = |name: &str| passed.lines().any(|it| it.starts_with(&format!("{name}=")));
+    let has = |name: &str| {
+        passed
+            .lines()
+            .any(|line| line.starts_with(&format!("{name}=")))
+    };
     assert!(has("SBATCH_ACCOUNT") && has("SLURM_CONF") && !has("TMPDIR"));
     assert_eq!(of_job.iter().find(|(name, _)| has(name)), None);
     host.run("down").ended_with(0);
@@ -351,7 +356,7 @@ fn net_check_fails_for_a_pool_whose_workers_do_not_start() {
     host.run("down").ended_with(0);
 }
 
-/// Returns a host on which only these programs of service managers and batch systems work.
+/// Returns a host with the mock `programs`, on which other service managers and batch systems fail.
 fn host(programs: &[(&str, &str)]) -> Host {
     let missing = "systemctl crontab squeue qstat qselect condor_q".split(' ');
     let missing = missing.map(|name| (name, "exit 1"));
@@ -372,7 +377,7 @@ fn read(host: &Host, name: &str) -> String {
     fs::read_to_string(host.fixture.path(name)).unwrap_or_default()
 }
 
-/// A Slurm whose jobs never start. The file `queue` has a line for each, with its partition.
+/// A mock Slurm whose jobs never start. The file `queue` lists each job with its partition.
 const SLURM: [(&str, &str); 3] = [
     (
         "sbatch",

@@ -56,7 +56,7 @@ fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
     fixture.write("d/e/a", "one");
     assert_eq!(make(&fixture), "one");
     assert_is_complete(&fixture);
-    let made = fs::metadata(fixture.work().join("b")).and_then(|it| it.modified());
+    let made = fs::metadata(fixture.work().join("b")).and_then(|metadata| metadata.modified());
     let made = made.expect("it was made");
     fixture.write("d/e/a", "two");
     set_time(&fixture, "d/e/a", made + Duration::from_secs(1));
@@ -349,7 +349,7 @@ fn tables_are_computed_again_after_their_data_have_changed() {
         assert!(pairs.contains(&format!("x\ty\t{}\n", value - 1)), "{pairs}");
         assert_eq!(pairs.lines().count(), 4);
         assert_eq!(fixture.read("cells"), format!("1 1 {}\n", 3 * value));
-        // The next change is later, even if file times are coarse.
+        // Backdate the files, so that the next change is newer even with coarse timestamps.
         for name in ["x", "add", "pairs", "cells"] {
             set_time(&fixture, name, earlier);
         }

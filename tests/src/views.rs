@@ -76,7 +76,8 @@ fn recorded(owner: &Host<'_>) -> BTreeSet<u64> {
         .collect()
 }
 
-/// Waits until each worker runs one task of four cores, and ones of one core in the rest.
+/// Fills each worker with a four-core task and then with one-core tasks. Returns the ids of the
+/// running tasks.
 fn fill(federation: &Federation<'_>) -> BTreeSet<u64> {
     let owner = &federation.owner;
     submit_gated(owner, "--cores 4 --array 1-2");
@@ -106,7 +107,7 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
         .run("status --project p --tasks phase=running --json")
         .json_lines();
     assert_eq!(
-        BTreeSet::from_iter(listed.iter().map(|it| it["task"].as_u64().unwrap())),
+        BTreeSet::from_iter(listed.iter().map(|task| task["task"].as_u64().unwrap())),
         running
     );
     for task in &listed {
@@ -128,7 +129,14 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
         .run("workers --project p --json")
         .ended_with(0)
         .json();
-    let facts = |it: &Value| json!([it["site"], it["worker"], it["used"]["cores"], it["running"]]);
+    let facts = |worker: &Value| {
+        json!([
+            worker["site"],
+            worker["worker"],
+            worker["used"]["cores"],
+            worker["running"]
+        ])
+    };
     let workers = Vec::from_iter(workers["workers"].as_array().unwrap().iter().map(facts));
     assert_eq!(
         workers,
@@ -140,7 +148,7 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
     check_pages(&Pages::serve(observer.muster("web --project p")));
 }
 
-/// Checks the pages and metrics of that project.
+/// Checks the pages and metrics of project `p` while 5 tasks are running and 18 are waiting.
 fn check_pages(pages: &Pages) {
     let metrics = pages.get("/metrics");
     for line in [
@@ -240,7 +248,7 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
     fill(&federation);
     let pages = Pages::serve(observer.muster("web --project p"));
     let page = until("the catalog is shown", SOON, || {
-        Some(pages.get("/federation")).filter(|it| it.contains("leader"))
+        Some(pages.get("/federation")).filter(|page| page.contains("leader"))
     });
     assert!(
         page.contains("<p>None.</p>") && page.contains("1 worker, 6 of 6 cores"),
@@ -282,7 +290,7 @@ fn a_nested_site_has_its_own_workers_and_is_named_when_it_is_silent() {
         let status = observer.status("p").unwrap();
         let pools = status["pools"].as_array().unwrap().iter();
         pools
-            .map(|it| json!([it["site"], it["size"]["workers"]]))
+            .map(|pool| json!([pool["site"], pool["size"]["workers"]]))
             .eq([json!(["campus", 1]), json!(["lab", 1])])
     });
 
@@ -317,7 +325,7 @@ fn a_second_run_of_a_straggler_takes_nothing_from_the_queued_tasks() {
     let hosts = Hosts::new();
     let (owner, _catalog) = hosts.owner_with_catalog();
     let master = owner.start_registered("p");
-    // One scheduler has both workers, and so all run times of the category.
+    // Both workers connect to the master, so that one scheduler sees all run times of the category.
     let _workers = ["a", "b"].map(|name| {
         let line = format!("worker {} --name {name} --cores 1", master.address);
         owner.start(name, line)

@@ -9,7 +9,7 @@ use muster_transport::clock::Clock;
 /// Polls `look` until it returns a value, and returns that.
 ///
 /// # Panics
-/// If there is none within `limit`.
+/// Panics if `look` returns no value within `limit`.
 pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>) -> T {
     let clock = Clock::start();
     let end = clock.now() + span(limit);
@@ -18,26 +18,25 @@ pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>
             return found;
         }
         assert!(clock.now() < end, "{what}: not within {limit:?}");
-        pass(PAUSE);
+        pass(POLL_INTERVAL);
     }
 }
 
-/// Waits until `holds`.
+/// Polls `holds` until it returns true.
 ///
 /// # Panics
-/// If it does not hold within `limit`.
+/// Panics if `holds` is still false after `limit`.
 pub fn until_true(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) {
     until(what, limit, || holds().then_some(()));
 }
 
-/// Sleeps for `time`: for the length of a fault or until a kill, never to wait for a condition.
+/// Sleeps for `time`. Use this only to time faults, never to wait for a condition.
 pub fn pass(time: Duration) {
     let (_sender, receiver) = mpsc::channel::<()>();
-    // Nothing is sent, so this ends by its timeout.
+    // Nothing is ever sent, so this call sleeps until the timeout.
     let _passed = receiver.recv_timeout(time).is_err();
 }
 
-/// Converts a standard duration to Muster's.
 pub fn span(time: Duration) -> Span {
     Span(u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
 }
@@ -50,4 +49,4 @@ pub const SOON: Duration = Duration::from_secs(120);
 /// The time limit for an ensemble of many tasks.
 pub const LONG: Duration = Duration::from_secs(900);
 /// The time between two polls.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -50,7 +50,7 @@ fn a_failure_is_reported_and_retried_without_the_event_log() {
 }
 
 #[test]
-fn a_failure_that_a_killed_wait_for_all_has_taken_counts_for_the_next() {
+fn a_failure_collected_by_a_killed_wait_fails_the_next_wait() {
     let fixture = Fixture::new();
     let (mut master, _worker) = start(&fixture);
     run(&fixture, "submit false", 0);
@@ -256,7 +256,7 @@ fn equal_failures_are_reported_once_with_their_count_and_numbers() {
         for text in [report, "exit code 3", "| no licence"] {
             assert_eq!(ran.stderr.matches(text).count(), 1, "{text}: {ran:?}");
         }
-        let own_lines = ran.stderr.lines().filter(|it| *it == "no licence");
+        let own_lines = ran.stderr.lines().filter(|line| *line == "no licence");
         assert_eq!((ran.stdout.lines().count(), own_lines.count()), (30, 30));
     }
 }
@@ -314,7 +314,6 @@ fn a_retry_keeps_an_input_that_is_gone_and_runs_a_dependent_task_once() {
     assert_eq!(run(&fixture, "wait all", 0).stdout, "5\nafter\n");
 }
 
-/// Starts a master and a worker.
 #[test]
 fn a_wait_keeps_its_timeout_when_the_master_is_gone() {
     let fixture = Fixture::new();

@@ -8,11 +8,11 @@ use std::thread;
 /// The reply to one request.
 #[derive(Clone, Debug)]
 pub enum Page {
-    /// These contents, or the requested part.
+    /// Sends the contents, or the requested range.
     Whole(Arc<Vec<u8>>),
-    /// These contents up to this byte; then the connection is closed.
+    /// Sends the contents up to the offset, and then closes the connection.
     Cut(Arc<Vec<u8>>, usize),
-    /// These contents, with a pause at this byte until the test waits at the barrier, too.
+    /// Sends the contents, but pauses at the offset until the test reaches the barrier.
     Halted(Arc<Vec<u8>>, usize, Arc<Barrier>),
     /// `404 Not Found`.
     Missing,
@@ -41,7 +41,7 @@ impl Web {
         Web { address, asked }
     }
 
-    /// Returns the URL of its file.
+    /// Returns the URL of the served file.
     pub fn url(&self) -> String {
         format!("http://{}/data?key=1", self.address)
     }

@@ -61,7 +61,7 @@ fn a_task_sees_the_workers_environment_without_secrets_of_muster() {
 }
 
 #[test]
-fn signals_of_terminals_and_batch_systems_end_a_worker_in_order() {
+fn terminal_and_batch_signals_stop_a_worker_gracefully() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
@@ -132,7 +132,7 @@ fn tasks_that_run_together_have_gpus_of_their_own() {
     let mut seen: Vec<&str> = ran
         .stdout
         .lines()
-        // The numbers of the tasks.
+        // Skip the line with the task ids.
         .skip(1)
         .collect();
     seen.sort_unstable();
@@ -184,7 +184,8 @@ fn a_copy_with_the_name_of_work_queues_worker_is_a_worker() {
     assert!(ran.ended_with(0).stdout.contains("here"));
 }
 
-/// W3: a task that takes more memory than it may ends alone, and says how much it took.
+/// W3: a task that exceeds its memory limit is killed without affecting other tasks, and the error
+/// reports its memory use.
 #[test]
 fn a_task_that_takes_too_much_memory_ends_alone_with_both_numbers() {
     let fixture = Fixture::new();
@@ -243,9 +244,9 @@ fn the_status_says_why_a_task_fits_no_worker() {
     assert_eq!(waited.stderr.matches(reason).count(), 1, "{waited:?}");
 }
 
-/// A foreman's only worker lacks what the tasks need, until another one comes.
+/// The tasks wait until a worker with the required feature connects.
 #[test]
-fn tasks_run_where_the_features_are_that_they_need() {
+fn tasks_wait_for_a_worker_with_their_features() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
@@ -266,7 +267,7 @@ fn tasks_run_where_the_features_are_that_they_need() {
     assert_eq!(by_licensed, 4, "{ran:?}");
 }
 
-/// The first run of task 11 takes a minute, and the second, on another worker, nothing.
+/// The first run of task 11 hangs, and its speculative copy on the other worker finishes at once.
 #[test]
 fn a_slow_task_runs_a_second_time_elsewhere() {
     let fixture = Fixture::new();

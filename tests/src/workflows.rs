@@ -53,7 +53,7 @@ fn a_killed_workflow_goes_on_without_running_a_complete_rule_again() {
         "{ended:?}"
     );
     let runs = runs(&fixture);
-    // Two rules ran when it was killed.
+    // At most two rules were running when the workflow was killed.
     assert!(runs.len() <= 62 && done >= 10, "{done} {runs:?}");
 }
 
@@ -108,7 +108,7 @@ fn a_failed_rule_is_named_and_the_others_run() {
     assert!(wrong.stderr.contains("line 3, column"), "{wrong:?}");
 }
 
-/// Starts a command that waits for workers, and one worker. Returns what the command ends with.
+/// Runs a workflow command with `-T wq` and one worker, and checks that the command succeeds.
 fn at_a_worker(fixture: &Fixture, line: &str) {
     let command = Running::start(fixture.muster(format!("{line} -T wq -Z port").as_str()));
     let port = fixture.work().join("port");
@@ -154,7 +154,7 @@ fn tables_are_the_same_here_and_at_workers() {
         lines
     };
     assert_eq!(sorted("here"), sorted("there"));
-    // The number of ways through the table.
+    // The last cell is the number of lattice paths through the table: 12 choose 6.
     assert!(sorted("here").contains(&"6 6 924".to_owned()));
 }
 

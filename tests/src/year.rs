@@ -12,12 +12,12 @@ use crate::wait::{SOON, until_true};
 const CAMPUSES: [&str; 3] = ["nd", "uw", "lab"];
 
 /// The days on which something happens.
-struct Story {
-    /// The days of the steps. At each of them, new workers return results.
+struct Schedule {
+    /// The days that the clock jumps to. On each of these days, new workers run tasks.
     days: Vec<u64>,
     rotation: u64,
     revocation: u64,
-    /// The key's host goes down after the first of these steps, and returns after the second.
+    /// The host with the authority key goes down after the first day, and returns after the second.
     outage: (u64, u64),
 }
 
@@ -27,18 +27,18 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
         return;
     };
     let is_year = env::var("MUSTER_SOAK").is_ok_and(|value| value == "year");
-    let story = if is_year {
+    let schedule = if is_year {
         let mut days = Vec::from_iter((0..=400).step_by(10));
         days.extend([31, 201, 214]);
         days.sort_unstable();
-        Story {
+        Schedule {
             days,
             rotation: 100,
             revocation: 300,
             outage: (200, 214),
         }
     } else {
-        Story {
+        Schedule {
             days: vec![0, 16, 31, 45, 60],
             rotation: 16,
             revocation: 60,
@@ -52,13 +52,13 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
     println!("each host has its own home, and its own user: {has_users}");
     let mut federation = Federation::start(&hosts, has_users);
 
-    for &day in &story.days {
+    for &day in &schedule.days {
         hosts.set_day(day);
-        let is_down = story.outage.0 < day && day <= story.outage.1;
-        if day == story.rotation {
+        let is_down = schedule.outage.0 < day && day <= schedule.outage.1;
+        if day == schedule.rotation {
             federation.rotate();
         }
-        if day == story.revocation {
+        if day == schedule.revocation {
             federation.revoke();
         }
         federation.run_at_new_workers(
@@ -69,13 +69,13 @@ fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_i
                 &["fold", "genome"]
             },
         );
-        if day == story.outage.1 {
+        if day == schedule.outage.1 {
             federation.key_master.start();
         }
-        if !is_down || day == story.outage.1 {
+        if !is_down || day == schedule.outage.1 {
             federation.await_renewals();
         }
-        if day == story.outage.0 {
+        if day == schedule.outage.0 {
             federation.key_master.kill();
         }
         println!("day {day}: right results from new workers at {CAMPUSES:?}");
@@ -109,7 +109,7 @@ impl<'a> Federation<'a> {
             daemons
                 .push(replica.start(name, format!("catalog start {}", join.unwrap_or_default())));
         }
-        let catalog = Vec::from_iter(daemons.iter().map(|it| &*it.address)).join(",");
+        let catalog = Vec::from_iter(daemons.iter().map(|replica| &*replica.address)).join(",");
         key_master.restart_with_catalog(&catalog);
         owner.catalog = Some(catalog);
         let bob = host("bob");
@@ -143,7 +143,8 @@ impl<'a> Federation<'a> {
         }
     }
 
-    /// Starts a worker by hand at each campus, and lets each pool start one. All must return right results.
+    /// Starts one worker directly and one through the pool at each campus, and checks their
+    /// results.
     fn run_at_new_workers(&mut self, day: u64, projects: &[&str]) {
         let mut workers = Vec::new();
         let mut tasks = Vec::new();
@@ -196,7 +197,7 @@ impl<'a> Federation<'a> {
                 let status = self.owner.status(project).unwrap_or_default();
                 let has_sites = status["sites"]
                     .as_array()
-                    .is_some_and(|it| it.len() == CAMPUSES.len());
+                    .is_some_and(|sites| sites.len() == CAMPUSES.len());
                 has_sites && status["certificate_seconds_left"].as_u64() > Some(21 * 86_400)
             });
         }
@@ -216,11 +217,11 @@ impl<'a> Federation<'a> {
             let is_person = |member: &serde_json::Value| {
                 member["name"]
                     .as_str()
-                    .is_some_and(|it| it.starts_with("people/"))
+                    .is_some_and(|name| name.starts_with("people/"))
             };
             members
                 .iter()
-                .all(|it| is_person(it) || it["needs_new_certificate"] == false)
+                .all(|member| is_person(member) || member["needs_new_certificate"] == false)
         });
         self.people
             .iter()
@@ -247,5 +248,5 @@ impl<'a> Federation<'a> {
     }
 }
 
-/// The first of the user ids of hosts. They need no accounts.
+/// The first user id for the simulated hosts. The ids need no entries in `/etc/passwd`.
 const FIRST_UID: u32 = 61_001;

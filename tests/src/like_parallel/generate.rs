@@ -8,7 +8,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use muster_proto::rng::Rng;
 
-/// A command, its sources, and the files that it finds.
+/// A command, its argument sources, and the files in its working directory.
 #[derive(Default)]
 pub struct Case {
     /// Paths and contents.
@@ -19,11 +19,13 @@ pub struct Case {
     sources: Vec<Vec<u8>>,
     /// The files that the tasks write.
     pub outputs: Vec<String>,
-    /// Words of the message by which Muster may name a difference.
+    /// For a known difference from GNU parallel, the text that Muster's warning or error must
+    /// contain.
     pub difference: Option<&'static str>,
 }
 
-/// The stems of file names. None has a backslash, which `echo` reads as that of `sh` does.
+/// The stems of file names. None contains a backslash, because Muster's `echo` interprets
+/// backslashes as in `sh`.
 const STEMS: [&[u8]; 20] = [
     b"s1",
     b"s2",
@@ -214,7 +216,8 @@ impl Case {
         arguments
     }
 
-    /// Adds sources whose first arguments are `first`. Returns the position that names these.
+    /// Adds argument sources, with `first` as the first column. Returns that column's placeholder
+    /// position.
     fn draw_sources(&mut self, rng: &mut Rng, first: Vec<Vec<u8>>) -> &'static str {
         let kind = rng.below(12);
         let second = draw_values(rng);
@@ -222,7 +225,8 @@ impl Case {
             let pairs = first.iter().zip(second.iter().cycle());
             Vec::from_iter(pairs.flat_map(|(one, other)| [one, between, other, end].concat()))
         };
-        let ended = |end: &[u8]| Vec::from_iter(first.iter().flat_map(|it| [it, end].concat()));
+        let ended =
+            |end: &[u8]| Vec::from_iter(first.iter().flat_map(|argument| [argument, end].concat()));
         let (options, list): (&[&str], _) = match kind {
             0..3 => (&[], None),
             3 => (&[], Some(ended(b"\n"))),
@@ -254,7 +258,8 @@ impl Case {
         if kind < 5 { "" } else { "1" }
     }
 
-    /// Draws a line of one or two commands. `position` is that of the arguments that are files.
+    /// Generates a shell line of one or two commands. `position` is the placeholder position of the
+    /// file arguments, if there are any.
     fn draw_line(&mut self, rng: &mut Rng, position: Option<&str>) {
         let has_plus = rng.permille(150);
         self.options.extend(has_plus.then_some("--plus"));
@@ -267,7 +272,8 @@ impl Case {
         // The arguments are appended only to a line without placeholders.
         if line.contains('{') {
             if rng.permille(400) {
-                // With -N, GNU parallel repeats all that no blank separates from a placeholder.
+                // The space is needed because, with `-N`, GNU parallel repeats all text adjacent to
+                // a placeholder.
                 line = format!("{line} \n{}", draw(rng));
             }
             if rng.permille(400) {
