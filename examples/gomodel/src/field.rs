@@ -10,9 +10,10 @@
 //!   + sum strangers eps (4 A / r)^12                     every other pair
 //! ```
 //!
-//! Bonds, angles and dihedrals run along the chain and rest at their native values. Contacts and strangers are pairs
-//! more than three residues apart. The paper chooses contacts from all heavy atoms; a file of C-alpha atoms has none,
-//! so here a pair in native contact is one nearer than [`CONTACT_DISTANCE_MAX`].
+//! Bonds, angles and dihedrals run along the chain and have their minima at the native values.
+//! Contacts and non-native pairs ("strangers") are more than three residues apart. The paper
+//! derives contacts from all heavy atoms. Only C-alpha atoms are available here, so a native
+//! contact is a pair closer than [`CONTACT_DISTANCE_MAX`].
 
 mod bonded;
 mod pairs;
@@ -62,7 +63,8 @@ impl Field {
         field
     }
 
-    /// Overwrites `forces` with those on `beads` and returns the potential energy, in eps. Cost: O(beads^2).
+    /// Computes the forces on `beads` into `forces`, and returns the potential energy in eps. Cost:
+    /// O(beads^2).
     pub fn apply(&self, beads: &[Vec3], forces: &mut [Vec3]) -> f64 {
         forces.fill([0.0; 3]);
         let mut energy = 0.0;
@@ -94,7 +96,6 @@ impl Field {
         energy
     }
 
-    /// Returns the number of bonds.
     pub fn bond_count(&self) -> usize {
         self.bonds.len()
     }
@@ -105,7 +106,8 @@ impl Field {
     }
 }
 
-/// Pairs nearer along the chain are held by bonds, angles and dihedrals.
+/// The minimum sequence separation of a non-bonded pair. Bonds, angles and dihedrals cover closer
+/// pairs.
 const SEPARATION_MIN: usize = 4;
 
 /// In angstrom. The first shell of neighbours in the distribution of C-alpha distances of folded proteins ends here.

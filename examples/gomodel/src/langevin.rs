@@ -29,7 +29,7 @@ impl Bath {
     }
 }
 
-/// The measurements of some steps.
+/// The measurements of one call to `integrate`.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Course {
     /// The potential energy at the end, in eps.

@@ -69,7 +69,7 @@ fn a_step_prints_one_line_of_json_with_every_measurement() {
 }
 
 #[test]
-fn describe_tells_what_the_native_structure_gives() {
+fn describe_summarises_the_native_structure() {
     let output = gomodel(Path::new("."), &["describe", "--native", NATIVE]);
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(
@@ -170,7 +170,7 @@ impl Folder {
         Folder { path }
     }
 
-    /// Runs a step of 50 steps of ubiquitin.
+    /// Runs `gomodel step` on ubiquitin for 50 time steps.
     fn step(&self, words: &[&str]) -> Output {
         let fixed = ["step", "--native", NATIVE, "--steps", "50", "--seed", "1"];
         gomodel(&self.path, &[&fixed, words].concat())

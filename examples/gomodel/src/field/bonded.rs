@@ -9,7 +9,7 @@ pub struct Bond {
 }
 
 impl Bond {
-    /// Makes the bond that rests at its native length.
+    /// Creates a bond whose equilibrium length is the native length.
     pub fn resting(native: &[Vec3], first: usize) -> Bond {
         Bond {
             first,
@@ -37,7 +37,7 @@ pub struct Angle {
 }
 
 impl Angle {
-    /// Makes the angle that rests at its native value.
+    /// Creates an angle whose equilibrium value is the native value.
     pub fn resting(native: &[Vec3], first: usize) -> Angle {
         let a = sub(native[first], native[first + 1]);
         let b = sub(native[first + 2], native[first + 1]);
@@ -75,7 +75,7 @@ pub struct Dihedral {
 }
 
 impl Dihedral {
-    /// Makes the dihedral that rests at its native value.
+    /// Creates a dihedral whose equilibrium value is the native value.
     pub fn resting(native: &[Vec3], first: usize) -> Dihedral {
         let twist = Twist::of(native, first);
         Dihedral {
@@ -153,5 +153,5 @@ const ANGLE_STIFFNESS: f64 = 20.0;
 const DIHEDRAL_ONCE: f64 = 1.0;
 const DIHEDRAL_THRICE: f64 = 0.5;
 
-/// Far below the sine of any angle that the stiffness lets occur.
+/// A floor that prevents division by zero, far below the sine of any angle that occurs in practice.
 const SINE_MIN: f64 = 1e-6;

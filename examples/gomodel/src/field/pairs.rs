@@ -6,14 +6,14 @@ use crate::vector::{Vec3, add, dot, norm, scale, sub};
 pub struct Contact {
     /// The bead nearer to the start of the chain.
     pub first: usize,
-    /// The bead nearer to its end.
+    /// The bead nearer to the end of the chain.
     pub second: usize,
     /// The native distance, in angstrom.
     pub distance: f64,
 }
 
 impl Contact {
-    /// Makes the contact that rests at its native distance.
+    /// Creates a contact whose equilibrium distance is the native distance.
     pub fn resting(native: &[Vec3], first: usize, second: usize) -> Contact {
         Contact {
             first,
@@ -40,7 +40,7 @@ impl Contact {
 pub struct Stranger {
     /// The bead nearer to the start of the chain.
     pub first: usize,
-    /// The bead nearer to its end.
+    /// The bead nearer to the end of the chain.
     pub second: usize,
 }
 

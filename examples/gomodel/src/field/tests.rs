@@ -42,7 +42,7 @@ fn strained() -> (Field, Vec<Vec3>) {
 }
 
 #[test]
-fn each_kind_of_term_pushes_down_its_energy() {
+fn each_force_term_matches_its_energy_gradient() {
     let (field, beads) = strained();
     slopes_agree(
         |x, f| field.bonds.iter().map(|term| term.apply(x, f)).sum(),
@@ -63,7 +63,7 @@ fn each_kind_of_term_pushes_down_its_energy() {
 }
 
 #[test]
-fn strangers_push_down_their_energy() {
+fn non_native_forces_match_their_energy_gradient() {
     let (field, beads) = strained();
     let crowded: Vec<Vec3> = beads
         .iter()
@@ -76,7 +76,7 @@ fn strangers_push_down_their_energy() {
 }
 
 #[test]
-fn all_terms_together_push_down_the_whole_energy() {
+fn total_force_matches_the_energy_gradient() {
     let (field, beads) = strained();
     slopes_agree(|x, f| field.apply(x, f), &beads);
 }

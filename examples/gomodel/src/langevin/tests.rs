@@ -75,7 +75,7 @@ fn same_seed_same_state_to_the_last_bit() {
 }
 
 #[test]
-fn a_state_beyond_physics_is_reported_and_not_printed_as_a_result() {
+fn a_diverging_integration_is_an_error() {
     let native = hairpin();
     let mut random = Random::seeded(1, 0);
     let mut state = State::native(&native, 0.5, &mut random);

@@ -2,8 +2,8 @@ use super::*;
 use crate::field::Field;
 use crate::tests::{shaken, ubiquitin};
 
-/// Turns by `angle` about a skew axis and shifts.
-fn carried(beads: &[Vec3], angle: f64) -> Vec<Vec3> {
+/// Rotates the beads by `angle` about an oblique axis, and translates them.
+fn rotate_and_shift(beads: &[Vec3], angle: f64) -> Vec<Vec3> {
     let axis = [2.0 / 3.0, -1.0 / 3.0, 2.0 / 3.0];
     let (sine, cosine) = angle.sin_cos();
     let turned = |bead: Vec3| {
@@ -23,21 +23,21 @@ fn carried(beads: &[Vec3], angle: f64) -> Vec<Vec3> {
 }
 
 #[test]
-fn a_protein_that_only_turned_and_moved_has_no_distance_to_itself() {
+fn rmsd_is_zero_after_rotation_and_translation() {
     let native = ubiquitin();
     for angle in [0.0, 0.3, 1.5, 3.1, std::f64::consts::PI] {
-        let distance = rmsd(&carried(&native, angle), &native);
+        let distance = rmsd(&rotate_and_shift(&native, angle), &native);
         assert!(distance < 1e-5, "turned by {angle}: {distance}");
     }
 }
 
 #[test]
-fn the_distance_does_not_see_turning_but_sees_shaking_and_mirrors() {
+fn rmsd_ignores_rotation_but_detects_noise_and_reflection() {
     let native = ubiquitin();
     let shaken = shaken(&native, 0.5, 8);
     let distance = rmsd(&shaken, &native);
     assert!((distance - 0.5 * 3f64.sqrt()).abs() < 0.1, "{distance}");
-    assert!((rmsd(&carried(&shaken, 2.0), &native) - distance).abs() < 1e-9);
+    assert!((rmsd(&rotate_and_shift(&shaken, 2.0), &native) - distance).abs() < 1e-9);
     let mirrored: Vec<Vec3> = native.iter().map(|[x, y, z]| [-x, *y, *z]).collect();
     assert!(rmsd(&mirrored, &native) > 5.0);
 }

@@ -74,7 +74,7 @@ fn each_kind_of_damage_is_named_with_its_line() {
 }
 
 #[test]
-fn a_move_to_another_temperature_carries_the_kinetic_energy_along() {
+fn changing_temperature_rescales_kinetic_energy() {
     let mut state = state();
     let kinetic = |state: &State| {
         state
@@ -97,7 +97,7 @@ fn a_move_to_another_temperature_carries_the_kinetic_energy_along() {
 }
 
 #[test]
-fn nothing_is_left_beside_a_written_state() {
+fn writing_a_state_leaves_no_temporary_file() {
     let folder = std::env::temp_dir().join(format!("gomodel-state-{}", std::process::id()));
     fs::create_dir_all(&folder).unwrap();
     let path = folder.join("out.state");
