@@ -1,7 +1,7 @@
 //! Compiles the demo's external program, `examples/gomodel`, so that the `muster` binary can contain it.
 //!
-//! It is compiled with `rustc`: it has no dependencies, and in cargo the binary of one package cannot be an input of
-//! another.
+//! The script calls `rustc` directly, because a cargo package cannot depend on another package's
+//! binary. The program has no dependencies.
 
 use std::env;
 use std::ffi::OsString;

@@ -5,7 +5,7 @@
 //! transition the energy jumps by 90 and takes far longer than a demo to equilibrate, so the ladder ends just below
 //! it: there the hot replicas already open the fold and close it again within a few rounds.
 //!
-//! A run of 160 rounds measured, with the acceptance between each rung and the next:
+//! Measurements from a run of 160 rounds. The acceptance rate is for exchanges with the next rung.
 //!
 //! | temperature | mean energy | spread | contacts | acceptance |
 //! |-------------|-------------|--------|----------|------------|
@@ -50,7 +50,7 @@ pub const SEED: u64 = 4;
 ///
 /// # Panics
 ///
-/// Never: the constants above make a ladder.
+/// Never panics, because the temperature constants form a valid ladder.
 pub fn exchange(seed: u64) -> Exchange {
     let ladder = Ladder::geometric(TEMPERATURE_COLDEST, TEMPERATURE_HOTTEST, RUNGS);
     let ladder = ladder.expect("the demo's temperatures rise from one above zero");

@@ -84,7 +84,7 @@ impl Record {
         }
     }
 
-    /// Records a submit.
+    /// Records the time of the first submit. Later calls have no effect.
     pub fn submitted(&mut self, now: Time) {
         if self.first_submit.is_none() {
             self.first_submit = Some(seconds(now));
@@ -92,7 +92,7 @@ impl Record {
         }
     }
 
-    /// Records a status of the master.
+    /// Updates the worker counts, restarts and lost attempts from the master's status.
     pub fn add_status(&mut self, now: Time, status: StatusReply) {
         let at = seconds(now);
         if self.status.epoch != 0 && self.status.epoch != status.epoch {
@@ -150,7 +150,6 @@ impl Record {
         self.workers_seen = seen;
     }
 
-    /// Records a result.
     pub fn add_result(&mut self, now: Time, site: &str, ran: &RunResult) {
         let at = seconds(now);
         let wall = ran.measured.wall.as_secs_f64();
@@ -165,12 +164,11 @@ impl Record {
         self.site(site).runs.push(((at - wall).max(free), at));
     }
 
-    /// Records the failure of a task.
     pub fn add_failure(&mut self, sentence: String) {
         self.failures.push(sentence);
     }
 
-    /// Records the share of native contacts of a rung's replica.
+    /// Records the fraction of native contacts formed by the replica at `rung`.
     pub fn add_contacts(&mut self, rung: usize, share: f64) {
         self.contacts[rung].add(share);
     }
@@ -202,7 +200,7 @@ impl Record {
         &self.walls
     }
 
-    /// Returns the share of native contacts on each rung since equilibration.
+    /// Returns the fraction of native contacts at each rung since equilibration.
     pub fn contacts_by_rung(&self) -> &[Statistics] {
         &self.contacts
     }
@@ -212,7 +210,6 @@ impl Record {
         &self.failures
     }
 
-    /// Returns the last status of the master.
     pub fn last_status(&self) -> &StatusReply {
         &self.status
     }

@@ -18,14 +18,14 @@ use super::progress::Progress;
 use super::record::Record;
 use super::tasks::DemoTasks;
 
-/// The end of a run.
+/// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// All rounds were run.
     Finished,
     /// A task failed, and the later rounds were not started.
     Failed,
-    /// The user interrupted it.
+    /// The user interrupted the run.
     Interrupted,
 }
 
@@ -38,9 +38,10 @@ pub struct Rounds<'a> {
     record: Record,
     progress: Progress,
     polls: Interval,
-    /// The state that each replica left in the round before.
+    /// Each replica's state file from the previous round.
     states: Vec<Option<ReturnedFile>>,
-    /// Tasks whose outcomes were received, but not yet acknowledged: until then the master keeps their files.
+    /// Tasks whose outcomes have been received but not acknowledged. The master keeps their files
+    /// until the acknowledgement.
     undelivered: Vec<TaskId>,
 }
 
@@ -49,7 +50,7 @@ pub struct Rounds<'a> {
 pub struct Answer {
     /// Potential energy of the final state.
     pub energy: f64,
-    /// Share of native contacts that are formed.
+    /// Fraction of native contacts that are formed.
     pub contacts: f64,
 }
 
@@ -64,7 +65,7 @@ impl<'a> Rounds<'a> {
     /// Prepares a run.
     ///
     /// # Panics
-    /// Outside a tokio runtime.
+    /// Panics outside a tokio runtime.
     pub fn new(
         clock: Clock,
         client: &'a Client,
@@ -114,7 +115,6 @@ impl<'a> Rounds<'a> {
         Ok(Ending::Finished)
     }
 
-    /// Returns the exchange and the record.
     pub fn into_parts(self) -> (Exchange, Record) {
         self.progress.clear();
         (self.exchange, self.record)
@@ -144,7 +144,8 @@ impl<'a> Rounds<'a> {
             .collect();
         let ranges = self.client.submit(self.tasks.template(), bodies).await?;
         self.record.submitted(self.clock.now());
-        // The new tasks refer to the states of the round before, so that round may be acknowledged.
+        // The new tasks now reference the previous round's states, so it is safe to acknowledge
+        // that round.
         self.client.mark_delivered(&self.undelivered).await?;
         self.undelivered = ids(&ranges);
         let mut watching = OutcomeWatch::of(self.client, ranges);
@@ -218,7 +219,7 @@ impl<'a> Rounds<'a> {
     }
 }
 
-/// Names the download of a replica's final state.
+/// Returns the download target for a replica's final state.
 fn target(replica: usize, state: &ReturnedFile) -> DownloadTarget {
     DownloadTarget {
         name: RelPath::new(&format!("replica-{replica}.state")).expect("a plain name"),

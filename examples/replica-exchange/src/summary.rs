@@ -52,7 +52,7 @@ pub fn pairs(exchange: &Exchange) -> Table {
     table
 }
 
-/// Two neighbouring temperatures.
+/// Returns the label for a pair of neighbouring temperatures.
 pub fn pair_name(temperatures: &[f64]) -> String {
     let names: Vec<String> = temperatures.iter().map(|t| format!("{t:.4}")).collect();
     names.join(" - ")
@@ -142,7 +142,7 @@ pub fn progress(exchange: &Exchange, record: &Record, rounds: u32) -> String {
     )
 }
 
-/// Checks the tasks and the physics; each check has a sentence.
+/// Checks the tasks and the physics. Returns each check's result and description.
 pub fn checks(exchange: &Exchange, record: &Record) -> Vec<(CheckResult, String)> {
     let failures = record.failures();
     if !failures.is_empty() {

@@ -74,7 +74,7 @@ impl DemoTasks {
         &self.files
     }
 
-    /// Makes the body of `task`; `state` is what its replica left in the round before.
+    /// Builds the body of `task`. `state` is the replica's state file from the previous round.
     pub fn body(&self, task: &RoundTask, state: Option<&ReturnedFile>) -> TaskBody {
         let mut command = vec![START.to_owned()];
         command.extend(ensemble::arguments(task, NATIVE, ensemble::MD_STEPS));

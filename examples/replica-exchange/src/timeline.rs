@@ -17,7 +17,6 @@ pub struct Timeline {
 /// The workers and runs of a site.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Site {
-    /// The site's name.
     pub name: String,
     /// Changes of the number of connected workers: time in seconds and new number, oldest first.
     pub workers: Vec<(f64, u32)>,
@@ -25,12 +24,11 @@ pub struct Site {
     pub runs: Vec<(f64, f64)>,
 }
 
-/// An event. Letters follow the order of events.
+/// An event on the timeline. The chart labels events with letters in chronological order.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
     /// Seconds since the start.
     pub at_s: f64,
-    /// The event.
     pub description: String,
 }
 
@@ -73,7 +71,7 @@ impl Timeline {
     }
 }
 
-/// Returns the mean number of running tasks in each of [`BINS`] equal parts of the time.
+/// Returns the mean number of running tasks in each of [`BINS`] equal time intervals.
 fn running_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
     let width = end / f64::from(BINS);
     let points = (0..=BINS).map(|bin| {
@@ -83,7 +81,7 @@ fn running_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
             .iter()
             .map(|(start, stop)| (stop.min(to) - start.max(from)).max(0.0));
         let mean = busy.sum::<f64>() / width;
-        // The last point only ends the last part.
+        // The last point only closes the last bin.
         (
             from,
             if bin < BINS && mean.is_finite() {
@@ -114,7 +112,7 @@ fn finished_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
     ends.sort_by(f64::total_cmp);
     ends.push(end);
     let counts = (0..=site.runs.len()).map(|count| count as f64);
-    // Each count is reached at one end and holds until the next; the line begins at the start.
+    // The line starts at the origin, and repeats the final count at `end`.
     std::iter::once((0.0, 0.0))
         .chain(
             ends.into_iter()

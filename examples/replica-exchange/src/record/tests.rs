@@ -6,7 +6,7 @@ use super::*;
 use crate::ensemble;
 
 #[test]
-fn workers_that_come_go_and_come_again_are_seen() {
+fn changes_in_worker_count_are_recorded() {
     let mut record = Record::new(&ensemble::exchange(1), 4);
     record.add_status(at(100), status([("site-a", 1), ("site-b", 0)]));
     record.add_status(at(300), status([("site-a", 2), ("site-b", 2)]));
@@ -61,7 +61,7 @@ fn a_worker_runs_one_task_at_a_time_however_late_results_come() {
 }
 
 #[test]
-fn a_master_that_came_back_counts_anew_and_the_record_goes_on() {
+fn counts_accumulate_across_master_restarts() {
     let mut record = Record::new(&ensemble::exchange(1), 4);
     let counted = |epoch, attempts, evicted| StatusReply {
         epoch,

@@ -7,7 +7,7 @@ use muster_proto::{Digest, Epoch, RelPath};
 use super::*;
 
 #[test]
-fn an_answer_is_the_programs_line_and_nothing_else() {
+fn answer_parses_only_valid_program_output() {
     let line = br#"{"energy":-81.25,"energy_mean":-80,"contacts":0.97,"rmsd":0.8,"steps":5000,"temperature":0.55}"#;
     let answer = Answer {
         energy: -81.25,
@@ -27,7 +27,7 @@ fn a_good_outcome_brings_answer_and_state() {
 }
 
 #[test]
-fn what_failed_is_told_in_a_sentence_without_control_characters() {
+fn failure_messages_contain_no_control_characters() {
     let hostile = outcome(Err(Failure::Exit(3)), "", "first\n\u{1b}[2Jno such file\n");
     assert_eq!(
         result_of(&hostile),

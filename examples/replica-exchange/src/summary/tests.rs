@@ -5,7 +5,7 @@ use muster_proto::wire::{StatusReply, TaskCounts};
 use super::*;
 
 #[test]
-fn an_ensemble_without_chance_is_judged() {
+fn a_plausible_ensemble_passes_all_checks() {
     let (exchange, record) = ran(ensemble::ROUNDS);
     let checks = checks(&exchange, &record);
     let words: Vec<_> = checks.iter().map(|(check, _)| check.word()).collect();
@@ -14,7 +14,7 @@ fn an_ensemble_without_chance_is_judged() {
 }
 
 #[test]
-fn few_rounds_are_not_judged() {
+fn short_runs_skip_the_physics_check() {
     let (exchange, record) = ran(5);
     let checks = checks(&exchange, &record);
     assert_eq!(checks[1].0, CheckResult::Open);
@@ -22,7 +22,7 @@ fn few_rounds_are_not_judged() {
 }
 
 #[test]
-fn energies_that_fall_are_against_physics() {
+fn falling_energies_fail_the_physics_check() {
     let mut exchange = ensemble::exchange(1);
     for _ in 0..ensemble::ROUNDS {
         let falling: Vec<f64> = (0..ensemble::RUNGS).map(|rung| -(rung as f64)).collect();
@@ -34,7 +34,7 @@ fn energies_that_fall_are_against_physics() {
 }
 
 #[test]
-fn a_failed_task_is_what_is_told_first() {
+fn a_task_failure_replaces_the_other_checks() {
     let (exchange, mut record) = ran(ensemble::ROUNDS);
     record.add_failure("the task of round 3 failed".to_owned());
     let checks = checks(&exchange, &record);
@@ -76,7 +76,8 @@ fn the_tables_have_a_row_for_each_temperature_and_pair() {
     );
 }
 
-/// An ensemble whose energies are near what the real one has: rising, and overlapping between neighbours.
+/// Returns an ensemble with realistic energies, which rise with temperature and overlap between
+/// neighbouring rungs.
 fn ran(rounds: u32) -> (Exchange, Record) {
     let mut exchange = ensemble::exchange(ensemble::SEED);
     let mut record = Record::new(&exchange, 4);
