@@ -8,7 +8,7 @@ use muster_proto::machine::Record;
 use muster_proto::wire::{Frame, Header};
 use muster_store::journal::{Journal, Limits};
 
-/// A frame of any released version is refused, or arrives unchanged when it is passed on.
+/// Checks that a frame of any released version is either rejected or survives re-encoding.
 pub fn frames(input: &[u8]) {
     for version in [1, 8, 9] {
         let Some(frame) = decode_frame(version, input) else {
@@ -20,7 +20,8 @@ pub fn frames(input: &[u8]) {
     }
 }
 
-/// Decodes all that follows the header as the payload. A mutation then need not mend the length.
+/// Decodes everything after the header as the payload, so that mutated inputs need no valid length
+/// field.
 fn decode_frame(version: u16, input: &[u8]) -> Option<Frame> {
     let (header, payload) = input.split_first_chunk()?;
     let header = Header {
@@ -30,7 +31,7 @@ fn decode_frame(version: u16, input: &[u8]) -> Option<Frame> {
     Frame::decode_from(version, header, payload).ok()
 }
 
-/// A record is refused, or is unchanged when a compaction has written it again.
+/// Checks that a record is either rejected or survives re-encoding, as in a compaction.
 pub fn records(input: &[u8]) {
     record::<muster_master::MasterEvent>(input);
     record::<muster_foreman::SpoolEvent>(input);
@@ -45,9 +46,11 @@ fn record<R: Record + Debug + PartialEq>(input: &[u8]) {
     }
 }
 
-/// A damaged journal is refused, or has the first of its records and takes further ones.
+/// Checks that a corrupted journal either fails to open, or yields a prefix of its records and
+/// accepts new ones.
 ///
-/// The first line of the input has five bytes for each damage. Each further line is a record.
+/// The first line of the input describes the corruptions, five bytes each. Each further line is a
+/// record.
 pub fn journal(input: &[u8]) {
     let mut lines = input.split(|byte| *byte == b'\n');
     let damages = lines.next().unwrap_or_default();
@@ -84,10 +87,12 @@ fn open(directory: &Path) -> Option<(Journal, Vec<Vec<u8>>)> {
     Some((opened.ok()?.0, records))
 }
 
-/// Changes one file of a journal.
+/// Corrupts one file of a journal.
 fn apply(directory: &Path, [file, kind, low, high, value]: [u8; 5]) {
     let entries = fs::read_dir(directory).expect("a directory");
-    let mut paths: Vec<_> = entries.map(|it| it.expect("an entry").path()).collect();
+    let mut paths: Vec<_> = entries
+        .map(|entry| entry.expect("an entry").path())
+        .collect();
     paths.sort();
     let path = &paths[usize::from(file) % paths.len()];
     let mut bytes = fs::read(path).expect("a file");

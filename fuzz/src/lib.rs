@@ -1,7 +1,8 @@
-//! What the fuzz targets do with an input. Each function panics if a parser does, or breaks a promise.
+//! The bodies of the fuzz targets. Each function panics if its parser panics or violates an
+//! invariant.
 //!
-//! `cargo xtask fuzz` searches for such inputs. Those that it has found are in `seeds`, where a
-//! test repeats them.
+//! `cargo xtask fuzz` searches for failing inputs. Past finds are kept in `seeds`, and a regression
+//! test replays them.
 
 mod bytes;
 mod text;

@@ -1,4 +1,4 @@
-//! Targets for what users write.
+//! Targets for the text formats that users write.
 
 use muster_frontend::describe::arguments::{
     ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Shell, TableOptions,
@@ -8,7 +8,7 @@ use muster_proto::os_text;
 use muster_workflow::makeflow::jx::{Decimals, External, Variables, evaluate};
 use muster_workflow::makeflow::{Graph, Makeflow, from_json, parse};
 
-/// A workflow in JX is refused, or can be put in order.
+/// Checks that a JX workflow is either rejected or can be sorted topologically.
 pub fn jx(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     let value = evaluate(
@@ -37,7 +37,7 @@ impl External for SameText<'_> {
     }
 }
 
-/// A workflow in Make syntax is refused, or can be put in order.
+/// Checks that a workflow in Make syntax is either rejected or can be sorted topologically.
 pub fn makeflow(input: &[u8]) {
     let process = |name: &str| (name == "HOME").then(|| "a $B \"c".to_owned());
     match parse(&String::from_utf8_lossy(input), &process) {
@@ -46,7 +46,7 @@ pub fn makeflow(input: &[u8]) {
     }
 }
 
-/// Checks that the order of a workflow without cycles has each rule once.
+/// Checks that the topological order of an acyclic workflow contains each rule once.
 fn order(workflow: &Makeflow) {
     if let Ok(graph) = Graph::of(workflow) {
         let mut order = graph.order();
@@ -55,7 +55,8 @@ fn order(workflow: &Makeflow) {
     }
 }
 
-/// The directives of a script are refused with a reason, or do not depend on its commands.
+/// Checks that a script's directives are either rejected with a message, or unaffected by lines
+/// after the first command.
 pub fn sbatch(input: &[u8]) {
     match muster_slurm::read_directives(input) {
         Ok(options) => {
@@ -66,7 +67,7 @@ pub fn sbatch(input: &[u8]) {
     }
 }
 
-/// Any command takes any arguments, and an argument that stands alone arrives unchanged.
+/// Checks that filling placeholders never panics, and that `{}` expands to the unchanged argument.
 ///
 /// The first line of the input is the command. The rest is read as each kind of source.
 pub fn placeholders(input: &[u8]) {
@@ -77,7 +78,10 @@ pub fn placeholders(input: &[u8]) {
         Some(Column::parse_nul_ended(rest)),
         Column::parse_array(rest).ok(),
     ];
-    let groups = columns.into_iter().flatten().map(|it| Group::of(vec![it]));
+    let groups = columns
+        .into_iter()
+        .flatten()
+        .map(|column| Group::of(vec![column]));
     let names = Vec::from_iter(names_in_braces(line));
     let table = read_table("table.csv", rest, &TableOptions::default(), &names);
     let groups = groups.chain(table.map(|(table, _)| table));
