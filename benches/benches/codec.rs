@@ -1,6 +1,7 @@
-//! Measures the bytes and the time of a task's messages, from the master to the worker and back.
+//! Measures the encoded size of a task's messages, and the time to encode and decode them.
 //!
-//! One frame of as many tasks as a frame may hold is encoded and decoded. Their template crossed the link before.
+//! Each frame holds the maximum number of tasks. The tasks' template is assumed to have been sent
+//! earlier.
 
 use std::sync::Arc;
 
@@ -56,7 +57,7 @@ fn decoded(bytes: &[u8]) -> Result<Frame> {
 }
 
 fn tasks() -> impl Iterator<Item = TaskId> {
-    // Numbers as they are after a million tasks: three bytes each.
+    // After a million tasks, each id takes three bytes.
     (1_000_000..).map(TaskId).take(TASKS)
 }
 

@@ -1,13 +1,13 @@
 //! Measures how many records a second the journal makes durable, by the number of records in a commit.
 //!
-//! It is written below the target directory, so the answer is about the disk that the build is on; each commit is one
-//! write and one `fdatasync`.
+//! The journal is written under the target directory, so the result applies to the disk that holds
+//! the build. Each commit is one write and one `fdatasync`.
 
 use anyhow::Result;
 use muster_benches::{ns_each, shortest};
 use muster_store::{Journal, Limits};
 
-/// About what the fact that a task ended takes.
+/// The approximate size of the record of a finished task.
 const RECORD_BYTES: usize = 120;
 const LIMITS: Limits = Limits {
     segment_bytes: 64 << 20,

@@ -1,7 +1,7 @@
 //! Measures the time to place a task, with few and with many children.
 //!
-//! All tasks are of one class and ready before the clock starts. What is placed ends at once, so that a placement, the
-//! end of its lease and the search for the next room are all counted.
+//! All tasks have the same class and are ready before timing starts. Each placed task completes
+//! immediately, so the time includes placement, lease completion and the search for a free slot.
 
 use anyhow::Result;
 use muster_benches::{ns_each, shortest};
@@ -10,7 +10,7 @@ use muster_proto::{MasterId, Resources, Span, TaskId, TaskKey};
 use muster_sched::{ChildId, ChildKind, ClassSpec, Placement, Scheduler, TaskInputs};
 
 const TASKS: u64 = 200_000;
-/// The placements of one call, as in a driver's turn.
+/// The maximum number of placements per call, as in one iteration of a driver's loop.
 const BUDGET: usize = 4_096;
 
 struct NoFiles;

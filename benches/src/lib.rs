@@ -1,19 +1,20 @@
 //! Helpers of the benchmarks, each of which measures one part of Muster and prints a small table.
 //!
-//! They show which part of a chain is slow, after `muster bench dispatch` or `cargo xtask compare` has measured the whole. `cargo bench -p
-//! muster-benches --bench sched` (or `journal`, `codec`) runs one. No test depends on them.
+//! The benchmarks locate the bottleneck after `muster bench dispatch` or `cargo xtask compare` has
+//! measured the whole system. Run one with `cargo bench -p muster-benches --bench sched` (or
+//! `journal`, `codec`). No test depends on them.
 
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-/// The number of measurements, of which the shortest counts, because other load only adds time.
+/// The number of measurements. The shortest is reported, because background load only adds time.
 const ROUNDS: usize = 5;
 
-/// Returns the shortest of `ROUNDS` times of `run`, without those of `prepare`.
+/// Calls `run` `ROUNDS` times and returns the shortest duration. `prepare` is not timed.
 ///
 /// # Errors
-/// The first of `prepare` or `run`.
+/// Returns the first error from `prepare` or `run`.
 #[expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 pub fn shortest<T, R>(
     mut prepare: impl FnMut() -> Result<T>,
@@ -31,7 +32,7 @@ pub fn shortest<T, R>(
     Ok(shortest)
 }
 
-/// Returns the nanoseconds that each of `count` things took.
+/// Returns the mean time of `count` operations, in nanoseconds.
 pub fn ns_each(took: Duration, count: usize) -> f64 {
     took.as_secs_f64() * 1e9 / count as f64
 }
