@@ -44,7 +44,7 @@ pub(crate) fn snapshot(
         .as_ref()
         .filter(|_| named_outputs(run).next().is_some())
     else {
-        // A batch job names no files, and begins anew.
+        // A batch job declares no checkpoint files and restarts from the beginning.
         return Ok(Checkpoint::default());
     };
     let outputs = finished.outputs.iter().chain(&saved.outputs);
@@ -82,7 +82,7 @@ fn store_bytes(store: &ContentStore, bytes: &[u8]) -> io::Result<Option<FileRef>
     Ok(Some(FileRef { digest, bytes }))
 }
 
-/// Returns a part of a snapshot that is no file of the sandbox, with its name for messages.
+/// Describes a part of a snapshot that is not a sandbox file. `name` only appears in messages.
 fn part(name: &str, file: FileRef) -> InputFile {
     let name = RelPath::new(&format!("(checkpoint's {name})")).expect("plain words are a path");
     InputFile {

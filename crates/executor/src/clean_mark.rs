@@ -7,10 +7,10 @@ use std::os::fd::BorrowedFd;
 use muster_transport::clock::wall_ms;
 use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, Timespec, Timestamps};
 
-/// Whether a directory is as it was when it was last found clean.
+/// Detects whether a directory has changed since it was last found clean.
 ///
-/// Its time of modification is set back then. A later change sets it to the present, even if the clock of the file
-/// system ticks seldom. A task that sets it back changes the time of the last change of attributes.
+/// Marking backdates the directory's mtime, so a later change is visible even if the file system's
+/// clock is coarse. A task that backdates the mtime again changes the ctime.
 #[derive(Debug, Default)]
 pub(super) struct CleanMark(Option<Attributes>);
 
@@ -27,7 +27,7 @@ impl CleanMark {
     /// Marks the directory `name` of `parent`; an empty name means `parent` itself.
     pub fn set(&mut self, parent: BorrowedFd<'_>, name: &CStr) {
         let back = Timespec {
-            tv_sec: (wall_ms() / 1_000) as i64 - SET_BACK_S,
+            tv_sec: (wall_ms() / 1_000) as i64 - BACKDATE_S,
             tv_nsec: 0,
         };
         let times = Timestamps {
@@ -45,10 +45,11 @@ impl CleanMark {
     }
 }
 
-/// Seconds by which a time of modification is set back: more than any file system rounds.
-const SET_BACK_S: i64 = 60;
+/// How far the mtime is backdated, in seconds. This exceeds any file system's granularity.
+const BACKDATE_S: i64 = 60;
 
-/// Returns nothing for a mount point, and where the kernel does not tell them (before Linux 5.8).
+/// Returns `None` for a mount point, or if the kernel cannot identify mount points (before Linux
+/// 5.8).
 fn read_attributes(parent: BorrowedFd<'_>, name: &CStr) -> Option<Attributes> {
     let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
     let found = rustix::fs::statx(parent, name, flags, StatxFlags::BASIC_STATS).ok()?;

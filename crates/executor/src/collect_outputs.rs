@@ -45,19 +45,17 @@ pub(super) struct OutputSources<'a> {
     pub store: &'a ContentStore,
     /// The working directory of the task.
     pub work: BorrowedFd<'a>,
-    /// Whether it is surely empty.
+    /// Whether the working directory is known to be empty.
     pub is_empty: bool,
     /// The directory of the slot.
     pub slot: BorrowedFd<'a>,
-    /// Its files as they were when the program started.
+    /// The sandbox's files as they were when the program started.
     pub staged: &'a StagedFiles,
-    /// The permissions that the task's new files did not get.
+    /// The task's umask.
     pub umask: Mode,
 }
 
-/// Collects the outputs that `run` declares. `reason` says how the run ended.
-///
-/// What was found in the sandbox of a run.
+/// The outputs that were found in a run's sandbox.
 pub(super) struct CollectedOutputs {
     /// The outputs in declaration order, sorted by name within a declaration. An archive of the
     /// packed entries comes last.
@@ -66,7 +64,8 @@ pub(super) struct CollectedOutputs {
     pub missing: Vec<MissingOutput>,
 }
 
-/// Collects the outputs of a run. With `saved`, it also collects the rest of a snapshot.
+/// Collects the outputs that `run` declares. `reason` says how the run ended. With `saved`, also
+/// collects the remaining files of a snapshot.
 pub(super) fn collect(
     sources: OutputSources<'_>,
     run: &RunSpec,
@@ -174,7 +173,7 @@ struct Collector<'a> {
     excluded: ExcludedPaths,
     bytes_left: u64,
     search_steps_left: u64,
-    /// The length of the names of the files that are returned by themselves.
+    /// The total length of the names of the files that are returned separately.
     name_bytes: usize,
     outputs: Vec<ReturnedFile>,
     dropped: Vec<DroppedFile>,
@@ -183,9 +182,9 @@ struct Collector<'a> {
     taken: HashSet<RelPath>,
     /// Links that are yet to be returned.
     links: Vec<FoundLink>,
-    /// Links behind which a pattern may have matches.
+    /// Symbolic links that a pattern did not follow, and that may hide matches.
     unsearched_links: Vec<RelPath>,
-    /// Inputs below output directories that the task has left alone, and whether they stay at the site.
+    /// Unmodified inputs below output directories, each with the location of its output.
     unchanged: Vec<(RelPath, OutputLocation)>,
     pack: OutputPack<'a>,
 }
@@ -194,7 +193,7 @@ struct Collector<'a> {
 struct FoundLink {
     name: RelPath,
     output: OutputFile,
-    /// Whether the declaration names it, and not a pattern or a directory.
+    /// Whether the link is declared by name, rather than through a pattern or a directory.
     is_named: bool,
 }
 
@@ -207,7 +206,6 @@ enum EntryKind {
     File,
     /// A directory, whose entries are still to be collected.
     Directory,
-    /// A symbolic link.
     Link,
     /// An input that the task has not written.
     Unchanged,
@@ -223,7 +221,7 @@ impl Collector<'_> {
         }
         let found_before = self.taken.len() + self.links.len();
         let mut pending = vec![];
-        // A staged directory or matching inputs are no output if the task has written nothing there.
+        // Staged inputs do not satisfy a declaration unless the task has written something there.
         let mut had_inputs = false;
         let entry = match self.open_subdirectory(split_name(name.as_str()).0) {
             // A directory that is called `*` must not hide the other matches.
@@ -272,8 +270,8 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Collects the entries that match a pattern, and appends directories among them to `pending`.
-    /// Returns whether there are any.
+    /// Collects the entries that match a pattern, and appends matching directories to `pending`.
+    /// Returns whether anything matched.
     fn collect_matches(
         &mut self,
         output: &OutputFile,
@@ -344,7 +342,7 @@ impl Collector<'_> {
         }
     }
 
-    /// Whether the task has made a directory that fewer users may read than a new one.
+    /// Returns whether the task created this directory with stricter permissions than the default.
     fn is_private(&self, name: &RelPath, dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
         let usual = 0o055 & !self.sources.umask.as_raw_mode();
         let is_closed =
@@ -423,7 +421,7 @@ impl Collector<'_> {
                 Err(reason) => self.record_missing(name.as_str(), reason, output)?,
             }
         }
-        // The last one is processed first.
+        // `pending` is a stack, so reverse the new entries to visit them in order.
         pending[first..].reverse();
         Ok(())
     }
@@ -439,7 +437,7 @@ impl Collector<'_> {
         let last = os_text::decode(split_name(name.as_str()).1);
         let found = match rustix::fs::statat(dir, &*last, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(found) => found,
-            // An earlier declaration that names it too has moved it into the store.
+            // An earlier declaration of the same file has moved it into the store.
             Err(Errno::NOENT) if self.taken.contains(name) => return Ok(Ok(EntryKind::File)),
             Err(Errno::NOENT) => return Ok(Err(MissingReason::Absent)),
             // The task removed its own permission to search the directory.
@@ -506,14 +504,15 @@ impl Collector<'_> {
         make_writable(dir)?;
         if is_separate {
             let direct_dir = self.direct_dir.filter(|_| !output.location.is_at_site());
-            let direct = direct_dir.and_then(|it| take_output(it, dir, last, found));
+            let direct =
+                direct_dir.and_then(|destination| take_output(destination, dir, last, found));
             let digest = match &direct {
                 Some(direct) => direct.digest,
                 None => adopt(self.sources.store, dir, last, found)?,
             };
             self.name_bytes += name.as_str().len();
             self.outputs.push(ReturnedFile {
-                direct_number: direct.and_then(|it| std::num::NonZeroU64::new(it.number)),
+                direct_number: direct.and_then(|moved| std::num::NonZeroU64::new(moved.number)),
                 ..self.returned(name, FileRef { digest, bytes }, found, output)
             });
         } else {
@@ -544,7 +543,8 @@ impl Collector<'_> {
         ReturnedFile::new(name.clone(), file, output.location).with_attributes(attributes)
     }
 
-    /// Returns the links that were found: as links if what they lead to is returned as well, or else what it contains.
+    /// Collects the symbolic links that were found. A link stays a link if its target is returned
+    /// too. Otherwise it is replaced by the target's contents.
     fn collect_links(&mut self) -> Result<(), ExitReason> {
         for link in std::mem::take(&mut self.links) {
             if self.taken.contains(&link.name) {
@@ -611,8 +611,8 @@ impl Collector<'_> {
         Ok(Ok(()))
     }
 
-    /// The attributes of something that is returned. Permissions that it got by default are returned as if there were no
-    /// umask, because the user's applies to them.
+    /// Returns the attributes of an output. Default permissions are reported without the task's
+    /// umask, because the user's umask is applied on delivery.
     fn attributes_of(&self, found: &Stat) -> FileAttributes {
         let (mode, umask) = (found.st_mode & 0o777, self.sources.umask.as_raw_mode());
         let is_default = |default: &u32| mode == default & !umask;
@@ -715,7 +715,8 @@ fn split_name(name: &str) -> (&str, &str) {
     name.rsplit_once('/').unwrap_or(("", name))
 }
 
-/// Returns the name that the target of the link `name` has, if it stays in the sandbox by its text.
+/// Resolves the target of the symbolic link `name` lexically. Returns `None` if it leaves the
+/// sandbox.
 pub(super) fn resolve_name(name: &[u8], target: &[u8]) -> Option<RelPath> {
     if target.starts_with(b"/") {
         return None;
@@ -736,13 +737,13 @@ fn is_same_file(a: &Stat, b: &Stat) -> bool {
     (a.st_dev, a.st_ino, a.st_mode) == (b.st_dev, b.st_ino, b.st_mode)
 }
 
-/// Length up to which files are packed.
+/// The largest file that counts as small for packing.
 const PACKED_BYTES_MAX: u64 = 1 << 20;
-/// Entries of one directory, or matches of one pattern, that are collected.
+/// The maximum number of entries in one directory, or of matches of one pattern.
 const LISTED_MAX: usize = 1 << 20;
-/// Files without a declaration that are named.
+/// The maximum number of undeclared files to report.
 const UNNAMED_MAX: usize = 4;
-/// Entries that are looked at to find undeclared files.
+/// The maximum number of entries to inspect when looking for undeclared files.
 const UNNAMED_SEEN_MAX: usize = 1_000;
 /// The name under which the archive of outputs is returned.
 const PACK_NAME: &str = "outputs.tar";

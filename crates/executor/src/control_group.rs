@@ -9,37 +9,39 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// The group of a slot, as far as it has one.
+/// A slot's cgroup. Each controller may be unavailable.
 #[derive(Debug, Default)]
 pub(super) struct ControlGroup {
     name: String,
-    /// The directory for the groups of slots in version 2, found before this process has entered one of them.
+    /// The parent of the slots' cgroups in cgroup v2. It is looked up before this process moves
+    /// into its slot's cgroup.
     unified: Option<PathBuf>,
-    /// There from the first task with a limit on: counting memory costs tiny tasks a few percent.
+    /// Set up for the first task with a memory limit, because memory accounting slows tiny tasks by
+    /// a few percent.
     memory: Option<MemoryControl>,
     has_looked_for_memory: bool,
-    processors: Option<ProcessorControl>,
+    processors: Option<CpuControl>,
 }
 
 #[derive(Debug)]
 struct MemoryControl {
     limit: File,
-    /// Has a line with the number of processes that the kernel has ended for lack of memory.
+    /// The control file with the `oom_kill` counter.
     events: File,
     version: Version,
     bytes_max: Option<u64>,
-    /// That number before the present task.
+    /// The `oom_kill` counter before the current task started.
     kills_before: u64,
 }
 
 #[derive(Debug)]
-struct ProcessorControl {
+struct CpuControl {
     weight: File,
     version: Version,
     cores_milli: u32,
 }
 
-/// The version of control groups.
+/// The cgroup API version: v1 or v2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
     First,
@@ -60,8 +62,7 @@ impl ControlGroup {
         Self {
             name,
             unified,
-            processors: joined
-                .and_then(|(group, version)| ProcessorControl::open(&group, version).ok()),
+            processors: joined.and_then(|(group, version)| CpuControl::open(&group, version).ok()),
             ..Self::default()
         }
     }
@@ -73,7 +74,7 @@ impl ControlGroup {
             && control.cores_milli != cores_milli
         {
             control.cores_milli = cores_milli;
-            // An old share is better than no task.
+            // If the write fails, run the task with the previous share.
             let _ = write(
                 &control.weight,
                 &control.version.weight(cores_milli).to_string(),
@@ -81,7 +82,7 @@ impl ControlGroup {
         }
     }
 
-    /// Limits the memory of the next task. Returns whether the kernel will end it when it takes more.
+    /// Limits the memory of the next task. Returns whether the kernel enforces the limit.
     pub fn limit_memory(&mut self, bytes_max: Option<u64>) -> bool {
         if bytes_max.is_some() && !std::mem::replace(&mut self.has_looked_for_memory, true) {
             let joined = enter_own(&self.name, "memory", self.unified.as_deref());
@@ -124,7 +125,8 @@ impl MemoryControl {
             ),
             Version::Second => ("memory.max", "memory.events", "memory.swap.max"),
         };
-        // A task that is swapped out slows its neighbours down. Kernels without swap do not have that file.
+        // Disable swap, because a swapping task slows down the others. Kernels without swap lack
+        // this file.
         let _ = File::options()
             .write(true)
             .open(group.join(swap))
@@ -148,7 +150,7 @@ impl MemoryControl {
     }
 }
 
-impl ProcessorControl {
+impl CpuControl {
     fn open(group: &Path, version: Version) -> io::Result<Self> {
         let weight = match version {
             Version::First => "cpu.shares",
@@ -163,7 +165,7 @@ impl ProcessorControl {
 }
 
 impl Version {
-    /// The weight of a group with this many cores. One core has the weight of a process outside groups.
+    /// Returns the CPU weight for this many cores. One core gets the kernel's default weight.
     fn weight(self, cores_milli: u32) -> u64 {
         let cores_milli = u64::from(cores_milli);
         match self {
@@ -183,26 +185,26 @@ impl Version {
 /// Removes the cgroups of slots whose processes have exited. With cgroup v2, also prepares the
 /// parent cgroup for having children.
 pub(super) fn tidy() {
-    make_room();
+    prepare_unified_parent();
     let unified = unified_parent();
     let find = |controller| find_parent(controller, unified.as_deref());
     for (parent, _) in ["memory", "cpu"].into_iter().filter_map(find) {
         let entries = fs::read_dir(parent).into_iter().flatten().flatten();
         for entry in entries.take(ENTRIES_MAX) {
             if entry.file_name().to_string_lossy().starts_with(PREFIX) {
-                // One with processes stays.
+                // This fails for a cgroup that still has processes.
                 let _ = fs::remove_dir(entry.path());
             }
         }
     }
 }
 
-/// Moves the processes of this one's group into a group below it. In version 2 a group that limits
-/// others has no processes itself.
+/// Moves all processes of the current cgroup into a child cgroup, because cgroup v2 allows no
+/// processes in a cgroup that enables controllers for its children.
 ///
-/// Only in a group that was given to Muster, as by `systemd-run --scope -p Delegate=yes`: systemd has
-/// marked it, or all its processes run this program.
-fn make_room() {
+/// Does nothing unless the cgroup is delegated to Muster, for example by `systemd-run --scope -p
+/// Delegate=yes`: either systemd has marked it, or all its processes run this executable.
+fn prepare_unified_parent() {
     let Some(own) = unified_parent().or_else(|| own_directory("")) else {
         return;
     };
@@ -219,7 +221,7 @@ fn make_room() {
     {
         return;
     }
-    // The others may start processes meanwhile.
+    // Retry, because the processes may fork while they are being moved.
     for _ in 0..TRIES {
         if enter(&own.join(WORKER_GROUP)).is_err() {
             return;
@@ -235,7 +237,7 @@ fn make_room() {
     }
 }
 
-/// Whether slots can have groups that limit their memory. Otherwise it is measured.
+/// Returns whether cgroups can limit the slots' memory. Otherwise memory use is polled.
 pub fn limits_memory() -> bool {
     let parent = find_parent("memory", unified_parent().as_deref());
     parent.is_some_and(|(parent, _)| {
@@ -243,7 +245,8 @@ pub fn limits_memory() -> bool {
     })
 }
 
-/// Finds the directory for the groups of slots in the tree of a controller. `unified` is that of version 2.
+/// Finds the parent of the slots' cgroups in a controller's hierarchy. `unified` is the parent in
+/// cgroup v2.
 fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Version)> {
     if let Some(own) = own_directory(controller) {
         return Some((own, Version::First));
@@ -253,22 +256,22 @@ fn find_parent(controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Ver
     has_word(&controllers, ' ', controller).then(|| (parent.to_owned(), Version::Second))
 }
 
-/// Finds the directory for the groups of slots in version 2.
+/// Finds the parent of the slots' cgroups in cgroup v2.
 fn unified_parent() -> Option<PathBuf> {
     let own = own_directory("").filter(|own| own.ends_with(WORKER_GROUP))?;
     own.parent().map(Path::to_owned)
 }
 
-/// Moves this process into the group of its slot in the tree of a controller. Returns the group's directory.
+/// Moves this process into its slot's cgroup for `controller`. Returns the cgroup's directory.
 fn enter_own(name: &str, controller: &str, unified: Option<&Path>) -> Option<(PathBuf, Version)> {
     let (parent, version) = find_parent(controller, unified)?;
     let group = parent.join(name);
-    // Another worker may remove it while it has no process.
+    // Retry, because another worker may remove the cgroup while it is empty.
     let mut tries = (0..TRIES).map(|_| enter(&group));
     tries.find_map(Result::ok).map(|()| (group, version))
 }
 
-/// Makes a group if there is none, and moves this process into it.
+/// Creates a cgroup if necessary, and moves this process into it.
 fn enter(group: &Path) -> io::Result<()> {
     match fs::create_dir(group) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
@@ -277,7 +280,7 @@ fn enter(group: &Path) -> io::Result<()> {
     fs::write(group.join("cgroup.procs"), "0")
 }
 
-/// Finds the directory of this process's own group in the tree of a controller. The tree of version 2 has an empty name.
+/// Finds this process's cgroup directory for `controller`. An empty name selects cgroup v2.
 fn own_directory(controller: &str) -> Option<PathBuf> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
@@ -313,15 +316,15 @@ fn write(file: &File, value: &str) -> io::Result<()> {
     file.write_all_at(value.as_bytes(), 0)
 }
 
-/// What the names of groups begin with.
+/// The name prefix of the slots' cgroups.
 const PREFIX: &str = "muster-slot-";
-/// The group of a worker's own processes, in version 2.
+/// The cgroup of the worker's own processes, in cgroup v2.
 const WORKER_GROUP: &str = "muster-worker";
-/// Attempts to enter a group.
+/// How often to try entering a cgroup.
 const TRIES: usize = 3;
-/// Memory of the supervisor, which is in the same group.
+/// Added to each memory limit for the supervisor, which shares the task's cgroup.
 const RESERVED_BYTES: u64 = 8 << 20;
-/// Groups that are looked at.
+/// The maximum number of directory entries that `tidy` inspects.
 const ENTRIES_MAX: usize = 10_000;
 
 #[cfg(test)]
@@ -366,9 +369,9 @@ mod tests {
         );
     }
 
-    /// A directory with the files of a group. What the kernel does is not tried by this.
+    /// Uses plain files in place of a cgroup, so the kernel's enforcement is not tested.
     #[test]
-    fn both_versions_are_told_the_limit_and_asked_for_the_end_of_a_task() {
+    fn both_cgroup_versions_set_limits_and_report_oom_kills() {
         for (version, limit, events) in [
             (
                 Version::First,

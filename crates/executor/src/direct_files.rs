@@ -24,8 +24,8 @@ pub(super) struct DirectOutput {
     pub number: u64,
 }
 
-/// Places an input in the working directory of this process: its copy if that is still there, and
-/// otherwise a new copy of the user's file.
+/// Places an input in the current directory. Uses the prepared copy if it still exists, and
+/// otherwise copies the user's file.
 pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), ExitReason> {
     let (copy, name) = (
         DirectInput::path(direct_dir, input.number),
@@ -58,7 +58,8 @@ pub(super) fn place_input(direct_dir: &Path, input: &DirectInput) -> Result<(), 
 }
 
 /// Moves the regular file `name` of `dir`, which has the attributes `found`, to `direct_dir`.
-/// Returns none if it has to go through the store: it has a second name, or cannot be moved.
+/// Returns `None` if the file must go through the store, because it has other hard links or cannot
+/// be moved.
 pub(super) fn take_output(
     direct_dir: &Path,
     dir: BorrowedFd<'_>,
@@ -74,7 +75,7 @@ pub(super) fn take_output(
     if bytes != found.st_size as u64 {
         return None;
     }
-    // Workers of one command draw these independently.
+    // The number is random, because the workers of one command do not coordinate.
     let number = RandomState::new()
         .hash_one((std::process::id(), found.st_ino))
         .max(1);

@@ -22,10 +22,10 @@ use super::sandbox::Sandbox;
 pub(super) struct DiskQuota {
     bytes_max: Option<u64>,
     files_max: u64,
-    /// The lengths of the inputs in the sandbox, which are not charged, by their inodes.
+    /// Input sizes by inode. Inputs do not count towards the quota.
     inputs: HashMap<u64, u64>,
     next_check: Time,
-    /// The most bytes that were measured.
+    /// The highest measured disk usage in bytes.
     pub peak: u64,
 }
 
@@ -110,9 +110,11 @@ impl DiskQuota {
             let path = |end: &[u8]| Some([level.path.as_deref()?, name.to_bytes(), end].concat());
             if kind != FileType::Directory {
                 match rustix::fs::statat(dir, &name, AtFlags::SYMLINK_NOFOLLOW) {
-                    // An overlay marks a removed input so. It copies one that is renamed.
+                    // This is the overlay's whiteout for a removed input. Renaming an input leaves
+                    // a whiteout and a copy.
                     Ok(found) if kind_of(&found) == FileType::CharacterDevice => {
-                        used.removed += path(b"").map_or(0, |it| sandbox.lower_bytes(&it));
+                        used.removed +=
+                            path(b"").map_or(0, |removed| sandbox.lower_bytes(&removed));
                     }
                     Ok(found) => {
                         // An input of an overlay is copied here when it is opened for writing.
@@ -126,7 +128,8 @@ impl DiskQuota {
             } else if depth < DEPTH_MAX
                 && let Ok(below) = open(dir, &name).and_then(|fd| read(fd, path(b"/")))
             {
-                // A directory that the task has closed to itself is skipped: it cannot grow either.
+                // Directories that the task made inaccessible are skipped, because they cannot
+                // grow.
                 levels.push(below);
             }
         }
@@ -142,7 +145,7 @@ struct DiskUsage {
     files: u64,
     /// The bytes of the inputs that are gone from an overlay.
     removed: u64,
-    /// Files with several names that have been counted.
+    /// Hard-linked files that have been counted already.
     linked: BTreeSet<FileId>,
 }
 
@@ -163,7 +166,7 @@ impl DiskUsage {
 /// A directory whose entries are being measured.
 struct OpenDirectory {
     fd: OwnedFd,
-    /// Its path from the top of the sandbox, with a final slash; none outside the sandbox.
+    /// The path from the top of the sandbox, with a trailing slash. `None` outside the sandbox.
     path: Option<Vec<u8>>,
     entries: Vec<(CString, FileType)>,
 }
@@ -194,12 +197,12 @@ fn file_id(found: &Stat) -> FileId {
     (found.st_dev, found.st_ino)
 }
 
-/// Least time between two checks.
+/// The minimum time between two checks.
 const CHECK_INTERVAL: Span = Span::secs(1);
 /// The pause after each check, as a multiple of the check's duration. A large sandbox therefore
 /// costs 2 % of one CPU.
 const PAUSE_FACTOR: u64 = 50;
-/// Greatest nesting of directories; each level holds a descriptor.
+/// The maximum directory depth. Each level holds a file descriptor.
 const DEPTH_MAX: usize = 256;
 /// Block size of common file systems.
 const BLOCK_BYTES: u64 = 4_096;

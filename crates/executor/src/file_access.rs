@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// The files that a worker's tasks may access.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileAccess {
-    /// The means.
+    /// The mechanism that enforces the restriction.
     pub protection: Protection,
     /// Keys and state. They need not exist.
     pub hidden: Vec<OsString>,
@@ -25,7 +25,7 @@ pub struct FileAccess {
     pub state_links: Option<OsString>,
     /// What confined tasks may read besides the system's directories.
     pub readable: Vec<OsString>,
-    /// What they may write.
+    /// The paths that confined tasks may write.
     pub writable: Vec<OsString>,
 }
 
@@ -38,15 +38,15 @@ pub fn is_available(protection: Protection) -> bool {
     }
 }
 
-/// The limits of one process. All paths are canonical.
+/// The file access restrictions of one process. All paths are canonical.
 #[derive(Debug)]
 pub(super) struct Restriction {
     protection: Protection,
-    /// None of them is below another.
+    /// The hidden paths. None is nested in another.
     hidden: Vec<PathBuf>,
-    /// What it may reach unless that is hidden.
+    /// The paths that the process may access, except for their hidden parts.
     allowed: Vec<(PathBuf, Access)>,
-    /// What it may reach in any case: its slot and its software.
+    /// The paths that the process may always access: its slot and its software.
     own: Vec<(PathBuf, Access)>,
     directory: PathBuf,
 }
@@ -56,12 +56,12 @@ pub(super) struct Restriction {
 pub(super) enum Access {
     /// Read and execute.
     Read,
-    /// Everything.
+    /// Read, write and execute.
     Write,
 }
 
 impl Restriction {
-    /// Returns the limits of a process that starts in `directory`.
+    /// Returns the restrictions of a process that starts in `directory`.
     pub fn new(rules: &FileAccess, own: Vec<(PathBuf, Access)>, directory: PathBuf) -> Restriction {
         let links = rules
             .state_links
@@ -115,7 +115,7 @@ impl Restriction {
         self.protection != Protection::Namespace
     }
 
-    /// Whether the process may be in its directory.
+    /// Returns whether the process may read its working directory.
     pub fn allows_directory(&self) -> bool {
         self.allows(&self.directory, Access::Read)
     }
@@ -143,7 +143,7 @@ impl Restriction {
             Protection::Namespace => mounts::hide(&self.hidden, &self.own)?,
             Protection::Landlock | Protection::Confined => landlock_rules::restrict(self)?,
         }
-        // From a directory that was entered earlier, `..` would lead below the mounts.
+        // Enter the directory again, because `..` from the old one would bypass the new mounts.
         std::env::set_current_dir(&self.directory)
     }
 }
@@ -172,5 +172,5 @@ const SYSTEM: [&str; 15] = [
     "/var/lib/sss/mc",
 ];
 
-/// What they may write: devices, and memory that the processes of a task share.
+/// Confined tasks may write here, for devices and shared memory.
 const DEVICES: &str = "/dev";

@@ -45,16 +45,16 @@ pub struct ForkServerConfig {
     /// Whether [`Confinement::UserNamespace`] may be tried. In a user namespace, setuid programs do
     /// not work, and other users' files appear to belong to the user `nobody`.
     pub user_namespace: bool,
-    /// The size of the worker's cache. Unpacked directories that no task uses take no more.
+    /// The size of the worker's cache, which also limits the total size of unused unpacked trees.
     pub cache_bytes_max: u64,
 }
 
 /// Whether one supervisor may have a user namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UserNamespace {
-    /// If [`ForkServerConfig::user_namespace`] allows it.
+    /// Use a user namespace only if [`ForkServerConfig::user_namespace`] allows it.
     AsConfigured,
-    /// If it cannot mount an overlay otherwise.
+    /// Use a user namespace if the supervisor cannot mount an overlay without one.
     ForOverlay,
 }
 
@@ -63,15 +63,15 @@ pub enum UserNamespace {
 pub struct ForkServer {
     config: ForkServerConfig,
     running: Mutex<RunningServer>,
-    /// Ends after the process that it has started.
+    /// Declared after `running`, so that it is dropped after the process that it started.
     starter: ProcessStarter,
 }
 
-/// The process that serves at present.
+/// The current fork server process.
 #[derive(Debug)]
 struct RunningServer {
     process: ServerProcess,
-    /// How many fork servers there were before it.
+    /// The number of times that the fork server has been restarted.
     generation: u32,
     /// A short path of the slots' directory.
     slots_link: ShortLink,
@@ -87,7 +87,7 @@ pub struct SupervisorLink {
     pub stream: UnixStream,
     /// The confinement of the processes of tasks.
     pub confinement: Confinement,
-    /// The fork server that has started the supervisor.
+    /// The generation of the fork server that started the supervisor.
     pub server: u32,
 }
 
@@ -176,7 +176,7 @@ impl ForkServer {
             muster_store::publish::write_file(&probe, muster_store::Durability::Unsynced, |file| {
                 io::Write::write_all(file, &[0; PROBE_BYTES])
             });
-        // One that stays is written again by the next probe.
+        // If the removal fails, the next probe overwrites the file.
         let _ = fs::remove_file(&probe);
         written
     }
@@ -239,7 +239,7 @@ impl ForkServer {
         }
     }
 
-    /// The process number of the fork server, for reports.
+    /// Returns the fork server's PID, for reports.
     pub fn pid(&self) -> u32 {
         self.lock_running().process.id()
     }
@@ -248,7 +248,8 @@ impl ForkServer {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks for a supervisor that has `remote` as its end of the connection. Returns the number of the fork server.
+    /// Requests a supervisor that has `remote` as its end of the connection. Returns the fork
+    /// server's generation.
     fn send_request(
         &self,
         slot: u32,
@@ -285,7 +286,7 @@ impl ForkServer {
     }
 }
 
-/// Returns a path as text, which is empty for none.
+/// Returns a path as text, or an empty string for `None`.
 fn optional_path(path: Option<&Path>) -> io::Result<String> {
     path.map_or_else(|| Ok(String::new()), utf8_path)
 }
@@ -336,5 +337,5 @@ const _: () = assert!(
     "a request always fits"
 );
 
-/// The free bytes without which a host cannot start a slot.
+/// The minimum free space that a host needs to start a slot.
 const PROBE_BYTES: usize = 64 << 10;

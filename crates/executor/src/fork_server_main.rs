@@ -28,9 +28,8 @@ use super::sys::{self, Fork, Reaped, StandardStream, WaitMode};
 pub(super) struct StartSupervisor {
     /// The slot. An earlier supervisor of the slot is killed first, with all its processes.
     pub slot: u32,
-    /// The directory of the slot.
     pub slot_dir: String,
-    /// A short path of its directory of temporary files.
+    /// A short path to the slot's temporary directory.
     pub temp_path: String,
     /// The content store.
     pub store_dir: String,
@@ -46,7 +45,8 @@ pub(super) struct StartSupervisor {
     pub cache_bytes_max: u64,
 }
 
-/// Greatest length of an encoded [`StartSupervisor`]: five paths of Linux's greatest length, and the rest.
+/// The maximum length of an encoded [`StartSupervisor`]: five times `PATH_MAX`, plus the other
+/// fields.
 pub(super) const REQUEST_BYTES_MAX: usize = 21_000;
 
 /// Runs the fork server for the worker at the other end of standard input, until that socket is closed.
@@ -74,8 +74,9 @@ impl Supervisor {
     /// Sends SIGKILL to the processes of the task, then to the supervisor. In this order the
     /// supervisor can finish the work if the fork server is killed meanwhile.
     fn kill(&self) {
-        // Stopped, it neither records the task as failed nor starts the next one. It may have
-        // exited already. The fork server inherits the processes that are missed here.
+        // Stop the supervisor first, so that it neither records the task as failed nor starts the
+        // next task. It may have exited already. The fork server inherits any processes missed
+        // here.
         let _ = rustix::process::kill_process(self.pid, Signal::STOP);
         let _ = process_tree::kill_descendants(self.pid);
         let _ = rustix::process::kill_process(self.pid, Signal::KILL);
@@ -93,8 +94,7 @@ struct ForkServerLoop {
     /// In a new user namespace, this and `gid` cannot be read before they are mapped.
     uid: u32,
     gid: u32,
-    /// The best confinement that works on this system, once it has been tried: without and with a
-    /// user namespace among the choices.
+    /// The cached best confinement of this system, indexed by whether a user namespace is allowed.
     available: [Option<Confinement>; 2],
 }
 
@@ -272,7 +272,7 @@ impl ForkServerLoop {
     }
 
     fn kill_all(mut self) -> io::Result<()> {
-        // All get the signal before any is waited for: a large process takes seconds to exit.
+        // Signal all supervisors before waiting, because a large process takes seconds to exit.
         std::mem::take(&mut self.supervisors)
             .values()
             .for_each(Supervisor::kill);

@@ -22,14 +22,14 @@ use super::sys::{self, StandardStream};
 pub(super) struct FunctionServer {
     pid: Pid,
     link: UnixStream,
-    /// What it was started for, without the arguments of calls.
+    /// This field and the next three identify the runs that the server can handle.
     shared: Arc<SharedSpec>,
     argv: Argv,
     software: Option<Digest>,
     environment: [Vec<(String, String)>; 2],
     /// The number of the last call.
     call: u32,
-    /// The bytes of that call that are not sent yet.
+    /// The unsent bytes of the last call.
     unsent: Vec<u8>,
     /// The answer, as far as it has been received.
     answer: [u8; ANSWER_BYTES],
@@ -46,7 +46,7 @@ pub(super) enum CallState {
     Answered {
         /// Takes the place of an exit code.
         code: i32,
-        /// Whether it accepts another call.
+        /// Whether the server accepts another call.
         is_reusable: bool,
         /// The CPU time of the call, excluding the server's child processes.
         cpu_time: Span,
@@ -109,7 +109,7 @@ impl FunctionServer {
         self.cpu_time_before = sys::cpu_time(self.pid);
         self.unsent.clear();
         self.unsent.extend(self.call.to_le_bytes());
-        // The limit of arguments is far below what four bytes hold.
+        // The size limit of arguments is far below `u32::MAX`.
         self.unsent.extend((text.len() as u32).to_le_bytes());
         self.unsent.extend(text);
     }

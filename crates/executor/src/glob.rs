@@ -10,7 +10,8 @@ pub use path_pattern::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 use muster_proto::RelPath;
 use muster_proto::task::{OutputFile, OutputNeed};
 
-/// Returns the need with which a client declares a pattern in a sandbox. It may match nothing.
+/// Returns the `OutputNeed` with which a client declares an output pattern, which may match
+/// nothing.
 ///
 /// Workers of earlier releases match only the last component. They would drop the files of an
 /// optional `out/*/stats` and report success. Declared as `Present`, it makes the task fail there.
@@ -52,8 +53,8 @@ pub fn is_pattern(name: &str) -> bool {
     name.contains(['*', '?', '['])
 }
 
-/// Returns whether a character of a name is escaped as in [`muster_proto::os_text`] before the name is matched, so that it
-/// equals the escaped character of a pattern that stands for itself.
+/// Returns whether a character in a file name is escaped with [`muster_proto::os_text`] before
+/// matching. Patterns escape their literal characters in the same way.
 pub(super) fn is_special(character: char) -> bool {
     character.is_control() || matches!(character, '*' | '?' | '[')
 }

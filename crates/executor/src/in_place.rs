@@ -17,27 +17,29 @@ use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
 use super::staged_files::FileStamp;
 use super::{glob, remove_tree};
 
-/// The user's directory, and the marker that proves it.
+/// The user's directory, and the marker that proves its identity.
 pub(super) struct UserDirectory {
     pub dir: OwnedFd,
     marker: OwnedFd,
 }
 
 impl UserDirectory {
-    /// Returns whether its disk or quota is full.
+    /// Returns whether the directory's disk or quota is full.
     pub fn is_full(&self) -> bool {
-        muster_store::FileSystem::of(&self.dir).is_ok_and(|it| {
-            // On a file server the probe has a name, which the user's other tasks should not see.
-            it.find_lack_of_space(if it.is_remote() {
-                &self.marker
-            } else {
-                &self.dir
-            })
-            .is_some()
+        muster_store::FileSystem::of(&self.dir).is_ok_and(|file_system| {
+            // On a file server the probe file is visible, so hide it from tasks in the marker.
+            file_system
+                .find_lack_of_space(if file_system.is_remote() {
+                    &self.marker
+                } else {
+                    &self.dir
+                })
+                .is_some()
         })
     }
 
-    /// Opens the directory. `None` if this host does not see it, or another one.
+    /// Opens the directory. Returns `None` if its path is missing on this host, or is a different
+    /// directory.
     pub fn open(place: &InPlace) -> Option<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let open = |path: &str, more| {
@@ -57,7 +59,7 @@ impl UserDirectory {
     }
 }
 
-/// Returns the limits that a program has here and that are lower than the user's.
+/// Returns this host's hard resource limits that are lower than the user's.
 pub(super) fn lower_limits(place: &InPlace) -> Vec<LowerLimit> {
     if rustix::process::geteuid().is_root() {
         return Vec::new();
@@ -70,7 +72,7 @@ pub(super) fn lower_limits(place: &InPlace) -> Vec<LowerLimit> {
     lower.collect()
 }
 
-/// The limits with the kernel's numbers.
+/// The resource limits, indexed by the kernel's `RLIMIT_*` numbers.
 const LIMITS: [Option<(Resource, ProcessLimit)>; 10] = [
     Some((Resource::Cpu, ProcessLimit::CpuSeconds)),
     Some((Resource::Fsize, ProcessLimit::FileBytes)),
@@ -84,7 +86,8 @@ const LIMITS: [Option<(Resource, ProcessLimit)>; 10] = [
     Some((Resource::As, ProcessLimit::AddressSpaceBytes)),
 ];
 
-/// The declared outputs of a run as they were before it. What it writes is in place already.
+/// The stamps of a run's declared outputs before it starts. An in-place run's outputs are only
+/// checked, not collected.
 pub(super) struct OutputStamps(Vec<Option<FileStamp>>);
 
 impl OutputStamps {

@@ -30,9 +30,10 @@ pub(super) struct InputTree<'a> {
 /// The way in which a tree gets its large files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LargeFiles {
-    /// As copies, since tasks write to the tree itself.
+    /// Large files are copied, because tasks write to the tree itself.
     Copied,
-    /// As links to the store's own where possible. An overlay keeps tasks from writing to them.
+    /// Large files are hard-linked from the store where possible. An overlay protects them from
+    /// writes.
     Linked,
 }
 
@@ -40,7 +41,11 @@ impl<'a> InputTree<'a> {
     /// Returns the directories of a run that are large, and in which no other archive is unpacked.
     pub fn find_all(run: &'a RunSpec) -> Vec<Self> {
         let mut archives: BTreeMap<&RelPath, Vec<&InputFile>> = BTreeMap::new();
-        for input in run.inputs.iter().filter(|it| it.kind == InputKind::Archive) {
+        for input in run
+            .inputs
+            .iter()
+            .filter(|input| input.kind == InputKind::Archive)
+        {
             archives.entry(&input.name).or_default().push(input);
         }
         let has_overlay = run.made_inputs.iter().any(|made| made.overlay.is_some());
@@ -55,8 +60,9 @@ impl<'a> InputTree<'a> {
         let large = (archives.iter())
             .filter(|(name, parts)| bytes_of(parts) >= PACKED_BYTES_MIN && is_alone(name));
         let trees = large.map(|(name, parts)| {
-            let files = (run.inputs.iter())
-                .filter(|it| it.kind != InputKind::Archive && it.name.below(name).is_some());
+            let files = (run.inputs.iter()).filter(|input| {
+                input.kind != InputKind::Archive && input.name.below(name).is_some()
+            });
             InputTree {
                 name,
                 archives: parts.clone(),
@@ -71,12 +77,12 @@ impl<'a> InputTree<'a> {
         input.name.below(self.name).is_some()
     }
 
-    /// Returns the bytes of its parts. Compressed archives take more.
+    /// Returns the total size of the tree's parts. Compressed archives are larger once unpacked.
     pub fn bytes(&self) -> u64 {
         bytes_of(&self.archives).saturating_add(bytes_of(&self.files))
     }
 
-    /// Returns a digest of its parts, and of the name `place` that it gets.
+    /// Returns a digest of the tree's parts and of its destination `place`.
     pub fn digest(&self, place: &RelPath) -> Digest {
         let parts = (place, &self.archives, &self.files);
         let encoded = postcard::to_stdvec(&parts).expect("inputs can be encoded");
@@ -147,7 +153,8 @@ impl RunSpec {
         }
     }
 
-    /// A function server stays in the sandbox from one call to the next, without a mount.
+    /// Returns whether the run may use an overlay. In-place runs have no sandbox, and a function
+    /// server keeps its sandbox between calls.
     pub(super) fn allows_overlay(&self) -> bool {
         self.call.is_none() && self.in_place.is_none()
     }
@@ -172,7 +179,7 @@ fn place_file(
     let path = Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd())).join(path_of(name));
     let copied = store.checkout(digest, &path, CheckoutMode::Copy, usage_of(input.kind));
     if let Err(ContentError::WrongDigest { .. }) = &copied {
-        // Verifying removes it, so that it is fetched again.
+        // Verifying removes the corrupt file from the store, so that it is fetched again.
         let _ = store.verify(digest);
     }
     copied?;
@@ -187,5 +194,6 @@ pub(super) fn bytes_of(inputs: &[&InputFile]) -> u64 {
     each.fold(0, u64::saturating_add)
 }
 
-/// The archives of a tree at least. A file takes 2 KiB there, and 256 files take as long as a mount.
+/// The minimum total size of a tree's archives. An archived file takes 2 KiB, and unpacking 256
+/// files takes as long as a mount.
 const PACKED_BYTES_MIN: u64 = 512 << 10;

@@ -47,14 +47,14 @@ pub fn kept_variables(sandbox: &Path) -> PathBuf {
     sandbox.with_extension("environ")
 }
 
-/// Returns the sandbox of a task that has failed last, if one is kept below `dir`.
+/// Returns the most recent kept sandbox of `task` below `dir`, if any.
 pub fn find_kept_sandbox(dir: &Path, task: u64) -> Option<PathBuf> {
     let kept = kept_sandboxes(dir).filter(|(known, ..)| *known == task);
     let (.., path) = kept.max_by_key(|(_, expires_ms, _)| *expires_ms)?;
     Some(path)
 }
 
-/// Removes the sandboxes below `dir` whose time is over.
+/// Removes the expired sandboxes below `dir`.
 pub fn remove_expired(dir: &Path) {
     let now_ms = wall_ms();
     for (_, expires_ms, path) in kept_sandboxes(dir) {
@@ -66,7 +66,7 @@ pub fn remove_expired(dir: &Path) {
     }
 }
 
-/// Lists task, end in milliseconds since 1970, and path of the sandboxes below `dir`.
+/// Lists the task ID, expiry (Unix time in milliseconds) and path of each sandbox below `dir`.
 fn kept_sandboxes(dir: &Path) -> impl Iterator<Item = (u64, u64, PathBuf)> + use<> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter_map(|entry| {

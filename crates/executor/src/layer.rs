@@ -29,11 +29,11 @@ use super::staged_files::LowerTree;
 /// Whether the supervisor can mount something that other processes do not see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mounts {
-    /// As root.
+    /// The supervisor can mount as root.
     Root,
-    /// In a user namespace.
+    /// The supervisor can mount in a user namespace.
     User,
-    /// It cannot.
+    /// The supervisor cannot mount.
     None,
 }
 
@@ -53,10 +53,10 @@ pub(super) struct Layered {
 /// Returns the large files of a run that are in none of `trees`.
 pub(super) fn large_inputs<'a>(run: &'a RunSpec, trees: &[InputTree<'_>]) -> Vec<&'a InputFile> {
     let is_large =
-        |it: &InputFile| it.kind != InputKind::Archive && it.file.bytes > COPIED_BYTES_MAX;
+        |input: &InputFile| input.kind != InputKind::Archive && input.file.bytes > COPIED_BYTES_MAX;
     let inputs = run.inputs.iter();
     inputs
-        .filter(|it| is_large(it) && !trees.iter().any(|tree| tree.has(it)))
+        .filter(|input| is_large(input) && !trees.iter().any(|tree| tree.has(input)))
         .collect()
 }
 
@@ -86,7 +86,8 @@ pub(super) fn choose_files(
         .unwrap_or_default()
 }
 
-/// Returns the path of an input from the top of the sandbox, whose working directory is so many levels below it.
+/// Returns an input's path from the top of the sandbox. The working directory is `levels` below the
+/// top.
 pub(super) fn path_below_top(name: &RelPath, levels: usize) -> Option<PathBuf> {
     let work = OsStr::from_bytes(WORK_DIR.to_bytes());
     let mut path: PathBuf = (0..levels).map(|_| work).collect();
@@ -100,7 +101,7 @@ pub(super) fn path_below_top(name: &RelPath, levels: usize) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Mounts `files` and `trees` on the sandbox in `slot`, and returns the descriptor of the directory that both make.
+/// Mounts `files` and `trees` as an overlay on the sandbox in `slot`. Returns the merged directory.
 ///
 /// # Errors
 /// Fails if the system does not allow the mount, or a file operation fails.
@@ -121,10 +122,10 @@ pub(super) fn mount_layer(
         create_parents(lower.as_fd(), &file.name)?;
         rustix::fs::linkat(CWD, &file.object, &lower, &file.name, AtFlags::empty())?;
     }
-    // Otherwise unmounting waits until the whole disk is synced.
+    // Without `volatile`, unmounting waits until the whole disk is synced.
     let options = match mounts {
         Mounts::User => ",volatile,userxattr",
-        // Otherwise a directory of a lower layer cannot be renamed. Only root may ask for this.
+        // `redirect_dir` allows renaming a lower layer's directories, and requires root.
         Mounts::Root | Mounts::None => ",volatile,redirect_dir=on",
     };
     let path = |fd: BorrowedFd<'_>| format!("/proc/self/fd/{}", fd.as_raw_fd());
@@ -154,15 +155,16 @@ fn create_parents(lower: BorrowedFd<'_>, name: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the disk space that copies would take of the inputs at or below `path` from the top.
+/// Returns the disk space needed to copy the inputs at or below `path`, which is relative to the
+/// top of the sandbox.
 pub(super) fn bytes_below(slot: BorrowedFd<'_>, trees: &[LowerTree], path: &[u8]) -> u64 {
     let path_of = |fd: BorrowedFd<'_>| PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd()));
     let files = path_of(slot).join(OsStr::from_bytes(LAYER_DIR.to_bytes()));
     let lowers = trees
         .iter()
-        .map(|it| path_of(it.dir.as_fd()))
+        .map(|tree| path_of(tree.dir.as_fd()))
         .chain([files]);
-    let mut pending = Vec::from_iter(lowers.map(|it| it.join(OsStr::from_bytes(path))));
+    let mut pending = Vec::from_iter(lowers.map(|lower| lower.join(OsStr::from_bytes(path))));
     let mut bytes = 0;
     while let Some(path) = pending.pop() {
         match path.symlink_metadata() {
@@ -172,7 +174,7 @@ pub(super) fn bytes_below(slot: BorrowedFd<'_>, trees: &[LowerTree], path: &[u8]
                         .into_iter()
                         .flatten()
                         .flatten()
-                        .map(|it| it.path()),
+                        .map(|entry| entry.path()),
                 );
             }
             Ok(found) => bytes += found.len().next_multiple_of(DISK_BLOCK_BYTES),
@@ -182,11 +184,11 @@ pub(super) fn bytes_below(slot: BorrowedFd<'_>, trees: &[LowerTree], path: &[u8]
     bytes
 }
 
-/// Takes the layer off the sandbox, whose directory with it is `merged`.
+/// Unmounts the overlay at `merged`, and removes its layer directories.
 pub(super) fn unmount_layer(slot: BorrowedFd<'_>, merged: &OwnedFd) -> io::Result<()> {
     let path = format!("/proc/self/fd/{}", merged.as_raw_fd());
     match rustix::mount::unmount(path, UnmountFlags::DETACH) {
-        // A task of root may have done that.
+        // A task that runs as root may have unmounted the overlay already.
         Ok(()) | Err(Errno::INVAL) => remove_layer(slot),
         Err(errno) => Err(errno.into()),
     }
@@ -201,5 +203,5 @@ fn remove_layer(slot: BorrowedFd<'_>) -> io::Result<()> {
 const LAYER_DIR: &CStr = c"layer";
 /// Name of a directory that the kernel uses to prepare copies, within the slot.
 const LAYER_WORK_DIR: &CStr = c"layer-work";
-/// A mount takes as long as copying some megabytes.
+/// The minimum input size for an overlay. A mount takes as long as copying several megabytes.
 pub(super) const LAYER_BYTES_MIN: u64 = 16 << 20;

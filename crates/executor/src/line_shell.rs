@@ -12,16 +12,17 @@ use std::sync::OnceLock;
 use muster_proto::limits::WORD_BYTES_MAX;
 use muster_proto::text::shell::{BASH_OR_SH, line_start, quote};
 
-/// The place in which bash was looked for.
+/// Where bash is expected to be.
 #[derive(Clone, Copy)]
 pub(super) enum BashPlace {
-    /// The host has it.
+    /// The host has bash.
     Host,
-    /// The task runs in an image, which may have it.
+    /// The task runs in an image, which may have bash.
     Image,
 }
 
-/// Replaces the `sh -c` before the line at the end of `words`. Returns whether there is one.
+/// Replaces `sh -c` with bash before the shell command at the end of `words`. Returns false if
+/// there is no shell command.
 pub(super) fn use_bash(words: &mut Vec<Cow<'_, [u8]>>, place: BashPlace) -> bool {
     let Some(start) = line_start(words) else {
         return false;
@@ -36,8 +37,8 @@ pub(super) fn use_bash(words: &mut Vec<Cow<'_, [u8]>>, place: BashPlace) -> bool
     true
 }
 
-/// Writes a line that is too long for an argument to a file in `dir`, and lets the shell read that.
-/// The line stands behind the option `-c` of a shell among `words`.
+/// If the argument of a shell's `-c` in `words` is too long for `exec`, writes it to a file in
+/// `dir` and makes the shell source that file.
 ///
 /// # Errors
 /// Fails if the file cannot be written.

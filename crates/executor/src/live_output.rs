@@ -20,7 +20,7 @@ use super::streams::{STDERR_FILE, STDOUT_FILE};
 /// from byte `from` on. Returns the offset, which is the end of the file if that comes first, and the bytes.
 ///
 /// # Errors
-/// Fails if there is no such file, it is not a regular one, or it cannot be read.
+/// Fails if the file is missing, is not a regular file, or cannot be read.
 pub(super) fn read_output(
     slot: &Path,
     source: &OutputSource,
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_read_from_where_it_is_wanted_and_never_more_than_its_limit() {
+    fn reads_a_bounded_chunk_from_the_requested_offset() {
         let slot = tempfile::tempdir().expect("a directory");
         let written: Vec<u8> = (0..OUTPUT_CHUNK_BYTES_MAX + 10).map(|n| n as u8).collect();
         fs::write(slot.path().join("out"), &written).expect("written");

@@ -23,9 +23,9 @@ use muster_store::content::EntryLocation;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// Greatest length of a frame: the largest task, whose inputs are listed up to three times.
+/// The maximum frame length. It fits the largest task, whose inputs are listed up to three times.
 pub const FRAME_BYTES_MAX: usize = 4 * muster_proto::limits::TASK_FRAME_BYTES_MAX;
-/// Runs that may wait in a supervisor behind the running one. A worker that sends more is in error.
+/// The maximum number of runs queued in a supervisor. Sending more is a protocol error.
 pub const RUNS_QUEUED_MAX: usize = 1_024;
 
 /// A request from a worker to a slot supervisor.
@@ -38,27 +38,19 @@ pub enum ToSupervisor {
     Run(Box<RunSpec>),
     /// End this run, or drop it if it has not started. Ignored if it has ended already.
     Cancel {
-        /// The run.
         run_id: u64,
-        /// The longest time that it may take to exit, if its own is longer.
+        /// An upper bound on the run's grace period.
         grace_max: Span,
     },
     /// End this run with [`ExitReason::Stopped`] and its outputs, or drop it if it has not started. Ignored if it has ended
     /// already.
-    Stop {
-        /// The run.
-        run_id: u64,
-    },
+    Stop { run_id: u64 },
     /// Drop this run with [`ExitReason::Recalled`]. Ignored if it has started.
-    Recall {
-        /// The run.
-        run_id: u64,
-    },
+    Recall { run_id: u64 },
     /// Delete private copies that no run uses, because the disk is full.
     DropIdleCopies,
     /// Raise the time limit of this run. A shorter limit is ignored.
     Extend {
-        /// The run.
         run_id: u64,
         /// The new limit, or `None` for no limit.
         wall_max: Option<Span>,
@@ -77,7 +69,7 @@ pub enum FromSupervisor {
     SmallOutputs(#[serde(with = "file_bytes")] Vec<(Digest, Vec<u8>)>),
     /// A run has ended and all its processes are dead.
     Finished(Box<FinishedRun>),
-    /// The slot keeps so many bytes of copies of inputs for later runs.
+    /// The total size in bytes of the input copies that the slot keeps for later runs.
     CopiesKept(u64),
 }
 
@@ -87,7 +79,7 @@ pub enum Confinement {
     /// A mount namespace; needs the privilege to create one. Where the kernel offers it, a task can
     /// signal its own processes only.
     MountNamespace,
-    /// The same inside a user namespace in which the worker's user and group are the only ones.
+    /// A mount namespace inside a user namespace that maps only the worker's user and group.
     UserNamespace,
     /// No namespace. The supervisor is a subreaper, as in the other cases.
     Subreaper,
@@ -101,7 +93,7 @@ pub enum Confinement {
 pub struct RunSpec {
     /// The worker's identifier of the run, unique among unfinished runs.
     pub run_id: u64,
-    /// What it has in common with others. It has a message of its own.
+    /// The settings shared with other runs. They are sent separately, in `ToSupervisor::Shared`.
     #[serde(skip)]
     pub shared: Arc<SharedSpec>,
     /// Program and arguments, unless all runs have the same. A program without a slash is looked up in the `PATH` of `environment`; a relative path
@@ -110,10 +102,10 @@ pub struct RunSpec {
     /// For function servers: the arguments of the call. A running server with the same program and environment handles
     /// it.
     pub call: Option<Argv>,
-    /// Its environment besides the shared one, before `MUSTER_SANDBOX`, `WORK_QUEUE_SANDBOX` and `TMPDIR`, which name the
-    /// sandbox.
+    /// Variables added to the shared environment. `MUSTER_SANDBOX`, `WORK_QUEUE_SANDBOX` and
+    /// `TMPDIR` are set afterwards, and point into the slot.
     pub environment: Vec<(String, String)>,
-    /// The user's own variables besides the shared ones, which replace all others.
+    /// The user's variables for this run, added to the shared ones. They override all others.
     pub user_environment: Vec<(String, String)>,
     /// The packed environment or image in which the program runs.
     pub software: Option<InputFile>,
@@ -127,24 +119,24 @@ pub struct RunSpec {
     pub direct_inputs: Vec<DirectInput>,
     /// Outputs of other tasks. Nothing of `inputs` is unpacked at their names.
     pub made_inputs: Vec<MadeInput>,
-    /// How it continues and is stopped, if its task has checkpoints.
+    /// The checkpoint settings, if the task uses checkpoints.
     pub checkpoint: Option<Box<CheckpointSpec>>,
     /// Files collected into the content store after the program has exited.
     pub outputs: Vec<OutputFile>,
-    /// Limit of disk space in bytes, without that of its inputs.
+    /// The disk space limit in bytes, excluding inputs.
     pub disk_bytes_max: Option<u64>,
-    /// Limit of memory in bytes, of all its processes together.
+    /// The memory limit in bytes, for all of the run's processes together.
     pub memory_bytes_max: Option<u64>,
     /// Limit of files and directories.
     pub files_max: u64,
     /// Limit of wall time.
     pub wall_max: Option<Span>,
-    /// Time that it has to exit after SIGTERM, before it is killed.
+    /// The grace period between SIGTERM and SIGKILL.
     pub grace: Span,
-    /// Paths that are opened as its standard input, output and error, from its working directory. Without one, input is
-    /// empty, and output is returned.
+    /// Paths to open as standard input, output and error, relative to the working directory. By
+    /// default, input is empty and output is captured.
     pub streams: Vec<String>,
-    /// The user's directory, if it runs there.
+    /// Set if the run uses the user's directory instead of a sandbox.
     pub in_place: Option<RunInPlace>,
     /// The patterns of paths that `--output .` leaves out.
     pub excluded_paths: Vec<String>,
@@ -159,11 +151,11 @@ pub struct RunSpec {
 /// An attempt's checkpoint settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckpointSpec {
-    /// The snapshot from which it continues; empty for the first attempt.
+    /// The snapshot from which the attempt continues; empty for the first attempt.
     pub previous: Checkpoint,
-    /// The run time after which it is ended with [`ExitReason::Stopped`].
+    /// The run time after which the attempt is stopped with [`ExitReason::Stopped`].
     pub stop_after: Option<Span>,
-    /// Whether a batch system may signal its processes before their worker.
+    /// Whether a batch system may signal the attempt's processes before it signals the worker.
     pub shares_signals: bool,
 }
 
@@ -172,30 +164,29 @@ pub struct CheckpointSpec {
 pub struct SharedSpec {
     /// Program and arguments, if all runs have the same, such as the calls of a function server.
     pub argv: Argv,
-    /// The beginning of the environment.
+    /// The environment variables that all runs have in common.
     pub environment: Vec<(String, String)>,
-    /// The beginning of the user's own variables.
+    /// The user's variables that all runs have in common.
     pub user_environment: Vec<(String, String)>,
     /// The time for which the sandbox of a failed run is kept.
     pub keep_failed: Option<Span>,
-    /// Whether a line behind `sh -c` runs in bash, if there is one.
+    /// Whether `sh -c` commands run in bash, if bash is installed.
     pub prefers_bash: bool,
-    /// Cores that they ask for, in thousandths.
+    /// The cores that each attempt requests, in thousandths.
     pub cores_milli: u32,
     /// The CPUs that the attempts may use. An empty list allows all CPUs.
     pub processors: Vec<u32>,
-    /// The directory of their direct inputs and outputs, if they belong to a command on this host.
+    /// The directory for direct inputs and outputs, if the attempts belong to a command on this
+    /// host.
     pub direct_dir: Option<Vec<u8>>,
-    /// The files that they may reach, if not all.
+    /// The attempts' file access restrictions, if any.
     pub file_access: Option<Arc<crate::file_access::FileAccess>>,
 }
 
 /// The settings of an attempt that runs in the user's directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunInPlace {
-    /// The number of the attempt.
     pub attempt_no: muster_proto::AttemptNo,
-    /// The directory.
     pub place: InPlace,
     /// A name for the task, the same for all its attempts.
     pub task: String,
@@ -245,13 +236,13 @@ impl RunSpec {
         }
     }
 
-    /// The directory of its direct inputs and outputs.
+    /// Returns the directory for direct inputs and outputs.
     pub(super) fn direct_dir(&self) -> Option<&Path> {
         let bytes = self.shared.direct_dir.as_deref()?;
         Some(Path::new(OsStr::from_bytes(bytes)))
     }
 
-    /// The environment but for the variables that name the sandbox and the user's own.
+    /// Returns the environment, excluding the sandbox variables and the user's variables.
     pub(super) fn variables(&self) -> impl Iterator<Item = &(String, String)> {
         self.shared.environment.iter().chain(&self.environment)
     }
@@ -267,9 +258,7 @@ impl RunSpec {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(from = "logged_run::LoggedRun")]
 pub struct FinishedRun {
-    /// The run.
     pub run_id: u64,
-    /// The reason why it ended.
     pub reason: ExitReason,
     /// Wall time from the start of the program to its end.
     pub wall: Span,
@@ -277,48 +266,46 @@ pub struct FinishedRun {
     pub user: Span,
     /// System CPU time of the same processes.
     pub system: Span,
-    /// The most memory that its processes had together, as far as it was measured, in bytes; at least the supervisor's own, some
-    /// 3 MiB.
+    /// The highest measured memory use of all processes together, in bytes. It is at least the
+    /// supervisor's own use, about 3 MiB.
     pub rss_bytes_max: u64,
-    /// Bytes that its processes have read, from files, pipes and sockets.
+    /// Bytes that the run's processes read from files, pipes and sockets.
     pub read_bytes: u64,
-    /// Bytes that they have written.
+    /// Bytes that the run's processes wrote.
     pub written_bytes: u64,
-    /// The most disk space that it had, without its inputs; 0 if it was not measured.
+    /// The peak disk usage excluding inputs, or 0 if it was not measured.
     pub disk_bytes: u64,
-    /// Standard output.
     pub stdout: CapturedStream,
-    /// Standard error.
     pub stderr: CapturedStream,
     /// The collected outputs in declaration order, sorted by name within a pattern or directory.
     pub outputs: Vec<ReturnedFile>,
-    /// Some of what it has written and is not collected.
+    /// A sample of the files that the run wrote but that were not collected.
     pub dropped_files: Vec<DroppedFile>,
-    /// The limits here that are lower than the user's, if it ran in the user's directory.
+    /// For an in-place run, this host's resource limits that are lower than the user's.
     pub lower_limits: Vec<LowerLimit>,
     /// Required outputs that are not among `outputs`, and files of any output that could not be collected.
     pub missing: Vec<MissingOutput>,
     /// Inputs whose contents the program has overwritten in place, despite their permissions. The store no longer has
     /// them.
     pub corrupted_inputs: Vec<Digest>,
-    /// What it leaves for the next attempt, if it has checkpoints and was interrupted.
+    /// The state for the next attempt, if the run uses checkpoints and was interrupted.
     pub interruption: Option<Box<Interruption>>,
-    /// Whether its line ran in bash instead of `sh`.
+    /// Whether the shell command ran in bash instead of `sh`.
     pub ran_in_bash: bool,
     /// The names of some processes that outlived the program, and were killed.
     pub killed_processes: Vec<String>,
 }
 
 impl FinishedRun {
-    /// Whether the program or its outputs are not as they should be. A run that was cancelled has not failed.
+    /// Returns whether the program failed or outputs are missing. Cancellation is not a failure.
     pub(super) fn has_failed(&self) -> bool {
         let is_unwanted = matches!(
             self.reason,
             ExitReason::Cancelled | ExitReason::Recalled | ExitReason::Stopped
         );
-        let goes_on = self.interruption.is_some() && self.reason != ExitReason::TimedOut;
+        let will_resume = self.interruption.is_some() && self.reason != ExitReason::TimedOut;
         !is_unwanted
-            && !goes_on
+            && !will_resume
             && (self.reason != ExitReason::Exited(0) || !self.missing.is_empty())
     }
 
@@ -355,27 +342,26 @@ pub enum ExitReason {
     Exited(i32),
     /// This signal killed the program.
     Signalled(i32),
-    /// It exceeded its time limit.
+    /// The run exceeded its time limit.
     TimedOut,
-    /// It was cancelled. Its outputs are not wanted.
+    /// The run was cancelled, so its outputs are not collected.
     Cancelled,
     /// The program was asked to exit. The outputs are the files that it saved.
     Stopped,
-    /// It was recalled before it started.
+    /// The run was recalled before it started.
     Recalled,
     /// The program does not exist.
     NotFound,
     /// The program exists but is not executable, or has an unknown format.
     NotExecutable,
-    /// The program could not be started, with this error number of the system.
+    /// Starting the program failed with this `errno`.
     CannotStart(i32),
-    /// The interpreter that the program's first line names does not exist: the line without `#!`.
+    /// The script's interpreter does not exist. Holds the shebang line without `#!`.
     NoInterpreter(String),
     /// This host does not see the user's directory.
     NoDirectory,
     /// An input could not be placed.
     StagingFailed {
-        /// The input.
         name: RelPath,
         /// The error, for the log.
         reason: String,
@@ -387,44 +373,35 @@ pub enum ExitReason {
         /// The error, for the log.
         reason: String,
     },
-    /// The disk had no space for its inputs or outputs.
+    /// The disk had no space for the run's inputs or outputs.
     NoSpace,
-    /// As [`ExitReason::NoSpace`], and the disk is as good as full without the run.
+    /// Like [`ExitReason::NoSpace`], but the disk is nearly full even without the run's files.
     DiskFull,
-    /// It ran in the user's directory, whose disk or quota was full at its end.
+    /// The run was in the user's directory, whose disk or quota was full when the run ended.
     DirectoryFull,
     /// Another attempt may have written to the user's directory at the same time.
     Overlapped,
     /// A stream exceeded `stream_bytes_max`, or the outputs exceeded `output_bytes_max` or their greatest number.
     TooMuchOutput,
-    /// It exceeded the limit of a resource.
+    /// The run exceeded a resource limit.
     Exhausted {
-        /// The resource.
         resource: Resource,
-        /// The measured amount.
         measured: u64,
-        /// The limit.
         limit: u64,
     },
     /// An input archive cannot be unpacked.
-    BadArchive {
-        /// The input.
-        name: RelPath,
-        /// The fault of the archive.
-        fault: ArchiveFault,
-    },
+    BadArchive { name: RelPath, fault: ArchiveFault },
     /// The task that was to make this input has not returned it.
     InputMissing(RelPath),
-    /// Its function server cannot run on this host.
+    /// The run's function server cannot run on this host.
     ServerRefused,
 }
 
 /// An output that was not collected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingOutput {
-    /// Its name, as declared or as found.
+    /// The output's name, as declared or as found.
     pub name: String,
-    /// The reason why it was not collected.
     pub reason: MissingReason,
 }
 
@@ -433,22 +410,22 @@ pub struct MissingOutput {
 pub enum MissingReason {
     /// No file has this name.
     Absent,
-    /// The task has not written it; it was there before.
+    /// The file existed before, and the task did not write it.
     Unchanged,
     /// The path contains a symbolic link or a mount point; neither is followed.
     Link,
-    /// It is a FIFO, a socket or a device.
+    /// The output is a FIFO, a socket or a device.
     SpecialFile,
-    /// The task removed its own permission to read it.
+    /// The task removed its own permission to read the output.
     Unreadable,
-    /// It was found in a directory, under a name that cannot be transferred.
+    /// The output has a name that cannot be transferred.
     BadName,
 }
 
 /// Appends `message` to `out` as a frame.
 ///
 /// # Panics
-/// If it exceeds [`FRAME_BYTES_MAX`], which the limits of its parts rule out.
+/// Panics if the frame exceeds [`FRAME_BYTES_MAX`], which the limits on its fields rule out.
 pub fn encode<T: Serialize>(message: &T, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; HEADER_BYTES]);
@@ -470,7 +447,7 @@ pub struct Decoder {
     read: usize,
 }
 
-/// The bytes are no message; the connection cannot be used any more.
+/// A frame could not be decoded, so the connection is unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid message on the socket of a slot supervisor")]
 pub struct MalformedFrame;
@@ -514,7 +491,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_arrives_whole_however_it_is_cut() {
+    fn messages_are_decoded_from_chunks_of_any_size() {
         let argv = Argv::new(&["echo", "a b"]).expect("words");
         let messages = [
             ToSupervisor::Run(Box::new(RunSpec::new(7, argv))),
@@ -548,7 +525,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused() {
+    fn malformed_frames_are_rejected() {
         for hostile in [
             &[255, 255, 255, 255][..],
             &[1, 0, 0, 0, 9][..],

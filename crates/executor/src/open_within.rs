@@ -21,7 +21,8 @@ pub(super) fn open_within(
 ) -> Result<OwnedFd, Errno> {
     let path = path.into_c_str()?;
     match openat2(dir, &*path, flags, Mode::empty(), within) {
-        // A container's filter may answer EPERM to a call that it does not know. The call itself never does for these flags.
+        // A container's seccomp filter may return EPERM for unknown system calls. `openat2` itself
+        // never returns it for these flags.
         Err(Errno::NOSYS | Errno::PERM) => open_and_check(dir, &*path, flags, within),
         opened => opened,
     }
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ways_open_and_refuse_the_same() {
+    fn fallback_behaves_like_openat2() {
         let outside = tempfile::tempdir().expect("a directory");
         let root = outside.path().join("box");
         fs::create_dir_all(root.join("a/b")).expect("directories");

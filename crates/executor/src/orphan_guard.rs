@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, set_parent_process_death_signal, test_kill_pr
 
 use super::{process_tree, sys};
 
-/// A supervisor's provisions for its own death and for that of the fork server.
+/// Ensures that a task is killed if its supervisor or the fork server dies.
 ///
 /// A supervisor without children dies with the fork server, whatever it is doing. One with children
 /// is *armed*: it survives the fork server in order to kill them. If it is killed too, the kernel
@@ -20,9 +20,9 @@ pub(super) struct OrphanGuard<'a> {
     /// Readable when the fork server has died.
     pub fork_server_exit: BorrowedFd<'a>,
     is_armed: bool,
-    /// For the group that the program leads. It is reused from task to task.
+    /// Kills the program's own process group. Reused from task to task.
     program_group: KillOnClose,
-    /// For the groups that were found while the task ran, by their IDs.
+    /// Kills the other process groups found while the task runs, keyed by group ID.
     found_groups: BTreeMap<i32, KillOnClose>,
 }
 
@@ -30,7 +30,8 @@ impl<'a> OrphanGuard<'a> {
     /// Makes this process a subreaper that dies with the fork server.
     pub fn new(fork_server_exit: BorrowedFd<'a>) -> io::Result<Self> {
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-        // A signal to the fork server's group must not kill both.
+        // Use a separate process group, so that one signal cannot kill the fork server and the
+        // supervisor together.
         rustix::process::setpgid(None, None)?;
         let mut guard = Self {
             fork_server_exit,
@@ -121,5 +122,6 @@ impl KillOnClose {
 
 /// From `asm-generic/fcntl.h`.
 const F_SETSIG: i32 = 10;
-/// Registered process groups of one task. They take half of the usual limit of 1 024 descriptors.
+/// The maximum number of registered process groups. At two file descriptors each, they use half of
+/// the usual limit of 1 024.
 const GROUPS_MAX: usize = 256;

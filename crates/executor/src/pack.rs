@@ -20,7 +20,7 @@ pub(super) struct OutputPack<'a> {
 }
 
 impl<'a> OutputPack<'a> {
-    /// Prepares an archive. It has no file before its first entry.
+    /// Prepares an archive. Its file is created when the first entry is added.
     pub fn new(slot: BorrowedFd<'a>) -> Self {
         let archive = None;
         Self { slot, archive }

@@ -17,11 +17,11 @@ pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
         return Vec::new();
     }
     let stages = processes.iter().map(|pid| Stage::read(*pid));
-    let (savers, mut others): (Vec<Stage>, Vec<Stage>) = stages.partition(|it| it.may_save);
-    let mut pipes: BTreeSet<Pipe> = savers.into_iter().flat_map(|it| it.outputs).collect();
+    let (savers, mut others): (Vec<Stage>, Vec<Stage>) = stages.partition(|stage| stage.may_save);
+    let mut pipes: BTreeSet<Pipe> = savers.into_iter().flat_map(|saver| saver.outputs).collect();
     let mut filters = Vec::new();
     loop {
-        let is_fed = |it: &mut Stage| it.inputs.iter().any(|pipe| pipes.contains(pipe));
+        let is_fed = |stage: &mut Stage| stage.inputs.iter().any(|pipe| pipes.contains(pipe));
         let found: Vec<Stage> = others.extract_if(.., is_fed).collect();
         if found.is_empty() {
             return filters;
@@ -39,14 +39,15 @@ type Pipe = (u64, u64);
 /// A process and its pipes.
 struct Stage {
     pid: Pid,
-    /// Its standard input and named pipes. A script that captures a program's output is no filter.
+    /// The pipes read through standard input or by name. Other pipes are ignored, because a script
+    /// that captures a program's output is not a filter.
     inputs: Vec<Pipe>,
     outputs: Vec<Pipe>,
     may_save: bool,
 }
 
 impl Stage {
-    /// A process that has ended has no pipes.
+    /// Inspects a process through `/proc`. A process that has exited has no pipes.
     fn read(pid: Pid) -> Stage {
         let (mut inputs, mut outputs) = (Vec::new(), Vec::new());
         let descriptors = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_pid()));
@@ -58,13 +59,16 @@ impl Stage {
         {
             let Some(pipe) = fs::metadata(link.path())
                 .ok()
-                .filter(|it| it.file_type().is_fifo())
+                .filter(|metadata| metadata.file_type().is_fifo())
             else {
                 continue;
             };
-            let is_named = fs::read_link(link.path()).is_ok_and(|it| it.is_absolute());
+            let is_named = fs::read_link(link.path()).is_ok_and(|target| target.is_absolute());
             // The permissions of the link say how the file is open.
-            if link.metadata().is_ok_and(|it| it.mode() & 0o200 != 0) {
+            if link
+                .metadata()
+                .is_ok_and(|metadata| metadata.mode() & 0o200 != 0)
+            {
                 outputs.push((pipe.dev(), pipe.ino()));
             } else if is_named || link.file_name() == "0" {
                 inputs.push((pipe.dev(), pipe.ino()));
@@ -93,7 +97,7 @@ impl Stage {
     }
 }
 
-/// The descriptors of one process that are looked at, from the lowest.
+/// The maximum number of file descriptors to inspect per process, lowest first.
 const DESCRIPTORS_SEEN_MAX: usize = 64;
 /// Filters that handle SIGTERM only to remove their temporary files.
 const CATCHING_FILTERS: [&str; 8] = [

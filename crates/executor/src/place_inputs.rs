@@ -29,7 +29,7 @@ use super::slot_trees::TreePlaces;
 use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
 use super::{collect_outputs, direct_files};
 
-/// Begins the names of the inputs of a call that only its server reads, and that it never writes to.
+/// The name prefix of a call's inputs that only the function server reads, and never writes.
 const SERVER_PREFIX: &str = ".muster-";
 
 /// The key of a file in the store: its digest and its use.
@@ -53,7 +53,7 @@ impl StoreLinks {
     }
 }
 
-/// Returns the end of a run whose archive `input` could not be unpacked.
+/// Returns the exit reason of a run whose archive `input` could not be unpacked.
 pub(super) fn unpacking_failure(
     store: &ContentStore,
     input: &InputFile,
@@ -76,7 +76,7 @@ pub(super) fn unpacking_failure(
             limit,
         },
         UnpackError::Corrupt => {
-            // Verifying removes it, so that it is fetched again.
+            // Verifying removes the corrupt archive from the store, so that it is fetched again.
             let _ = store.verify(input.file.digest);
             failed("its contents are corrupt".to_owned())
         }
@@ -123,7 +123,7 @@ impl Sandbox {
         }
         // Archives come last: they may contain links, through which no other input may be placed.
         let mut unpacked = Vec::new();
-        let made_names = BTreeSet::from_iter(run.made_inputs.iter().map(|it| it.name.as_str()));
+        let made_names = BTreeSet::from_iter(run.made_inputs.iter().map(|made| made.name.as_str()));
         let is_made = |name: &RelPath| {
             let name = name.as_str();
             let mut tops = name.match_indices('/').map(|(at, _)| &name[..at]);
@@ -303,7 +303,7 @@ impl Sandbox {
         let is_small = bytes <= COPIED_BYTES_MAX;
         let placed = match input.kind {
             _ if is_small => store.checkout(digest, &name, CheckoutMode::Copy, usage),
-            // It is there.
+            // The overlay already provides the file.
             InputKind::File(_) if layered.has_files => {
                 let stamp = store.stamp(digest, usage);
                 self.store_links.linked.insert((digest, usage), stamp);
@@ -318,13 +318,12 @@ impl Sandbox {
             InputKind::Data | InputKind::Program | InputKind::Archive if self.is_root => {
                 self.place_exclusively(store, input)
             }
-            // A task with a dependency is never sent.
             InputKind::Data | InputKind::Program | InputKind::Archive => {
                 self.place_link(store, input)
             }
         };
         if let Err(ContentError::WrongDigest { .. }) = &placed {
-            // It is corrupt. Verifying removes it, so that it is fetched again.
+            // Verifying removes the corrupt file from the store, so that it is fetched again.
             let _ = store.verify(digest);
         }
         placed.map_err(io::Error::from)?;
@@ -344,7 +343,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Places a large file that is the same for all: as a link to the store's own.
+    /// Places a large file without attributes of its own, as a hard link to the store's file.
     fn place_link(&mut self, store: &ContentStore, input: &InputFile) -> Result<(), ContentError> {
         let digest = input.file.digest;
         let usage = usage_of(input.kind);
@@ -354,8 +353,9 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Gives a task of root, which could write through any link, an exclusive link to the store's own file. It gets a
-    /// private copy if that file is in use, if tasks write to it, or if other stores have it as data.
+    /// Places an input for a task that runs as root, and so can write through any hard link. The
+    /// task gets an exclusive link to the store's file. It gets a private copy instead if the file
+    /// is in use, if earlier tasks overwrote it, or if it is a data file shared with other stores.
     fn place_exclusively(
         &mut self,
         store: &ContentStore,
@@ -399,15 +399,19 @@ impl Sandbox {
     }
 }
 
-/// Returns a run whose files from other tasks have the permissions that they had there.
+/// Applies `umask` to the inputs that other tasks produced, restoring their original permissions.
 fn with_usual_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
     if run.made_inputs.is_empty() {
         return Cow::Borrowed(run);
     }
     let mut run = run.clone();
     let made = run.made_inputs.iter().flat_map(|made| &made.files);
-    let made = BTreeSet::from_iter(made.map(|it| &it.name));
-    for input in run.inputs.iter_mut().filter(|it| made.contains(&it.name)) {
+    let made = BTreeSet::from_iter(made.map(|file| &file.name));
+    for input in run
+        .inputs
+        .iter_mut()
+        .filter(|input| made.contains(&input.name))
+    {
         if let InputKind::File(attributes) = &mut input.kind {
             attributes.mode = usual_mode(attributes.mode, umask);
         }
@@ -415,7 +419,7 @@ fn with_usual_modes(run: &RunSpec, umask: Mode) -> Cow<'_, RunSpec> {
     Cow::Owned(run)
 }
 
-/// Applies `umask` to the mode of an output. Default permissions are returned without one.
+/// Applies `umask` to an output's mode if that is a default mode, which is reported unmasked.
 pub(super) fn usual_mode(mode: u16, umask: Mode) -> u16 {
     if matches!(mode, 0o666 | 0o777) {
         mode & !(umask.as_raw_mode() as u16)
@@ -424,7 +428,7 @@ pub(super) fn usual_mode(mode: u16, umask: Mode) -> u16 {
     }
 }
 
-/// Creates a directory that others may enter, although a supervisor's umask says otherwise.
+/// Creates a directory with mode 755, regardless of the supervisor's umask.
 pub(super) fn create_directory(dir: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno> {
     let mode = Mode::from_raw_mode(0o755);
     rustix::fs::mkdirat(dir, name, mode)?;
@@ -531,7 +535,7 @@ pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
     }
 }
 
-/// Contents that are remembered as overwritten by tasks. Each costs one copy at most.
+/// The maximum number of digests in `StoreLinks::overwritten`. Each costs at most one copy.
 const OVERWRITTEN_MAX: usize = 1_024;
 
 /// The lag of file times behind the clock: one tick of a kernel that ticks a hundred times a second.

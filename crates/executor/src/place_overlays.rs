@@ -45,7 +45,7 @@ pub(super) fn place_overlays(
         versions.retain(|(staged, _)| Some(staged.overlay.step) == last_step);
         let (first, name) = versions[0];
         let (source, destination) = (Entry::open(work, name)?, Entry::open(work, target)?);
-        match find_rival(work, &source, &versions[1..])? {
+        match find_conflicting_producer(work, &source, &versions[1..])? {
             None => source.move_to(&destination)?,
             Some(rival) => {
                 destination.remove()?;
@@ -65,7 +65,7 @@ pub(super) fn place_overlays(
 }
 
 /// Returns the producer of the first of the `others` that differs from `file`.
-fn find_rival(
+fn find_conflicting_producer(
     work: BorrowedFd<'_>,
     file: &Entry,
     others: &[(&StagedOverlay<'_>, &RelPath)],

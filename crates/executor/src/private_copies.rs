@@ -35,7 +35,7 @@ pub(super) struct PrivateCopies {
     runs: u64,
 }
 
-/// Contents, and how they are in the sandbox.
+/// Identifies a copy by its contents and its attributes in the sandbox.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct CopyKey {
     digest: Digest,
@@ -59,9 +59,9 @@ impl CopyKey {
 
 struct PrivateCopy {
     bytes: u64,
-    /// The last run that used it.
+    /// The last run that used the copy.
     last_run: u64,
-    /// Whether an earlier run has needed it too.
+    /// Whether more than one run has used the copy.
     is_reused: bool,
     state: CopyState,
 }
@@ -77,7 +77,7 @@ enum CopyState {
 }
 
 impl PrivateCopies {
-    /// Creates the directory of the copies in that of a slot, which has none.
+    /// Creates the directory for copies in `slot`. The directory must not exist yet.
     pub fn create(slot: OwnedFd) -> io::Result<Self> {
         Ok(Self {
             dir: create_directory(slot.as_fd())?,
@@ -150,7 +150,7 @@ impl PrivateCopies {
         touched.into_iter().try_for_each(|name| self.remove(name))?;
         self.remove_used_once()?;
         if sandbox::free_bytes(self.dir.as_fd())? < self.bytes() {
-            // Where space is scarce, it is not for copies.
+            // Free space is scarce, so drop all copies.
             let copies: Vec<CopyKey> = self.copies.keys().copied().collect();
             return copies.into_iter().try_for_each(|name| self.remove(name));
         }
@@ -168,14 +168,14 @@ impl PrivateCopies {
         Ok(())
     }
 
-    /// Removes the copies that only one run before the last has used. Most tasks have inputs of their own, and
-    /// memory that is freed at once is cheaper to fill again.
+    /// Removes the copies that were used only once, except by the latest run. Most tasks have their
+    /// own inputs, and memory that is freed promptly is cheaper to fill again.
     fn remove_used_once(&mut self) -> io::Result<()> {
         if self.used_once.len() > USED_ONCE_MAX {
             self.used_once.clear();
         }
         let copies = self.copies.iter();
-        let unused = copies.filter(|(_, it)| !it.is_reused && it.last_run < self.runs);
+        let unused = copies.filter(|(_, copy)| !copy.is_reused && copy.last_run < self.runs);
         for name in Vec::from_iter(unused.map(|(name, _)| *name)) {
             self.used_once.insert(name);
             self.remove(name)?;
@@ -287,7 +287,7 @@ impl PrivateCopies {
 
     fn remove(&mut self, name: CopyKey) -> io::Result<()> {
         self.copies.remove(&name);
-        // Works whatever the task has turned it into.
+        // The task may have replaced the copy with a directory or anything else.
         remove_tree::remove_at(self.dir.as_fd(), &CString::new(file_name(name))?)
     }
 
@@ -328,7 +328,7 @@ fn is_same(a: &Stat, b: &Stat) -> bool {
 pub(super) const COPIES_DIR: &CStr = c"copies";
 /// The maximum number of copies in a slot, excluding the current attempt's copies.
 const COUNT_MAX: usize = 256;
-/// Removed copies that a slot remembers.
+/// The maximum number of entries in `used_once`.
 const USED_ONCE_MAX: usize = 4 * COUNT_MAX;
-/// Greatest size of these copies in bytes: a large database for each slot.
+/// The maximum total size of a slot's copies, enough for one large database.
 const BYTES_MAX: u64 = 4 << 30;

@@ -18,7 +18,7 @@ pub(super) struct ProcessStarter {
     thread: Option<JoinHandle<()>>,
 }
 
-/// The standard input of a process to be started, and where the process is wanted.
+/// The standard input for a new process, and the channel on which to return the process.
 type Request = (OwnedFd, SyncSender<io::Result<Child>>);
 
 /// A fork server process. Dropping this value kills its supervisors with all processes of tasks, and returns when they are
@@ -69,7 +69,7 @@ impl Drop for ProcessStarter {
     fn drop(&mut self) {
         self.requests = None;
         if let Some(thread) = self.thread.take() {
-            // It has nothing to report.
+            // The thread has no result.
             let _ = thread.join();
         }
     }
@@ -81,7 +81,7 @@ impl ServerProcess {
         self.link.as_ref().expect("it is closed when dropped")
     }
 
-    /// Its process number.
+    /// Returns the fork server's PID.
     pub fn id(&self) -> u32 {
         self.process.id()
     }

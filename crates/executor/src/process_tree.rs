@@ -39,7 +39,7 @@ pub(super) fn name_descendants(count_max: usize) -> io::Result<Vec<String>> {
     Ok(names.into_iter().take(count_max).collect())
 }
 
-/// Processes whose names are read.
+/// The maximum number of processes whose names are read.
 const NAMED_PROCESSES_MAX: usize = 64;
 
 /// Lists the children of this process.
@@ -61,7 +61,7 @@ pub(super) fn kill_trees(roots: Vec<Pid>) -> io::Result<()> {
     signal_trees(roots, Signal::KILL)
 }
 
-/// Sends `signal` to `roots`, their descendants and the process groups of these.
+/// Sends `signal` to `roots`, their descendants and all of their process groups.
 pub(super) fn signal_trees(roots: Vec<Pid>, signal: Signal) -> io::Result<()> {
     let mut signalled = BTreeSet::new();
     ProcessTable::open()?.visit_trees(roots, |process| {
@@ -69,7 +69,7 @@ pub(super) fn signal_trees(roots: Vec<Pid>, signal: Signal) -> io::Result<()> {
         if signalled.insert(target.key()) {
             target.send(signal);
         }
-        // It may have changed its group meanwhile.
+        // Signal the process directly too, because it may have changed its group.
         SignalTarget::Process(process).send(signal);
     });
     Ok(())
@@ -129,7 +129,7 @@ impl SignalTarget {
         find_task_group(process).map_or(Self::Process(process), Self::Group)
     }
 
-    /// The number by which `kill` names it.
+    /// Returns the `pid` argument of `kill` for this target.
     fn key(self) -> i32 {
         match self {
             Self::Group(group) => -group.as_raw_pid(),
@@ -138,7 +138,7 @@ impl SignalTarget {
     }
 
     fn send(self, signal: Signal) {
-        // It may have exited.
+        // The target may have exited.
         let _ = match self {
             Self::Group(group) => kill_process_group(group, signal),
             Self::Process(process) => kill_process(process, signal),
@@ -193,7 +193,7 @@ impl ProcessTable {
         found.iter().rev().copied().for_each(&mut visit);
         let mut at = 0;
         while let Some(&process) = found.get(at) {
-            // A process that has ended meanwhile has none.
+            // A process that has exited meanwhile has no children.
             let children = self.list_children(process).unwrap_or_default();
             children.iter().copied().for_each(&mut visit);
             found.extend(children);
@@ -210,7 +210,7 @@ impl ProcessTable {
         }
         let mut children = Vec::new();
         for thread in fs::read_dir(format!("/proc/{parent}/task"))?.flatten() {
-            // A thread that has ended meanwhile has none.
+            // A thread that has exited meanwhile has no children.
             let pids = read_proc_file(thread.path().join("children"));
             children.extend(pids.split_ascii_whitespace().filter_map(parse_pid));
         }

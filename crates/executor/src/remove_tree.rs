@@ -122,7 +122,7 @@ pub(super) const BUFFER_BYTES: usize = 16 << 10;
 /// A directory that is being emptied.
 struct OpenDirectory {
     fd: OwnedFd,
-    /// Its name in the parent directory.
+    /// The directory's name within its parent.
     name: CString,
     /// Subdirectories that are yet to be removed.
     subdirectories: Vec<CString>,
@@ -183,7 +183,7 @@ fn remove_directory(parent: BorrowedFd<'_>, name: &CStr) -> io::Result<()> {
     }
 }
 
-/// Removes an entry that is no directory. A missing entry is no error.
+/// Removes an entry that is not a directory. A missing entry is not an error.
 fn unlink(parent: BorrowedFd<'_>, name: &CStr) -> Result<(), Errno> {
     loop {
         match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
@@ -243,7 +243,8 @@ pub(super) fn clear_immutable(fd: BorrowedFd<'_>) -> bool {
     found.intersects(immutable) && rustix::fs::ioctl_setflags(fd, found - immutable).is_ok()
 }
 
-/// Does the same for a directory entry, if it is of a kind that can have such flags.
+/// Clears the immutable and append-only flags of the entry `name`, if it is a regular file or a
+/// directory.
 fn clear_immutable_entry(parent: BorrowedFd<'_>, name: &CStr) -> bool {
     let found = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW);
     let is_plain = found.is_ok_and(|found| {
@@ -255,14 +256,14 @@ fn clear_immutable_entry(parent: BorrowedFd<'_>, name: &CStr) -> bool {
     is_plain && open().is_ok_and(|fd| clear_immutable(fd.as_fd()))
 }
 
-/// Detaches what a task has mounted on a name. The mounted files stay where else they are.
+/// Detaches a mount that a task has made on `name`, without touching the mounted files.
 fn unmount(parent: BorrowedFd<'_>, name: &CStr) -> Result<(), Errno> {
     let mut path = format!("/proc/self/fd/{}/", parent.as_raw_fd()).into_bytes();
     path.extend_from_slice(name.to_bytes());
     rustix::mount::unmount(path, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
 }
 
-/// Directories that are open at a time.
+/// The maximum number of directories that are open at a time.
 const DEPTH_MAX: usize = 32;
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use muster_proto::task::Argv;
 
 use super::message::{Decoder, FinishedRun, encode};
 
-/// The files of one slot. The older one is overwritten when the newer one is full.
+/// A slot's two log files. When the current file is full, the other is overwritten.
 #[derive(Debug)]
 pub(super) struct ResultLog {
     paths: [PathBuf; 2],
@@ -67,7 +67,7 @@ pub fn read_results(dir: &Path) -> Vec<(Argv, FinishedRun)> {
         };
         let mut decoder = Decoder::default();
         decoder.push(&bytes);
-        // The last one may be cut.
+        // The last record may be truncated.
         while let Ok(Some(result)) = decoder.next_message() {
             results.push(result);
         }
@@ -75,5 +75,6 @@ pub fn read_results(dir: &Path) -> Vec<(Argv, FinishedRun)> {
     results
 }
 
-/// The size of a file: far more than gathers on the way, and little beside the caches of a worker.
+/// The size at which the log rotates. It far exceeds the results in flight, but is small compared
+/// with a worker's caches.
 const FILE_BYTES_MAX: usize = 4 << 20;

@@ -21,21 +21,21 @@ pub(super) struct RunningProgram {
     pub started: Time,
     /// The longest time limit that an update has set; `None` if an update has removed the limit.
     pub extended_limit: Option<Span>,
-    /// Exit code or signal, and when it exited.
+    /// The program's exit code (`Ok`) or signal (`Err`), and the time of its exit.
     pub exit: Option<(Result<i32, i32>, Time)>,
-    /// Time that it has to exit after SIGTERM.
+    /// The grace period between SIGTERM and SIGKILL.
     pub grace: Span,
-    /// The reason why and when it is ended, if it does not end by itself.
+    /// Set once the program is being stopped.
     pub stop: Option<Stop>,
-    /// The time at which the processes that have outlived it are killed.
+    /// When to kill the processes that have outlived the program.
     pub survivors_kill_at: Option<Time>,
-    /// The names of some of these.
+    /// The names of some processes that outlived the program and were killed.
     pub killed_processes: Vec<String>,
-    /// Whether a SIGTERM from outside has reached its supervisor too.
+    /// Whether the supervisor also received an external SIGTERM.
     pub has_outside_signal: bool,
-    /// Whether it has had a pipeline, whose filters such a signal ends too early.
+    /// Whether the task ran a pipeline, whose filters an external SIGTERM would kill too early.
     pub has_filters: bool,
-    /// Whether one of its processes was killed or has crashed.
+    /// Whether any of the task's processes was killed or has crashed.
     has_crashed: bool,
     pub user_us: u64,
     pub system_us: u64,
@@ -45,20 +45,20 @@ pub(super) struct RunningProgram {
 
 /// The forced end of a program: first SIGTERM, then SIGKILL.
 pub(super) struct Stop {
-    /// `None` if the signal came from outside. The program's own exit counts then.
+    /// `None` if the signal was external, in which case the program's own exit status is reported.
     pub reason: Option<ExitReason>,
     pub kill_at: Time,
-    /// Whether it was sent SIGTERM.
+    /// Whether the program has been sent SIGTERM.
     pub is_told: bool,
 }
 
 /// Work that is done at intervals while a program runs.
 pub(super) enum Upkeep {
-    /// In a sandbox: its disk usage is measured.
+    /// Measure the sandbox's disk usage.
     Quota(DiskQuota),
-    /// In the user's directory: other workers are told that it runs.
+    /// Renew an in-place run's claim on the user's directory.
     Claim(RunClaim),
-    /// For a program that prepares a task: nothing.
+    /// No periodic work, for a program that only prepares a task.
     None,
 }
 
@@ -97,8 +97,8 @@ impl RunningProgram {
         }
     }
 
-    /// Ends the program: it is told to exit, and killed when `grace` has passed. The first reason counts, and the shortest
-    /// time.
+    /// Schedules SIGTERM now and SIGKILL after `grace`. Repeated calls keep the first reason and
+    /// the earliest deadline.
     pub fn stop(&mut self, reason: ExitReason, grace: Span) {
         let kill_at = self.clock.now() + grace;
         match &mut self.stop {
@@ -116,15 +116,16 @@ impl RunningProgram {
         }
     }
 
-    /// Starts the grace time of the remaining processes if a SIGTERM from outside has ended the
+    /// Starts the grace period of the remaining processes if an external SIGTERM has ended the
     /// program. A batch system signals all processes of a job, so a task's shell may be dead before
-    /// the worker's request arrives. They also get it if the run `goes_on` from what they leave.
-    pub fn stop_if_terminated(&mut self, goes_on: bool) {
+    /// the worker's request arrives. The grace period also starts if `will_resume` is set, because
+    /// the next attempt continues from what those processes save.
+    pub fn stop_if_terminated(&mut self, will_resume: bool) {
         // A signal that has reached the supervisor and the program has reached the others too.
         let is_told = sys::take_pending_sigterm();
         let is_terminated = is_told || matches!(self.exit, Some((Err(libc::SIGTERM), _)));
         self.has_outside_signal |= is_told;
-        if (is_terminated || goes_on) && self.stop.is_none() {
+        if (is_terminated || will_resume) && self.stop.is_none() {
             self.stop = Some(Stop {
                 reason: None,
                 kill_at: self.clock.now() + self.grace,
@@ -133,7 +134,8 @@ impl RunningProgram {
         }
     }
 
-    /// The time to exit of a program that exceeds a limit of its disk: none if it goes on writing after it was told to exit.
+    /// Returns the grace period of a program that exceeds a disk limit. It is zero if the program
+    /// keeps writing after SIGTERM, or if it overlaps another attempt.
     pub fn grace_over_limit(&self, now: &ExitReason) -> Span {
         if *now == ExitReason::Overlapped {
             return Span::ZERO;
@@ -178,22 +180,23 @@ impl RunningProgram {
         }
     }
 
-    /// Returns the reason why it was ended, if this supervisor has ended it.
+    /// Returns why the supervisor stopped the program, if it did.
     pub fn stop_reason(&self) -> Option<&ExitReason> {
         self.stop.as_ref()?.reason.as_ref()
     }
 
-    /// Returns its exit code, if it has exited by itself.
+    /// Returns the program's exit code, unless it is running or was killed by a signal.
     pub fn exit_code(&self) -> Option<i32> {
         self.exit?.0.ok()
     }
 
-    /// Whether it has exited with the code that asks for another attempt.
+    /// Returns whether the program exited with the code that requests another attempt.
     pub fn asks_to_continue(&self) -> bool {
         self.exit_code() == Some(muster_proto::task::EXIT_CODE_RESTART)
     }
 
-    /// Whether one of its processes could not finish writing. A shell says so by its exit code.
+    /// Returns whether a process crashed or was killed, and so may not have finished writing. A
+    /// shell reports this as exit code 128 plus the signal.
     pub fn was_cut_short(&self) -> bool {
         self.has_crashed
             || self
@@ -216,7 +219,7 @@ impl RunningProgram {
         )
     }
 
-    /// Returns the time until it is stopped for a checkpoint, if it is.
+    /// Returns the time until the program is stopped for a checkpoint, if one is scheduled.
     pub fn time_to_stop(&self, run: &RunSpec) -> Option<Duration> {
         Some(
             self.clock
@@ -246,7 +249,7 @@ impl RunningProgram {
 /// Interval between checks of the streams' lengths. A task that writes 2 GB a second, as fast as memory takes it,
 /// exceeds its limit by 1 GB.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Signals that end a process at any point of its work, although it handles SIGTERM.
+/// Signals that kill a process at an arbitrary point, even if it handles SIGTERM.
 const CRASH_SIGNALS: [i32; 8] = [
     libc::SIGKILL,
     libc::SIGSEGV,

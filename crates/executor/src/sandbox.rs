@@ -40,13 +40,13 @@ pub(super) struct Sandbox {
     /// The directory of the slot, which holds the sandbox and the streams.
     pub(super) slot: OwnedFd,
     top: OwnedFd,
-    /// The top without the layer that is mounted on it.
+    /// The original top directory, while an overlay is mounted on it.
     below_layer: Option<OwnedFd>,
     /// Whether layers can be mounted.
     pub(super) mounts: Mounts,
     /// The working directory of the current run: the top, or a directory below it.
     pub(super) work: OwnedFd,
-    /// The number of directories that it is below the top.
+    /// The depth of the working directory below the top.
     levels: usize,
     path: String,
     /// Whether the slot's directory holds only what belongs there.
@@ -55,13 +55,13 @@ pub(super) struct Sandbox {
     clean_top: CleanMark,
     /// Whether the directory of temporary files is empty.
     clean_temp: CleanMark,
-    /// Whether permissions do not keep tasks from writing.
+    /// Whether tasks run as root, and so can write regardless of permissions.
     pub(super) is_root: bool,
-    /// Private copies of large inputs; none before the first.
+    /// Private copies of large inputs. Created on first use.
     pub(super) private_copies: Option<PrivateCopies>,
     shared_trees: SharedTrees,
     pub(super) slot_trees: SlotTrees,
-    /// The size of the worker's cache, which also limits what stays of trees.
+    /// The size of the worker's cache, which also limits the size of idle trees.
     pub(super) cache_bytes_max: u64,
     pub(super) store_links: StoreLinks,
     /// The files of the current run as they were when its program started.
@@ -141,7 +141,7 @@ impl Sandbox {
         self.levels = 0;
         for _ in 0..levels {
             match rustix::fs::mkdirat(&self.work, WORK_DIR, Mode::RWXU) {
-                // A layer may have it.
+                // The overlay may already contain the directory.
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(errno) => return Err(errno.into()),
             }
@@ -174,11 +174,11 @@ impl Sandbox {
         let mut lower = Vec::new();
         for tree in &trees {
             let place = layer::path_below_top(tree.name, levels);
-            let place = place.and_then(|it| RelPath::of_bytes(it.as_os_str().as_bytes()).ok());
+            let place = place.and_then(|path| RelPath::of_bytes(path.as_os_str().as_bytes()).ok());
             if let Some(place) = place
                 && let Some(dir) = self.shared_trees.open(store, run, tree, &place)?
             {
-                let [place, name] = [&place, tree.name].map(|it| it.as_bytes().into_owned());
+                let [place, name] = [&place, tree.name].map(|path| path.as_bytes().into_owned());
                 lower.push(LowerTree { dir, place, name });
             }
         }
@@ -234,7 +234,7 @@ impl Sandbox {
         Ok(rustix::process::fchdir(&self.work)?)
     }
 
-    /// Returns the bytes of its private copies and trees.
+    /// Returns the total size of the slot's private copies and trees.
     pub fn copies_bytes(&self) -> u64 {
         let files = self.private_copies.as_ref().map_or(0, PrivateCopies::bytes);
         files.saturating_add(self.slot_trees.bytes())
@@ -252,7 +252,7 @@ impl Sandbox {
             .try_for_each(PrivateCopies::drop_idle)
     }
 
-    /// Returns whether its disk has so little space without any task that it is no task's fault.
+    /// Returns whether the disk is nearly full. If the sandbox is empty, its task is not to blame.
     pub fn is_nearly_full(&self) -> io::Result<bool> {
         let disk = rustix::fs::fstatvfs(&self.top)?;
         let least = (disk.f_blocks / 10).saturating_mul(disk.f_frsize);
@@ -260,7 +260,7 @@ impl Sandbox {
         Ok(free < least.min(FREE_BYTES_MIN) || lacks_files(&disk))
     }
 
-    /// Returns whether its path, which tasks know, still leads to it.
+    /// Returns whether the sandbox is still at the path that tasks are given.
     pub fn is_in_place(&self) -> io::Result<bool> {
         let own = rustix::fs::fstat(&self.top)?;
         let found = rustix::fs::statat(CWD, &self.path, AtFlags::SYMLINK_NOFOLLOW);
@@ -297,7 +297,7 @@ impl Sandbox {
             return Ok(());
         }
         if self.is_root {
-            // Tasks of root may have made it immutable.
+            // A task that runs as root may have made the directory immutable.
             remove_tree::clear_immutable(self.slot.as_fd());
         }
         let found = rustix::fs::fstat(&self.slot)?;
@@ -344,13 +344,13 @@ impl Sandbox {
                 }
                 return self.remove_contents();
             }
-            // The task has put something else in its place.
+            // The task has replaced the sandbox directory with something else.
             Ok(_) | Err(Errno::XDEV) => remove_tree::remove_at(self.slot.as_fd(), SANDBOX_DIR)?,
             Err(Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }
         if rustix::fs::fstat(&self.top)?.st_nlink > 0 {
-            // The task has moved it. It must not take its contents along.
+            // The task has moved the sandbox. Empty it at its new location.
             self.remove_contents()?;
         }
         self.top = create_sandbox_dir(&self.slot)?;
@@ -418,16 +418,18 @@ pub(super) fn free_bytes(dir: BorrowedFd<'_>) -> io::Result<u64> {
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Returns whether few more files can be created. File systems without a limit report 0 files in all.
+/// Returns whether the disk is nearly out of inodes. File systems without a limit report 0 inodes.
 fn lacks_files(disk: &StatVfs) -> bool {
     disk.f_files > 0 && disk.f_favail < FREE_FILES_MIN
 }
 
-/// The part of the cache's size that the trees of one slot's earlier runs may take.
+/// A slot's idle trees may use the cache size divided by this number.
 const IDLE_SHARE: u64 = 8;
-/// Files that can be created on a disk that is not full: the sandbox and streams of a few slots.
+/// The number of free inodes below which a disk counts as full: enough for the sandboxes and
+/// streams of a few slots.
 const FREE_FILES_MIN: u64 = 64;
-/// Free bytes of an idle disk, or a tenth of a small one, without which hosts are not expected to run tasks.
+/// The free space below which an idle disk counts as full. For a small disk, the threshold is a
+/// tenth of its size.
 const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// Name of the sandbox within its slot.

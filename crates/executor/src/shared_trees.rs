@@ -33,7 +33,7 @@ pub const TREES_DIR: &str = "trees";
 #[derive(Clone, Debug)]
 pub(super) struct SharedTrees {
     dir: PathBuf,
-    /// The bytes of the trees that stay while no run uses them.
+    /// The maximum total size of the trees that no run uses.
     idle_bytes_max: u64,
 }
 
@@ -63,7 +63,7 @@ impl SharedTrees {
         let new = path.with_extension("new");
         for _ in 0..TRIES_MAX {
             if let Some(complete) = lock(&path, FlockOperation::LockShared) {
-                // The time only orders the removals.
+                // The mtime only determines the eviction order, so errors are ignored.
                 rustix::fs::futimens(&complete, &MODIFIED_NOW).ok();
                 return Ok(Some(complete.into()));
             }
@@ -78,8 +78,8 @@ impl SharedTrees {
             }
             self.remove_idle_beyond(self.idle_bytes_max.saturating_sub(tree.bytes()));
             let build = || {
-                // A slot may have died while it built.
-                remove_contents(dir.as_fd()).map_err(|it| staging_failure(tree.name, &it))?;
+                // A slot may have died while building the tree.
+                remove_contents(dir.as_fd()).map_err(|error| staging_failure(tree.name, &error))?;
                 tree.build(store, run, dir.as_fd(), place, LargeFiles::Linked)
             };
             let mut built = build();
@@ -101,7 +101,7 @@ impl SharedTrees {
         self.remove_idle_beyond(0)
     }
 
-    /// Removes idle trees, but for the latest ones that fit into `bytes_max`.
+    /// Removes idle trees, except for the most recently used ones that fit into `bytes_max`.
     fn remove_idle_beyond(&self, bytes_max: u64) -> bool {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut trees = Vec::from_iter(entries.filter_map(|entry| KnownTree::of(entry.path())));
@@ -115,7 +115,8 @@ impl SharedTrees {
                 (room, kept) = (room - tree.bytes, kept + 1);
                 continue;
             }
-            // Without its name no slot takes a part of it for the whole.
+            // Rename the tree first, so that no slot mistakes a partly removed tree for a complete
+            // one.
             let old = tree.path.with_extension("old");
             has_removed |= fs::rename(&tree.path, &old)
                 .and_then(|()| remove_tree(&old))
@@ -165,7 +166,8 @@ const MODIFIED_NOW: Timestamps = Timestamps {
         tv_nsec: UTIME_NOW,
     },
 };
-/// Another slot may remove a tree between its build and its use. Then the slot makes its own copy.
+/// How often to try opening a tree, which another slot may evict between its build and its use.
+/// After that, the slot makes its own copy.
 const TRIES_MAX: usize = 5;
-/// Idle trees that stay. Most tasks with directories of their own never use one again.
+/// The maximum number of idle trees. A directory that is specific to one task is rarely reused.
 const IDLE_MAX: usize = 16;

@@ -6,7 +6,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-/// A directory by a short path. It is a symbolic link, removed when this is dropped, unless its own path is short.
+/// A short path to a directory. If the real path is too long, this is a symbolic link that is
+/// removed on drop.
 #[derive(Debug)]
 pub(super) struct ShortLink {
     path: PathBuf,
@@ -14,7 +15,7 @@ pub(super) struct ShortLink {
 }
 
 impl ShortLink {
-    /// Finds a short path for `target`; its own if no link can be made.
+    /// Finds a short path for `target`. Falls back to `target` if no link can be created.
     pub fn create(target: &Path) -> Self {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
         // The runtime directory comes last, because systemd removes it at the last logout.
@@ -44,7 +45,7 @@ impl ShortLink {
 impl Drop for ShortLink {
     fn drop(&mut self) {
         if self.is_link {
-            // One that stays is removed by a later worker, when its target is gone.
+            // If this fails, a later worker removes the link once its target is gone.
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -63,10 +64,10 @@ fn create_link(base: &Path, target: &Path) -> io::Result<PathBuf> {
     Ok(link)
 }
 
-/// Returns the start of the names of links from this mount namespace. The target of a link from
-/// another one may be invisible here, and yet in use.
+/// Returns the name prefix of this mount namespace's links. A link from another namespace may be in
+/// use although its target is invisible here.
 fn own_prefix() -> String {
-    let namespace = fs::metadata("/proc/self/ns/mnt").map_or(0, |it| it.ino());
+    let namespace = fs::metadata("/proc/self/ns/mnt").map_or(0, |metadata| metadata.ino());
     format!("{PREFIX}{:04x}", namespace & 0xffff)
 }
 
@@ -91,13 +92,14 @@ fn length(path: &Path) -> usize {
     path.as_os_str().len()
 }
 
-/// Begins the names of links.
+/// The name prefix of all links.
 const PREFIX: &str = "muster-";
-/// Length of a path that needs no link: with `/1000/tmp` and the 50 bytes that programs add, a socket's path fits.
+/// The longest path that needs no link. A socket's path still fits after adding `/1000/tmp` and the
+/// 50 bytes that programs append.
 const TARGET_BYTES_MAX: usize = 48;
-/// Length of a directory in which links are made.
+/// The longest path of a directory in which links are created.
 const BASE_BYTES_MAX: usize = 28;
-/// Entries that are looked at to find links without a target.
+/// The maximum number of entries to inspect when looking for dangling links.
 const ENTRIES_MAX: usize = 10_000;
 
 #[cfg(test)]

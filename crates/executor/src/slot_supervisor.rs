@@ -71,10 +71,11 @@ pub(super) fn run_supervisor(
     fork_server_exit: BorrowedFd<'_>,
 ) -> io::Result<()> {
     let guard = OrphanGuard::new(fork_server_exit)?;
-    // The system ends tasks before the worker, and the largest of them first. Where that cannot be said, all are alike.
+    // Make the OOM killer prefer tasks to the worker, largest first. If the write fails, all
+    // processes are treated alike.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     let group = ControlGroup::join(&request.slot_dir);
-    // Tasks get the worker's.
+    // Save the worker's umask, which tasks get.
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let mut supervisor = SlotSupervisor::create(request, confinement, umask, group, guard, link)?;
     supervisor.send(&FromSupervisor::Ready(confinement))?;
@@ -86,12 +87,11 @@ pub(super) fn run_supervisor(
 
 struct SlotSupervisor<'a> {
     link: &'a UnixStream,
-    /// The path of the slot.
     slot_dir: &'a str,
-    /// A short path of its directory of temporary files.
+    /// A short path to the slot's temporary directory.
     temp_path: &'a str,
     guard: OrphanGuard<'a>,
-    /// The permissions that new files of tasks do not get.
+    /// The umask of tasks.
     umask: Mode,
     group: ControlGroup,
     /// The CPUs on which this process and its tasks run. An empty list allows all CPUs.
@@ -104,7 +104,7 @@ struct SlotSupervisor<'a> {
     /// The function server that stays from one call to the next.
     server: Option<FunctionServer>,
     sandbox: Sandbox,
-    /// For runs in the directory of the user who had the last one.
+    /// The heartbeat file of the last in-place run, reused by runs with the same marker.
     beat: Option<Heartbeat>,
     streams: Streams,
     space: SpaceWatch,
@@ -113,18 +113,18 @@ struct SlotSupervisor<'a> {
     /// The directory for copies of failed tasks' sandboxes; empty for none.
     kept_dir: &'a str,
     decoder: Decoder,
-    /// Runs behind the current one.
+    /// The runs that have not started yet.
     queue: VecDeque<Box<RunSpec>>,
-    /// What further runs have in common.
+    /// The shared settings of the runs that are received next.
     shared: Arc<SharedSpec>,
     software: SoftwareDir,
     /// Buffer for reading from the link.
     buffer: Vec<u8>,
     /// Encoded results that are to be sent together.
     unsent: Vec<u8>,
-    /// The time at which to send them, even if more runs are queued.
+    /// When to send `unsent`, even if more runs are queued.
     flush_at: Option<Time>,
-    /// The size of its copies that the worker knows.
+    /// The size of the slot's input copies, as last reported to the worker.
     reported_copies_bytes: u64,
 }
 
@@ -140,9 +140,7 @@ struct Ready {
 
 /// Whether the worker still holds the link.
 enum LinkState {
-    /// It does.
     Open,
-    /// The worker has closed it.
     Closed,
 }
 
@@ -155,7 +153,7 @@ impl<'a> SlotSupervisor<'a> {
         guard: OrphanGuard<'a>,
         link: &'a UnixStream,
     ) -> io::Result<Self> {
-        // Comes before the rest: what is opened earlier belongs to the former namespace.
+        // Do this first, because files opened earlier belong to the previous mount namespace.
         let mounts = sys::enter_mount_namespace(confinement);
         let store = ContentStore::open(request.store_dir.as_ref())?;
         let sandbox = Sandbox::create(&request.slot_dir, mounts, request.cache_bytes_max)?;
@@ -220,8 +218,8 @@ impl<'a> SlotSupervisor<'a> {
                 self.report_copies();
                 self.queue_result(finished)?;
             }
-            // The queue is empty, so no further result will join these, and the worker has to know
-            // that the slot is free.
+            // The queue is empty, so the batch is complete and the worker must learn that the slot
+            // is free.
             self.flush()?;
             match self.wait_idle()? {
                 LinkState::Open => {}
@@ -259,10 +257,10 @@ impl<'a> SlotSupervisor<'a> {
             .as_ref()
             .is_some_and(|server| !server.can_handle(run))
         {
-            // Before anything of this run is within its reach.
+            // Kill the function server before it can access this run's files.
             self.kill_survivors(None)?;
         }
-        self.give_processors(&run.shared)?;
+        self.assign_cpus(&run.shared)?;
         let is_enforced = self.group.limit_memory(run.memory_bytes_max);
         if let Some(in_place) = &run.in_place {
             return self.execute_in_place(run, in_place, is_enforced);
@@ -275,11 +273,11 @@ impl<'a> SlotSupervisor<'a> {
             Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
         };
-        // Only now: until a program starts, the supervisor may die at once with the fork server.
-        // From here on it has to survive it, to kill the task.
+        // Arm the guard as late as possible. Until a program starts, the supervisor may die with
+        // the fork server. From here on it must survive the fork server to kill the task.
         self.guard.arm()?;
         let started = software.and_then(|software| {
-            let before = self.begin_stretch(run, self.sandbox.dir())?;
+            let before = self.begin_checkpointed_attempt(run, self.sandbox.dir())?;
             let began = self.clock.now();
             Ok((self.start_program(run, software.as_ref())?, began, before))
         });
@@ -303,7 +301,7 @@ impl<'a> SlotSupervisor<'a> {
                         if let Upkeep::Quota(quota) = &mut upkeep {
                             if finished.reason == ExitReason::NoSpace {
                                 quota.find_exceeded_limit(&self.sandbox)?;
-                                // It may have deleted its temporary files.
+                                // The task may have deleted its temporary files.
                                 let deleted = self.space.filled_bytes().saturating_sub(quota.peak);
                                 finished.disk_bytes = finished.disk_bytes.max(deleted);
                             }
@@ -333,7 +331,7 @@ impl<'a> SlotSupervisor<'a> {
     /// Makes the sandbox ready for the next run.
     fn clean_up(&mut self, finished: &mut FinishedRun) -> io::Result<()> {
         if self.server.is_some() && self.streams.is_replaced() {
-            // It would write to a file that is no longer read.
+            // The function server would keep writing to a file that is no longer read.
             self.kill_survivors(None)?;
         }
         // Before the reset, which frees the space that would show a full disk.
@@ -355,7 +353,7 @@ impl<'a> SlotSupervisor<'a> {
     }
 
     /// Gives the next task its share of the CPUs.
-    fn give_processors(&mut self, shared: &SharedSpec) -> io::Result<()> {
+    fn assign_cpus(&mut self, shared: &SharedSpec) -> io::Result<()> {
         self.group.set_cores(shared.cores_milli);
         if self.processors != shared.processors {
             sys::run_on(&shared.processors)?;
@@ -368,7 +366,7 @@ impl<'a> SlotSupervisor<'a> {
     /// program may run for a while before this process gets the CPU again.
     fn running(&self, run: &RunSpec, pid: Pid, began: Time, is_enforced: bool) -> RunningProgram {
         self.guard.register_program(pid);
-        // A function server does not know of calls that are given up.
+        // A function server is not told about cancelled calls, so a grace period is useless.
         let grace = match run.call {
             Some(_) => Span::ZERO,
             None => run.grace,
@@ -480,7 +478,8 @@ impl<'a> SlotSupervisor<'a> {
             finished.reason = ExitReason::NoSpace;
             finished.disk_bytes = self.streams.bytes()?;
             if finished.disk_bytes > run.tail_bytes_max as u64 {
-                // No result would name them in the store, so nothing would delete them.
+                // Discard the streams. No result would refer to them in the store, so they would
+                // leak.
                 self.streams.clear()?;
             }
         }
@@ -650,7 +649,7 @@ impl<'a> SlotSupervisor<'a> {
 
     fn remove_queued(&mut self, run_id: u64, reason: ExitReason) -> io::Result<()> {
         let Some(at) = self.queue.iter().position(|queued| queued.run_id == run_id) else {
-            // It has started; its result has been or will be sent.
+            // The run has started; its result has been or will be sent.
             return Ok(());
         };
         self.queue.remove(at);
@@ -694,11 +693,11 @@ impl<'a> SlotSupervisor<'a> {
     }
 }
 
-/// The time that a function server without calls is kept: longer than a program usually computes between two calls, but not
-/// so long that others miss its memory.
+/// How long an idle function server is kept. This is longer than a program usually computes between
+/// two calls, but does not tie up the server's memory for long.
 const SERVER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What makes the system end a process as if it had half of all memory besides its own.
+/// The `oom_score_adj` of tasks. The OOM killer treats them as using an extra half of all memory.
 const OOM_SCORE: &str = "500";
 
 /// Bytes read from the link at a time: a hundred small runs.

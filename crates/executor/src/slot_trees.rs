@@ -36,12 +36,12 @@ pub(super) struct SlotTrees {
 struct SlotTree {
     digest: Digest,
     bytes: u64,
-    /// The first is the tree's own directory. Each directory comes before its entries.
+    /// The tree's root comes first, and each directory precedes its contents.
     entries: Vec<TreeEntry>,
 }
 
 struct TreeEntry {
-    /// Its name in the sandbox.
+    /// The entry's path in the sandbox.
     name: Vec<u8>,
     stamp: FileStamp,
 }
@@ -55,12 +55,11 @@ pub(super) struct TreePlaces<'a> {
 }
 
 impl SlotTrees {
-    /// Returns whether the slot has no tree.
     pub fn is_empty(&self) -> bool {
         self.idle.is_empty() && self.placed.is_empty()
     }
 
-    /// Returns the bytes of all its trees.
+    /// Returns the total size of the slot's trees.
     pub fn bytes(&self) -> u64 {
         bytes_of(&self.idle).saturating_add(bytes_of(&self.placed))
     }
@@ -77,7 +76,7 @@ impl SlotTrees {
         let failed = |error| staging_failure(tree.name, &error);
         let digest = tree.digest(tree.name);
         create_parents(places.work, tree.name).map_err(failed)?;
-        let kept = match self.idle.iter().position(|it| it.digest == digest) {
+        let kept = match self.idle.iter().position(|idle| idle.digest == digest) {
             Some(at) => self.idle.remove(at).move_in(places).map_err(failed)?,
             None => None,
         };
@@ -113,7 +112,8 @@ impl SlotTrees {
         let names = [tree.name.as_bytes().into_owned()]
             .into_iter()
             .chain(others);
-        // What is in a directory that its owner may not enter has no stamp, and cannot change unseen.
+        // Entries of an inaccessible directory get no stamp. They cannot change unnoticed, because
+        // the directory's permissions would have to change first.
         let entries = names.filter_map(|name| {
             let stamp = stamp_of(places.work, &name).ok()?;
             Some(TreeEntry { name, stamp })
@@ -132,14 +132,14 @@ impl SlotTrees {
     pub fn reclaim(&mut self, places: TreePlaces<'_>, bytes_max: u64) -> io::Result<()> {
         let earlier = self.idle.len();
         for tree in std::mem::take(&mut self.placed) {
-            // One that stays is removed with the sandbox.
+            // A tree that is not moved out is deleted when the sandbox is emptied.
             self.idle.extend(tree.move_out(places).ok().flatten());
         }
         if self.idle.is_empty() {
             return Ok(());
         }
         if free_bytes(places.slot)? < bytes_of(&self.idle) {
-            // Where space is scarce, it is not for copies.
+            // Free space is scarce, so drop all idle trees.
             return self.drop_idle(places.slot);
         }
         for _ in 0..earlier {
@@ -159,14 +159,18 @@ impl SlotTrees {
 }
 
 impl SlotTree {
-    /// Moves an idle tree into the sandbox. Returns none, and leaves nothing, if it has changed.
+    /// Moves an idle tree into the sandbox. If the tree has changed, deletes it and returns `None`.
     fn move_in(mut self, places: TreePlaces<'_>) -> io::Result<Option<Self>> {
         let (idle, key) = (open_idle(places.slot)?, self.digest.to_string());
         let TreeEntry { name, stamp } = &mut self.entries[0];
         let is_same = stamp_of(idle.as_fd(), key.as_bytes()).is_ok_and(|found| found == *stamp);
         if is_same && rename(idle.as_fd(), key.as_bytes(), places.work, name).is_ok() {
             *stamp = stamp_of(places.work, name)?;
-            if self.entries.iter().all(|it| is_unchanged(places.work, it)) {
+            if self
+                .entries
+                .iter()
+                .all(|entry| is_unchanged(places.work, entry))
+            {
                 return Ok(Some(self));
             }
             rename(
@@ -182,8 +186,11 @@ impl SlotTree {
 
     /// Moves a tree out of the sandbox, unless an entry was added or removed.
     fn move_out(mut self, places: TreePlaces<'_>) -> io::Result<Option<Self>> {
-        let mut directories = self.entries.iter().filter(|it| it.stamp.is_directory());
-        if self.entries.is_empty() || !directories.all(|it| is_unchanged(places.work, it)) {
+        let mut directories = self
+            .entries
+            .iter()
+            .filter(|entry| entry.stamp.is_directory());
+        if self.entries.is_empty() || !directories.all(|entry| is_unchanged(places.work, entry)) {
             return Ok(None);
         }
         let (idle, key) = (open_idle(places.slot)?, self.digest.to_string());
@@ -194,7 +201,8 @@ impl SlotTree {
     }
 }
 
-/// Moves a directory. That changes its entry `..`, so a read-only one is writable meanwhile.
+/// Moves a directory. A read-only directory is made writable meanwhile, because its `..` entry
+/// changes.
 fn rename(from: BorrowedFd<'_>, old: &[u8], to: BorrowedFd<'_>, new: &[u8]) -> io::Result<()> {
     let dir = open_directory(from, old)?;
     let mode = Mode::from_raw_mode(rustix::fs::fstat(&dir)?.st_mode);
@@ -235,5 +243,6 @@ fn bytes_of(trees: &[SlotTree]) -> u64 {
     (trees.iter().map(|tree| tree.bytes)).fold(0, u64::saturating_add)
 }
 
-/// Idle trees of a slot: a few directories that tasks use in turns.
+/// The maximum number of idle trees per slot, enough for tasks that alternate between a few
+/// directories.
 const IDLE_MAX: usize = 4;

@@ -44,7 +44,7 @@ use super::unpack::Unpacker;
 pub(super) struct SoftwareDir {
     path: PathBuf,
     slot: u32,
-    /// What the last run has used, with the lock on it.
+    /// The software of the last run, and its lock.
     current: Option<(Digest, Software, Option<File>)>,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct SoftwareDir {
 pub(super) enum Software {
     /// A directory with the programs of an environment in `bin`.
     Environment(PathBuf),
-    /// An image of Apptainer.
+    /// An Apptainer image.
     Image(PathBuf),
 }
 
@@ -61,13 +61,14 @@ pub(super) enum Software {
 pub(super) enum Preparation {
     /// The software can be used.
     Ready(Software),
-    /// Another slot unpacks or removes it.
+    /// Another slot is unpacking or removing the software.
     Busy,
-    /// This slot has unpacked it, and has to complete it.
+    /// This slot has unpacked the environment, and must now complete it.
     Unpacked(UnpackedEnvironment),
 }
 
-/// An environment that other slots wait for. Dropping it removes it, unless it is complete.
+/// A newly unpacked environment that other slots wait for. It is deleted on drop unless marked
+/// complete.
 pub(super) struct UnpackedEnvironment {
     place: PathBuf,
     _locks: [File; 2],
@@ -168,7 +169,7 @@ impl SoftwareDir {
                 && flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok()
                 && fs::remove_file(&mark).is_ok()
             {
-                // What is left is removed before it is unpacked again.
+                // Any leftovers are removed before the environment is unpacked again.
                 let _ = remove_tree(&mark.with_extension(""));
             }
         }
@@ -176,7 +177,7 @@ impl SoftwareDir {
 }
 
 impl UnpackedEnvironment {
-    /// Whether it is an environment of conda-pack, whose `conda-unpack` has to adapt its paths.
+    /// Returns whether this is a conda-pack environment, whose paths `conda-unpack` must rewrite.
     pub fn needs_relocation(&self) -> bool {
         self.place.join(CONDA_UNPACK).exists()
     }
@@ -199,10 +200,10 @@ impl UnpackedEnvironment {
         slot_dir: &Path,
     ) -> io::Result<Pid> {
         let mut command = Command::new(python);
-        // It may be a script that starts the real one.
+        // `python` may be a wrapper script that looks up the real interpreter.
         command.env("PATH", search_path);
         if let Some(rules) = rules {
-            // The program is the submitter's.
+            // The submitter supplied this program, so it is restricted like a task.
             let own = [&self.place, slot_dir].map(|path| (path.to_owned(), Access::Write));
             let restriction = Restriction::new(rules, own.into(), self.place.clone());
             // SAFETY: a supervisor has no other thread, so its copy may allocate.
@@ -235,7 +236,7 @@ impl UnpackedEnvironment {
 impl Drop for UnpackedEnvironment {
     fn drop(&mut self) {
         if !is_complete(&self.place) {
-            // What is left is removed before it is unpacked again.
+            // Any leftovers are removed before the environment is unpacked again.
             let _ = remove_tree(&self.place);
         }
     }
@@ -245,7 +246,7 @@ impl Software {
     /// Returns the command that runs `words` with this software.
     pub fn command<'a>(&'a self, words: Vec<Cow<'a, [u8]>>) -> Vec<Cow<'a, [u8]>> {
         let (shell, script, path) = match self {
-            // The scripts of some environments know bash only.
+            // Some activation scripts require bash.
             Software::Environment(path) if Path::new(BASH).exists() => (BASH, ACTIVATE, path),
             Software::Environment(path) => (SHELL, ACTIVATE, path),
             Software::Image(path) => (SHELL, EXECUTE, path),
@@ -297,7 +298,7 @@ fn open_lock(place: &Path, extension: &str) -> io::Result<File> {
         .open(path)
 }
 
-/// Returns whether a file is an image of Apptainer or Singularity, and no archive.
+/// Returns whether a file is an Apptainer or Singularity image rather than an archive.
 fn is_image(file: File) -> io::Result<bool> {
     let mut start = Vec::new();
     file.take(64).read_to_end(&mut start)?;
@@ -332,7 +333,7 @@ while [ "${top##*/}" = here ]; do top=${top%/*}; done
 exec "$run" exec $driver --bind "$top" --pwd "$PWD" "$0" "$@""#;
 const SIF_MAGIC: &[u8] = b"SIF_MAGIC";
 const SQUASHFS_MAGIC: &[u8] = b"hsqs";
-/// Environments that are kept although no slot uses them.
+/// The maximum number of unused environments to keep.
 const KEPT_MAX: usize = 4;
 /// Extensions of the files beside an unpacked environment.
 const USE_LOCK: &str = "lock";

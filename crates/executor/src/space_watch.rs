@@ -10,19 +10,19 @@ use muster_proto::{Span, Time};
 /// The measurements of a slot's disk.
 #[derive(Debug, Default)]
 pub(super) struct SpaceWatch {
-    /// The time of the next one.
+    /// When the next measurement is due.
     pub next_check: Time,
     last: Option<DiskSpace>,
-    /// The bytes that the disk has lost before the last measurement.
+    /// The decrease in free space between the last two measurements.
     lost_bytes: u64,
-    /// The most free bytes during this run.
+    /// The highest free space measured during this run.
     free_bytes_max: u64,
-    /// Whether the disk has lost half of these since.
+    /// Whether free space has run short, or fallen below half of `free_bytes_max`.
     has_shrunk: bool,
 }
 
 impl SpaceWatch {
-    /// Forgets the run before, whose sandbox was emptied since.
+    /// Discards the measurements of the previous run, whose sandbox has been emptied.
     pub fn begin_run(&mut self) {
         *self = SpaceWatch {
             next_check: self.next_check,
@@ -30,13 +30,13 @@ impl SpaceWatch {
         };
     }
 
-    /// Whether the disk would be full by the next measurement, if it went on as before the last one.
+    /// Returns whether the disk would be full by the next measurement at the current write rate.
     pub fn is_running_out(&self) -> bool {
         self.last
-            .is_some_and(|it| it.is_short() && it.free_bytes <= 2 * self.lost_bytes)
+            .is_some_and(|space| space.is_short() && space.free_bytes <= 2 * self.lost_bytes)
     }
 
-    /// Whether an error message about a full disk may mean this one.
+    /// Returns whether free space fell enough that a "disk full" message may refer to this disk.
     pub fn has_shrunk(&self) -> bool {
         self.has_shrunk
     }
@@ -63,7 +63,7 @@ impl SpaceWatch {
     }
 }
 
-/// Faster than the tasks of a host write: 4 GB/s.
+/// An upper bound on how fast a host's tasks write: 4 GB/s.
 const WRITTEN_BYTES_PER_US: u64 = 4_000;
 const INTERVAL_MIN: Span = Span::millis(1);
 const INTERVAL_MAX: Span = Span::secs(5);

@@ -19,14 +19,14 @@ pub(super) struct StagedFiles {
     trees: Vec<LowerTree>,
 }
 
-/// A tree that an overlay shows. It stays while this value exists.
+/// A tree that is a lower layer of an overlay. It cannot be evicted while this value exists.
 #[derive(Debug)]
 pub(super) struct LowerTree {
     /// The lower directory.
     pub dir: OwnedFd,
-    /// The tree's path in it, and from the top of the sandbox.
+    /// The tree's path within `dir`, which equals its path from the top of the sandbox.
     pub place: Vec<u8>,
-    /// Its name from the working directory.
+    /// The tree's path relative to the working directory.
     pub name: Vec<u8>,
 }
 
@@ -46,7 +46,8 @@ pub(super) struct FileStamp {
     mode: u32,
     bytes: i64,
     modified: (i64, i64),
-    /// Not of files with several names: their change time also follows their other names.
+    /// The ctime. `None` for hard-linked files, because changes to their other links also update
+    /// it.
     changed: Option<(i64, i64)>,
 }
 
@@ -71,7 +72,6 @@ impl FileStamp {
         }
     }
 
-    /// Returns whether it is that of a directory.
     pub fn is_directory(&self) -> bool {
         FileType::from_raw_mode(self.mode) == FileType::Directory
     }
@@ -106,7 +106,9 @@ impl StagedFiles {
     /// Returns the lengths of the recorded entries, by their inodes.
     pub fn lengths(&self) -> HashMap<u64, u64> {
         let stamps = self.inputs.values();
-        stamps.map(|it| (it.inode.1, it.bytes as u64)).collect()
+        stamps
+            .map(|stamp| (stamp.inode.1, stamp.bytes as u64))
+            .collect()
     }
 
     /// Returns the number of recorded entries.
@@ -120,10 +122,11 @@ impl StagedFiles {
     }
 
     fn find_by_name(&self, name: &[u8]) -> Option<Stat> {
-        self.trees.iter().find_map(|it| it.find(name))
+        self.trees.iter().find_map(|tree| tree.find(name))
     }
 
-    /// Records the entry `name` below `dir`. One that cannot be read counts as written later.
+    /// Records the entry `name` below `dir`. An unreadable entry is later treated as written by the
+    /// task.
     pub fn record(&mut self, dir: BorrowedFd<'_>, name: &[u8]) {
         if let Ok(found) = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW) {
             self.inputs.insert(name.to_vec(), FileStamp::of(&found));
@@ -140,8 +143,8 @@ impl StagedFiles {
         self.restored.contains(name)
     }
 
-    /// Returns the inputs below `dir` that are gone, or that were a directory and are none or the
-    /// reverse, in order.
+    /// Returns the sorted inputs below `dir` that were deleted, or that changed from or to a
+    /// directory.
     pub fn deleted(&self, dir: BorrowedFd<'_>) -> Vec<RelPath> {
         let is_directory = |mode| FileType::from_raw_mode(mode) == FileType::Directory;
         let deleted = self.inputs.iter().filter(|(name, staged)| {

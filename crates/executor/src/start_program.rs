@@ -23,30 +23,28 @@ use super::sys::{self, ProcessSettings};
 pub(super) struct ProgramStarter {
     /// The number of the slot, counted from 1.
     slot: String,
-    /// The directory of the slot.
     slot_dir: PathBuf,
     /// The stack of a new process until it executes its program.
     stack: Vec<u128>,
     /// The Landlock ruleset that keeps the signals of a task among its own processes.
     signal_scope: Option<OwnedFd>,
-    /// Whether the program that was started last is a line in bash.
+    /// Whether the last program was a shell command that ran in bash.
     pub has_started_bash: bool,
 }
 
 /// The directory and the environment of a program.
 pub(super) struct WorkPlace<'a> {
-    /// Its working directory.
+    /// The program's working directory.
     pub dir: BorrowedFd<'a>,
-    /// The permissions that its new files do not get.
     pub umask: Mode,
-    /// The paths of the sandbox and of the directory of temporary files; none in the user's directory.
+    /// The paths of the sandbox and of the temporary directory. `None` for an in-place run.
     pub sandbox: Option<(&'a str, &'a str)>,
     /// The software in which the program runs.
     pub software: Option<&'a Software>,
 }
 
 impl ProgramStarter {
-    /// Makes one for the slot with this number, counted from 0.
+    /// Creates the starter for `slot`, which is counted from 0.
     pub fn new(slot: u32, slot_dir: &str, confinement: Confinement) -> Self {
         let signal_scope = match confinement {
             Confinement::MountNamespace | Confinement::UserNamespace => sys::create_signal_scope(),
@@ -69,13 +67,14 @@ impl ProgramStarter {
         let environment = merge_environment(run, place.sandbox, &own_dirs);
         let mut words = self.words_of(run);
         // Images see the directory of temporary files, too.
-        move_long_line(&mut words, &self.slot_dir.join("tmp")).map_err(|it| cannot_start(&it))?;
+        move_long_line(&mut words, &self.slot_dir.join("tmp"))
+            .map_err(|error| cannot_start(&error))?;
         self.has_started_bash = run.shared.prefers_bash
             && find_bash(&environment, place).is_some_and(|bash| use_bash(&mut words, bash));
         let name = words.first().ok_or(ExitReason::NotFound)?;
         let program = match place.software {
             None => match find_program(name, &environment, place.dir) {
-                // Without Slurm, this program runs the step on the cores of the task.
+                // Without Slurm, Muster's own `srun` runs the step on the task's cores.
                 Err(ExitReason::NotFound) if **name == *b"srun" => b"/proc/self/exe".to_vec(),
                 found => found?,
             },
@@ -101,7 +100,7 @@ impl ProgramStarter {
                 return Err(ExitReason::CannotStart(libc::EACCES));
             }
         }
-        // A second ruleset of Landlock would forbid to move files between directories.
+        // A second Landlock ruleset would forbid moving files between directories.
         let has_scope = restriction
             .as_ref()
             .is_some_and(Restriction::scopes_signals);
@@ -149,8 +148,8 @@ impl ProgramStarter {
         words.collect()
     }
 
-    /// Returns the variables that give a task keys and state of its own, if the account's are hidden.
-    /// It may run Muster itself.
+    /// Returns variables that give a task its own key and state directories if the account's are
+    /// hidden, because the task may run Muster itself.
     fn own_directories(&self, run: &RunSpec) -> Vec<(&'static str, String)> {
         let names = [
             ("MUSTER_KEYS", "muster-keys"),
@@ -241,7 +240,7 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
             if number == 0
                 && let Some(position) = path.strip_prefix("/proc/").and_then(position_of)
             {
-                // Fails for pipes and terminals, which have none.
+                // Seeking fails for pipes and terminals.
                 let _ = rustix::fs::seek(&stream, SeekFrom::Start(position));
             }
             Ok(stream)
@@ -251,7 +250,8 @@ fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd
     Ok(streams)
 }
 
-/// Returns how far another process has read the file that this path of its descriptor, below `/proc`, names.
+/// Returns the file offset of another process's descriptor. `path` is relative to `/proc`, as in
+/// `PID/fd/0`.
 fn position_of(path: &str) -> Option<u64> {
     let path = path.replacen("/fd/", "/fdinfo/", 1);
     let info = std::fs::read_to_string(format!("/proc/{path}")).ok()?;
@@ -289,7 +289,7 @@ fn merge_environment<'a>(
 /// The program that runs scripts without `#!`.
 const SHELL: &[u8] = b"/bin/sh";
 
-/// Bytes of stack that the steps before the program need, with a large margin.
+/// The stack size of the child before `execve`, with a large margin.
 const STACK_BYTES: usize = 512 << 10;
 
 /// NUL-terminated strings for the kernel, in one allocation.
@@ -391,7 +391,7 @@ fn read_start(dir: BorrowedFd<'_>, file: &[u8]) -> io::Result<Vec<u8>> {
     Ok(start)
 }
 
-/// Describes what stands behind `#!`, without control characters.
+/// Returns the text after `#!`, with control characters escaped.
 fn describe_interpreter(line: &[u8]) -> String {
     let text = String::from_utf8_lossy(line);
     let escape = |character: char| {

@@ -45,7 +45,8 @@ impl Streams {
         })
     }
 
-    /// Writes what earlier attempts have written. Returns the name of a part that cannot be read.
+    /// Writes the output of earlier attempts to the streams. On failure, also returns the name of
+    /// the affected stream.
     pub fn restore<'a>(
         &self,
         store: &ContentStore,
@@ -90,12 +91,12 @@ impl Streams {
         Ok(String::from_utf8_lossy(&end[..read]).contains("No space left on device"))
     }
 
-    /// Sends both files to their file server, and returns the first error that it has had with them.
+    /// Flushes both files to their file server, which reveals deferred write errors.
     pub fn sync(&self) -> io::Result<()> {
         self.out.file.sync_data().and(self.err.file.sync_data())
     }
 
-    /// Returns whether one of them exceeds the limit of `run`.
+    /// Returns whether either stream exceeds the limit of `run`.
     pub fn exceed_limit(&self, run: &RunSpec) -> io::Result<bool> {
         let bytes = self.out.bytes()?.max(self.err.bytes()?);
         is_too_long(bytes, run, self.out.file.as_fd())
@@ -140,14 +141,14 @@ const ERROR_BYTES: u64 = 4_096;
 /// The file of one stream.
 struct StreamFile {
     file: File,
-    /// Its name within the slot.
+    /// The file's name within the slot.
     name: &'static CStr,
 }
 
 /// The result of [`StreamFile::collect`].
 struct CollectedStream {
     stream: Result<CapturedStream, ExitReason>,
-    /// Whether the stream has another file afterwards.
+    /// Whether the stream's file was replaced with a new file.
     is_replaced: bool,
 }
 
@@ -173,10 +174,10 @@ impl StreamFile {
         Ok(stream)
     }
 
-    /// Takes space for standard error, so that a program can still say that the disk is full.
+    /// Preallocates space for standard error, so that a program can still report a full disk.
     fn reserve(&self) {
         if self.name == STDERR_FILE {
-            // Not every file system can.
+            // Not every file system supports `fallocate`.
             rustix::fs::fallocate(
                 &self.file,
                 rustix::fs::FallocateFlags::KEEP_SIZE,
@@ -236,7 +237,7 @@ impl StreamFile {
         own: &Stat,
     ) -> io::Result<Digest> {
         if self.is_unchanged(slot, own) {
-            // Tasks of root may have made it immutable.
+            // A task that runs as root may have made the file immutable.
             remove_tree::clear_immutable(self.file.as_fd());
             return collect_outputs::adopt(store, slot, self.name.to_bytes(), own);
         }
@@ -245,7 +246,8 @@ impl StreamFile {
         Ok(imported?.0)
     }
 
-    /// Returns whether the file, with attributes `own`, still has its name, no other, and its permissions.
+    /// Returns whether the file, whose attributes are `own`, has its original name and permissions
+    /// and no other hard link.
     fn is_unchanged(&self, slot: BorrowedFd<'_>, own: &Stat) -> bool {
         let found = rustix::fs::statat(slot, self.name, AtFlags::SYMLINK_NOFOLLOW);
         let mode = Mode::from_raw_mode(own.st_mode);

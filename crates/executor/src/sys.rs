@@ -16,7 +16,7 @@ use super::message::Confinement;
 
 /// The side of a [`fork_process`] that this process is.
 pub(super) enum Fork {
-    /// The calling process. The new one has this number.
+    /// The calling process, which gets the child's PID.
     Parent(Pid),
     /// The new process, with a copy of all memory and descriptors, and with this thread only.
     Child,
@@ -41,8 +41,7 @@ pub(super) unsafe fn fork_process(confinement: Confinement) -> io::Result<Fork> 
     }
 }
 
-/// Gives this process a mount namespace of its own. What is mounted elsewhere later appears there
-/// as well, and what is mounted there nowhere else.
+/// Gives this process its own mount namespace. Mounts propagate into it, but not out of it.
 pub(super) fn enter_mount_namespace(confinement: Confinement) -> Mounts {
     let mounts = match confinement {
         Confinement::MountNamespace => Mounts::Root,
@@ -103,18 +102,16 @@ pub(super) fn exit_immediately(code: i32) -> ! {
 
 /// The settings of a process besides its arguments and environment.
 pub(super) struct ProcessSettings<'a> {
-    /// Its working directory, if that is not this process's.
+    /// The working directory, or `None` to inherit it.
     pub dir: Option<BorrowedFd<'a>>,
-    /// The permissions that its new files do not get.
     pub umask: Mode,
-    /// Its standard streams, if they are not this process's.
+    /// Standard input, output and error. `None` inherits a stream.
     pub streams: [Option<BorrowedFd<'a>>; 3],
     /// Resource limits as (resource, soft limit, hard limit). Limits that cannot be set are left
     /// unchanged.
     pub limits: &'a [(u8, u64, u64)],
     /// The ruleset of [`create_signal_scope`], if the process is to be restricted by it.
     pub signal_scope: Option<BorrowedFd<'a>>,
-    /// The limits of its access to files.
     pub restriction: Option<&'a Restriction>,
 }
 
@@ -195,7 +192,7 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
         libc::setpgid(0, 0);
         libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut());
         libc::umask((*args).umask);
-        // It may allocate: the parent has no other thread, and waits.
+        // `apply` may allocate, because the parent is suspended and has no other thread.
         if let Some(Err(error)) = (*args).restriction.as_ref().map(Restriction::apply) {
             (&raw mut (*args).error).write_volatile(error.raw_os_error().unwrap_or(libc::EPERM));
             libc::_exit(127);
@@ -227,7 +224,8 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
     }
 }
 
-/// Sets a limit of this process's resources. A hard limit that may not be raised stays, and the soft one goes up to it.
+/// Sets a resource limit of this process. If the hard limit cannot be raised, the soft limit is
+/// capped at the current hard limit.
 ///
 /// Makes system calls only.
 unsafe fn set_limit(resource: u8, soft: u64, hard: u64) {
@@ -256,11 +254,8 @@ unsafe fn set_limit(resource: u8, soft: u64, hard: u64) {
 /// A standard stream of this process.
 #[derive(Clone, Copy)]
 pub(super) enum StandardStream {
-    /// Standard input.
     In = 0,
-    /// Standard output.
     Out = 1,
-    /// Standard error.
     Err = 2,
 }
 
@@ -285,15 +280,14 @@ pub(super) enum Reaped {
 
 /// A child that has exited.
 pub(super) struct ExitedProcess {
-    /// Its process number.
     pub pid: i32,
-    /// Its exit code, or the signal that killed it.
+    /// The exit code (`Ok`), or the signal that killed the process (`Err`).
     pub code: Result<i32, i32>,
     /// User CPU time, in microseconds.
     pub user_us: u64,
     /// System CPU time, in microseconds.
     pub system_us: u64,
-    /// Greatest resident size, in bytes.
+    /// The peak resident set size, in bytes.
     pub rss_bytes_max: u64,
 }
 
@@ -302,11 +296,11 @@ pub(super) struct ExitedProcess {
 pub(super) enum WaitMode {
     /// Return at once.
     NoHang,
-    /// Wait until one has exited.
+    /// Wait until a child has exited.
     Block,
 }
 
-/// Reaps one child that has exited: any, or the one with this number.
+/// Reaps the exited child `target`, or any exited child if `target` is `None`.
 pub(super) fn reap(target: Option<Pid>, mode: WaitMode) -> io::Result<Reaped> {
     let mut status = 0;
     let mut usage = MaybeUninit::<libc::rusage>::uninit();
@@ -362,7 +356,7 @@ pub(super) fn block_signals() -> io::Result<()> {
         libc::SIGUSR2,
         libc::SIGXCPU,
     ]);
-    // SAFETY: the set is whole; the null pointer asks for no old mask.
+    // SAFETY: the set is initialised, and a null pointer for the old mask is allowed.
     match unsafe { libc::sigprocmask(libc::SIG_BLOCK, &set, std::ptr::null_mut()) } {
         -1 => Err(io::Error::last_os_error()),
         _ => Ok(()),
@@ -372,7 +366,7 @@ pub(super) fn block_signals() -> io::Result<()> {
 /// Returns a descriptor that is readable after a SIGCHLD. The signal has to be blocked in every thread.
 pub(super) fn child_signals() -> io::Result<OwnedFd> {
     let set = signal_set(&[libc::SIGCHLD]);
-    // SAFETY: the set is whole.
+    // SAFETY: the set is initialised.
     match unsafe { libc::signalfd(-1, &set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK) } {
         -1 => Err(io::Error::last_os_error()),
         // SAFETY: the descriptor is new and has no other owner.
@@ -382,7 +376,7 @@ pub(super) fn child_signals() -> io::Result<OwnedFd> {
 
 fn signal_set(signals: &[i32]) -> libc::sigset_t {
     let mut set = MaybeUninit::uninit();
-    // SAFETY: sigemptyset makes the set whole before anything else sees it.
+    // SAFETY: `sigemptyset` initialises the set before any other use.
     unsafe {
         libc::sigemptyset(set.as_mut_ptr());
         for &signal in signals {
@@ -402,7 +396,7 @@ pub(super) fn drain_signals(signals: BorrowedFd<'_>) {
 /// Closes every descriptor from 3 on except `kept`.
 ///
 /// # Safety
-/// Whatever owns one of the others must never be used or dropped again.
+/// The owners of the closed descriptors must never be used or dropped again.
 pub(super) unsafe fn close_all_except(kept: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut kept: Vec<RawFd> = kept
         .iter()
@@ -478,7 +472,7 @@ pub(super) fn take_pending_sigterm() -> bool {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    // SAFETY: the set is whole; the null pointer asks for no details.
+    // SAFETY: the set is initialised, and a null pointer for the signal details is allowed.
     unsafe { libc::sigtimedwait(&set, std::ptr::null_mut(), &timeout) == libc::SIGTERM }
 }
 
@@ -496,7 +490,7 @@ pub(super) fn run_on(processors: &[u32]) -> io::Result<()> {
     Ok(sched_setaffinity(None, &set)?)
 }
 
-/// Maps one user and one group into the user namespace that this process is the first of.
+/// Maps one user and one group into this process's newly created user namespace.
 pub(super) fn map_user(uid: u32, gid: u32) -> io::Result<()> {
     match std::fs::write("/proc/self/setgroups", "deny") {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -43,8 +43,8 @@ fn fork_server_process() {
     }
 }
 
-/// Not a test: a worker that [`deaths`] kills. It runs a task that leaves daemons behind, and prints the process number
-/// of its fork server.
+/// Not a test: a worker that [`deaths`] kills. It runs a task that leaves daemons behind, and
+/// prints its fork server's PID.
 #[test]
 fn worker_process() {
     let argv: Vec<String> = std::env::args().collect();
@@ -147,7 +147,7 @@ impl World {
             .join(format!("slots/{slot}/box"))
     }
 
-    /// Stores contents.
+    /// Stores `contents`, and returns them as an input called `name`.
     fn input(&self, name: &str, contents: &str) -> InputFile {
         let path = self.root.join("incoming");
         fs::write(&path, contents).expect("a file");
@@ -179,7 +179,7 @@ impl World {
         Pid::from_raw(self.fork_server.pid() as i32).expect("a pid")
     }
 
-    /// Returns the process numbers of the supervisors.
+    /// Returns the supervisors' PIDs.
     fn supervisors(&self) -> Vec<Pid> {
         children(self.fork_server.pid())
     }
@@ -237,13 +237,13 @@ impl Supervisor {
         }
     }
 
-    /// Returns the next result, without the files that no output names.
+    /// Returns the next result, without its list of undeclared files.
     fn finished(&mut self) -> FinishedRun {
         match self.receive() {
             Some(FromSupervisor::Finished(mut finished)) => {
                 finished
                     .dropped_files
-                    .retain(|it| it.reason != DropReason::Unnamed);
+                    .retain(|file| file.reason != DropReason::Unnamed);
                 *finished
             }
             Some(FromSupervisor::CopiesKept(_)) => self.finished(),
@@ -364,12 +364,12 @@ fn children(pid: u32) -> Vec<Pid> {
         .collect()
 }
 
-/// Polls `true_yet` every few milliseconds, for at most ten seconds.
-fn until(what: &str, mut true_yet: impl FnMut() -> bool) {
-    // A descriptor that never becomes ready: the other end belongs to this process.
+/// Polls `condition` every few milliseconds, for at most ten seconds.
+fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    // This pidfd never becomes ready, because it refers to this process.
     let own = pidfd_open(rustix::process::getpid(), PidfdFlags::empty()).expect("a pidfd");
     for _ in 0..2_000 {
-        if true_yet() {
+        if condition() {
             return;
         }
         pause(&own);

@@ -29,13 +29,13 @@ use muster_store::content::times_of;
 pub(super) enum UnpackError {
     /// The archive is invalid.
     Fault(ArchiveFault),
-    /// It exceeds a limit of the run.
+    /// The archive exceeds a limit of the run.
     Exhausted {
         resource: Resource,
         measured: u64,
         limit: u64,
     },
-    /// Its contents do not match their digest.
+    /// The archive does not match its digest.
     Corrupt,
     /// The disk failed.
     Disk(io::Error),
@@ -58,7 +58,7 @@ impl From<Errno> for UnpackError {
 pub(super) struct Unpacked {
     /// Files, links and directories.
     pub names: Vec<RelPath>,
-    /// The directories again. Their attributes are applied when everything is placed in them.
+    /// The directories among `names`. Their attributes are applied after all contents are placed.
     pub directories: Vec<DirectoryAttributes>,
 }
 
@@ -269,7 +269,7 @@ impl<'a> Unpacker<'a> {
             .unwrap_or(("", name.as_str()));
         let last = os_text::decode(last);
         let dir = match self.last.take() {
-            // While it is open it stays the sandbox's own: no task runs here yet.
+            // The cached directory is still inside the sandbox, because no task is running yet.
             Some((known, dir)) if known == parent => dir,
             Some(_) | None => self.open_or_create_dir(parent)?,
         };
@@ -332,7 +332,7 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Creates a second name for an unpacked file.
+    /// Creates a hard link to an unpacked file.
     fn create_hard_link(&mut self, name: &RelPath, target: &RelPath) -> Result<(), UnpackError> {
         let (to, old) = target
             .as_str()
@@ -357,7 +357,7 @@ impl<'a> Unpacker<'a> {
     }
 }
 
-/// Extensions that apply to the entry behind them.
+/// GNU and PAX extensions that apply to the next entry.
 #[derive(Default)]
 struct EntryExtensions {
     name: Option<Vec<u8>>,
@@ -428,5 +428,5 @@ impl<R: Read> Read for HashingReader<R> {
 
 /// Bytes read and written at once.
 const BUFFER_BYTES: usize = 256 << 10;
-/// Greatest length of an extension: the longest name, and the fields that come with it.
+/// The maximum length of an extension, enough for the longest name and its accompanying fields.
 const EXTENSION_BYTES_MAX: u64 = 64 << 10;

@@ -11,15 +11,15 @@ use super::message::ExitReason;
 use super::orphan_guard::OrphanGuard;
 use super::process_tree;
 
-/// The limits of one run, and what it has taken.
+/// The limits of one run, and its measured usage.
 #[derive(Debug)]
 pub(super) struct UsageWatch {
     bytes_max: Option<u64>,
-    /// Whether the kernel ends the run when it takes more memory.
+    /// Whether a cgroup enforces the memory limit.
     is_enforced: bool,
     interval: Span,
     pub next_check: Time,
-    /// The most memory that was measured.
+    /// The highest measured memory use, in bytes.
     pub peak: u64,
 }
 
@@ -54,7 +54,7 @@ impl UsageWatch {
         let pause = Span(now.since(started).0.saturating_mul(PAUSE_FACTOR));
         self.next_check = now + self.interval.max(pause);
         if self.bytes_max.is_none() || self.is_enforced {
-            // Nothing happens between two checks that only the next can end.
+            // Polling does not enforce a memory limit here, so it can back off.
             self.interval = (self.interval + self.interval).min(INTERVAL_MAX);
         }
         exceeded
@@ -93,7 +93,7 @@ impl UsageWatch {
         }
     }
 
-    /// Returns the exit reason of a run of which the kernel has ended a process for lack of memory.
+    /// Returns the exit reason if the OOM killer has killed one of the run's processes.
     pub fn exceeded_memory(&self, group: &ControlGroup) -> Option<ExitReason> {
         let limit = self.bytes_max.filter(|_| self.is_enforced)?;
         let measured = group.exceeded_memory()?;
@@ -105,11 +105,14 @@ impl UsageWatch {
     }
 }
 
-/// Returns the resident memory of a process; nothing if it has ended.
+/// Returns the resident set size of a process, or 0 if it has exited.
 fn resident_bytes(process: Pid) -> u64 {
     // The kernel writes `statm` many times faster than `status`. Its second number counts pages.
     let text = process_tree::read_proc_file(format!("/proc/{}/statm", process.as_raw_pid()));
-    let pages = text.split(' ').nth(1).and_then(|it| it.parse::<u64>().ok());
+    let pages = text
+        .split(' ')
+        .nth(1)
+        .and_then(|field| field.parse::<u64>().ok());
     pages.unwrap_or(0) * page_bytes()
 }
 
@@ -118,21 +121,22 @@ fn page_bytes() -> u64 {
     unsafe { libc::sysconf(libc::_SC_PAGESIZE) }.unsigned_abs()
 }
 
-/// Returns the memory of a process with its part of what it shares with others; the resident memory where the system does not
-/// say.
+/// Returns the proportional set size (PSS) of a process, or its resident set size if PSS is
+/// unavailable.
 fn proportional_bytes(process: Pid) -> u64 {
     let share = kilobytes(process, "smaps_rollup", "Pss:");
     share.map_or_else(|| resident_bytes(process), |share| share << 10)
 }
 
-/// Returns the number behind `key` in a file about a process.
+/// Returns the value of `key` in `/proc/PID/file`.
 fn kilobytes(process: Pid, file: &str, key: &str) -> Option<u64> {
     let text = process_tree::read_proc_file(format!("/proc/{}/{file}", process.as_raw_pid()));
     let line = text.lines().find_map(|line| line.strip_prefix(key))?;
     line.trim().trim_end_matches(" kB").parse().ok()
 }
 
-/// Time between two checks of a limit that nothing else enforces. A program that takes a gigabyte a second exceeds it by 50 MB.
+/// The polling interval for a memory limit that no cgroup enforces. A program that allocates 1 GB
+/// per second overshoots the limit by 50 MB.
 const INTERVAL_MIN: Span = Span::millis(50);
 /// The longest time between two checks.
 const INTERVAL_MAX: Span = Span::millis(500);

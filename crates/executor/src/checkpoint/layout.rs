@@ -27,7 +27,7 @@ use crate::staged_files::StagedFiles;
 pub(crate) struct Layout {
     /// The inputs that the task has deleted.
     pub deleted: Vec<RelPath>,
-    /// A directory precedes what is in it.
+    /// Sorted so that each directory precedes its contents.
     entries: Vec<(RelPath, Entry)>,
 }
 
@@ -42,7 +42,7 @@ enum Entry {
         mode: u32,
         holes: Vec<(u64, u64)>,
     },
-    /// Another name of an earlier file.
+    /// A hard link to an earlier entry.
     HardLink(RelPath),
     Symlink(Vec<u8>),
     Pipe {
@@ -59,7 +59,7 @@ struct Reader<'a> {
     saves_all: bool,
     /// The targets of saved links.
     linked: BTreeSet<RelPath>,
-    /// The permissions that the task has given to entries that had to be made readable.
+    /// The original permissions of the entries that had to be made readable.
     modes: HashMap<RelPath, u32>,
     /// The path of the working directory, with a slash at its end.
     top: Vec<u8>,
@@ -69,9 +69,11 @@ struct Reader<'a> {
 }
 
 impl Layout {
-    /// Reads the layout of the directory `work` at `path`, before any output is taken from it. Also
-    /// returns the files that no option names and that the snapshot needs: changed inputs, and all
-    /// new files if an input is deleted, because the task cannot make them again; and the targets of links.
+    /// Reads the layout of the directory `work` at `path`. Call this before collecting outputs.
+    ///
+    /// Also returns the undeclared files that the snapshot needs: changed inputs and the targets of
+    /// symbolic links. If an input was deleted, all new files are needed too, because the task
+    /// cannot recreate them.
     pub fn read(
         work: BorrowedFd<'_>,
         path: &str,
@@ -81,7 +83,7 @@ impl Layout {
         let patterns = run
             .outputs
             .iter()
-            .map(|it| PathPattern::new(it.name.as_str()));
+            .map(|output| PathPattern::new(output.name.as_str()));
         let mut reader = Reader {
             run,
             staged,
@@ -106,7 +108,7 @@ impl Layout {
         (reader.layout, reader.undeclared)
     }
 
-    /// Returns the names of all that the task has written, without directories.
+    /// Returns the names of the entries that the task has written, excluding directories.
     pub fn names(&self) -> impl Iterator<Item = &RelPath> {
         let written = self
             .entries
@@ -115,13 +117,14 @@ impl Layout {
         written.map(|(name, _)| name)
     }
 
-    /// Applies it to a sandbox that has the files of the snapshot.
+    /// Applies the layout to a sandbox that already contains the snapshot's files.
     pub fn apply(&self, work: BorrowedFd<'_>) -> io::Result<()> {
         for (name, entry) in &self.entries {
             let (dir, last) = open_parent(work, name)?;
             entry.restore(work, dir.as_fd(), &last)?;
         }
-        // A directory may be read-only, and its time follows its entries.
+        // Directories come last, because they may be read-only and because creating an entry
+        // changes their modification time.
         for (name, entry) in self.entries.iter().rev() {
             if let Entry::Directory { mode, modified_ns } = entry {
                 let dir = open_path(work, &name.as_bytes())?;
@@ -134,7 +137,7 @@ impl Layout {
 }
 
 impl Reader<'_> {
-    /// Reads the entries of the whole directory anew.
+    /// Scans the whole working directory, discarding the results of earlier scans.
     fn read_tree(&mut self, work: BorrowedFd<'_>) {
         self.layout.entries.clear();
         self.undeclared.clear();
@@ -148,7 +151,8 @@ impl Reader<'_> {
         }
     }
 
-    /// Adds the entries of a directory, and appends its subdirectories to `pending`. Returns their number.
+    /// Adds the entries of a directory, and appends its subdirectories to `pending`. Returns the
+    /// number of entries.
     fn read_directory(
         &mut self,
         work: BorrowedFd<'_>,
@@ -192,7 +196,7 @@ impl Reader<'_> {
         Ok(names.len() as u64)
     }
 
-    /// Returns what the snapshot has of an entry.
+    /// Returns the metadata to save for a directory entry, or `None` if it is not saved.
     fn entry_of(
         &mut self,
         name: &RelPath,
@@ -217,7 +221,7 @@ impl Reader<'_> {
                 .st_mtime
                 .saturating_mul(1_000_000_000)
                 .saturating_add(found.st_mtime_nsec as i64);
-            let leads_to_output = self.run.outputs.iter().any(|it| it.overlaps(name));
+            let leads_to_output = self.run.outputs.iter().any(|output| output.overlaps(name));
             return (is_saved || leads_to_output).then_some(Entry::Directory { mode, modified_ns });
         }
         if !is_saved || self.staged.is_unchanged(&bytes, found) {
@@ -227,7 +231,7 @@ impl Reader<'_> {
             let target = rustix::fs::readlinkat(dir, last, Vec::new())
                 .ok()?
                 .into_bytes();
-            // The next sandbox has another path.
+            // Make absolute targets relative, because the next sandbox has a different path.
             let within = target.strip_prefix(&self.top[..]);
             let within =
                 within.map(|rest| [&b"../".repeat(name.parts().count() - 1), rest].concat());
@@ -268,8 +272,8 @@ impl Reader<'_> {
             || self
                 .linked
                 .range(name.clone()..)
-                .take_while(|it| it.as_str().starts_with(text))
-                .any(|it| it.below(name).is_some())
+                .take_while(|target| target.as_str().starts_with(text))
+                .any(|target| target.below(name).is_some())
     }
 
     /// Notes the targets of the saved links. Returns whether there are new ones.
@@ -341,7 +345,7 @@ fn restore_file(
         rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR)?;
         let writable = open(OFlags::WRONLY)?;
         for &(offset, length) in holes {
-            // A file system without holes keeps the zeros.
+            // A file system without sparse files keeps the zeros.
             rustix::fs::fallocate(
                 &writable,
                 FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
@@ -384,7 +388,8 @@ fn open_path(work: BorrowedFd<'_>, path: &[u8]) -> io::Result<OwnedFd> {
     })
 }
 
-/// Opens the directory of `name` in the same way, and creates missing ones. Returns it and the last component.
+/// Opens the parent directory of `name` without following symbolic links, creating it if necessary.
+/// Also returns the last component of `name`.
 fn open_parent(work: BorrowedFd<'_>, name: &RelPath) -> io::Result<(OwnedFd, CString)> {
     if name.levels_up() > 0 || name.as_str() == muster_proto::HERE {
         return Err(io::Error::other("the name is not within the sandbox"));
@@ -406,7 +411,7 @@ fn make_directory(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
     }
 }
 
-/// Holes of one file that are made again.
+/// The maximum number of holes that are restored in one sparse file.
 const HOLES_MAX: usize = 65_536;
-/// Links behind each other whose targets are saved.
+/// The maximum length of a chain of symbolic links whose targets are saved.
 const LINKS_FOLLOWED_MAX: usize = 8;

@@ -35,8 +35,9 @@ impl NamedState {
         )
     }
 
-    /// Whether they differ now. `dir` is the descriptor that they were read by. Unless
-    /// `may_be_empty`, their removal is no change: a program that has finished removes them too.
+    /// Returns whether the named files have changed. `dir` must be the descriptor that was passed
+    /// to `read`. Unless `may_be_empty` is set, deleting all of the files is not a change, because
+    /// a program also deletes them when it finishes.
     pub fn has_changed(&self, dir: BorrowedFd<'_>, run: &RunSpec, may_be_empty: bool) -> bool {
         let files = list_files(dir, run);
         if files.is_empty() && !may_be_empty {
@@ -51,7 +52,8 @@ impl NamedState {
     }
 }
 
-/// Returns the declarations of a task's state. Wire version 8 has them as outputs of failures.
+/// Returns the outputs that hold a task's checkpoint state. Wire version 8 declares them as
+/// `ReturnWhen::Failure`.
 pub(crate) fn named_outputs(run: &RunSpec) -> impl Iterator<Item = &OutputFile> {
     let is_named = run
         .outputs
@@ -88,7 +90,7 @@ fn list_files(dir: BorrowedFd<'_>, run: &RunSpec) -> BTreeMap<PathBuf, u64> {
     while let Some(path) = pending.get(at).filter(|_| (at as u64) < SANDBOX_FILES_MAX) {
         match fs::metadata(path) {
             Ok(found) if found.is_file() => drop(files.insert(path.clone(), found.len())),
-            // A link below a named directory may lead in a circle.
+            // A symbolic link below a named directory may form a cycle.
             Ok(found) if found.is_dir() && (at < named || !path.is_symlink()) => {
                 let entries = fs::read_dir(path).into_iter().flatten().flatten();
                 pending.extend(entries.map(|entry| entry.path()));

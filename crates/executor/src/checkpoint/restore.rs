@@ -44,11 +44,11 @@ impl Sandbox {
     /// Replaces the named files of an interrupted save with their versions from the last snapshot.
     pub(crate) fn restore_named(&mut self, store: &ContentStore, run: &RunSpec) {
         let named: Vec<PathPattern> = named_outputs(run)
-            .map(|it| PathPattern::new(it.name.as_str()))
+            .map(|output| PathPattern::new(output.name.as_str()))
             .collect();
-        let is_named = |name: &RelPath| named.iter().any(|it| it.covers(name.as_str()));
+        let is_named = |name: &RelPath| named.iter().any(|pattern| pattern.covers(name.as_str()));
         if let Some(spec) = &run.checkpoint {
-            // If that fails, the user gets what is there.
+            // If restoring fails, the user gets the files as they are.
             self.restore_files(store, run, &spec.previous, &is_named)
                 .ok();
         }
@@ -80,7 +80,7 @@ impl Sandbox {
     fn delete(&mut self, names: &[RelPath]) -> io::Result<()> {
         for name in names {
             match self.remove_entry(name) {
-                // Its directory is deleted too.
+                // The entry's parent directory was deleted too.
                 Err(error)
                     if matches!(
                         error.raw_os_error(),
@@ -95,10 +95,10 @@ impl Sandbox {
 
     fn restore_file(&mut self, store: &ContentStore, input: &InputFile) -> io::Result<()> {
         self.create_parents(&input.name)?;
-        // It fails where a link leads to the directory.
+        // This also fails if a parent directory is a symbolic link.
         self.remove_entry(&input.name)?;
         let path = path_of(&input.name);
-        // A copy, because the task goes on writing to it.
+        // Copy the file, because the task continues writing to it.
         store.checkout(
             input.file.digest,
             &path,
@@ -112,7 +112,7 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Removes what has this name, if anything has. No link is followed.
+    /// Removes the entry `name` if it exists, without following symbolic links.
     fn remove_entry(&self, name: &RelPath) -> io::Result<()> {
         if name.levels_up() > 0 || name.as_str() == HERE {
             return Err(io::Error::other("the name is not within the sandbox"));
@@ -146,7 +146,7 @@ fn read_layout(store: &ContentStore, input: &InputFile) -> io::Result<Layout> {
 }
 
 fn failed(store: &ContentStore, input: &InputFile, error: &io::Error) -> ExitReason {
-    // If it is corrupt, verifying removes it, so that it is fetched again.
+    // Verifying removes a corrupt file from the store, so that it is fetched again.
     store.verify(input.file.digest).ok();
     staging_failure(&input.name, error)
 }

@@ -17,7 +17,7 @@ use crate::glob::PathPattern;
 use crate::message::{ExitReason, RunSpec};
 
 impl Collector<'_> {
-    /// Collects for a snapshot the outputs that only a success returns, and the files `undeclared`.
+    /// Collects the rest of a snapshot: the success-only outputs and the `undeclared` files.
     pub(super) fn collect_rest(
         &mut self,
         run: &RunSpec,
@@ -33,11 +33,11 @@ impl Collector<'_> {
         for output in run
             .outputs
             .iter()
-            .filter(|it| it.when == ReturnWhen::Success)
+            .filter(|output| output.when == ReturnWhen::Success)
         {
             self.collect_declared(&optional(&output.name))?;
         }
-        // The layout has the links.
+        // The snapshot's layout records the symbolic links.
         self.links.clear();
         for name in undeclared {
             if let Ok(dir) = self.open_subdirectory(split_name(name.as_str()).0) {
@@ -45,7 +45,7 @@ impl Collector<'_> {
             }
         }
         self.finish_pack()?;
-        // The result names only what was dropped of its own outputs.
+        // Files dropped only from the snapshot are not reported in the result.
         self.dropped.truncate(dropped);
         Ok(self.outputs.split_off(returned))
     }
@@ -61,7 +61,8 @@ impl Collector<'_> {
         }
     }
 
-    /// Adds the noted inputs, so that a task which reads their directory gets it whole.
+    /// Adds the inputs recorded by `note_unchanged`, so that a later task gets the complete
+    /// directory.
     pub(super) fn collect_unchanged(&mut self, run: &RunSpec) -> Result<(), ExitReason> {
         if self.unchanged.is_empty() {
             return Ok(());
@@ -86,7 +87,7 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Adds one of them. `input` are its contents, if it did not come in an archive.
+    /// Adds one unchanged input. `input` is its content, unless it came in an archive.
     fn add_unchanged(
         &mut self,
         name: &RelPath,
@@ -115,7 +116,7 @@ impl Collector<'_> {
             || (is_site || bytes > PACKED_BYTES_MAX)
                 && self.listed_count() < FILES_PER_TASK_MAX / 2;
         if let Some(file) = input.filter(|_| is_separate) {
-            // At a site it is kept and fetched like a file that the task has written.
+            // At a site, the input is stored and fetched like a file that the task has written.
             self.outputs.push(ReturnedFile {
                 is_unchanged: !is_site,
                 ..ReturnedFile::new(name.clone(), file, location).with_attributes(attributes)

@@ -16,7 +16,7 @@ use crate::message::ExitReason;
 use crate::open_within::open_within;
 
 impl Collector<'_> {
-    /// Whether a link among the outputs leads to a directory of which nothing is an input or output.
+    /// Returns whether a symbolic link points to a directory that contains no input or output.
     pub(super) fn leads_to_unreturned_directory(&self, link: &FoundLink) -> bool {
         let is_directory = |(_, found): (OwnedFd, Stat)| kind_of(&found) == FileType::Directory;
         if link.is_named || !self.open_followed(&link.name).is_some_and(is_directory) {
@@ -80,7 +80,7 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Names some of the links that patterns have not entered, so that the user is warned.
+    /// Reports some of the symbolic links that patterns did not follow, to warn the user.
     pub(super) fn name_unsearched_links(&mut self) {
         let is_file = |(_, found): (OwnedFd, Stat)| kind_of(&found) != FileType::Directory;
         let mut links = std::mem::take(&mut self.unsearched_links);

@@ -22,7 +22,7 @@ impl Collector<'_> {
         let mut found = Vec::new();
         let mut pending = vec![String::new()];
         let mut seen = 0;
-        // The directory that was sent must not hide a result in an excluded path.
+        // Search further, so that a large input directory cannot hide a result in an excluded path.
         let seen_max = if run.excluded_paths.is_empty() {
             UNNAMED_SEEN_MAX
         } else {
@@ -75,7 +75,7 @@ impl Collector<'_> {
     }
 }
 
-/// Returns whether a declaration names a file: as such, by its directory or by a pattern.
+/// Returns whether a declaration covers a file by name, by directory or by pattern.
 fn names(output: &OutputFile, name: &RelPath, excluded: &ExcludedPaths) -> bool {
     !(output.is_whole_directory() && excluded.covers(name.as_str()))
         && PathPattern::new(output.name.as_str()).covers(name.as_str())

@@ -15,7 +15,8 @@ use rustix::fs::{FileType, Mode, OFlags};
 
 use super::{Access, Restriction};
 
-/// The rights that are limited, as far as the kernel knows them. Later ones concern devices and sockets.
+/// The Landlock ABI whose rights are restricted, as far as the kernel supports them. Later ABIs add
+/// rights for devices and sockets.
 const RIGHTS: ABI = ABI::V3;
 
 pub(super) fn is_available() -> bool {
@@ -80,10 +81,16 @@ fn allow_except(
     rights: BitFlags<AccessFs>,
     hidden: &[PathBuf],
 ) -> Result<(), RulesetError> {
-    if hidden.iter().any(|it| path.starts_with(it)) {
+    if hidden
+        .iter()
+        .any(|hidden_path| path.starts_with(hidden_path))
+    {
         return Ok(());
     }
-    if !hidden.iter().any(|it| it.starts_with(path)) {
+    if !hidden
+        .iter()
+        .any(|hidden_path| hidden_path.starts_with(path))
+    {
         return allow(rules, path, rights);
     }
     allow(rules, path, AccessFs::ReadDir.into())?;
@@ -91,7 +98,8 @@ fn allow_except(
     entries.try_for_each(|entry| allow_except(rules, &entry.path(), rights, hidden))
 }
 
-/// Allows a file or a tree. A link is left out: its target has a rule of its own, or is hidden.
+/// Grants access to a file or a tree. Symbolic links are skipped, because their targets have their
+/// own rules or are hidden.
 fn allow(
     rules: &mut RulesetCreated,
     path: &Path,

@@ -16,7 +16,7 @@ use rustix::process::Pid;
 use super::Access;
 use crate::sys::{self, Reaped, WaitMode};
 
-/// Tries it in a copy of this process.
+/// Returns whether directories can be hidden, by trying it in a forked child.
 pub(super) fn is_available() -> bool {
     // SAFETY: the C library keeps its allocator usable in the copy, which takes no other lock and exits.
     match unsafe { libc::fork() } {
@@ -28,14 +28,15 @@ pub(super) fn is_available() -> bool {
     }
 }
 
-/// Hides `hidden` from this process, except for what is its `own`.
+/// Hides the `hidden` paths from this process, except for the paths in `own`.
 pub(super) fn hide(hidden: &[PathBuf], own: &[(PathBuf, Access)]) -> io::Result<()> {
     enter_namespace()?;
     let mut kept: Vec<(&Path, Access, OwnedFd)> = Vec::new();
-    for (path, access) in own
-        .iter()
-        .filter(|(path, _)| hidden.iter().any(|it| path.starts_with(it)))
-    {
+    for (path, access) in own.iter().filter(|(path, _)| {
+        hidden
+            .iter()
+            .any(|hidden_path| path.starts_with(hidden_path))
+    }) {
         kept.push((
             path,
             *access,
@@ -60,7 +61,7 @@ pub(super) fn hide(hidden: &[PathBuf], own: &[(PathBuf, Access)]) -> io::Result<
     Ok(())
 }
 
-/// Enters a mount namespace; without the privilege, inside a user namespace.
+/// Enters a new mount namespace. An unprivileged process also enters a user namespace.
 fn enter_namespace() -> io::Result<()> {
     let uid = rustix::process::geteuid().as_raw();
     let gid = rustix::process::getegid().as_raw();
@@ -78,7 +79,7 @@ fn enter_namespace() -> io::Result<()> {
     )?)
 }
 
-/// Shows `source` at its path, which is below an empty file system.
+/// Bind-mounts `source` at `path`, which is inside a hidden directory.
 fn show(path: &Path, access: Access, source: &OwnedFd) -> io::Result<()> {
     let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
     if source.is_dir() {

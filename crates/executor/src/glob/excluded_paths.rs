@@ -27,7 +27,6 @@ impl Exclusion {
 }
 
 impl ExcludedPaths {
-    /// Parses patterns.
     pub fn new(patterns: &[String]) -> ExcludedPaths {
         let parse = |text: &String| Exclusion {
             pattern: PathPattern::new(text),
@@ -54,7 +53,7 @@ impl ExcludedPaths {
     }
 }
 
-/// Returns whether git or Python keeps a directory of this name for itself. Its files are no results.
+/// Returns whether `name` is an internal directory of git or Python, which holds no results.
 pub fn is_tool_directory(name: &str) -> bool {
     matches!(
         name,

@@ -18,7 +18,8 @@ use super::{is_pattern, is_special};
 use crate::open_within::open_within;
 use crate::remove_tree::{BUFFER_BYTES, read_entries};
 
-/// Comparisons of names and opened path components that the patterns of one task may take.
+/// The search budget for one task's patterns. Each name comparison and each opened path component
+/// is one step.
 pub const SEARCH_STEPS_MAX: u64 = 20_000_000;
 
 /// A path with wildcards in any component. `**` matches zero or more directories that are not
@@ -36,7 +37,7 @@ pub struct PathPattern {
 /// The reason why a search is incomplete.
 #[derive(Debug)]
 pub enum SearchError {
-    /// It has used up its steps, or a path is longer than any output's name.
+    /// The step budget is exhausted, or a path is too long for an output name.
     TooLarge,
     /// A directory cannot be listed.
     Io(io::Error),
@@ -149,9 +150,9 @@ impl PathPattern {
         Ok(())
     }
 
-    /// Whether another component than `**` matches `name` in one of `states`.
+    /// Returns whether a component other than `**` matches `name` in one of `states`.
     fn is_named(&self, states: &[usize], name: &[u8]) -> bool {
-        let is_plain = |state: &usize| self.parts.get(*state).is_some_and(|it| it != ANY_DEPTH);
+        let is_plain = |state: &usize| self.parts.get(*state).is_some_and(|part| part != ANY_DEPTH);
         let plain: Vec<usize> = states.iter().copied().filter(is_plain).collect();
         !self.advance(&plain, name).is_empty()
     }
@@ -171,7 +172,7 @@ impl PathPattern {
         }))
     }
 
-    /// Returns `reached`, and the states in which a `**` among them has matched nothing more.
+    /// Returns `reached`, plus the states that are reachable by skipping a `**`.
     fn states_from(&self, reached: impl IntoIterator<Item = usize>) -> Vec<usize> {
         let mut states = Vec::new();
         for state in reached {
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_reads_each_directory_once_and_ends_with_its_steps() {
+    fn search_reads_each_directory_once_and_respects_its_step_budget() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("a/".repeat(60))).unwrap();
         std::os::unix::fs::symlink(".", dir.path().join("loop")).unwrap();

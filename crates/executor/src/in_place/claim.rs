@@ -26,14 +26,15 @@ use rustix::rand::GetRandomFlags;
 
 use super::UserDirectory;
 
-/// A locked file in the marker that a supervisor renews. Its runs are further names of it, which cost little.
+/// A locked file in the marker that a supervisor renews. Each run's claim is a hard link to this
+/// file, which is cheap to create.
 pub(crate) struct Heartbeat {
     marker: OwnedFd,
-    /// Device and inode of the marker, and inode of the file.
+    /// The device and inode of the marker directory.
     place: (u64, u64),
     inode: u64,
     name: String,
-    /// Whether a claim has taken its only name, so that it ends with that claim.
+    /// Whether the file was renamed to a claim instead of linked, and so disappears with the claim.
     is_renamed: bool,
     file: File,
     beats: u64,
@@ -50,7 +51,7 @@ impl Heartbeat {
         let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let mode = Mode::RUSR | Mode::WUSR;
         let file = File::from(rustix::fs::openat(&directory.marker, &name, flags, mode)?);
-        // Fails where the file system has no locks. Then other attempts wait until the file stands still.
+        // Fails on a file system without locks. Other attempts then wait until the file is stale.
         let _ = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
         let mut beat = Self {
             place: place_of(&directory.marker)?,
@@ -71,7 +72,8 @@ impl Heartbeat {
         marks_of(&self.file) - self.fixed_marks
     }
 
-    /// Gives the file the name of a claim, unless that exists. Without hard links it is renamed.
+    /// Links the file as the claim `name`, which must not exist. Renames the file if hard links are
+    /// unsupported.
     fn link_as(&mut self, name: &str) -> Result<(), Errno> {
         let marker = &self.marker;
         match rustix::fs::linkat(marker, &self.name, marker, name, AtFlags::empty()) {
@@ -90,7 +92,7 @@ impl Heartbeat {
         }
     }
 
-    /// Tells other workers that this one is alive, if it is time to.
+    /// Writes a heartbeat if one is due.
     fn renew(&mut self, now: Time) -> io::Result<()> {
         if now < self.renew_at {
             return Ok(());
@@ -104,7 +106,7 @@ impl Heartbeat {
 
 impl Drop for Heartbeat {
     fn drop(&mut self) {
-        // The directory may be gone already, with the command of the user.
+        // The marker may be gone already, because the user's command has exited.
         let _ = rustix::fs::unlinkat(&self.marker, &self.name, AtFlags::empty());
     }
 }
@@ -124,11 +126,11 @@ pub(crate) struct RunClaim {
 
 /// Whether an attempt had the user's directory to itself.
 pub(crate) enum ClaimEnd {
-    /// It had. Its heartbeat file may serve the next attempt.
+    /// No other attempt overlapped. The heartbeat file may be reused for the next attempt.
     Exclusive(Option<Heartbeat>),
-    /// It overlapped with another attempt, and neither will report a result.
+    /// The attempt overlapped with another attempt, and neither will report a result.
     BothStopped,
-    /// It overlapped with another attempt that may already have reported its result.
+    /// The attempt overlapped with another attempt that may already have reported its result.
     OtherEnded,
 }
 
@@ -168,7 +170,7 @@ impl RunClaim {
         }
     }
 
-    /// Tells other workers that the attempt goes on, if it is time to. Returns false if it must stop.
+    /// Writes a heartbeat if one is due. Returns false if the attempt must stop.
     pub fn renew(&mut self, now: Time) -> bool {
         let Some(beat) = self.beat.as_mut().filter(|beat| now >= beat.renew_at) else {
             return true;
@@ -220,7 +222,7 @@ impl RunClaim {
 
     /// Returns whether a later attempt at the task has already started. Otherwise records this attempt.
     pub fn is_superseded(&self, attempt_no: AttemptNo) -> bool {
-        // With fixed widths, the texts are in the order of the attempts.
+        // Zero padding makes the strings sort in attempt order.
         let (path, own) = (
             format!("{REPEATED_DIR}/{}", self.name),
             format!("{:010}.{:010}", attempt_no.epoch.0, attempt_no.n),
@@ -308,7 +310,7 @@ fn may_take(
     if is_free && is_here {
         return Ok(true);
     }
-    let is_stale = other.has_stood_still(found, now);
+    let is_stale = other.is_stale(found, now);
     if is_stale {
         rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR | TAKEN_OVER)?;
     }
@@ -321,9 +323,9 @@ pub(crate) struct OtherAttempt(Option<(Vec<u8>, Time)>);
 
 impl OtherAttempt {
     /// Returns whether the file of the other attempt has had the same contents for long enough.
-    fn has_stood_still(&mut self, found: Vec<u8>, now: Time) -> bool {
+    fn is_stale(&mut self, found: Vec<u8>, now: Time) -> bool {
         match &self.0 {
-            Some((before, since)) if *before == found => now.since(*since) >= STILL_SPAN,
+            Some((before, since)) if *before == found => now.since(*since) >= STALE_AFTER,
             Some(_) | None => {
                 self.0 = Some((found, now));
                 false
@@ -341,7 +343,7 @@ static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
 /// Interval at which a run renews its file.
 const RENEW_INTERVAL: Span = Span::secs(10);
 /// The time without changes after which another attempt counts as ended.
-const STILL_SPAN: Span = Span::secs(60);
+const STALE_AFTER: Span = Span::secs(60);
 /// More than a run writes to its file.
 const CLAIM_BYTES_MAX: u64 = 256;
 
@@ -354,5 +356,5 @@ const SPOILED: Mode = Mode::XGRP;
 /// The marker's subdirectory with the latest attempt number of each repeated task.
 const REPEATED_DIR: &str = "repeated";
 
-/// How long such a number is kept. No batch job stays suspended for a month.
+/// How long entries in `REPEATED_DIR` are kept. No batch job stays suspended for a month.
 const REPEATED_AGE_MAX_S: u64 = 30 * 24 * 60 * 60;

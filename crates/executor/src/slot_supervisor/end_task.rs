@@ -93,7 +93,7 @@ impl SlotSupervisor<'_> {
                 .watch
                 .check(&self.clock, &self.group, &mut self.guard)
             {
-                // Its neighbours cannot wait for it to exit.
+                // There is no grace period, because other tasks on the host need the memory now.
                 program.stop(reason, Span::ZERO);
             }
             if let Some(reason) = upkeep.perform(&self.clock, &self.sandbox)? {
@@ -157,8 +157,8 @@ impl SlotSupervisor<'_> {
                 Ok(true)
             }
             CallState::Failed => {
-                // The socket of a dying server closes a moment before its exit can be seen. That exit counts, not the
-                // kill that follows.
+                // A dying server's socket closes just before its exit is visible. Wait briefly, so
+                // that its own exit status is reported instead of the kill that follows.
                 poll(
                     &mut [PollFd::new(&self.signals, PollFlags::IN)],
                     Some(&SERVER_EXIT_TIMEOUT),
@@ -225,7 +225,7 @@ impl SlotSupervisor<'_> {
             }
         }
         if program.is_none() {
-            // What a function server has read and written is no part of the next task.
+            // Do not charge the function server's IO to the next task.
             self.io.take();
         }
         self.guard.disarm()
@@ -258,7 +258,7 @@ fn filters_of(run: &RunSpec) -> io::Result<Vec<Pid>> {
     Ok(pipelines::find_filters(&process_tree::list_descendants()?))
 }
 
-/// The time in which helper processes that end with their parent notice its exit.
+/// How long helper processes get to notice that their parent has exited, and to exit too.
 const SURVIVOR_TIME: Span = Span::millis(200);
 
 /// The time that a function server that has closed its socket may take to exit by itself.

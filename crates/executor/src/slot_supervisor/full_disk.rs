@@ -42,7 +42,8 @@ impl SlotSupervisor<'_> {
         if self.space.has_shrunk() && self.streams.names_full_disk()? {
             self.note_lack_of_space();
         }
-        // In this order: others note that the disk is full before they free space.
+        // Check the disk before its history, because other slots record a full disk before they
+        // free space.
         if self.store.note_full_disk() {
             return Ok(true);
         }
@@ -52,8 +53,8 @@ impl SlotSupervisor<'_> {
     }
 }
 
-/// Fails a run in the user's directory if that is full, or the disk of its streams was. It is not
-/// repeated, because it has changed the user's files.
+/// Fails an in-place run if the user's directory is full, or if the disk with its streams was full.
+/// The run is not retried, because it has changed the user's files.
 pub(super) fn fail_in_place(finished: &mut FinishedRun, is_directory_full: bool) {
     let has_ended = matches!(
         finished.reason,

@@ -38,12 +38,13 @@ impl SlotSupervisor<'_> {
             software: None,
         };
         self.guard.arm()?;
-        let named = self.begin_stretch(run, place.dir);
+        let named = self.begin_checkpointed_attempt(run, place.dir);
         let began = self.clock.now();
-        let (pid, named) = match named.and_then(|it| Ok((self.starter.start(run, &place)?, it))) {
-            Ok(started) => started,
-            Err(reason) => return self.streams.clear().and(not_started(reason)),
-        };
+        let (pid, named) =
+            match named.and_then(|state| Ok((self.starter.start(run, &place)?, state))) {
+                Ok(started) => started,
+                Err(reason) => return self.streams.clear().and(not_started(reason)),
+            };
         let mut program = self.running(run, pid, began, is_enforced);
         let mut upkeep = Upkeep::Claim(claim);
         if let LinkState::Closed = self.wait_for_end(run, &mut program, &mut upkeep)? {
@@ -73,12 +74,12 @@ impl SlotSupervisor<'_> {
         if run
             .checkpoint
             .as_ref()
-            .is_some_and(|it| it.previous.run_time > Span::ZERO)
+            .is_some_and(|checkpoint| checkpoint.previous.run_time > Span::ZERO)
         {
-            // An earlier attempt may have written them.
+            // An earlier attempt may have written the unchanged outputs.
             finished
                 .missing
-                .retain(|it| it.reason != MissingReason::Unchanged);
+                .retain(|output| output.reason != MissingReason::Unchanged);
         }
         Ok(Some(finished))
     }
@@ -109,7 +110,7 @@ impl SlotSupervisor<'_> {
                     break ExitReason::CannotStart(error.raw_os_error().unwrap_or(libc::EIO));
                 }
             }
-            // This wait can take a minute, which the results of earlier runs must not share.
+            // Send earlier results now, because this wait can take a minute.
             self.flush()?;
             if self.wait_ready(CHECK_INTERVAL)?.has_message
                 && let LinkState::Closed = self.read_messages(Some((run.run_id, &mut program)))?

@@ -18,11 +18,11 @@ use crate::sys;
 /// What a run leaves for the next attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Saving {
-    /// It has no checkpoints, or was not interrupted.
+    /// The run does not use checkpoints, or was not interrupted.
     NotDue,
-    /// The previous snapshot stays.
+    /// The run saved nothing new, so the previous snapshot is kept.
     Nothing,
-    /// It stays too, and what the run has saved may be torn.
+    /// The run's saved state may be incomplete, so the previous snapshot is kept.
     CutShort,
     /// A new snapshot.
     Snapshot,
@@ -30,7 +30,7 @@ pub(super) enum Saving {
 
 impl SlotSupervisor<'_> {
     /// Restores the streams of a run with checkpoints, and reads the files that it names in `dir`.
-    pub(super) fn begin_stretch(
+    pub(super) fn begin_checkpointed_attempt(
         &self,
         run: &RunSpec,
         dir: BorrowedFd<'_>,
@@ -38,7 +38,7 @@ impl SlotSupervisor<'_> {
         let Some(spec) = &run.checkpoint else {
             return Ok(None);
         };
-        // A signal from before its start is not meant for this run.
+        // Discard any SIGTERM that arrived before this run.
         sys::take_pending_sigterm();
         let restored = self.streams.restore(&self.store, &spec.previous);
         restored.map_err(|(name, error)| staging_failure(name, &error))?;
@@ -80,7 +80,8 @@ impl SlotSupervisor<'_> {
         Ok(LinkState::Open)
     }
 
-    /// Decides what an ended run leaves. `before` are the named files in `dir` at its start.
+    /// Decides what a finished run leaves for the next attempt. `before` is the state of its
+    /// checkpoint files in `dir` when it started.
     pub(super) fn saving(
         &self,
         run: &RunSpec,
@@ -98,8 +99,8 @@ impl SlotSupervisor<'_> {
         };
         let has_lost_output =
             program.has_filters && (program.has_outside_signal || sys::take_pending_sigterm());
-        // In the user's directory no snapshot can take the files back, and the streams go with them.
-        // Nor has a snapshot names for the files above the working directory.
+        // An in-place run always counts as complete, because its files cannot be rolled back and
+        // its streams must match them. A snapshot cannot hold files above the working directory.
         let is_whole = run.in_place.is_some()
             || !(program.was_cut_short()
                 || has_lost_output

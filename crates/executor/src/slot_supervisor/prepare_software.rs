@@ -84,7 +84,7 @@ impl SlotSupervisor<'_> {
         let limits = RunSpec::new(run.run_id, Argv::default());
         let mut program = self.running(&limits, pid, self.clock.now(), false);
         require_open(self.wait_for_end(&limits, &mut program, &mut Upkeep::None)?)?;
-        // What it has read and written is no part of the task.
+        // Do not charge the IO of `conda-unpack` to the task.
         self.io.take();
         Ok(
             match (program.stop.and_then(|stop| stop.reason), program.exit) {
@@ -104,5 +104,5 @@ fn require_open(link: LinkState) -> io::Result<()> {
     }
 }
 
-/// Time between two attempts to lock an environment: short beside the time of unpacking one.
+/// The interval between attempts to lock an environment, which is short compared with unpacking it.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);

@@ -243,7 +243,7 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
                 "supervisor" => supervisor,
                 _ => continue,
             };
-            // The death of one may already have caused the death of the next.
+            // This process may already have died with the previous victim.
             let _ = rustix::process::kill_process(victim, Signal::KILL);
         }
         worker.wait().expect("dead");
@@ -255,7 +255,8 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
 
 #[test]
 fn tasks_that_fork_continuously_or_are_stopped_end_with_the_fork_server() {
-    // Each process of the first two starts the next and exits. They end with their sandbox.
+    // In the first two scripts, each process starts its successor and exits, until the sandbox is
+    // removed.
     for script in [
         "hop() { [ -e ready ] && { hop & }; }; touch ready; (hop); sleep 1000",
         "echo '[ -e ready ] && exec setsid -f sh hop' > hop; touch ready; sh hop; sleep 1000",
@@ -328,7 +329,7 @@ fn is_dead(pid: u32) -> bool {
         .is_empty()
 }
 
-/// Reads the process number of the fork server, which the worker writes after starting its task.
+/// Reads the fork server's PID, which the worker prints after starting its task.
 fn read_fork_server_pid(worker: &mut std::process::Child) -> u32 {
     let stdout = std::io::BufReader::new(worker.stdout.take().expect("a pipe"));
     let line = stdout.lines().map_while(Result::ok).find_map(|line| {

@@ -24,7 +24,7 @@ fn a_task_over_its_disk_quota_is_killed() {
         "mkdir -p a/b/c; head -c 2M /dev/zero > a/b/c/x",
         "head -c 2M /dev/zero > x; ln x y; rm x",
         "mkdir a; cd a; head -c 2M /dev/zero > x; chmod 000 x",
-        // It does not end by itself.
+        // This script never exits by itself.
         "while :; do head -c 64K /dev/zero >> x; done",
     ] {
         let finished = supervisor.run(&limited(script));

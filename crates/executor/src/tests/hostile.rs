@@ -15,7 +15,7 @@ mod streams;
 
 /// A script that runs in a sandbox with the inputs `in` and `large`, and the expected result.
 ///
-/// The script finds the path of the protected tree in `PROTECTED`. It exits with [`NOT_HERE`] if the machine does not support the
+/// The script finds the path of the protected tree in `PROTECTED`. It exits with [`EXIT_UNSUPPORTED`] if the machine does not support the
 /// case.
 struct Case {
     name: &'static str,
@@ -24,10 +24,10 @@ struct Case {
     outputs: &'static [&'static str],
     output_bytes_max: u64,
     reason: ExitReason,
-    /// Names and contents.
+    /// The names and contents of the expected outputs.
     taken: Vec<(&'static str, &'static str)>,
     missing: Vec<(String, MissingReason)>,
-    /// Names that match a declaration and are no files of the sandbox.
+    /// Names that match a declaration but are dropped, because they are not regular sandbox files.
     left_out: Vec<&'static str>,
 }
 
@@ -71,7 +71,7 @@ impl Case {
         self
     }
 
-    /// `name` matches a declaration and is left out, because it is no file of the sandbox.
+    /// Expects that `name` is dropped, because it is not a regular sandbox file.
     fn leaves_out(mut self, name: &'static str) -> Self {
         self.left_out.push(name);
         self
@@ -134,12 +134,12 @@ impl Cage {
         let mut run = self.run(case.script, case.outputs);
         run.output_bytes_max = case.output_bytes_max;
         let finished = self.supervisor.run(&run);
-        if finished.reason == ExitReason::Exited(NOT_HERE) {
+        if finished.reason == ExitReason::Exited(EXIT_UNSUPPORTED) {
             skip(case.name, text(&finished.stderr));
         } else {
             self.judge(case, &finished);
         }
-        self.look_after(case.name, &finished.corrupted_inputs);
+        self.assert_intact_after(case.name, &finished.corrupted_inputs);
     }
 
     fn judge(&self, case: &Case, finished: &FinishedRun) {
@@ -151,7 +151,7 @@ impl Cage {
             text(&finished.stderr)
         );
         let left_out = finished.dropped_files.iter();
-        let left_out: Vec<_> = left_out.map(|it| it.name.as_str()).collect();
+        let left_out: Vec<_> = left_out.map(|file| file.name.as_str()).collect();
         assert_eq!(left_out, case.left_out, "{name}");
         let taken = finished.outputs.iter().map(|output| {
             let contents = self.world.contents(output.file.digest);
@@ -172,7 +172,7 @@ impl Cage {
     }
 
     /// Checks the protected tree, the store, the mounts, and the inputs of the next task.
-    fn look_after(&mut self, name: &str, corrupted_inputs: &[Digest]) {
+    fn assert_intact_after(&mut self, name: &str, corrupted_inputs: &[Digest]) {
         self.protected.assert_untouched(name);
         self.world.assert_store_is_sound(name);
         let mounts = fs::read_to_string("/proc/self/mounts").expect("mounts");
@@ -291,16 +291,16 @@ fn try_all_in(mut cage: Cage, area: &str, cases: &[Case]) {
     assert_listed(area, cases.iter().map(|case| case.name));
 }
 
-/// The length of an input that is copied.
+/// The contents of an input that is small enough to be copied.
 const SMALL: &str = "small\n";
 
-/// The length of an input that is linked, or that is a private copy.
+/// Returns the contents of an input that is large enough for a hard link or a private copy.
 fn large() -> String {
     "0123456789abcde\n".repeat(8 << 10)
 }
 
 /// The exit code of a script if the machine does not support the case.
-const NOT_HERE: i32 = 77;
+const EXIT_UNSUPPORTED: i32 = 77;
 
 /// A task that checks its inputs and its slot, writes a long stream, and has an output.
 const NEXT: &str = "cat in large; ls -A; stat -c %a .; [ -z \"$(ls -A $TMPDIR)\" ] || exit 1; ls -A .. | grep -v copies; \

@@ -92,7 +92,7 @@ fn only_what_a_task_wrote_is_returned() {
 }
 
 #[test]
-fn links_to_own_files_are_returned_as_what_they_lead_to_or_as_links() {
+fn internal_symlinks_are_returned_as_contents_or_as_links() {
     let world = World::new("own-links");
     let mut supervisor = world.supervisor(0);
     let script = "echo 42 > run3; ln -s run3 result; mkdir empty; python3 -c '\
@@ -144,7 +144,7 @@ fn thousands_of_outputs_come_in_one_archive() {
 }
 
 #[test]
-fn files_that_no_output_names_are_reported() {
+fn undeclared_files_are_reported() {
     let world = World::new("unnamed");
     let mut supervisor = world.supervisor(0);
     let mut run = outputs(
@@ -159,7 +159,7 @@ fn files_that_no_output_names_are_reported() {
     let unnamed = finished
         .dropped_files
         .iter()
-        .filter(|it| it.reason == DropReason::Unnamed);
+        .filter(|file| file.reason == DropReason::Unnamed);
     let unnamed: Vec<&str> = unnamed.map(|output| output.name.as_str()).collect();
     assert_eq!(unnamed, ["a.gz", "d/b"]);
     world.close();
@@ -258,7 +258,7 @@ fn programs_are_started_as_a_shell_does() {
 }
 
 #[test]
-fn bytes_that_are_no_text_reach_programs_as_they_are() {
+fn non_utf8_arguments_and_variables_are_preserved() {
     let world = World::new("bytes-in-words");
     let mut supervisor = world.supervisor(0);
     let word = os_text::encode(b"caf\xe9");
@@ -316,7 +316,7 @@ fn a_large_input_is_the_stores_own_file_until_a_task_writes_to_it() {
         assert!(finished.corrupted_inputs.is_empty());
         assert!(world.store.verify(large.digest).expect("it is there"));
     }
-    // Unchanged ones are no results, also above the working directory.
+    // Unchanged inputs are not returned, even if they are above the working directory.
     let mut run = outputs(sh("cat ../large | wc -c"), &["*"]);
     run.outputs[0].need = OutputNeed::Optional;
     run.inputs = vec![input("../large")];

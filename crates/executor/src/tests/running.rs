@@ -140,7 +140,7 @@ fn the_environment_is_what_was_given_and_the_sandbox() {
         "HOME=/somewhere\nMUSTER_SANDBOX={sandbox}\nPATH=/usr/bin:/bin\nTMPDIR={temp}\nWORK_QUEUE_SANDBOX={sandbox}"
     );
     assert_eq!(got.join("\n"), wanted);
-    // The worker's, which is this process's.
+    // Tasks get the umask of the worker, which is this process.
     let umask = Command::new("sh").args(["-c", "umask"]).output();
     let umask = String::from_utf8(umask.expect("a shell").stdout).expect("text");
     let finished = supervisor.sh("pwd; umask; ls -A; ls /proc/self/fd; cat");
@@ -309,7 +309,7 @@ fn a_program_that_fails_while_the_disk_is_full_has_lacked_space() {
     let world = World::new("full-disk");
     let mut supervisor = world.supervisor(0);
     assert_eq!(supervisor.sh("exit 1").reason, ExitReason::Exited(1));
-    // What another slot does before it frees space.
+    // Record a full disk, as another slot does before it frees space.
     let mark = world.store.root().join("disk-was-full");
     let failed = supervisor.sh(&format!("touch {}; exit 1", mark.display()));
     assert!(

@@ -3,7 +3,8 @@
 use super::*;
 use crate::function_server::EXIT_CODE_UNANSWERED;
 
-/// Prints its process number, then runs each call as Python code. The code sets the exit code `code`, and `stays`.
+/// A function server that prints its PID for each call, and runs the call as Python code. The code
+/// may set the variables `code` and `stays`, which form the answer.
 const SERVER: &str = "\
 import os, socket, struct, sys, time
 link = socket.socket(fileno=os.dup(0))
@@ -29,8 +30,8 @@ fn call(argv: &[&str]) -> RunSpec {
     run
 }
 
-/// Returns the process number of the server and the output of a call.
-fn said(finished: &FinishedRun) -> (i32, &str) {
+/// Returns the server's PID and the output of a call.
+fn pid_and_output(finished: &FinishedRun) -> (i32, &str) {
     let (pid, rest) = text(&finished.stdout)
         .split_once(' ')
         .expect("the server's number");
@@ -38,7 +39,7 @@ fn said(finished: &FinishedRun) -> (i32, &str) {
 }
 
 #[test]
-fn a_server_stays_from_call_to_call_and_finds_its_sandbox_as_a_program_does() {
+fn server_is_reused_with_a_fresh_sandbox_for_each_call() {
     let world = World::new("server");
     let mut supervisor = world.supervisor(0);
     let print =
@@ -47,10 +48,14 @@ fn a_server_stays_from_call_to_call_and_finds_its_sandbox_as_a_program_does() {
     run.inputs.push(world.input("in/put", "contents"));
     let first = supervisor.run(&run);
     assert_eq!(first.reason, ExitReason::Exited(0));
-    let (pid, names) = said(&first);
+    let (pid, names) = pid_and_output(&first);
     assert_eq!(names, "in");
     let second = supervisor.run(&call(&[print]));
-    assert_eq!(said(&second), (pid, ""), "what the first call left is gone");
+    assert_eq!(
+        pid_and_output(&second),
+        (pid, ""),
+        "what the first call left is gone"
+    );
     let mut third = outputs(
         call(&["open('out', 'w').write(words[1]); code = 5", "text"]),
         &["out"],
@@ -58,7 +63,7 @@ fn a_server_stays_from_call_to_call_and_finds_its_sandbox_as_a_program_does() {
     third.run_id = 3;
     let third = supervisor.run(&third);
     assert_eq!(
-        (&third.reason, said(&third).0),
+        (&third.reason, pid_and_output(&third).0),
         (&ExitReason::Exited(5), pid)
     );
     assert_eq!(world.contents(third.outputs[0].file.digest), b"text");
@@ -66,7 +71,7 @@ fn a_server_stays_from_call_to_call_and_finds_its_sandbox_as_a_program_does() {
 }
 
 #[test]
-fn the_answer_is_the_exit_code_and_work_is_counted_call_by_call() {
+fn each_call_reports_its_own_exit_code_and_cpu_time() {
     let world = World::new("answers");
     let mut supervisor = world.supervisor(0);
     let busy =
@@ -85,7 +90,7 @@ fn a_long_call_arrives_whole() {
     let mut supervisor = world.supervisor(0);
     let long = "x".repeat(120_000);
     let finished = supervisor.run(&call(&["os.write(1, str(len(words[1])).encode())", &long]));
-    assert_eq!(said(&finished).1, "120000");
+    assert_eq!(pid_and_output(&finished).1, "120000");
     world.close();
 }
 
@@ -108,11 +113,11 @@ fn a_server_that_ends_without_an_answer_has_failed_and_is_followed_by_another() 
             ExitReason::Exited(EXIT_CODE_UNANSWERED),
         ),
     ] {
-        let before = said(&supervisor.run(&call(&["pass"]))).0;
+        let before = pid_and_output(&supervisor.run(&call(&["pass"]))).0;
         assert_eq!(supervisor.run(&call(&[crash])).reason, reason, "{crash}");
         let after = supervisor.run(&call(&["pass"]));
         assert_eq!(after.reason, ExitReason::Exited(0), "{crash}");
-        assert_ne!(said(&after).0, before, "{crash}");
+        assert_ne!(pid_and_output(&after).0, before, "{crash}");
     }
     world.close();
 }
@@ -131,7 +136,11 @@ fn a_server_that_wants_to_leave_or_leaves_processes_behind_is_ended_with_them() 
         assert_eq!(marked(&mark), [0; 0], "{leaving}");
         let next = supervisor.run(&run);
         assert_eq!(next.reason, ExitReason::Exited(0));
-        assert_ne!(said(&first).0, said(&next).0, "{leaving}");
+        assert_ne!(
+            pid_and_output(&first).0,
+            pid_and_output(&next).0,
+            "{leaving}"
+        );
     }
     world.close();
 }
@@ -152,7 +161,7 @@ fn a_server_ends_before_another_program_runs() {
     let other = supervisor.run(&call(&[
         "os.write(1, os.environ.get('MARK', 'none').encode())",
     ]));
-    assert_eq!(said(&other).1, "none");
+    assert_eq!(pid_and_output(&other).1, "none");
     assert_eq!(marked(&mark), [0; 0]);
     world.close();
 }
@@ -184,7 +193,11 @@ fn a_call_can_be_cancelled_and_has_its_limits() {
         "a long stream is kept whole"
     );
     let finished = supervisor.run(&call(&["os.write(1, b'z')"]));
-    assert_eq!(said(&finished).1, "z", "and the next has one of its own");
+    assert_eq!(
+        pid_and_output(&finished).1,
+        "z",
+        "and the next has one of its own"
+    );
     assert_eq!(
         supervisor.run(&call(&["pass"])).reason,
         ExitReason::Exited(0)
@@ -199,23 +212,23 @@ fn a_server_that_dies_between_calls_is_replaced() {
     let mark = mark("between");
     let mut run = call(&["pass"]);
     run.environment.push(("MARK".into(), mark.clone()));
-    let first = said(&supervisor.run(&run)).0;
+    let first = pid_and_output(&supervisor.run(&run)).0;
     let servers = marked(&mark);
     for pid in &servers {
         let pid = Pid::from_raw(*pid).expect("a process");
         rustix::process::kill_process(pid, Signal::KILL).expect("killed");
     }
-    // Its environment is unreadable before the process is gone, and before its supervisor can notice.
+    // Wait until the server is reaped. Its mark disappears before the supervisor notices the exit.
     let is_known = |pid: &i32| !Path::new(&format!("/proc/{pid}")).exists();
     until("its supervisor knows", || servers.iter().all(is_known));
     let second = supervisor.run(&run);
     assert_eq!(second.reason, ExitReason::Exited(0));
-    assert_ne!(said(&second).0, first);
+    assert_ne!(pid_and_output(&second).0, first);
     world.close();
 }
 
 #[test]
-fn a_server_cannot_be_started_as_a_program_cannot() {
+fn missing_server_program_is_reported_as_not_found() {
     let world = World::new("unstarted");
     let mut supervisor = world.supervisor(0);
     let mut run = exec(&["no-such-program"]);

@@ -89,7 +89,7 @@ fn a_task_runs_in_an_image_by_apptainer() {
 }
 
 #[test]
-fn what_is_no_archive_is_named() {
+fn invalid_software_archive_is_reported_by_name() {
     let world = World::new("no-software");
     let path = world.root.join("text");
     fs::write(&path, "no archive").expect("a file");
@@ -165,7 +165,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
     for end in ["cancel", "supervisor", "fork server"] {
         let world = World::confined("software-death", Confinement::Subreaper);
         let mark = mark("software-death");
-        // It hangs the first time, with a damaged environment.
+        // The first `conda-unpack` damages the environment and then hangs.
         let relocate = format!(
             "cd ${{0%/*}}; mkdir ../../once || exit 0; rm tool; MARK={mark} setsid -w sleep 1000"
         );

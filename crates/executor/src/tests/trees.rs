@@ -42,7 +42,7 @@ fn each_run_sees_and_returns_what_it_would_with_a_directory_that_is_unpacked_ane
                 sh(&format!("{LISTING}; {change}")),
                 &["data/*/*", "data/l*e"],
             );
-            (run.outputs.iter_mut()).for_each(|it| it.need = OutputNeed::Optional);
+            (run.outputs.iter_mut()).for_each(|output| output.need = OutputNeed::Optional);
             run.outputs.truncate(rng.below(2) as usize * 2);
             let with_padding = |padding| RunSpec {
                 inputs: directory(&world, padding),
@@ -52,10 +52,17 @@ fn each_run_sees_and_returns_what_it_would_with_a_directory_that_is_unpacked_ane
             let wanted = oracle.run(&with_padding(0));
             let found = supervisors[rng.below(2) as usize].run(&with_padding(TREE_PADDING));
 
-            let seen = |it: &FinishedRun| {
-                let files = it.outputs.iter().map(|it| (it.name.clone(), it.file.bytes));
+            let seen = |finished: &FinishedRun| {
+                let files = finished
+                    .outputs
+                    .iter()
+                    .map(|output| (output.name.clone(), output.file.bytes));
                 let files = Vec::from_iter(files);
-                (it.reason.clone(), text(&it.stdout).to_owned(), files)
+                (
+                    finished.reason.clone(),
+                    text(&finished.stdout).to_owned(),
+                    files,
+                )
             };
             assert_eq!(seen(&found), seen(&wanted), "{confinement:?}: {change}");
         }
@@ -154,7 +161,7 @@ fn known_contents_with_another_time_are_placed_beside_a_directory() {
     }
 }
 
-/// Returns the inputs of the directory `data`. Zeros behind its archive's end make that longer.
+/// Returns the inputs of the directory `data`, with `padding` zero bytes appended to its archive.
 fn directory(world: &World, padding: usize) -> Vec<InputFile> {
     let attributes = |mode| FileAttributes {
         mode,

@@ -348,7 +348,7 @@ fn an_archive_counts_against_the_limit_of_files_and_not_against_that_of_the_disk
     assert_eq!(end_with(&gzipped(&large)), ExitReason::Exited(0));
     let (many, liar) = (end_with(&many.done()), end_with(liar.as_bytes()));
     let resource = Resource::Files;
-    assert!(matches!(many, ExitReason::Exhausted { resource: it, .. } if it == resource));
+    assert!(matches!(many, ExitReason::Exhausted { resource: found, .. } if found == resource));
     assert!(matches!(liar, ExitReason::BadArchive { .. }), "{liar:?}");
     assert_eq!(supervisor.sh("ls -A").stdout, CapturedStream::default());
     world.close();

@@ -161,7 +161,7 @@ fn no_task_writes_to_the_private_copy_of_another() {
             "{what}"
         );
         borrow(&mut cage);
-        cage.look_after(what, &[]);
+        cage.assert_intact_after(what, &[]);
     }
     cage.close();
 }
@@ -179,7 +179,7 @@ fn inputs_with_conflicting_paths_are_not_staged() {
         let finished = cage.supervisor.run(&run);
         let is_named = matches!(&finished.reason, ExitReason::StagingFailed { name, .. } if *name == rel(clash));
         assert!(is_named, "{names:?}: {finished:?}");
-        cage.look_after(clash, &[]);
+        cage.assert_intact_after(clash, &[]);
     }
     cage.close();
 }

@@ -58,7 +58,7 @@ fn a_hostile_name_is_refused_or_stays_inside() {
             (name, run.inputs[0].file),
             "{case}"
         );
-        cage.look_after(case, &[]);
+        cage.assert_intact_after(case, &[]);
     }
     cage.close();
     let refused = refused.iter().map(|(case, ..)| *case);

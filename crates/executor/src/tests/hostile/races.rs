@@ -54,10 +54,17 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
     let root = scratch("race");
     let protected = ProtectedTree::create(&root.join("protected"));
     let store = ContentStore::open(&root.join("store")).expect("a store");
-    for (case, output, change, whys) in cases {
+    for (case, output, change, expected_reasons) in cases {
         let dir = root.join("box");
         fs::create_dir(&dir).expect("a directory");
-        let seen = collect_while(&store, &dir, protected.path(), output, change, whys);
+        let seen = collect_while(
+            &store,
+            &dir,
+            protected.path(),
+            output,
+            change,
+            expected_reasons,
+        );
         assert_eq!(
             seen,
             [true, true],
@@ -88,7 +95,7 @@ fn collect_while(
     protected: &Path,
     output: &str,
     change: Change,
-    whys: &[MissingReason],
+    expected_reasons: &[MissingReason],
 ) -> [bool; 2] {
     let run = outputs(sh("true"), &[output]);
     let opened = fs::File::open(dir).expect("a directory");
@@ -113,14 +120,16 @@ fn collect_while(
                             seen[0] = true;
                         }
                         for missing in collected.missing {
-                            seen[1] |= whys.contains(&missing.reason);
-                            let is_allowed = whys.contains(&missing.reason)
+                            seen[1] |= expected_reasons.contains(&missing.reason);
+                            let is_allowed = expected_reasons.contains(&missing.reason)
                                 || missing.reason == MissingReason::Absent;
                             assert!(is_allowed, "{missing:?}");
                         }
                     }
                     // The entry was changed between two checks.
-                    Err(ExitReason::CollectingFailed { .. }) => seen[1] |= whys.is_empty(),
+                    Err(ExitReason::CollectingFailed { .. }) => {
+                        seen[1] |= expected_reasons.is_empty()
+                    }
                     Err(reason) => panic!("{reason:?}"),
                 }
                 if seen == [true, true] {
@@ -194,7 +203,7 @@ fn beside(change: impl Fn() + Sync, work: impl FnOnce()) {
 }
 
 fn link_for_file(dir: &Path, protected: &Path) {
-    // The collector may have moved any of them meanwhile.
+    // Errors are ignored, because the collector may move these files at any time.
     let _ = fs::write(dir.join("f"), MINE);
     let _ = fs::rename(dir.join("f"), dir.join("out"));
     let _ = symlink(protected.join("precious"), dir.join("l"));

@@ -53,7 +53,7 @@ fn a_worker_starts_whatever_an_earlier_one_has_left() {
             supervisor,
             inputs,
         };
-        cage.look_after(case, &[]);
+        cage.assert_intact_after(case, &[]);
         cage.close();
     }
     assert_listed("start", cases.map(|(case, _)| case));

@@ -113,7 +113,7 @@ fn a_long_stream_is_stored_even_if_its_name_is_taken() {
         let finished = cage.supervisor.run(&run);
         let kept = finished.stdout.file.expect("kept");
         assert!(cage.world.contents(kept) == whole.as_bytes(), "{turn}");
-        cage.look_after(turn, &[]);
+        cage.assert_intact_after(turn, &[]);
     }
     cage.close();
 }
