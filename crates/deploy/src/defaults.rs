@@ -12,7 +12,7 @@ const CACHE_BYTES: u64 = 50 << 30;
 /// The directory for sandboxes of failed tasks, in the state directory of the user who runs the worker.
 pub const KEPT_SANDBOXES: &str = "failed";
 
-/// The same in a home directory on a file server, whose quota is often 50 GB for everything.
+/// The default cache size limit in a network home directory, whose total quota is often 50 GB.
 const HOME_CACHE_BYTES: u64 = 5 << 30;
 
 /// Returns the size limit of a cache in `dir`, which may not exist yet.
@@ -22,7 +22,7 @@ pub fn cache_bytes(dir: &std::path::Path) -> u64 {
     let is_remote_home = || {
         let dir = dir
             .ancestors()
-            .find_map(|it| std::fs::File::open(it).ok())?;
+            .find_map(|ancestor| std::fs::File::open(ancestor).ok())?;
         let home = std::fs::metadata(std::env::var_os("HOME")?).ok()?;
         Some(
             muster_store::FileSystem::of(&dir).ok()?.is_remote()

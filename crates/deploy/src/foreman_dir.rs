@@ -34,7 +34,7 @@ pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
     }
 }
 
-/// The site cannot be told.
+/// The site that a command refers to cannot be determined, or its rules cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum NoSite {
     #[error("no site is specified: give --site; the sites are {}", .0.join(", "))]

@@ -31,7 +31,8 @@ impl From<JoinError> for CommandError {
     }
 }
 
-/// Joins under `name`. Earlier keys are moved aside if they are an authority, or with `replaces`.
+/// Joins under `name`. Existing keys are moved aside if they include an authority key, or if
+/// `replaces` is set.
 pub fn join_as(
     dir: &Path,
     token: &Token,
@@ -49,7 +50,7 @@ pub fn join_as(
     })
 }
 
-/// Joins under the user's own name, with a number if another person has that.
+/// Joins under the user's own name, appending a number if the name is taken.
 pub fn join_with_free_name(
     dir: &Path,
     token: &Token,
@@ -75,5 +76,5 @@ fn own_name() -> String {
     if is_name(&name) { name } else { host }
 }
 
-/// The greatest number behind a name that was not chosen.
+/// The largest numeric suffix to try for an automatically chosen name.
 const NUMBERED_NAMES_MAX: u32 = 50;

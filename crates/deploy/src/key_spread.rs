@@ -22,27 +22,27 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::catalog_addresses::replicas_of;
 use crate::notice::{Notice, notify};
 
-/// Who has the list.
+/// Tracks which processes have received the key list.
 #[derive(Debug, Default)]
 pub struct Spread {
-    /// The processes that have said so to this command.
+    /// The processes that confirmed the list directly to this command.
     told: BTreeMap<Peer, SocketAddr>,
-    /// The keys of their hosts.
+    /// The host keys of the processes in `told`.
     hosts: BTreeSet<Digest>,
-    /// The processes that were found and have not.
+    /// The processes that were found but did not confirm.
     silent: BTreeSet<String>,
     /// The hosts on which masters run that this command has not found.
     pub unknown_masters: Vec<Peer>,
 }
 
-/// A process that is to be told: its name for people, and its addresses.
+/// The display name and addresses of a process that should receive the list.
 type Target = (String, Vec<String>);
 
 impl Spread {
     /// Sends the list, and prints who has confirmed it.
     ///
     /// # Errors
-    /// The keys cannot be read.
+    /// Fails if the keys cannot be read.
     pub async fn run(authority: &Authority, args: &MasterLocation) -> Result<Spread, CommandError> {
         let credentials = Arc::new(user_credentials(args.keys.clone())?);
         let mut replicas = replicas_of(args);
@@ -54,7 +54,7 @@ impl Spread {
             let address = find_master::find_on_this_host(&project).ok().flatten();
             targets.push((
                 format!("the master of {project}"),
-                Vec::from_iter(address.map(|it| it.to_string())),
+                Vec::from_iter(address.map(|address| address.to_string())),
             ));
         }
         let mut spread = Spread::default();
@@ -70,8 +70,8 @@ impl Spread {
             spread.tell_all(targets, &credentials, args).await;
         }
         let mut hosts = authority.members()?;
-        hosts.retain(|it| {
-            it.revoked.is_none() && !spread.hosts.contains(&it.key) && has_daemons(it)
+        hosts.retain(|host| {
+            host.revoked.is_none() && !spread.hosts.contains(&host.key) && has_daemons(host)
         });
         let confirmed = async {
             while !hosts.iter().all(|host| authority.has_confirmed(host)) {
@@ -80,20 +80,20 @@ impl Spread {
         };
         timeout(CONFIRMATION_TIMEOUT, confirmed).await.ok();
         spread.report(authority, &hosts);
-        // A host with the role of a master may have no project, as that of a standby.
-        let master_prefix = |it: &JoinedMember| format!("{}/master/", it.peer.site);
-        let may_be_silent = |it: &JoinedMember| {
+        // A host with the master role may have no project, for example if it runs a standby.
+        let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
+        let may_be_silent = |host: &JoinedMember| {
             spread
                 .silent
                 .iter()
-                .any(|name| name.starts_with(&master_prefix(it)))
+                .any(|name| name.starts_with(&master_prefix(host)))
         };
-        hosts.retain(|it| {
-            it.peer.role == Role::Master
-                && authority.has_confirmed(it)
-                && (!has_all_projects || may_be_silent(it))
+        hosts.retain(|host| {
+            host.peer.role == Role::Master
+                && authority.has_confirmed(host)
+                && (!has_all_projects || may_be_silent(host))
         });
-        spread.unknown_masters = hosts.into_iter().map(|it| it.peer).collect();
+        spread.unknown_masters = hosts.into_iter().map(|host| host.peer).collect();
         Ok(spread)
     }
 
@@ -106,7 +106,8 @@ impl Spread {
         masters.map(|(peer, address)| (peer.name.as_str(), *address))
     }
 
-    /// Tells the processes that tokens have named, and returns the replicas among them. The others may be gone for good.
+    /// Sends the list to the addresses named in invitations, and returns the catalog replicas among
+    /// them. Addresses that do not answer are not reported, because they may be obsolete.
     async fn find_catalog(
         &mut self,
         authority: &Authority,
@@ -117,7 +118,7 @@ impl Spread {
         let targets = authority
             .invited_addresses()
             .into_iter()
-            .map(|it| (it.clone(), vec![it]));
+            .map(|address| (address.clone(), vec![address]));
         self.tell_all(targets.collect(), credentials, args).await;
         self.silent = silent;
         let replicas = self
@@ -174,8 +175,8 @@ impl Spread {
         let named = |has: bool| {
             hosts
                 .iter()
-                .filter(move |it| authority.has_confirmed(it) == has)
-                .map(|it| format!("the host {}", it.peer))
+                .filter(move |host| authority.has_confirmed(host) == has)
+                .map(|host| format!("the host {}", host.peer))
         };
         let confirmed: Vec<String> = self
             .told
@@ -185,14 +186,14 @@ impl Spread {
             .collect();
         // A foreman behind NAT cannot be reached from here, so it sends its own confirmation.
         let has_confirmed = |name: &String| {
-            let is_its_host = |it: &&JoinedMember| {
-                name.starts_with(&format!("{}/foreman/", it.peer.site))
-                    && it.peer.role == Role::Foreman
+            let is_its_host = |host: &&JoinedMember| {
+                name.starts_with(&format!("{}/foreman/", host.peer.site))
+                    && host.peer.role == Role::Foreman
             };
             hosts
                 .iter()
                 .filter(is_its_host)
-                .any(|it| authority.has_confirmed(it))
+                .any(|host| authority.has_confirmed(host))
         };
         let silent = self.silent.iter().filter(|name| !has_confirmed(name));
         let silent: Vec<String> = silent.cloned().chain(named(false)).collect();
@@ -274,6 +275,7 @@ pub fn location_at(address: SocketAddr, args: &MasterLocation) -> MasterLocation
 const TELL_TIMEOUT: Duration = Duration::from_millis(2_500);
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time for which hosts that this command cannot find may take to confirm. They ask every three seconds.
+/// How long to wait for confirmations from hosts that this command cannot find. Those hosts poll
+/// every three seconds.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -27,7 +27,8 @@ impl ParentLink for ClientLink {
             None => connect(parent.near_address(), parent.role, &parent.keys).await?,
         };
         client.report_pools(pools).await?;
-        // Workers come first: a task that one has taken by then no longer counts as waiting.
+        // Query the workers before the demand, so that a task that a worker has taken no longer
+        // counts as waiting.
         let mut children = client.status().await?.links;
         children.retain(|link| link.is_below);
         // A master of an earlier release does not report its demand.

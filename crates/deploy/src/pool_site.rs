@@ -22,9 +22,8 @@ use crate::waiting::Waiting;
 
 /// The foreman of a site, and the directory of its pools.
 pub struct Site {
-    /// The name of the site.
     pub name: String,
-    /// The state directory of its foreman.
+    /// The foreman's state directory.
     pub state_dir: PathBuf,
 }
 
@@ -37,12 +36,12 @@ impl Site {
         })
     }
 
-    /// Returns the directory of its pools.
     pub fn pools(&self) -> PathBuf {
         pools_of(&self.state_dir)
     }
 
-    /// Returns the right to keep its pools; none if its foreman runs, which does so.
+    /// Locks the site's pools. Returns `None` if the lock is taken, as it is while the foreman
+    /// runs.
     pub fn lock(&self) -> Option<DirLock> {
         DirLock::acquire(&self.pools()).ok()
     }
@@ -87,7 +86,8 @@ pub fn check_with_batch_system(
     Ok(())
 }
 
-/// Asks the batch system, or each host, whether it would take a job. Returns no answer if it has no such command.
+/// Asks the batch system, or each host, whether it would accept a job. Returns no answers if the
+/// batch system has no dry-run command.
 pub fn ask_for_job(
     site: &Site,
     dir: &PoolDir,
@@ -194,5 +194,5 @@ impl Diagnostic for PoolError {
     }
 }
 
-/// The time between two looks at a pool.
+/// How often to poll a pool's state.
 pub const INTERVAL: Duration = Duration::from_millis(200);

@@ -80,7 +80,7 @@ pub struct SiteRecord {
     pub ssh: Option<String>,
     /// The values of `--address`.
     pub addresses: Vec<String>,
-    /// The project for which it was added.
+    /// The project for which the site was added.
     pub project: Option<String>,
     /// Whether `muster up` could not log in. It does not try again until `site add` has succeeded.
     pub needs_login: bool,

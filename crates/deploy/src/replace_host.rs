@@ -180,7 +180,8 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     Daemon::master(project)?.uninstall()
 }
 
-/// A backup allows the host that wrote it as a standby, and `net check` would miss that standby.
+/// Removes the lost host from the allowed standbys. A backup allows the host that wrote it, which
+/// `net check` would then report as a missing standby.
 fn deny_lost_host(master: &MasterLocation) -> Result<(), CommandError> {
     let members = Authority::open_or_create(&dirs::keys()?)?.members()?;
     if let (_, Reply::StandbyHosts(keys)) =

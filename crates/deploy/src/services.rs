@@ -23,7 +23,7 @@ use self::launch::Launch;
 use crate::notice::{Notice, notify};
 use crate::waiting::Waiting;
 
-/// What keeps services running.
+/// The service manager that keeps services running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manager {
     /// The user's systemd, which outlives a logout.
@@ -37,7 +37,8 @@ pub enum Manager {
 }
 
 impl Manager {
-    /// Returns the best one of this host. Asks the host to let systemd outlive a logout.
+    /// Returns the best manager on this host. Tries to enable lingering, so that the user's systemd
+    /// outlives a logout.
     pub fn find() -> Manager {
         let has_systemd = systemd::is_available();
         if has_systemd && systemd::outlives_logout() {
@@ -77,13 +78,13 @@ impl Manager {
         Launch::detached(definition)
     }
 
-    /// Stores a service, ends the process of the `earlier` one, and starts it.
+    /// Saves and starts `definition` in place of the `earlier` service, whose process is stopped.
     pub fn replace(
         self,
         earlier: &ServiceDefinition,
         definition: &ServiceDefinition,
     ) -> Result<Launch, CommandError> {
-        // First, because cron or systemd may start it at any moment.
+        // Save first, because cron or systemd may start the service at any moment.
         definition.save()?;
         end_process(earlier)?;
         self.install(definition)
@@ -99,8 +100,8 @@ impl Manager {
     }
 }
 
-/// Makes a service run as `wanted` says, and returns its address when it is ready. If it does not get
-/// ready, all is as it was before.
+/// Makes a service run as `wanted`, and returns its address once it is ready. Rolls the change back
+/// if the service does not become ready.
 pub fn converge(manager: Manager, wanted: &ServiceDefinition) -> Result<String, CommandError> {
     let _waiting = Waiting::for_event(&format!(
         "{} to start; its log is {}",
@@ -120,7 +121,7 @@ pub fn converge(manager: Manager, wanted: &ServiceDefinition) -> Result<String, 
     if ready.is_err() {
         let undone = match &earlier {
             Some(earlier) => (manager.replace(wanted, earlier))
-                .and_then(|mut it| it.wait_until_ready())
+                .and_then(|mut restored| restored.wait_until_ready())
                 .map(|_| {
                     notify(&Notice::ServiceRestored {
                         service: earlier.name().to_owned(),
@@ -190,7 +191,7 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
 /// Stops the process of a service, if it runs on this host.
 pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
     if let Whereabouts::Process(pid) = definition.whereabouts()? {
-        // It may have ended just now.
+        // Errors are ignored, because the process may have exited already.
         let send = |signal| {
             i32::try_from(pid)
                 .ok()
@@ -199,7 +200,7 @@ pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
         };
         send(Signal::TERM);
         if !definition.wait_for_end(pid)? {
-            // A daemon loses nothing by that.
+            // Killing a daemon loses no data.
             send(Signal::KILL);
             definition.wait_for_end(pid)?;
         }

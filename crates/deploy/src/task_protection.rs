@@ -69,7 +69,7 @@ impl ProtectionArgs {
     /// Returns the limits of a worker's tasks. `identity` is the file of its certificate, if it was given one.
     ///
     /// # Errors
-    /// The kernel lacks the means that were asked for.
+    /// Fails if the kernel lacks the requested mechanism.
     pub fn protection(
         &self,
         worker: &DaemonOptions,
@@ -130,7 +130,8 @@ impl ProtectionArgs {
             .hide_keys
             .to_possible_value()
             .filter(|_| self.hide_keys != HideKeys::Auto);
-        let mut options = Vec::from_iter(means.map(|it| format!("--hide-keys={}", it.get_name())));
+        let mut options =
+            Vec::from_iter(means.map(|choice| format!("--hide-keys={}", choice.get_name())));
         let hidden = self
             .hide
             .iter()
@@ -162,7 +163,7 @@ impl ProtectionArgs {
             HideKeys::Never => Ok(Protection::None),
             HideKeys::Auto => Ok([Protection::Namespace, Protection::Landlock]
                 .into_iter()
-                .find(|it| is_available(*it))
+                .find(|protection| is_available(*protection))
                 .unwrap_or(Protection::None)),
         }
     }
@@ -180,7 +181,7 @@ fn with_former_keys(dir: &Path) -> Vec<PathBuf> {
         path.file_stem() == dir.file_stem()
             && path
                 .extension()
-                .is_some_and(|it| it.as_encoded_bytes().starts_with(b"until-"))
+                .is_some_and(|extension| extension.as_encoded_bytes().starts_with(b"until-"))
     };
     siblings
         .map(|entry| entry.path())
@@ -189,15 +190,15 @@ fn with_former_keys(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Lets this user's workers hide a directory of state or keys that an option has named. Without a usable home
-/// directory, only the worker that has it hides it.
+/// Creates a custom state or key directory, and registers it so that all of this user's workers
+/// hide it. Without a usable home directory, only the worker that uses the directory hides it.
 pub fn register_hidden_dir(dir: &Path) {
     if dirs::create_private(dir).is_ok() {
         register_hidden(dir);
     }
 }
 
-/// Does the same for a file of credentials, or a directory that exists.
+/// Registers a credentials file or an existing directory, so that this user's workers hide it.
 pub fn register_hidden(path: &Path) {
     let (Some(links), Ok(dir)) = (links_dir(), std::path::absolute(path)) else {
         return;
@@ -225,7 +226,7 @@ pub fn register_hidden(path: &Path) {
 fn ssh_pools_dir() -> Option<PathBuf> {
     let named = |name| {
         std::env::var_os(name)
-            .filter(|it| !it.is_empty())
+            .filter(|path| !path.is_empty())
             .map(PathBuf::from)
     };
     let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")));

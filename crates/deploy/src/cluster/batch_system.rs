@@ -32,7 +32,7 @@ pub enum PoolChoice {
 }
 
 impl PoolChoice {
-    /// Returns the system that it names, if it names one.
+    /// Returns the chosen batch system, or `None` for `auto` and `none`.
     pub fn system(self) -> Option<BatchSystem> {
         BatchSystem::named(self.to_possible_value()?.get_name())
     }
@@ -52,7 +52,7 @@ pub fn detect() -> Result<BatchSystem, ClusterError> {
             .filter_map(|system| Some((system.signs()?, system))),
     );
     installed.retain(|(signs, _)| is_installed(signs.program));
-    // A loaded module says which one the user means.
+    // Prefer a system whose variable is set, because the user has loaded its module.
     installed.index_sort_by_key(|(signs, _)| !has_variable(signs));
     let mut silent = None;
     for (signs, system) in installed {

@@ -58,5 +58,5 @@ fn replicas_for_others(location: &MasterLocation) -> Result<Vec<String>, Command
     Ok(replicas)
 }
 
-/// The time that a new token waits for the list of replicas.
+/// How long to wait for the list of replicas when creating a token.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -27,7 +27,7 @@ use crate::waiting::wait_for;
 /// A daemon that may or may not be installed.
 pub struct Daemon {
     role: &'static str,
-    /// Its project or site.
+    /// The name of the daemon's project or site.
     pub name: String,
     service: String,
     pub state_dir: PathBuf,
@@ -50,7 +50,7 @@ impl Daemon {
             state_dir,
             MASTER_PORT,
         )?
-        .beside_others(&format!("masters/{project}"))
+        .separate_if_taken(&format!("masters/{project}"))
     }
 
     /// Finds the masters that were installed with `--standby`.
@@ -84,7 +84,7 @@ impl Daemon {
             state_dir,
             CATALOG_PORT,
         )?
-        .beside_others("catalogs/default")
+        .separate_if_taken("catalogs/default")
     }
 
     fn find(
@@ -110,7 +110,7 @@ impl Daemon {
 
     /// Chooses another service name and state directory if the usual ones belong to other keys.
     /// `relative_dir` is the daemon's place within a state directory.
-    fn beside_others(self, relative_dir: &str) -> Result<Daemon, CommandError> {
+    fn separate_if_taken(self, relative_dir: &str) -> Result<Daemon, CommandError> {
         let site = site_keys::selected();
         let (owner, root) = match site {
             Some(site) => (site.name.as_str(), site.root.clone()),
@@ -177,7 +177,7 @@ impl Daemon {
         Ok(self)
     }
 
-    /// Fails if a process that is no service has the state directory.
+    /// Fails if a manually started process holds the lock on the state directory.
     pub fn refuse_manual_start(&self) -> Result<(), CommandError> {
         if self.whereabouts()? == Whereabouts::Stopped
             && let Some(holder) = self.holder()
@@ -202,7 +202,7 @@ impl Daemon {
                 .is_ok_and(|found| found.ends_with(line.as_bytes()))
             && let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw)
         {
-            // It may have ended just now.
+            // The process may have exited already.
             kill_process(pid, Signal::TERM).ok();
             wait_for(
                 &format!("the earlier {} to stop", self.role),
@@ -220,26 +220,26 @@ impl Daemon {
             .filter(|error| matches!(error, LockError::Held { .. }))
     }
 
-    /// Returns where its service runs.
+    /// Returns where the daemon's service runs.
     pub fn whereabouts(&self) -> Result<Whereabouts, CommandError> {
         self.installed
             .as_ref()
             .map_or(Ok(Whereabouts::Stopped), ServiceDefinition::whereabouts)
     }
 
-    /// Returns the arguments of its service, if it is installed.
+    /// Returns the service's arguments, or nothing if it is not installed.
     pub fn words(&self) -> &[String] {
         self.installed
             .as_ref()
             .map_or(&[], ServiceDefinition::words)
     }
 
-    /// Returns whether its service has this argument.
     pub fn has_argument(&self, argument: &str) -> bool {
         self.words().iter().any(|word| word == argument)
     }
 
-    /// Starts it with this program. A new service gets `command`; an existing one keeps its arguments.
+    /// Starts the daemon with the current executable. A new service gets `command`; an existing
+    /// service keeps its arguments.
     pub fn start(&self, manager: Manager, command: &[&str]) -> Result<Started, CommandError> {
         let words = if self.installed.is_some() {
             self.words().to_vec()
@@ -257,7 +257,7 @@ impl Daemon {
         Ok(vec![Step::Daemon(self.start(manager, &[])?)])
     }
 
-    /// Returns its service with this program and these arguments.
+    /// Returns a service definition that runs the current executable with the arguments `words`.
     pub fn definition(&self, words: &[String]) -> Result<ServiceDefinition, CommandError> {
         match &self.installed {
             Some(installed) => installed.with_command(words),
@@ -322,7 +322,7 @@ impl Daemon {
             .try_for_each(services::remove)
     }
 
-    /// Returns the port that it tries first: its last port, or else the default.
+    /// Returns the port that the daemon tries first: its last port, or else the default.
     pub fn port(&self) -> u16 {
         private_file::read(&self.state_dir.join(PORT_FILE))
             .ok()
@@ -330,7 +330,7 @@ impl Daemon {
             .unwrap_or(self.default_port)
     }
 
-    /// Makes it try this port first.
+    /// Makes the daemon try `port` first.
     pub fn prefer_port(&self, port: u16) -> Result<(), CommandError> {
         Ok(private_file::write(&self.state_dir.join(PORT_FILE), &port)?)
     }

@@ -14,7 +14,7 @@ use crate::pool_site::Site;
 use crate::private_file;
 use crate::remote_site::SiteError;
 
-/// Plans the site with the `given` options, and with the earlier ones that are not given.
+/// Plans the site with the `given` options. Omitted options keep their previous values.
 pub fn plan(
     site: &Site,
     mut choice: PoolChoice,
@@ -22,7 +22,7 @@ pub fn plan(
 ) -> Result<SitePlan, CommandError> {
     let stopped: Option<(PoolChoice, Vec<String>)> =
         private_file::read(&site.state_dir.join(STOPPED_FILE))?;
-    let (system, mut words) = stopped.map_or_else(|| present_options(site, choice), Ok)?;
+    let (system, mut words) = stopped.map_or_else(|| current_options(site, choice), Ok)?;
     if choice == PoolChoice::Auto
         && (system != PoolChoice::Local
             || !given
@@ -56,17 +56,17 @@ pub fn plan(
 pub fn remember(site: &Site) -> Result<(), CommandError> {
     let path = site.state_dir.join(STOPPED_FILE);
     if !path.exists() {
-        private_file::write(&path, &present_options(site, PoolChoice::Auto)?)?;
+        private_file::write(&path, &current_options(site, PoolChoice::Auto)?)?;
     }
     Ok(())
 }
 
-/// Forgets them, because the site runs again or is removed.
+/// Deletes the saved options once the site runs again or is removed.
 pub fn forget(site: &Site) -> Result<(), CommandError> {
     Ok(private_file::remove(&site.state_dir.join(STOPPED_FILE))?)
 }
 
-fn present_options(
+fn current_options(
     site: &Site,
     choice: PoolChoice,
 ) -> Result<(PoolChoice, Vec<String>), CommandError> {

@@ -15,7 +15,7 @@ use crate::pool_site::{INTERVAL, Site, wait_for_removal};
 use crate::step::{PoolChangeKind, Step};
 use crate::waiting::Waiting;
 
-/// The difference between the pool that there is and the one that is wanted.
+/// The difference between the existing pool and the desired pool.
 pub struct PoolChange {
     kind: PoolChangeKind,
     earlier: Option<Definition>,
@@ -24,8 +24,9 @@ pub struct PoolChange {
 
 impl PoolChange {
     pub fn new(earlier: Option<Definition>, mut wanted: Definition) -> PoolChange {
-        let continues = |it: &&Definition| {
-            it.system == wanted.system && matches!(it.desired, Desired::Running | Desired::Paused)
+        let continues = |pool: &&Definition| {
+            pool.system == wanted.system
+                && matches!(pool.desired, Desired::Running | Desired::Paused)
         };
         let kind = earlier
             .as_ref()
@@ -43,17 +44,17 @@ impl PoolChange {
         }
     }
 
-    /// The pool that is wanted.
+    /// Returns the desired pool.
     pub fn definition(&self) -> &Definition {
         &self.wanted
     }
 
-    /// Whether the batch system has not seen such jobs yet.
+    /// Returns whether the pool's jobs differ from any that it has submitted so far.
     pub fn has_other_jobs(&self) -> bool {
         matches!(self.kind, PoolChangeKind::New | PoolChangeKind::Jobs)
     }
 
-    /// Stores the pool, for the foreman to keep.
+    /// Saves the desired pool, which the foreman then maintains.
     pub fn apply(&self, site: &Site, dir: &PoolDir) -> Result<Vec<Step>, CommandError> {
         let order = |desired| {
             self.earlier.clone().map_or(Ok(()), |earlier| {
@@ -85,7 +86,7 @@ impl PoolChange {
 }
 
 fn compare(earlier: &Definition, wanted: &Definition) -> PoolChangeKind {
-    // Each login has other variables, such as that of the ssh agent.
+    // Ignore the environment, because variables such as the ssh agent's differ between logins.
     let same = Definition {
         environment: wanted.environment.clone(),
         desired: wanted.desired,
@@ -138,5 +139,5 @@ fn describe(pool: &Definition) -> String {
     format!("{place}, up to {workers}{options}")
 }
 
-/// Three lists of a batch system's jobs.
+/// Long enough for the foreman to poll the batch system three times.
 const CANCEL_TIMEOUT: Span = Span::secs(45);

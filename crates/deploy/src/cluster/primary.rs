@@ -132,6 +132,6 @@ pub fn hand_over(location: &MasterLocation) -> Result<(SocketAddr, u32), Command
 }
 
 const LINK_TIMEOUT: Span = Span::secs(60);
-/// The time in which the new primary has read its journal and answers.
+/// How long the new primary may take to replay its journal and answer.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

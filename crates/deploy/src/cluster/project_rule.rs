@@ -29,7 +29,7 @@ pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         read => read,
     };
-    // It comes first, because the file may end within a table.
+    // The rule goes first, because the file may end with a TOML table.
     let line = format!("projects = \"{}\"\n", project.replace('.', "[.]"));
     let written = others.and_then(|others| {
         private_file::write_text(&path, &(line + others.trim_start_matches('\u{feff}')))

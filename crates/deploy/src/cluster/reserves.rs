@@ -1,4 +1,4 @@
-//! The reserves of sites, as the commands that add sites and stop work see them.
+//! Configures and withdraws task reserves for the commands that add sites and stop work.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;

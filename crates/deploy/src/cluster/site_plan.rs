@@ -24,12 +24,13 @@ use crate::services::{self, Manager, environment};
 use crate::step::Step;
 use crate::waiting::Waiting;
 
-/// The released differences between the sites of `up` and of `site add`.
+/// Distinguishes sites created by `up` and by `site add`, whose released behaviour differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SiteKind {
-    /// It has a master of the same name. Its pool has that name too, and is local without a batch system.
+    /// A site with a master of the same name. The pool has that name too, and is local if there is
+    /// no batch system.
     OfProject,
-    /// It has joined by an invitation. Its pool is named after the batch system, and needs one.
+    /// A site that joined by invitation. Its pool requires a batch system and is named after it.
     Joined,
 }
 
@@ -67,7 +68,7 @@ impl SiteKind {
     }
 }
 
-/// A wanted site whose options have been checked.
+/// The desired state of a site, with validated options.
 pub struct SitePlan {
     site: Site,
     kind: SiteKind,
@@ -117,7 +118,7 @@ impl SitePlan {
     fn plan_pool(&self, options: &SiteOptions) -> Result<Option<PoolChange>, CommandError> {
         let (site, options) = (&self.site, &options.pool);
         let earlier = self.kind.main_pool(site, self.choice)?;
-        // Options for a batch system ask for one.
+        // Options after `--` imply that the user wants a batch system.
         let needs_batch = options.has_batch_options();
         let known = earlier
             .as_ref()
@@ -161,7 +162,7 @@ impl SitePlan {
                 change.definition(),
             );
             if !site.state_dir.join("port").exists() {
-                // An empty directory would count as a site. Others are not removed.
+                // An empty directory would count as a site. `remove_dir` keeps non-empty ones.
                 fs::remove_dir(site.pools()).ok();
                 fs::remove_dir(&site.state_dir).ok();
             }
@@ -197,7 +198,7 @@ impl SitePlan {
         Ok(steps)
     }
 
-    /// Names the data that is no longer offered, and the other pools that go on.
+    /// Reports the data that is no longer offered, and the other pools that keep running.
     fn describe_leftovers(&self) -> Result<Vec<Step>, CommandError> {
         let (mut steps, mut withdrawn) = (
             Vec::new(),

@@ -49,7 +49,7 @@ impl Diagnostic for InvalidOffer {
 }
 
 impl OfferedDataArgs {
-    /// Returns the options as one word each, with absolute paths.
+    /// Returns the options as one argument each, with absolute paths.
     pub fn words(&self) -> Vec<String> {
         let data = self
             .data
@@ -62,7 +62,7 @@ impl OfferedDataArgs {
         let remote = self
             .remote_data
             .iter()
-            .map(|(name, it)| format!("--remote-data={name}={it}"));
+            .map(|(name, remote)| format!("--remote-data={name}={remote}"));
         data.chain(writable).chain(remote).collect()
     }
 
@@ -70,7 +70,7 @@ impl OfferedDataArgs {
     pub fn words_among(command: &[String]) -> Vec<String> {
         command
             .iter()
-            .filter(|it| Self::is_word(it))
+            .filter(|word| Self::is_word(word))
             .cloned()
             .collect()
     }
@@ -84,7 +84,7 @@ impl OfferedDataArgs {
     /// Returns the offers by their names, and hides rclone's configuration from tasks.
     ///
     /// # Errors
-    /// The names do not fit together, or rclone cannot reach a remote's settings.
+    /// Fails if a name is duplicated or unknown, or if rclone cannot read a remote's settings.
     pub fn offers(&self) -> Result<BTreeMap<String, DataOffer>, InvalidOffer> {
         let offer = |location| DataOffer {
             location,
@@ -103,11 +103,11 @@ impl OfferedDataArgs {
         let remotes = self
             .remote_data
             .iter()
-            .map(|(name, it)| (name, DataLocation::Remote(it.clone())));
+            .map(|(name, remote)| (name, DataLocation::Remote(remote.clone())));
         for (name, location) in writable.chain(remotes) {
             if offers
                 .insert(name.clone(), offer(location.clone()))
-                .is_some_and(|it| it.location != location)
+                .is_some_and(|previous| previous.location != location)
             {
                 return Err(InvalidOffer::SameName(name.clone()));
             }
@@ -119,7 +119,7 @@ impl OfferedDataArgs {
                 .is_writable = true;
         }
         if !self.remote_data.is_empty()
-            && let Some(file) = rclone_configuration(self.remote_data.iter().map(|it| &it.1))
+            && let Some(file) = rclone_configuration(self.remote_data.iter().map(|entry| &entry.1))
                 .map_err(InvalidOffer::Rclone)?
         {
             // rclone replaces the file when it renews a token, so its own directory is hidden whole.
@@ -129,7 +129,7 @@ impl OfferedDataArgs {
             register_hidden(own_dir.unwrap_or(&file));
         }
         for (name, remote) in &self.remote_data {
-            // This is no error, because a foreman must also start during an outage of the store.
+            // Only warn, because a foreman must also start during an outage of the store.
             if let Err(error) = remote.probe() {
                 notify(&Notice::DataUnreadable {
                     name: name.clone(),

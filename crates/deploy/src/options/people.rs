@@ -21,10 +21,10 @@ pub struct PersonArgs {
 }
 
 impl PersonArgs {
-    /// Returns the person, if there is one.
+    /// Returns the person selected by `--for` or `--for-me`, if any.
     ///
     /// # Errors
-    /// The keys of this host cannot be read, or do not say who its user is.
+    /// Fails if this host's keys cannot be read or do not identify a person.
     pub fn person(&self, keys: &Path) -> Result<Option<String>, CommandError> {
         if !self.for_me {
             return Ok(self.person.clone());

@@ -230,7 +230,7 @@ fn parse_scratch(text: &str) -> std::io::Result<String> {
     })
 }
 
-/// More than the largest machines give to one job.
+/// The limit of `--nodes`, which is more than the largest machines allocate to one job.
 const NODES_MAX: i64 = 16_384;
-/// The name of a worker has it, an identifier and a number.
+/// The maximum length of a pool's name. Worker names append an identifier and a number to it.
 const NAME_BYTES_MAX: usize = 32;

@@ -106,7 +106,7 @@ fn run_script(
     let mut state = protocol::receive(&mut replies);
     if state == Some(ScriptState::NeedsProgram) {
         notify(&Notice::Uploading { host: host.clone() });
-        // The host may refuse before it has read everything. It says why.
+        // Ignore a broken pipe: the host may refuse the upload early, and its reply says why.
         io::copy(&mut program, child.stdin.as_mut().expect("it is piped")).ok();
         state = protocol::receive(&mut replies);
     }

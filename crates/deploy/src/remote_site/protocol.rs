@@ -66,7 +66,7 @@ pub struct Wanted {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Standby {
     pub project: String,
-    /// Whether it has taken over.
+    /// Whether the standby has taken over as primary.
     pub is_primary: bool,
 }
 
@@ -87,7 +87,7 @@ impl From<muster_proto::diagnostic::CommandError> for Failure {
 /// The agent's first message.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Hello {
-    /// The login node on which it runs.
+    /// The login node on which the agent runs.
     pub host: String,
     /// Empty for release 0.5.
     #[serde(default)]

@@ -129,9 +129,9 @@ fn set_order(site: &Site, order: Option<&StopOrder>) -> Result<(), FileError> {
 /// How far a drain has come.
 enum Progress {
     Empty,
-    /// It is waiting for this, which takes as long as it takes.
+    /// Waiting for the described event, without a time limit.
     Waiting(String),
-    /// It cannot end for this reason, unless that goes away soon.
+    /// Blocked for the given reason. The drain fails if it stays blocked for `BLOCKED_MAX`.
     Blocked(String),
 }
 
@@ -165,7 +165,7 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
 }
 
 fn progress(site: &Site) -> Option<Progress> {
-    // In this order, because a task that ends moves from the status to the spool.
+    // Read the status first, because a finishing task moves from the status to the spool.
     let (status, spool) = (foreman_status(site)?, read_spool(&site.state_dir)?);
     let kinds = || {
         status
@@ -289,5 +289,6 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
 /// A foreman reads its stop order every two seconds.
 const INTERVAL: Duration = Duration::from_millis(2_500);
 const MESSAGE_INTERVAL: Span = Span::secs(30);
-/// The time in which a foreman that has just started reaches its masters.
+/// How long a drain may stay blocked. This is enough for a newly started foreman to reach its
+/// masters.
 const BLOCKED_MAX: Span = Span::secs(20);

@@ -185,5 +185,5 @@ pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(45);
 const LINK_TIMEOUT: Span = Span::secs(30);
-/// The time in which a running foreman finds a master that has just started.
+/// How long a running foreman needs to find a master that has just started.
 const RECONNECT_TIME: Span = Span::secs(8);

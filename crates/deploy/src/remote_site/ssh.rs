@@ -101,7 +101,7 @@ impl Ssh {
         })
     }
 
-    /// Returns the command that runs `words` there, and may ask the user for a password.
+    /// Returns a command that runs `words` on the host and may prompt for a password.
     pub fn interactive(&self, words: &[String]) -> Command {
         let mut line = self.line();
         if !matches!(self.sharing, Sharing::AsConfigured) {
@@ -112,7 +112,8 @@ impl Ssh {
         self.command(line, words)
     }
 
-    /// Returns the command that runs `words` there without asking anything, with a `-R` forward.
+    /// Returns a command that runs `words` on the host without prompts, with an optional `-R`
+    /// forward.
     pub fn unattended(&self, forward: Option<&str>, words: &[String]) -> io::Result<Command> {
         let line = forward.into_iter().fold(self.line(), |line, forward| {
             line.options(&["ExitOnForwardFailure=yes"])
@@ -265,7 +266,8 @@ pub enum SshFailure {
 }
 
 impl SshFailure {
-    /// Classifies the standard error of `ssh`. Returns the line that tells, or else the last line.
+    /// Classifies the standard error of `ssh`. Also returns the matching line, or else the last
+    /// line.
     pub fn of(messages: &str) -> (SshFailure, &str) {
         let find = |texts: &str| {
             messages

@@ -9,11 +9,11 @@ use muster_proto::text::shell::quote_line;
 
 use super::definition::ServiceDefinition;
 
-/// Whether this user has a crontab here, or may have one.
+/// Returns whether the user is allowed to have a crontab on this host.
 pub fn is_available() -> bool {
     let mut command = Command::new("crontab");
     command.arg("-l").stdin(Stdio::null());
-    // Without a crontab it fails, too, and says so.
+    // `crontab -l` also fails if the user has no crontab yet.
     command.output().is_ok_and(|output| {
         output.status.success() || String::from_utf8_lossy(&output.stderr).contains("no crontab")
     })
@@ -50,7 +50,7 @@ fn lines(definition: &ServiceDefinition) -> String {
     format!("@reboot {command}{mark}\n*/5 * * * * {command}{mark}\n")
 }
 
-/// The end of a service's lines: a comment of the shell.
+/// Returns the trailing shell comment that identifies a service's crontab lines.
 fn mark(definition: &ServiceDefinition) -> String {
     format!(" # {}", definition.name())
 }

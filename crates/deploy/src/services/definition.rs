@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::environment::{self, ProcessSettings, Variables};
 use crate::private_file;
 
-/// A service.
+/// A service's command and environment, as stored in its directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServiceDefinition {
     name: String,
-    /// This program, and its arguments.
+    /// The `muster` executable, which gets `words` as its arguments.
     program: PathBuf,
     words: Vec<String>,
     directory: PathBuf,
@@ -32,7 +32,7 @@ pub struct ServiceDefinition {
     /// Earlier releases stored no settings and only a few variables. Their services inherit the rest.
     #[serde(default)]
     settings: Option<ProcessSettings>,
-    /// The host on which it was installed. Others may share the home directory.
+    /// The host on which the service was installed. Other hosts may share the home directory.
     #[serde(default)]
     host: Option<String>,
     #[serde(skip)]
@@ -40,7 +40,7 @@ pub struct ServiceDefinition {
 }
 
 impl ServiceDefinition {
-    /// A service that runs `muster` with `words` here.
+    /// Defines a service that runs `muster` with the arguments `words` in the current directory.
     pub fn new(name: &str, words: &[String]) -> Result<ServiceDefinition, CommandError> {
         let mut environment = environment::stored_variables();
         environment.extend(
@@ -59,10 +59,14 @@ impl ServiceDefinition {
         })
     }
 
-    /// Makes it independent of the present directory, which the user may delete.
+    /// Makes the service independent of the current directory, which the user may delete.
     pub fn without_directory(mut self) -> ServiceDefinition {
         for name in ["MUSTER_STATE", "MUSTER_KEYS", "MUSTER_SCRATCH"] {
-            if let Some(path) = self.environment.get_mut(name).filter(|it| !it.is_empty()) {
+            if let Some(path) = self
+                .environment
+                .get_mut(name)
+                .filter(|path| !path.is_empty())
+            {
                 *path = self.directory.join(&*path).to_string_lossy().into_owned();
             }
         }
@@ -125,7 +129,6 @@ impl ServiceDefinition {
         &self.name
     }
 
-    /// The program that it runs.
     pub fn program(&self) -> &Path {
         &self.program
     }
@@ -135,35 +138,35 @@ impl ServiceDefinition {
         &self.words
     }
 
-    /// The arguments of the program that start it. They name its directory, because cron and
-    /// systemd lack the variables that say where the state is.
+    /// Returns the `muster` arguments that start the service. They include the services directory,
+    /// because cron and systemd lack the variables that locate it.
     pub fn start_words(&self) -> [String; 5] {
         let dir = self.place.parent().unwrap_or(&self.place).to_string_lossy();
         ["service", "start", &self.name, "--dir", &dir].map(str::to_owned)
     }
 
-    /// Returns the path of its log file.
+    /// Returns the path of the service's log file.
     pub fn log(&self) -> PathBuf {
         self.place.join("log")
     }
 
-    /// Writes the file.
+    /// Writes the definition file.
     pub fn save(&self) -> Result<(), FileError> {
         private_file::write(&self.place.join(FILE), self)
     }
 
-    /// Removes the file. From now on the service cannot start.
+    /// Removes the definition file, so that the service can no longer start.
     pub fn disable(&self) -> Result<(), FileError> {
         let path = self.place.join(FILE);
         fs::remove_file(&path).map_err(|source| FileError::new(&path, source))
     }
 
-    /// Removes the log and what else remains.
+    /// Removes the service's directory, including its log.
     pub fn delete(&self) -> Result<(), FileError> {
         let mut attempts = 0;
         loop {
             match fs::remove_dir_all(&self.place) {
-                // Cron may start it at this moment, which opens its log.
+                // Cron may be starting the service right now, which recreates the log.
                 Err(error)
                     if error.kind() == ErrorKind::DirectoryNotEmpty && attempts < LOCK_ATTEMPTS =>
                 {
@@ -175,7 +178,7 @@ impl ServiceDefinition {
         }
     }
 
-    /// Waits until its process `pid` has ended, for as long as a daemon may take. Returns whether it has.
+    /// Waits up to `END_TIMEOUT` for the service's process `pid` to exit. Returns whether it did.
     pub fn wait_for_end(&self, pid: u32) -> Result<bool, CommandError> {
         let mut waited = Duration::ZERO;
         while self.whereabouts()? == Whereabouts::Process(pid) {
@@ -188,34 +191,36 @@ impl ServiceDefinition {
         Ok(true)
     }
 
-    /// Returns its address if it runs and has said that it is ready.
+    /// Returns the service's address if it is running and has reported that it is ready.
     pub fn ready_address(&self) -> Option<String> {
         let (pid, address) = service_dir::last_ready(&self.place)?;
         (self.whereabouts().ok()? == Whereabouts::Process(pid)).then_some(address)
     }
 
-    /// Returns the address at which it was ready last.
+    /// Returns the address at which the service was last ready.
     pub fn last_address(&self) -> Option<String> {
         Some(service_dir::last_ready(&self.place)?.1)
     }
 
-    /// Whether it runs as `wanted` would, with the program that is at its path now.
+    /// Returns whether the service is running as `wanted`, and its executable has not been
+    /// replaced.
     pub fn runs_as(&self, wanted: &ServiceDefinition) -> bool {
         let Ok(Whereabouts::Process(pid)) = self.whereabouts() else {
             return false;
         };
         // The link of a program that was replaced ends in "(deleted)".
-        fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|it| it == wanted.program)
+        fs::read_link(format!("/proc/{pid}/exe"))
+            .is_ok_and(|executable| executable == wanted.program)
             && (&self.words, &self.directory) == (&wanted.words, &wanted.directory)
             && self.settings == wanted.settings
             && environment::are_alike(&self.environment, &wanted.environment)
     }
 
-    /// Whether its command or environment names a catalog.
+    /// Returns whether the service's arguments or environment name a catalog.
     pub fn names_catalog(&self) -> bool {
         self.environment
             .get("MUSTER_CATALOG")
-            .is_some_and(|it| !it.is_empty())
+            .is_some_and(|catalog| !catalog.is_empty())
             || self.words.iter().any(|word| word.starts_with("--catalog"))
     }
 
@@ -245,8 +250,8 @@ impl ServiceDefinition {
         self.host.as_deref().filter(|host| *host != this_host())
     }
 
-    /// Whether a process of this host is the service, or is becoming it or ending. In a container,
-    /// the PID in the lock may be that of another process.
+    /// Returns whether the local process `pid` is the service, which may be starting or exiting. In
+    /// a container, the PID in the lock file may belong to an unrelated process.
     fn may_be_run_by(&self, pid: u32) -> bool {
         let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else {
             return false;
@@ -257,7 +262,8 @@ impl ServiceDefinition {
             || line.contains("\0service\0")
     }
 
-    /// Becomes the service. If it runs already, ends this process. Returns only if that fails.
+    /// Replaces this process with the service, or exits if the service is already running. Returns
+    /// only on failure.
     pub fn start(&self) -> CommandError {
         if let Some(host) = self.other_host() {
             return OtherHost {
@@ -278,7 +284,7 @@ impl ServiceDefinition {
                 Err(source) => return self.locked(source),
             }
         };
-        // It may have been removed while this process waited.
+        // The service may have been removed while this process waited for the lock.
         if !self.place.join(FILE).exists() {
             std::process::exit(0);
         }
@@ -288,9 +294,9 @@ impl ServiceDefinition {
             Ok(file) => file,
             Err(error) => return DaemonError::System(error).into(),
         };
-        // This fails for the leader of a session, which has what it needs.
+        // `setsid` fails if this process already leads a session, which is fine.
         let _ = rustix::process::setsid();
-        // With a full disk, the service still starts, and logs where its starter does.
+        // If the disk is full, the service still starts and logs to its inherited streams.
         if let Ok(log) = fs::File::options()
             .create(true)
             .append(true)
@@ -349,11 +355,11 @@ impl ServiceDefinition {
 /// Where a service runs.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Whereabouts {
-    /// It belongs to this host, and does not run.
+    /// The service belongs to this host, but is not running.
     Stopped,
-    /// It is this process of this host.
+    /// The service runs on this host with the given PID.
     Process(u32),
-    /// It belongs to this other host.
+    /// The service belongs to the named other host.
     Elsewhere(String),
 }
 
@@ -431,9 +437,7 @@ impl Diagnostic for UnknownService {
     "the service {name} belongs to {host}: run this command on that host; if that host is gone, use `muster service remove --force`"
 )]
 pub struct OtherHost {
-    /// The service.
     pub name: String,
-    /// Its host.
     pub host: String,
 }
 

@@ -17,14 +17,14 @@ use crate::notice::{Notice, notify};
 /// A service that runs, or is starting.
 pub struct Launch {
     definition: ServiceDefinition,
-    /// Its process, if this one has started it.
+    /// The service's process, if it is a child of this process.
     process: Option<Child>,
-    /// The length of its log before this start.
+    /// The length of the service's log before this launch.
     log_bytes: u64,
 }
 
 impl Launch {
-    /// Starts a service in a session of its own, which the end of this terminal does not touch.
+    /// Starts a service in its own session, so that it survives when the terminal closes.
     pub(super) fn detached(definition: &ServiceDefinition) -> Result<Launch, CommandError> {
         let path = definition.log();
         let log = File::options().create(true).append(true).open(&path);
@@ -51,7 +51,7 @@ impl Launch {
         })
     }
 
-    /// Returns that of a service that was running before.
+    /// Returns a `Launch` for a service that is already running.
     pub fn earlier(definition: &ServiceDefinition) -> Launch {
         Launch {
             definition: definition.clone(),
@@ -72,13 +72,15 @@ impl Launch {
         let started = clock.now();
         self.wait(|| {
             let Some(address) = definition.ready_address() else {
-                // An earlier release does not say it.
+                // Earlier releases do not report readiness.
                 let runs = matches!(definition.whereabouts(), Ok(Whereabouts::Process(_)));
                 return (is_other_program && runs && clock.now().since(started) > SPAWN_TIMEOUT)
                     .then(String::new);
             };
             thread::park_timeout(SETTLE);
-            definition.ready_address().filter(|it| *it == address)
+            definition
+                .ready_address()
+                .filter(|current| *current == address)
         })
     }
 
@@ -99,9 +101,12 @@ impl Launch {
             if self.definition.whereabouts()? != Whereabouts::Stopped {
                 seen = clock.now();
             }
-            let status = self.process.as_mut().and_then(|it| it.try_wait().ok()?);
+            let status = self
+                .process
+                .as_mut()
+                .and_then(|child| child.try_wait().ok()?);
             let now = clock.now();
-            if status.is_some_and(|it| !it.success())
+            if status.is_some_and(|status| !status.success())
                 || now.since(seen) > SPAWN_TIMEOUT
                 || now.since(started) > READY_TIMEOUT
             {
@@ -145,7 +150,7 @@ impl Diagnostic for NotReady {
 }
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The time in which a daemon that is ready may still be refused by the catalog nearby.
+/// How long to watch a ready daemon, because a nearby catalog may still reject it.
 const SETTLE: Duration = Duration::from_millis(300);
 /// The time without a process after which a service counts as ended.
 const SPAWN_TIMEOUT: Span = Span::secs(10);

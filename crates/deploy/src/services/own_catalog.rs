@@ -16,8 +16,8 @@ use crate::step::Step;
 /// The name of the service of a replica.
 pub const CATALOG_SERVICE: &str = "muster-catalog";
 
-/// Makes the replica at `address` the account's catalog, unless it has one. Masters that are
-/// services and have none start again, and register.
+/// Makes the replica at `address` the account's catalog, unless the account has one. Master
+/// services without a catalog are restarted so that they register.
 pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError> {
     let (Ok(address), None) = (address.parse(), joined::catalog(None)) else {
         return Ok(Vec::new());
@@ -29,7 +29,8 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
             let address = master.last_address();
             manager.replace(&master, &master)?.wait_until_ready()?;
-            // Another program has taken its port, so its foreman cannot learn of the catalog from it.
+            // Another program has taken the master's port, so the foreman cannot learn of the
+            // catalog from the master.
             if master.last_address() != address
                 && let Some(foreman) =
                     super::find_here(&super::foreman_name(&master.name()[MASTER_PREFIX.len()..]))?
@@ -52,7 +53,7 @@ pub fn forget(address: &str) -> Result<(), CommandError> {
     let is_own = |text: &String| {
         text.parse().map_or_else(
             |_| text.starts_with(&definition::this_host()),
-            |it| is_own_address(it, address.port()),
+            |replica| is_own_address(replica, address.port()),
         )
     };
     let known = KnownReplicas::read(&dir);

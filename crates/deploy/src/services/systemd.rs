@@ -43,7 +43,7 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     run(&["daemon-reload"])
 }
 
-/// Whether services go on when the user logs out. Where that cannot be found out, they may.
+/// Returns whether services keep running after the user logs out. Assumes so if unknown.
 pub fn outlives_logout() -> bool {
     let output = loginctl(&["show-user", "--property=Linger", "--value"]).output();
     output.map_or(true, |output| output.stdout.trim_ascii() != b"no")
@@ -66,8 +66,9 @@ fn loginctl(words: &[&str]) -> Command {
     command
 }
 
-/// Returns the unit. Hosts that share the home directory all read it. The workers of a local pool
-/// outlive the foreman, and a task that is ended for its memory does not stop it.
+/// Returns the unit file. It names the host, because all hosts that share the home directory read
+/// it. The workers of a local pool outlive the foreman, and the OOM kill of a task does not stop
+/// the service.
 fn unit(definition: &ServiceDefinition) -> String {
     // systemd replaces `%` and `$`, and reads backslashes as C does.
     let quote = |word: String| {

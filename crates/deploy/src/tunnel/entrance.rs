@@ -73,6 +73,6 @@ impl Drop for Entrance {
     }
 }
 
-/// Up to three descriptors each stay within the usual limit of 1 024.
+/// Each connection uses up to three file descriptors, and the usual limit is 1 024.
 const CONNECTIONS_MAX: usize = 300;
 const ERROR_PAUSE: Duration = Duration::from_millis(500);

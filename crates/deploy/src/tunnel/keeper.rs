@@ -89,7 +89,7 @@ impl TunnelState {
         self.failed_logins >= FAILED_LOGINS_MAX
     }
 
-    /// Keeps only what limits further attempts.
+    /// Resets the state, except for the failures that limit further attempts.
     pub fn for_restart(self) -> TunnelState {
         let reason = if self.needs_login() || self.is_forbidden {
             self.reason
@@ -299,7 +299,8 @@ impl Keeper<'_> {
 }
 
 const STATE_FILE: &str = "tunnel.json";
-/// One rejection counts as this many. Centres lock accounts after three failures at the earliest.
+/// The number of possibly failed logins after which the keeper gives up. An explicit rejection
+/// reaches the limit at once. Centres lock accounts after three or more failures.
 const FAILED_LOGINS_MAX: u32 = 2;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(30);

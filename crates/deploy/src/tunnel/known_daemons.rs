@@ -27,7 +27,8 @@ pub enum Source {
     Person(PathBuf),
 }
 
-/// One reading of the files. A resolver keeps the last one, for when the home directory stalls.
+/// A snapshot of this host's files about daemons. A resolver keeps the latest snapshot in case the
+/// home directory stalls.
 #[derive(Default)]
 pub struct KnownDaemons {
     pub credentials: Option<Credentials>,

@@ -33,7 +33,7 @@ use super::mux::splice;
 pub struct Resolver {
     source: Arc<Source>,
     known: watch::Sender<Arc<KnownDaemons>>,
-    /// Is held while the files are read.
+    /// Held while the files are being read.
     reading: Arc<tokio::sync::Mutex<()>>,
     clock: Clock,
     state: Mutex<ResolverState>,
@@ -118,7 +118,7 @@ impl Resolver {
                 if self
                     .identify(address)
                     .await
-                    .is_some_and(|peer| is_meant(destination, &peer))
+                    .is_some_and(|peer| matches_destination(destination, &peer))
                     && let Some(socket) = self.open(address).await
                 {
                     return Some(socket);
@@ -190,11 +190,11 @@ impl Resolver {
         {
             for (_, item) in items.borrow().iter().flatten() {
                 if let Value::Project(project) = &item.value
-                    && is_meant(destination, &item.owner)
+                    && matches_destination(destination, &item.owner)
                 {
                     addresses.extend_from_slice(&project.addresses);
                 } else if let Value::Member(member) = &item.value
-                    && is_meant(destination, &member.peer)
+                    && matches_destination(destination, &member.peer)
                 {
                     addresses.extend_from_slice(&member.addresses);
                 }
@@ -327,7 +327,7 @@ impl CatalogWatch {
     }
 }
 
-fn is_meant(destination: &Destination, peer: &Peer) -> bool {
+fn matches_destination(destination: &Destination, peer: &Peer) -> bool {
     match destination {
         Destination::Project(name) => peer.role == Role::Master && peer.name == *name,
         Destination::Catalog => peer.role == Role::Catalog,
@@ -342,5 +342,5 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const IDENTITY_LIFETIME: Span = Span::secs(60);
-/// A new watch gets a current certificate.
+/// How often the catalog watch is restarted to pick up a renewed certificate.
 const WATCH_LIFETIME: Span = Span::secs(3_600);
