@@ -32,13 +32,13 @@ pub struct StepTask {
 }
 
 impl Allocation {
-    /// The number of its array, or else its own.
+    /// Returns the job number of the array, or the job's own number if it is not in an array.
     pub fn array_number(&self) -> u64 {
         self.number
             .saturating_sub(self.element.map_or(0, |element| element.position))
     }
 
-    /// Such as `12`, or `12_3` within an array.
+    /// Returns the job ID, for example `12`, or `12_3` within an array.
     pub fn id(&self) -> String {
         match self.element {
             Some(element) => format!("{}_{}", self.array_number(), element.index),
@@ -50,7 +50,7 @@ impl Allocation {
         SpooledJob::new(&self.job.spool, self.number)
     }
 
-    /// The variables that describe it on this host.
+    /// Returns the environment variables that describe the job on this host.
     pub fn variables(&self) -> Result<BTreeMap<String, String>> {
         let job = &self.job;
         let mut variables = BTreeMap::from([
@@ -117,7 +117,7 @@ impl Allocation {
             .map(|pattern| Path::new(&os_string(&job.directory)).join(self.expand(pattern, None)))
     }
 
-    /// Replaces such as `%j` and `%4a` in the name of a file.
+    /// Expands placeholders such as `%j` and `%4a` in a file name.
     pub fn expand(&self, pattern: &str, task: Option<StepTask>) -> PathBuf {
         if pattern == "none" {
             return "/dev/null".into();
@@ -168,7 +168,7 @@ impl Allocation {
     }
 }
 
-/// Opens a file of output, with its directory. Several writers may share it.
+/// Opens an output file, creating its directory if needed. Several writers may share the file.
 pub fn open_output(path: &Path, job: &SbatchJob) -> Result<File> {
     let open = || {
         path.parent().map(std::fs::create_dir_all).transpose()?;
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_files_have_numbers_and_a_name_is_not_expanded_again() {
+    fn file_name_placeholders_are_expanded_only_once() {
         let job = Rc::new(SbatchJob {
             name: "50%j".to_owned(),
             ..SbatchJob::default()

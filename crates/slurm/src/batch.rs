@@ -41,7 +41,7 @@ impl ScriptEnd {
         serde_json::from_str(line).ok()
     }
 
-    /// Writes it, and returns the exit code of the task.
+    /// Reports a failure on standard error, and returns the task's exit code.
     fn report(self) -> Result<u8> {
         let code = match self {
             ScriptEnd::Exit(0) => return Ok(0),
@@ -145,7 +145,7 @@ async fn watch(
     job: &SbatchJob,
     files: &SpooledJob,
 ) -> Result<Option<ExitStatus>> {
-    // The script gets SIGTERM from the worker too, and has its time to exit.
+    // Survive SIGTERM. The worker also sends it to the script, which gets a grace period.
     let (_terminate, mut child_ended) = (
         signal(SignalKind::terminate())?,
         signal(SignalKind::child())?,
@@ -194,7 +194,7 @@ fn send_signal(request: ControlRequest, script: u32, files: &SpooledJob) {
             send_signal(ControlRequest::SignalAll(libc::SIGTERM), script, files)
         }
         ControlRequest::SignalScript(signal) => kill(script.cast_signed(), signal),
-        // Each `srun` in the group passes it on to its step.
+        // Each `srun` in the process group forwards the signal to its step.
         ControlRequest::SignalAll(signal) => signal_group(script, signal),
         ControlRequest::SignalSteps(signal, only) => {
             let steps = files.steps().filter(|(number, step)| {
@@ -209,7 +209,7 @@ fn send_signal(request: ControlRequest, script: u32, files: &SpooledJob) {
 
 /// Sends a signal to a process group, which may have ended.
 pub fn signal_group(group: u32, signal: i32) {
-    // The numbers 0 and 1 would mean other processes.
+    // To `kill`, 0 means the caller's own group and -1 means all processes.
     if let Ok(group @ 2..) = i32::try_from(group) {
         kill(-group, signal);
     }
@@ -220,5 +220,5 @@ fn kill(target: i32, signal: i32) {
     unsafe { libc::kill(target, signal) };
 }
 
-/// The time between two looks for requests. Each opens a file on a shared file system.
+/// How often to poll for requests. Each poll opens a file on a shared file system.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(500);

@@ -20,7 +20,7 @@ pub struct Dependencies {
 }
 
 impl Dependencies {
-    /// Reads such as `afterok:1:2,afterany:3`.
+    /// Parses a dependency list such as `afterok:1:2,afterany:3`, and looks up its jobs.
     pub async fn find(client: &Client, text: &str, job: &SbatchJob) -> Result<Dependencies> {
         ensure!(
             !text.contains('?'),
@@ -36,7 +36,7 @@ impl Dependencies {
                 found.of_all.extend(on(&others, &DependencyKind::Ended));
                 continue;
             }
-            // A number alone has the type before it.
+            // A bare job ID inherits the previous dependency type.
             let ids;
             (word, ids) = part.split_once(':').unwrap_or((word, part));
             let kind = match word {

@@ -3,7 +3,7 @@
 use crate::host::format_date;
 use crate::job::SbatchJob;
 
-/// Such as `00:01:05` or `2-03:00:00`.
+/// Formats a duration like `00:01:05` or `2-03:00:00`.
 pub fn long_time(seconds: u64) -> String {
     let time = format!(
         "{:02}:{:02}:{:02}",
@@ -17,14 +17,14 @@ pub fn long_time(seconds: u64) -> String {
     }
 }
 
-/// Such as `1:05` or `3:00:00`.
+/// Formats a duration like `1:05` or `3:00:00`.
 pub fn short_time(seconds: u64) -> String {
     let time = long_time(seconds);
     let time = time.strip_prefix("00:").unwrap_or(&time);
     time.strip_prefix('0').unwrap_or(time).to_owned()
 }
 
-/// Returns the time limit of a job, whose seconds `format` writes.
+/// Formats a job's time limit with `format`, which takes seconds.
 pub fn time_limit(job: &SbatchJob, format: impl Fn(u64) -> String) -> String {
     job.limit_minutes.map_or("UNLIMITED".to_owned(), |minutes| {
         format(minutes.saturating_mul(60))
@@ -43,7 +43,7 @@ pub fn memory(job: &SbatchJob) -> String {
     }
 }
 
-/// All resources of a job.
+/// Formats a job's resources as a Slurm TRES list.
 pub fn resources(job: &SbatchJob) -> String {
     let gpus = (job.gpus > 0).then(|| format!(",gres/gpu={}", job.gpus));
     format!(

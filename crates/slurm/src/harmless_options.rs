@@ -3,7 +3,7 @@
 
 use clap::{Arg, ArgAction};
 
-/// Returns them. They are accepted, and not shown.
+/// Returns the ignored options, which are accepted but hidden from `--help`.
 pub fn harmless_options() -> impl Iterator<Item = Arg> {
     OPTIONS.split_whitespace().map(|word| {
         let (short, rest) = word
@@ -26,7 +26,7 @@ pub fn harmless_options() -> impl Iterator<Item = Arg> {
     })
 }
 
-/// Each is `[SHORT,]LONG`, with `=` if it takes a value and `?` if it may.
+/// Each entry is `[SHORT,]LONG`, followed by `=` for a required value or `?` for an optional value.
 const OPTIONS: &str = "hint= ntasks-per-socket= cores-per-socket= sockets-per-node= B,extra-node-info= S,core-spec= thread-spec= \
     m,distribution= mem-bind= gpu-bind= gpu-freq= cpu-freq= gres-flags= s,oversubscribe O,overcommit contiguous spread-job use-min-nodes \
     switches= network= w,nodelist= prefer= L,licenses= tmp= time-min= priority= k,no-kill? get-user-env? propagate? profile= acctg-freq= \

@@ -42,7 +42,7 @@ pub fn user_id() -> u32 {
     rustix::process::getuid().as_raw()
 }
 
-/// The name of this user, or else the number.
+/// Returns the current user's name, or the numeric ID if the user has no name.
 pub fn user_name() -> String {
     // SAFETY: no other thread reads the database of users, and the name is copied at once.
     match unsafe { libc::getpwuid(user_id()).as_ref() } {
@@ -65,7 +65,8 @@ pub fn format_date(at_s: u64) -> String {
     time.strftime("%FT%T").to_string()
 }
 
-/// Reads a local time: a date, a time of today, both, `today`, `now`, or such as `now-2hours`.
+/// Parses a local time: a date, a time of day, both, `today`, `now`, or an offset like
+/// `now-2hours`.
 pub fn parse_date(text: &str) -> Result<u64> {
     let found = parse_date_at(text, &local_now());
     found

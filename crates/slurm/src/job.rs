@@ -13,7 +13,8 @@ use crate::host::text_of;
 use crate::values::TimeLimitSignal;
 use crate::{INTERNAL, batch};
 
-/// What the jobs of one `sbatch` share. Its JSON is in the event log, so the names of its fields stay.
+/// The settings shared by the jobs of one `sbatch` call. They are stored as JSON in the event log,
+/// so the field names must not change.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SbatchJob {
@@ -24,7 +25,7 @@ pub struct SbatchJob {
     pub submit_host: String,
     /// The working directory.
     pub directory: String,
-    /// The directory with its script; empty for an `srun` outside of jobs.
+    /// The directory that holds the job's script; empty for an `srun` outside of jobs.
     pub spool: String,
     /// The path of the script that was submitted.
     #[serde(skip_serializing_if = "is_default")]
@@ -41,12 +42,12 @@ pub struct SbatchJob {
     pub tasks: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
     pub cpus_per_task: Option<u32>,
-    /// The cores that it has at least.
+    /// The minimum number of cores, from `--mincpus`.
     #[serde(skip_serializing_if = "is_default")]
     pub cores_min: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub gpus: u32,
-    /// 0: no limit.
+    /// The memory limit, or 0 for no limit.
     #[serde(skip_serializing_if = "is_default")]
     pub memory_mib: u64,
     #[serde(skip_serializing_if = "is_default")]
@@ -62,7 +63,8 @@ pub struct SbatchJob {
     /// The number of an array's jobs that may run at once.
     #[serde(skip_serializing_if = "is_default")]
     pub running_max: Option<u32>,
-    /// The number of a job that was requeued after its end. Others have that of their task.
+    /// The original number of a job that was requeued after it ended. Other jobs use their task's
+    /// ID.
     #[serde(skip_serializing_if = "is_default")]
     pub number: Option<u64>,
     /// The options that are kept as texts, by name. Only `exclude` has an effect.
@@ -73,7 +75,7 @@ pub struct SbatchJob {
 /// A job of an array.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Element {
-    /// Its number less that of the array.
+    /// The element's job number minus the array's job number.
     pub position: u64,
     pub index: u32,
 }
@@ -96,8 +98,8 @@ impl SbatchJob {
         self.labels.get(name).map_or(default, String::as_str)
     }
 
-    /// Returns the nodes of `--exclude`. Slurm takes lists that a task cannot have, such as longer
-    /// ones and files. These get a warning.
+    /// Returns the nodes of `--exclude`. Slurm also accepts files, and longer lists than a task can
+    /// hold. Such values are ignored with a warning.
     fn excluded_names(&self) -> Vec<String> {
         let list = self.label("exclude");
         if list.is_empty() {
@@ -113,7 +115,7 @@ impl SbatchJob {
         })
     }
 
-    /// Returns the template of its tasks.
+    /// Returns the template for the job's tasks.
     pub fn template(&self, place: InPlace) -> Result<Template> {
         let description = serde_json::to_string(self)?;
         ensure!(
@@ -124,7 +126,7 @@ impl SbatchJob {
             command: Command::Exec(task_command(None)?),
             in_place: Some(place),
             running_max: self.running_max,
-            // A task that asks to go on keeps its number, as a requeued job does.
+            // A checkpointing task keeps its ID when it restarts, as a requeued job must.
             checkpoint: true,
             batch_job: Some(description),
             resources: Resources {
@@ -145,7 +147,7 @@ impl SbatchJob {
 }
 
 impl Element {
-    /// Reads it from the end of its task's command.
+    /// Parses the element from the last two arguments of its task's command.
     pub fn of_command(words: &[String]) -> Option<Element> {
         let [position, index] = words.last_chunk()?;
         Some(Element {

@@ -13,7 +13,7 @@ pub fn document(jobs: impl Iterator<Item = Value>) -> String {
     )
 }
 
-/// A job of `squeue`.
+/// Formats a job for `squeue --json`.
 pub fn of_queue(listed: &JobWithState) -> Value {
     let (job, element) = (listed.job(), listed.allocation.element);
     let [input, output, error] = listed
@@ -49,7 +49,7 @@ pub fn of_queue(listed: &JobWithState) -> Value {
     with_common(own, listed)
 }
 
-/// A job of `sacct`.
+/// Formats a job for `sacct --json`.
 pub fn of_accounting(listed: &JobWithState) -> Value {
     let (job, element) = (listed.job(), listed.allocation.element);
     let exit = match listed.exit() {

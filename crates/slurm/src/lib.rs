@@ -43,7 +43,7 @@ pub use muster_node::host::SLURM_COMMANDS as NAMES;
 use muster_proto::text::escape::escape_lines;
 pub use sbatch::read_directives;
 
-/// The argument behind which the program names one of these commands to itself.
+/// The hidden subcommand with which Muster invokes its own Slurm commands: `muster __slurm NAME`.
 const INTERNAL: &str = "__slurm";
 
 /// Runs the Slurm command that this process's arguments name, and returns its exit status. Returns
@@ -86,7 +86,8 @@ fn dispatch(name: &str, words: &[String]) -> Result<u8> {
     })
 }
 
-/// Parses options as Slurm does: the last of two counts, long ones may be shortened, and `-h` is not help.
+/// Parses options as Slurm does: the last occurrence wins, long options may be abbreviated, and
+/// `-h` is not help.
 fn parse<T: Parser>(words: &[String]) -> Result<T, clap::Error> {
     let help = clap::Arg::new("help")
         .long("help")

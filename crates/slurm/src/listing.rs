@@ -20,12 +20,12 @@ use crate::spool::Run;
 #[derive(Debug)]
 pub struct JobWithState {
     pub allocation: Allocation,
-    /// The record of its latest task.
+    /// The record of the job's latest task.
     pub record: TaskRecord,
     run: OnceCell<Option<Run>>,
 }
 
-/// A state of Slurm: its name and its abbreviation.
+/// A Slurm job state: its name and its abbreviation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct State(pub &'static str, pub &'static str);
 
@@ -40,14 +40,14 @@ impl State {
     pub const NODE_FAIL: State = State("NODE_FAIL", "NF");
 }
 
-/// Returns the known jobs from a number on, in order.
+/// Returns the known jobs in order, starting at number `first`.
 pub async fn list_from(client: &Client, first: u64) -> Result<Vec<JobWithState>> {
     Ok(jobs_of(records(client, first, u64::MAX).await?))
 }
 
 /// Returns the jobs that have not ended, and some that have. It reads back only as far as the oldest open task.
 pub async fn list_open(client: &Client) -> Result<Vec<JobWithState>> {
-    // In this order, a task that is submitted in between only makes it read further.
+    // With this order, a task submitted between the two calls only makes the scan go back further.
     let numbering = client.numbering().await?;
     let tasks = client.status().await?.tasks;
     let (mut found, mut missing) = (Vec::new(), tasks.waiting + tasks.leased);
@@ -127,7 +127,7 @@ impl JobWithState {
         is_open(&self.record)
     }
 
-    /// Its latest run, if there was one and this user may read it.
+    /// Returns the job's latest attempt, if there was one and this user may read it.
     pub fn run(&self) -> Option<&Run> {
         self.run
             .get_or_init(|| self.allocation.files().run())
@@ -164,7 +164,7 @@ impl JobWithState {
         }
     }
 
-    /// The exit code of its script, and the signal that ended it.
+    /// Returns the script's exit code and the signal that killed it.
     pub fn exit(&self) -> (i32, i32) {
         match (self.state(), ScriptEnd::of_line(&self.record.stderr)) {
             (State::FAILED, Some(ScriptEnd::Exit(code))) => (code, 0),
@@ -197,7 +197,7 @@ impl JobWithState {
         }
     }
 
-    /// The host on which it runs or ran.
+    /// Returns the host on which the job runs or ran.
     pub fn host(&self) -> Option<&str> {
         let host = self.run().map_or(&self.record.host, |run| &run.host);
         (self.state() != State::PENDING && !host.is_empty()).then_some(host)
@@ -218,7 +218,7 @@ impl JobWithState {
     }
 
     pub fn end_s(&self) -> Option<u64> {
-        // An end that was logged again after a crash has no time.
+        // An end event that was logged again after a crash has no timestamp.
         let ended_ms = self.record.ended_ms.or(self.record.submitted_ms);
         ended_ms.filter(|_| !self.is_open()).map(|ms| ms / 1_000)
     }
@@ -229,14 +229,14 @@ impl JobWithState {
         })
     }
 
-    /// Whether `squeue` and `scontrol` list it without being asked for its number.
+    /// Returns whether `squeue` and `scontrol` list the job even if it is not requested by ID.
     pub fn is_recent(&self) -> bool {
         self.end_s().is_none_or(|end_s| end_s + RECENT_S >= now_s())
     }
 }
 
-/// The time for which an ended job is known.
+/// How long a finished job can still be looked up.
 pub const KNOWN_S: u64 = 7 * 86_400;
-/// The time for which it is recent: Slurm's `MinJobAge`.
+/// How long a finished job is listed by default, like Slurm's `MinJobAge`.
 pub const RECENT_S: u64 = 300;
 const PAGE_TASKS: u64 = 1_000;

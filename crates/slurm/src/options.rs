@@ -154,7 +154,7 @@ impl JobOptions {
         Ok(job)
     }
 
-    /// Returns the variables that repeat options.
+    /// Returns the `SLURM_*` variables that mirror the given options.
     pub fn variables(&self) -> impl Iterator<Item = (String, String)> {
         let size = &self.size.0;
         let given = [

@@ -8,7 +8,8 @@ use muster_frontend::Client;
 use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
 use muster_frontend::queue::catalog_addresses;
 
-/// Returns `MUSTER_PROJECT`, or else the project of the only master of this host; none if it has none.
+/// Returns `MUSTER_PROJECT`, or else the project of this host's only master. Returns `None` if the
+/// host has no master.
 pub fn find_name() -> Result<Option<String>> {
     if let Some(name) = env::var("MUSTER_PROJECT")
         .ok()
@@ -26,7 +27,7 @@ pub fn find_name() -> Result<Option<String>> {
     Ok(names.pop())
 }
 
-/// The same where there must be one.
+/// Like `find_name`, but fails if there is no project.
 pub fn name() -> Result<String> {
     find_name()?.ok_or_else(|| {
         anyhow!(
@@ -40,7 +41,7 @@ pub async fn with_client<T>(action: impl AsyncFnOnce(&Client) -> Result<T>) -> R
     with_patient_client(CONNECT_TIMEOUT, action).await
 }
 
-/// The same with a master that may be away for this time.
+/// Like `with_client`, but tolerates a master that is unreachable for up to `reconnect_timeout`.
 pub async fn with_patient_client<T>(
     reconnect_timeout: Duration,
     action: impl AsyncFnOnce(&Client) -> Result<T>,

@@ -33,7 +33,7 @@ pub async fn submit(
     Ok(tasks)
 }
 
-/// Checks that none of these numbers is that of a job which the master has lost.
+/// Fails if the master has lost any of these jobs.
 pub async fn check_not_lost(client: &Client, numbers: impl Iterator<Item = u64>) -> Result<()> {
     let numbering = client.numbering().await?;
     let history = SubmitHistory::read(&project::name()?, &numbering).ok();

@@ -187,7 +187,7 @@ impl Row {
         self.step.iter().fold(id, |id, step| format!("{id}.{step}"))
     }
 
-    /// Returns a value that steps do not have.
+    /// Returns `value` for a job row, and an empty string for a step row.
     fn for_job(&self, value: impl ToString) -> String {
         if self.step.is_none() {
             value.to_string()
@@ -206,7 +206,7 @@ impl Row {
         })
     }
 
-    /// The most memory of the whole job, which its script stands for.
+    /// Returns the peak memory of the whole job, which is shown in the row of its `batch` step.
     fn memory_used(&self) -> String {
         if self.step.as_deref() == Some(SCRIPT) && self.end_s.is_some() {
             format!("{}K", self.listed.record.memory_bytes >> 10)
@@ -215,7 +215,7 @@ impl Row {
         }
     }
 
-    fn processor_time(&self) -> String {
+    fn cpu_time(&self) -> String {
         let is_measured = self.step.as_deref().is_none_or(|step| step == SCRIPT);
         match if is_measured {
             self.listed.record.cpu.0 / 1_000
@@ -254,7 +254,7 @@ const FIELDS: &[Field<Row>] = &[
     named("ElapsedRaw", 10, |row| row.elapsed_s().to_string()),
     named("CPUTime", 10, |row| long_time(row.elapsed_s().saturating_mul(row.cores.into()))),
     named("CPUTimeRAW", 10, |row| row.elapsed_s().saturating_mul(row.cores.into()).to_string()),
-    named("TotalCPU", 10, Row::processor_time),
+    named("TotalCPU", 10, Row::cpu_time),
     named("Timelimit", 10, |row| row.for_job(time_limit(row.listed.job(), long_time))),
     named("TimelimitRaw", 10, |row| row.for_job(time_limit(row.listed.job(), |seconds| (seconds / 60).to_string()))),
     named("MaxRSS", 10, Row::memory_used),

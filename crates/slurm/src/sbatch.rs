@@ -153,12 +153,12 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     let dependencies =
         Dependencies::find(client, args.dependency.as_deref().unwrap_or_default(), &job).await?;
     let bodies = task_bodies(args, &dependencies, template.weight())?;
-    // A master that does not answer may have the job all the same.
+    // Keep the spool even if submitting fails, because the master may have accepted the job.
     let _kept = spool.keep();
     records::submit(client, &template, bodies).await
 }
 
-/// Returns the tasks of a job. They fit one message, so that their numbers follow each other.
+/// Returns the tasks of a job. They must fit in one message, so that their IDs are consecutive.
 fn task_bodies(
     args: &Args,
     dependencies: &Dependencies,
@@ -212,7 +212,7 @@ async fn remove_forgotten(client: &Client, base: &Path) -> Result<()> {
         let jobs = list_from(client, 1).await?;
         let used: BTreeSet<&String> = jobs.iter().map(|job| &job.job().spool).collect();
         for path in old.iter().filter(|path| !used.contains(&text_of(path))) {
-            // It is tried again tomorrow.
+            // A failed removal is retried at the next daily cleanup.
             fs::remove_dir_all(path).ok();
         }
     }
@@ -266,7 +266,8 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
         script.len() as u64 <= SCRIPT_BYTES_MAX,
         "the script is larger than the limit of {SCRIPT_BYTES_MAX} bytes"
     );
-    // Slurm refuses DOS line breaks by name. What else editors make of a script is read as text.
+    // DOS line breaks are rejected below, as in Slurm. Other encodings and line endings that
+    // editors produce are converted to plain text.
     let first_break = script.iter().position(|byte| b"\r\n".contains(byte));
     if !script.starts_with(b"#!")
         || first_break.is_some_and(|at| script[at] == b'\r' && script.get(at + 1) != Some(&b'\n'))
@@ -373,7 +374,7 @@ fn options_of_environment() -> Vec<String> {
     options.collect()
 }
 
-/// As in Slurm.
+/// The maximum script size, which is the same as Slurm's.
 const SCRIPT_BYTES_MAX: u64 = 4 << 20;
-/// Letters of `--dependency` that lists show.
+/// The maximum number of characters of `--dependency` that job listings show.
 const DEPENDENCY_SHOWN_MAX: usize = 200;

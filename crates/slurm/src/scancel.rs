@@ -109,7 +109,7 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
             }
         }
         for ranges in to_ranges(cancelled).chunks(RANGES_MAX) {
-            // The master goes on with jobs that take their time to exit.
+            // After the timeout, the master continues stopping the jobs that are slow to exit.
             timeout(EXIT_TIMEOUT, client.stop(ranges.to_vec()))
                 .await
                 .ok()

@@ -103,10 +103,11 @@ async fn find(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
     Ok(jobs)
 }
 
-/// Makes running jobs begin again, and submits ended ones again under their numbers.
+/// Restarts running jobs, and resubmits finished jobs under their original numbers.
 async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
     let mut jobs = find(client, ids).await?;
-    // The first job of an array has the number of the whole. When it names itself, it does not mean the others.
+    // An array's first job has the same number as the array. If that job requeues itself, leave the
+    // other elements alone.
     if env::var("SLURM_JOB_ID").is_ok_and(|own| ids == [own.as_str()]) {
         jobs.truncate(1);
     }
@@ -218,7 +219,7 @@ fn describe_config() -> String {
         .concat()
 }
 
-/// Describes the one partition, which has any name.
+/// Describes Muster's only partition under the requested name.
 async fn describe_partition(name: &str) -> Result<Vec<String>> {
     let status = with_client(async |client| Ok(client.status().await?)).await?;
     let cores: u64 = status.links.iter().map(|link| u64::from(link.slots)).sum();

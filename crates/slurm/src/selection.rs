@@ -11,7 +11,7 @@ use crate::listing::{JobWithState, State, list_from, list_open};
 use crate::records;
 use crate::values::parse_array;
 
-/// Such as `12`, `12_3`, `12_[1-4]` or `12.batch`. The number of an array means all its jobs.
+/// A job ID such as `12`, `12_3`, `12_[1-4]` or `12.batch`. An array's number selects all its jobs.
 #[derive(Clone, Debug)]
 pub struct JobSelector {
     pub number: u64,
@@ -19,11 +19,11 @@ pub struct JobSelector {
     pub step: Option<String>,
 }
 
-/// Ids by their numbers.
+/// Job selectors, grouped by job number.
 #[derive(Debug, Default)]
 pub struct JobIds(BTreeMap<u64, Vec<JobSelector>>);
 
-/// The conditions of a command. An empty list allows all.
+/// A command's job filters. An empty list matches all jobs.
 #[derive(Debug, Default)]
 pub struct JobSelection {
     pub ids: JobIds,
@@ -54,7 +54,7 @@ impl FromStr for JobSelector {
 }
 
 impl JobIds {
-    /// Reads words, each a list with commas.
+    /// Parses arguments that are comma-separated lists of job IDs.
     pub fn parse(words: &[impl AsRef<str>]) -> Result<JobIds> {
         let mut ids = JobIds::default();
         for word in words {
@@ -105,7 +105,7 @@ impl JobIds {
 }
 
 impl JobSelection {
-    /// Returns the jobs that have one of the ids; without ids, all that the states may allow.
+    /// Returns the jobs that match `ids`. Without IDs, returns a superset of the jobs in `states`.
     pub async fn candidates(&self, client: &Client) -> Result<Vec<JobWithState>> {
         let is_open = |name: &String| ["PENDING", "PD", "RUNNING", "R"].contains(&name.as_str());
         let Some(first) = self.ids.numbers().next() else {
@@ -121,7 +121,7 @@ impl JobSelection {
         Ok(jobs)
     }
 
-    /// Whether a candidate meets the other conditions.
+    /// Returns whether a job passes all filters other than `ids`.
     pub fn allows(&self, listed: &JobWithState) -> bool {
         let has = |list: &[String], values: &[&str]| {
             list.is_empty() || list.iter().any(|item| values.contains(&item.as_str()))

@@ -41,7 +41,7 @@ pub struct Args {
     by_node: bool,
 }
 
-/// One node, or all.
+/// A table row, which describes one node or all nodes.
 struct Row {
     partition: String,
     nodes: Vec<LinkStatus>,
@@ -83,7 +83,7 @@ pub async fn sinfo(args: Args) -> Result<u8> {
 }
 
 impl Row {
-    /// The cores that have a task, and all.
+    /// Returns the numbers of busy cores and of all cores.
     fn cores(&self) -> (u64, u64) {
         let sum = |of: fn(&LinkStatus) -> u32| self.nodes.iter().map(of).map(u64::from).sum();
         (
@@ -111,7 +111,8 @@ impl Row {
     }
 }
 
-/// A master's status has no memory, GPUs and features of workers.
+/// The fields of `sinfo`. Memory, GPUs and features are placeholders, because a master's status
+/// does not include them.
 #[rustfmt::skip]
 const FIELDS: &[Field<Row>] = &[
     lettered('P', "Partition", "PARTITION", |row| format!("{}*", row.partition)),

@@ -41,9 +41,9 @@ pub struct JobStep {
     pub name: String,
     pub cores: u32,
     pub start_s: u64,
-    /// The process groups of its tasks.
+    /// The process groups of the step's tasks.
     pub groups: Vec<u32>,
-    /// The time of its end, and its status as `wait` returns it.
+    /// The step's end time in Unix seconds, and its raw `wait` status.
     pub end: Option<(u64, i32)>,
 }
 
@@ -83,7 +83,8 @@ pub fn save(base: &Path, script: &[u8], launch: &Launch) -> io::Result<TempDir> 
     Ok(spool)
 }
 
-/// Returns the directories below `base` that have not changed since a time. It looks once a day.
+/// Returns the directories below `base` that have not changed since `since_s`. Scans at most once a
+/// day, and returns nothing in between.
 pub fn find_unchanged(base: &Path, since_s: u64) -> Vec<PathBuf> {
     let is_newer = |path: &Path, at_s: u64| {
         path.metadata()
@@ -130,7 +131,7 @@ impl SpooledJob {
     pub fn clear(&self) -> io::Result<()> {
         fs::create_dir_all(&self.own)?;
         fs::read_dir(&self.own)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
-        // Clients of NFS remember for a while that a file is missing.
+        // Create the file now, because NFS clients cache failed lookups.
         fs::write(self.own.join(REQUESTS), "")
     }
 

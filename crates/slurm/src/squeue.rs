@@ -70,7 +70,7 @@ pub struct Args {
 /// A job, or the waiting jobs of an array.
 struct Row {
     listed: JobWithState,
-    /// The indexes of such jobs.
+    /// The array indexes of the pending jobs that this row combines.
     indexes: Vec<u32>,
 }
 

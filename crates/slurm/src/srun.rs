@@ -179,7 +179,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
     Ok(exit_code(status))
 }
 
-/// Becomes `muster exec`, which runs this command again within a job of its size.
+/// Replaces this process with `muster exec`, which reruns this `srun` in a slot of the job's size.
 fn run_at_worker(job: SbatchJob, words: &[String]) -> Result<u8> {
     let program = env::current_exe()?;
     let mut command = Command::new(&program);
@@ -302,7 +302,7 @@ fn task_variables(
     Ok(variables)
 }
 
-/// Returns a program of the search path, or else one of the working directory.
+/// Looks for a program in `PATH`, and then in the working directory.
 fn find_program(name: &str) -> PathBuf {
     let name = PathBuf::from(os_string(name));
     if crate::host::search_path(&name).is_none() && name.is_file() {
@@ -339,7 +339,7 @@ async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> R
         for mut task in std::mem::take(&mut tasks) {
             match task.try_wait()? {
                 Some(status) => {
-                    // What a task leaves behind ends with it.
+                    // Kill any processes that the task left behind.
                     signal_group(task.id(), libc::SIGKILL);
                     worst = std::cmp::max_by_key(worst, status, |status| exit_code(*status));
                 }
@@ -363,7 +363,7 @@ fn exit_code(status: ExitStatus) -> u8 {
     status.code().unwrap_or(128 + status.signal().unwrap_or(0)) as u8
 }
 
-/// The end of a task, and the signals that are passed on.
+/// SIGCHLD, which reports a task's exit, and the signals that are forwarded to tasks.
 const SIGNALS: [i32; 7] = [
     libc::SIGCHLD,
     libc::SIGTERM,

@@ -15,7 +15,7 @@ pub async fn take_cores(dir: &Path, cores: u32, wanted: u32) -> io::Result<Vec<F
             .append(true)
             .open(dir.join(name))
     };
-    // One step at a time collects cores, so that two do not each hold a part.
+    // Only one step acquires cores at a time, so that partial allocations cannot deadlock.
     let turn = open("cores")?;
     turn.lock()?;
     let mut taken = Vec::new();

@@ -9,11 +9,11 @@ use muster_proto::text::escape::escape_control;
 
 /// A field of rows of type `R`: a column that a format can ask for.
 pub struct Field<R> {
-    /// Its letter in patterns.
+    /// The field's letter in `%` patterns.
     letter: Option<char>,
     name: &'static str,
     heading: &'static str,
-    /// Its usual width in lists. Below 0: it is aligned left.
+    /// The default width in field lists. A negative width means left alignment.
     width: i16,
     value: fn(&R) -> String,
 }
@@ -34,7 +34,7 @@ pub const fn lettered<R>(
     }
 }
 
-/// A field of the commands of accounting.
+/// A field of `sacct`, `sacctmgr` or `sshare`.
 pub const fn named<R>(name: &'static str, width: i16, value: fn(&R) -> String) -> Field<R> {
     Field {
         letter: None,
@@ -53,7 +53,7 @@ pub struct TableFormat<'a, R> {
 
 struct Column<'a, R> {
     field: &'a Field<R>,
-    /// 0: as wide as the value.
+    /// Negative for left alignment, positive for right alignment, or 0 to fit the value.
     width: i16,
     suffix: String,
 }
@@ -101,7 +101,7 @@ impl<'a, R> TableFormat<'a, R> {
         })
     }
 
-    /// Reads such as `JobID:.10,State:|`, as `--Format` of `squeue` takes it.
+    /// Parses the value of `squeue --Format`, for example `JobID:.10,State:|`.
     pub fn of_names(list: &str, fields: &'a [Field<R>]) -> Result<Self> {
         let columns = list.split(',').map(|item| {
             let (name, rest) = item.split_once(':').unwrap_or((item, "20"));
@@ -146,7 +146,7 @@ impl<'a, R> TableFormat<'a, R> {
         self.line(|column| column.value(row))
     }
 
-    /// Returns a table as the commands of accounting print it.
+    /// Formats a table in the style of `sacct`.
     pub fn list(&self, rows: &[R], style: &ListStyle) -> String {
         let mut text = String::new();
         if style.parsable || style.parsable2 {
@@ -212,12 +212,12 @@ impl<R> Column<'_, R> {
     }
 }
 
-/// Returns a user's text within one line.
+/// Escapes user-supplied text so that it prints on one line.
 pub fn shown(text: &str) -> String {
     escape_control(&os_text::display(text))
 }
 
-/// Prints to standard output, whose reader may have left. Returns the exit code 0.
+/// Prints to standard output, ignoring a broken pipe. Returns exit code 0.
 pub fn print(text: &str) -> Result<u8> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
@@ -225,7 +225,7 @@ pub fn print(text: &str) -> Result<u8> {
     }
 }
 
-/// Finds a field by its name, or else by the beginning of it.
+/// Finds a field by its name, or else by a prefix of its name.
 fn find<'a, R>(name: &str, fields: &'a [Field<R>]) -> Result<&'a Field<R>> {
     let wanted = name.to_lowercase();
     let exact = fields

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArraySpec {
     pub indexes: BTreeSet<u32>,
-    /// The number of its jobs that may run at once.
+    /// The number of the array's jobs that may run at once.
     pub running_max: Option<u32>,
 }
 
@@ -19,11 +19,12 @@ pub struct ArraySpec {
 pub struct TimeLimitSignal {
     pub signal: i32,
     pub before_s: u64,
-    /// Whether the script gets it, and not its steps.
+    /// Whether the signal goes to the script instead of its steps.
     pub is_for_script: bool,
 }
 
-/// Reads a time limit, and rounds it up to minutes; 0: none. A lone number is minutes, behind days it is hours.
+/// Parses a time limit, rounded up to minutes. Returns 0 for no limit. A bare number means minutes,
+/// or hours if it follows `DAYS-`.
 pub fn parse_minutes(text: &str) -> Result<u64> {
     if ["infinite", "unlimited", "-1"].contains(&text.to_lowercase().as_str()) {
         return Ok(0);
@@ -51,7 +52,7 @@ pub fn parse_minutes(text: &str) -> Result<u64> {
     Ok(seconds.div_ceil(60))
 }
 
-/// Reads such as `1,3,10-20:2%4`.
+/// Parses an array specification such as `1,3,10-20:2%4`.
 pub fn parse_array(text: &str) -> Result<ArraySpec> {
     let (list, running_max) = text.split_once('%').unwrap_or((text, "0"));
     let mut indexes = BTreeSet::new();
@@ -101,9 +102,10 @@ pub fn parse_signal(text: &str) -> Result<i32> {
     Ok(found.context("unknown signal")?.0)
 }
 
-/// Jobs of an array. They are submitted in one frame, so their numbers are consecutive.
+/// The maximum size of an array. Its jobs are submitted in one frame, so their numbers are
+/// consecutive.
 pub const ARRAY_MAX: usize = BATCH_MAX;
-/// The signals of Linux, from 1 on.
+/// Linux signal names in numeric order, starting at 1.
 const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU";
 
 #[cfg(test)]
