@@ -8,18 +8,19 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BatchSystem, Definition, Job, JobRequest, Pool, SubmitBackoff, WallMs};
 
-/// The jobs that a pool had when one more was refused.
+/// The inferred job limit: the number of jobs that the pool had when another job was rejected.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ceiling {
     jobs: usize,
-    /// The wait until one more is tried.
+    /// The back-off before the pool tries an additional job.
     hold: SubmitBackoff,
 }
 
 impl Pool {
     /// Explains why the pool is below its job limit, if the batch system rejects further jobs.
     pub fn ceiling_note(&self, now: WallMs) -> Option<String> {
-        let is_reached = |it: &&Ceiling| it.hold.is_on(now) && self.jobs.len() >= it.jobs;
+        let is_reached =
+            |ceiling: &&Ceiling| ceiling.hold.is_on(now) && self.jobs.len() >= ceiling.jobs;
         let Ceiling { jobs, hold } = self.ceiling.as_ref().filter(is_reached)?;
         Some(format!(
             "it has {jobs} job(s), and tries another when one ends; the last was refused: {}",
@@ -27,10 +28,10 @@ impl Pool {
         ))
     }
 
-    /// Returns the number of jobs that it may have now.
+    /// Returns the number of jobs that the pool may have now.
     pub(crate) fn jobs_max(&self, now: WallMs, definition: &Definition) -> usize {
         let ceiling = self.ceiling.as_ref();
-        let allowed = ceiling.map(|it| it.jobs + usize::from(!it.hold.is_on(now)));
+        let allowed = ceiling.map(|ceiling| ceiling.jobs + usize::from(!ceiling.hold.is_on(now)));
         definition.max_jobs().min(allowed.unwrap_or(usize::MAX))
     }
 
@@ -65,7 +66,7 @@ impl Pool {
         }
     }
 
-    /// Takes a refusal for a ceiling, unless it may concern the job itself. Returns whether it has.
+    /// Treats a rejection as a job limit and returns true, unless the job itself may be the cause.
     pub(crate) fn note_ceiling(
         &mut self,
         now: WallMs,
@@ -91,7 +92,7 @@ impl Pool {
         true
     }
 
-    /// Lets the pool try one more job: one has started or ended.
+    /// Lets the pool try an additional job. Called when a job starts or ends.
     pub(crate) fn retry_ceiling(&mut self) {
         if let Some(ceiling) = &mut self.ceiling {
             ceiling.hold.succeed();
@@ -101,6 +102,6 @@ impl Pool {
     /// Forgets a ceiling that the batch system has let the pool exceed.
     pub(crate) fn check_ceiling(&mut self) {
         let accepted = self.jobs.values().filter(|job| job.id.is_some()).count();
-        self.ceiling.take_if(|it| accepted > it.jobs);
+        self.ceiling.take_if(|ceiling| accepted > ceiling.jobs);
     }
 }

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::struct_excessive_bools, reason = "they are separate options")]
 pub struct Definition {
-    /// The name.
     pub name: String,
     /// Distinguishes this pool's jobs from the jobs of an earlier pool with the same name.
     pub id: String,
@@ -28,7 +27,7 @@ pub struct Definition {
     /// Further options of `muster worker`, which a factory sets.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub worker_options: Vec<String>,
-    /// What tasks may need of its workers besides resources.
+    /// The features that the workers offer to tasks.
     #[serde(default)]
     pub features: Vec<String>,
     /// The counted resources of each worker.
@@ -37,15 +36,15 @@ pub struct Definition {
     /// The nodes of each job, if a job starts a worker on each of its nodes.
     #[serde(default)]
     pub nodes: Option<u32>,
-    /// Whether that number is from the options for the batch system, which then state the cores, too.
+    /// Whether `nodes` comes from the batch system options, which then also specify the cores.
     #[serde(default)]
     pub has_nodes_of_options: bool,
     /// What a job asks for on each whole node, if the batch system needs to be told.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_size: Option<Resources>,
-    /// Workers at least, whether tasks wait or not.
+    /// The minimum number of workers, kept even if no tasks wait.
     pub min_workers: u32,
-    /// Workers at most, jobs that wait and jobs of which nothing is known included.
+    /// The maximum number of workers, counting queued jobs and jobs in an unknown state.
     pub max_workers: u32,
     /// Jobs that may wait in the batch queue until a worker has connected.
     pub backlog: u32,
@@ -53,7 +52,8 @@ pub struct Definition {
     pub queue_time_ms: u64,
     /// The time limit of a job.
     pub time_limit_ms: Option<u64>,
-    /// Whether a job without that limit always asks for the time of its task, and not only when the default is too short.
+    /// Without `time_limit_ms`, whether a job always requests its task's time limit. Otherwise it
+    /// does so only if the default is too short.
     #[serde(default)]
     pub asks_for_time: bool,
     /// The time without a task after which a worker leaves.
@@ -80,11 +80,11 @@ pub struct Definition {
     pub checks_prolog: bool,
     /// A shell command after the worker has ended.
     pub epilog: Option<String>,
-    /// A command that runs the worker, such as one of a container.
+    /// A command that wraps the worker, for example a container runtime.
     pub wrap: Option<String>,
     /// Options for the command that submits a job.
     pub options: Vec<String>,
-    /// Variables of the shell in which it was defined that the commands of the batch system need.
+    /// Variables that the batch system's commands need, saved from the shell that defined the pool.
     pub environment: BTreeMap<String, String>,
     /// A directory that the nodes see, for the scripts and outputs of jobs. By default they are in the pool's directory.
     pub job_dir: Option<String>,
@@ -93,9 +93,9 @@ pub struct Definition {
     pub scratch: Option<String>,
     /// The address at which workers find the foreman.
     pub parent: Option<String>,
-    /// What its user wants of it now.
+    /// The state that the user has requested.
     pub desired: Desired,
-    /// The number of times that the user has resumed it.
+    /// How often the user has resumed the pool.
     pub resumed: u32,
 }
 
@@ -103,11 +103,8 @@ pub struct Definition {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum BatchSystem {
-    /// Slurm.
     Slurm,
-    /// Grid Engine.
     GridEngine,
-    /// HTCondor.
     HtCondor,
     /// OpenPBS or PBS Professional.
     Pbs,
@@ -134,11 +131,11 @@ pub enum BatchSystem {
 /// The launch settings of EC2 instances, other than the options for `aws ec2 run-instances`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ec2Settings {
-    /// The URL from which they fetch the program.
+    /// The URL from which instances download the `muster` executable.
     pub program_url: String,
-    /// Its SHA-256 hash, in hexadecimal.
+    /// The executable's SHA-256 hash, in hexadecimal.
     pub program_sha256: String,
-    /// Whether they are spot instances.
+    /// Whether to request spot instances.
     pub is_spot: bool,
     /// Tags of the instances and their volumes, in addition to the pool's own tags.
     pub tags: BTreeMap<String, String>,
@@ -148,13 +145,13 @@ pub struct Ec2Settings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Desired {
-    /// Workers for waiting tasks.
+    /// Start workers for waiting tasks.
     Running,
-    /// No new workers.
+    /// Start no new workers.
     Paused,
-    /// No jobs, and then no pool.
+    /// Cancel all jobs, then delete the pool.
     Removed,
-    /// No pool; its jobs stay.
+    /// Delete the pool, but leave its jobs running.
     RemovedWithoutJobs,
 }
 
@@ -242,7 +239,7 @@ impl BatchSystem {
     }
 }
 
-/// Workers at most if the user says nothing: few enough to be no trouble on a shared cluster.
+/// The default for `max_workers`, small enough not to disturb a shared cluster.
 const MAX_WORKERS: u32 = 10;
 /// Longer than the restart of a foreman.
 const PARENT_TIMEOUT_MIN_MS: u64 = 30_000;

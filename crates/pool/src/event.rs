@@ -7,11 +7,10 @@ use crate::{JobTime, Pool, WallMs};
 /// A change of a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobEvent {
-    /// The time at which the pool noticed it.
+    /// When the pool noticed the change.
     pub at_ms: WallMs,
     /// The number in the job's name.
     pub job: u64,
-    /// What has changed.
     #[serde(flatten)]
     pub change: JobChange,
 }
@@ -20,27 +19,27 @@ pub struct JobEvent {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum JobChange {
-    /// It is being submitted.
+    /// The job is being submitted.
     Submitted,
-    /// Its worker has connected.
+    /// The job's worker has connected.
     Connected,
-    /// Its worker is no longer connected.
+    /// The job's worker has disconnected.
     Disconnected,
-    /// It was refused: there is no such job.
+    /// The submission was rejected, so the job does not exist.
     Refused {
         /// What the batch system said.
         reason: String,
     },
-    /// It has ended.
+    /// The job has ended.
     Ended {
         /// What the batch system said.
         reason: String,
-        /// What its time was used for.
+        /// How the job's time was spent.
         time: JobTime,
     },
-    /// It had been taken for ended, and is there.
+    /// A job that was considered ended has reappeared.
     Found {
-        /// The time that its end had added.
+        /// The time that the earlier `Ended` event added, which is now subtracted.
         time: JobTime,
     },
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Definition, Job, Pool, WallMs};
 
-/// Tasks with excluded hosts that jobs were of no use for.
+/// A host exclusion list that the pool's jobs have failed to satisfy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UnservedExclusion {
     /// The names that the tasks exclude.
@@ -22,20 +22,20 @@ pub(crate) struct UnservedExclusion {
     host: Option<String>,
     /// The jobs whose workers stayed idle.
     idle_jobs: BTreeSet<u64>,
-    /// What the batch system has said to a job without these hosts, if it has refused that.
+    /// The batch system's message, if it rejected a job that excluded these hosts.
     refusal: Option<String>,
     until_ms: WallMs,
 }
 
 impl Pool {
-    /// Notes the workers that stay idle although such tasks fit them.
+    /// Records workers that stay idle although waiting tasks with host exclusions would fit them.
     pub(crate) fn note_idle_workers(
         &mut self,
         now: WallMs,
         definition: &Definition,
         waiting: &[WaitingTasks],
     ) {
-        self.unserved.retain(|it| now < it.until_ms);
+        self.unserved.retain(|exclusion| now < exclusion.until_ms);
         let patience_ms = (definition.idle_ms / 3).clamp(IDLE_MIN_MS, IDLE_MAX_MS);
         for number in Vec::from_iter(self.jobs.keys().copied()) {
             let job = &self.jobs[&number];
@@ -46,7 +46,7 @@ impl Pool {
             };
             let excluding = waiting
                 .iter()
-                .filter(|it| is_idle && !it.excluded.is_empty());
+                .filter(|tasks| is_idle && !tasks.excluded.is_empty());
             let kinds = Vec::from_iter(excluding.filter(is_passed_over));
             let since = (!kinds.is_empty()).then(|| job.live.passed_over_ms.unwrap_or(now));
             let host = job.host.clone();
@@ -77,39 +77,46 @@ impl Pool {
         let is_named = host.is_some_and(|host| self.has_host(&tasks.excluded, host));
         let known = || {
             self.unserved_for(tasks)
-                .filter(|it| it.host.as_deref() == host)
+                .filter(|exclusion| exclusion.host.as_deref() == host)
         };
         // The batch system may choose another host for the second job.
-        let is_idle = known().any(|it| it.host.is_some() || it.idle_jobs.len() > 1);
+        let is_idle =
+            known().any(|exclusion| exclusion.host.is_some() || exclusion.idle_jobs.len() > 1);
         if is_named || is_idle {
             return Some(format!(
                 "tasks are kept away from {}, and its workers start on no other host",
                 names()
             ));
         }
-        let refusal = known().find_map(|it| it.refusal.as_ref())?;
+        let refusal = known().find_map(|exclusion| exclusion.refusal.as_ref())?;
         Some(format!("a job without {} was refused: {refusal}", names()))
     }
 
     /// Whether the worker of a job is on a host that these tasks exclude, as far as is known.
     pub(crate) fn is_excluded(&self, job: &Job, tasks: &WaitingTasks) -> bool {
-        let is_it = |number: &u64| {
+        let is_match = |number: &u64| {
             self.jobs
                 .get(number)
-                .is_some_and(|it| std::ptr::eq(it, job))
+                .is_some_and(|candidate| std::ptr::eq(candidate, job))
         };
         job.host.is_some() && self.exclusion(job.host.as_deref(), tasks).is_some()
-            || (self.unserved_for(tasks)).any(|it| it.idle_jobs.iter().any(is_it))
+            || (self.unserved_for(tasks)).any(|exclusion| exclusion.idle_jobs.iter().any(is_match))
     }
 
     fn unserved_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = &UnservedExclusion> {
-        (self.unserved.iter())
-            .filter(|it| it.names.iter().all(|name| tasks.excluded.contains(name)))
+        (self.unserved.iter()).filter(|exclusion| {
+            exclusion
+                .names
+                .iter()
+                .all(|name| tasks.excluded.contains(name))
+        })
     }
 
     fn unserved_entry(&mut self, names: &[String], host: Option<&str>) -> &mut UnservedExclusion {
-        let is_it = |it: &UnservedExclusion| it.names == names && it.host.as_deref() == host;
-        let at = self.unserved.iter().position(is_it).unwrap_or_else(|| {
+        let is_match = |exclusion: &UnservedExclusion| {
+            exclusion.names == names && exclusion.host.as_deref() == host
+        };
+        let at = self.unserved.iter().position(is_match).unwrap_or_else(|| {
             if self.unserved.len() == UNSERVED_MAX {
                 self.unserved.remove(0);
             }
@@ -139,12 +146,12 @@ impl Pool {
     }
 }
 
-/// Bounds of the time for which a worker is idle beside tasks until it counts as excluded. It must
-/// not have left by then.
+/// Bounds on how long a worker idles while fitting tasks wait before its host counts as excluded.
+/// The wait must be shorter than the worker's idle timeout.
 const IDLE_MIN_MS: u64 = 2_000;
 const IDLE_MAX_MS: u64 = 10_000;
-/// The time after which such a worker is tried again: the cluster may have changed.
+/// How long an exclusion inferred from idle workers is remembered, because the cluster may change.
 const IDLE_LIFE_MS: u64 = 6 * 3_600_000;
-/// The same for a refusal, which costs no allocation.
+/// How long a rejection is remembered. This is short because a retry costs no allocation.
 const REFUSAL_LIFE_MS: u64 = 5 * 60_000;
 const UNSERVED_MAX: usize = 256;

@@ -22,7 +22,7 @@ pub(crate) struct Sample {
     limits: WorkerLimits,
 }
 
-/// A prediction, as far as it concerns one kind of tasks.
+/// The predicted limits of a worker, for one kind of task.
 #[derive(Debug)]
 pub(crate) struct ExpectedWorker {
     pub limits: WorkerLimits,
@@ -72,7 +72,8 @@ impl Pool {
                 (0..self.samples.len()).filter(|at| self.samples[*at].host == sample.host),
             );
             if definition.system.has_whole_hosts() {
-                // A worker offers only the devices that no other on its host has at that time.
+                // A worker offers only the GPUs that no other worker on its host has claimed, so
+                // keep the maximum.
                 let known = alike.iter().map(|at| self.samples[*at].limits.shape.gpus);
                 sample.limits.shape.gpus = known.fold(sample.limits.shape.gpus, u32::max);
             }
@@ -168,14 +169,14 @@ struct Prediction<'a> {
 impl Prediction<'_> {
     fn shape(&mut self, usual_slots: u32) -> Resources {
         let (task, asked) = (self.tasks.resources, self.request.shape);
-        let cores = self.amount(|it| it.cores_milli.into());
-        let memory = self.amount(|it| it.memory_bytes);
+        let cores = self.amount(|shape| shape.cores_milli.into());
+        let memory = self.amount(|shape| shape.memory_bytes);
         let has_no_gpus = asked.gpus == 0
             && (self.definition.gpus.is_some() || !self.definition.job_shape().fixes_gpus);
         let gpus = if has_no_gpus {
             Some(0)
         } else {
-            self.amount(|it| it.gpus.into())
+            self.amount(|shape| shape.gpus.into())
         };
         self.is_guess |= cores.is_none()
             && (task.cores_milli > 1_000 || self.definition.nodes.is_some())
@@ -198,18 +199,19 @@ impl Prediction<'_> {
         }
     }
 
-    /// Returns the most that a job with this request has got of a resource, or else what it asks
-    /// for. Defaults may depend on the cores.
+    /// Returns the largest amount of a resource that was granted for a similar request, or else the
+    /// requested amount. The batch system's defaults may depend on the cores.
     fn amount(&self, of: fn(&Resources) -> u64) -> Option<u64> {
         let (asked, cores) = (of(&self.request.shape), self.request.shape.cores_milli);
-        let is_alike = |it: &&&Sample| {
-            of(&it.request.shape) == asked && (asked > 0 || it.request.shape.cores_milli == cores)
+        let is_alike = |sample: &&&Sample| {
+            of(&sample.request.shape) == asked
+                && (asked > 0 || sample.request.shape.cores_milli == cores)
         };
         let seen = self
             .samples
             .iter()
             .filter(is_alike)
-            .map(|it| of(&it.limits.shape))
+            .map(|sample| of(&sample.limits.shape))
             .max();
         seen.or((asked > 0).then_some(asked))
     }
@@ -217,14 +219,14 @@ impl Prediction<'_> {
     fn features(&mut self, gpus: u32) -> BTreeSet<String> {
         let mut features: BTreeSet<String> = self.definition.features.iter().cloned().collect();
         let needed = self.tasks.features.split_ascii_whitespace();
-        for feature in needed.filter(|it| is_of_host(it) && (gpus > 0 || !is_of_gpu(it))) {
+        for feature in needed.filter(|name| is_of_host(name) && (gpus > 0 || !is_of_gpu(name))) {
             let telling = || {
                 self.samples
                     .iter()
-                    .filter(|it| !is_of_gpu(feature) || it.limits.shape.gpus > 0)
+                    .filter(|sample| !is_of_gpu(feature) || sample.limits.shape.gpus > 0)
             };
             let is_unknown = telling().next().is_none();
-            if is_unknown || telling().any(|it| it.limits.features.contains(feature)) {
+            if is_unknown || telling().any(|sample| sample.limits.features.contains(feature)) {
                 self.is_guess |= features.insert(feature.to_owned()) && is_unknown;
             }
         }
@@ -241,10 +243,10 @@ impl Prediction<'_> {
         let alike = self
             .samples
             .iter()
-            .filter(|it| it.request.time_limit_ms == self.request.time_limit_ms);
+            .filter(|sample| sample.request.time_limit_ms == self.request.time_limit_ms);
         // The next worker may take a little longer to start.
-        let of_sample = |it: &&Sample| {
-            it.limits.time.map_or(UNLIMITED, |time| {
+        let of_sample = |sample: &&Sample| {
+            sample.limits.time.map_or(UNLIMITED, |time| {
                 time - Span(START_TIME.0.min(time.0 / 20) / 2)
             })
         };
@@ -265,7 +267,7 @@ impl Prediction<'_> {
             || self
                 .samples
                 .last()
-                .is_some_and(|it| it.limits.unseen_places.contains(&place));
+                .is_some_and(|sample| sample.limits.unseen_places.contains(&place));
         BTreeSet::from_iter((place != 0 && is_unseen).then_some(place))
     }
 }
@@ -273,7 +275,7 @@ impl Prediction<'_> {
 /// The time from the start of a job to the first task of its worker, or a twentieth of a short job.
 const START_TIME: Span = Span::secs(10);
 const UNLIMITED: Span = Span(u64::MAX);
-/// The samples of a batch system that are kept: its nodes may differ.
+/// The most samples kept for a batch system, whose nodes may differ.
 const SAMPLES_MAX: usize = 16;
-/// The time after which a limit is tried again: the cluster may have changed.
+/// How long a sample is kept, because the cluster may change.
 const SAMPLE_LIFE_MS: u64 = 6 * 3_600_000;

@@ -8,53 +8,52 @@ use serde::{Deserialize, Serialize};
 
 use crate::{JobRequest, WallMs};
 
-/// A job that may exist.
+/// A job that exists, or may exist, in the batch system.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
-    /// Its number in the batch system, once that is known.
+    /// The batch system's job id, once known.
     pub id: Option<String>,
-    /// The cluster of Slurm that has given that number, if it is not the local one.
+    /// The Slurm cluster that issued `id`, unless it is the local cluster.
     #[serde(default)]
     pub cluster: Option<String>,
-    /// The name under which it was last listed. The batch system may have changed it.
+    /// The job's name in the last listing. The batch system may rename jobs.
     #[serde(default)]
     pub listed_name: Option<String>,
-    /// The host on which it was started, if the pool chooses hosts.
+    /// The job's host, if the pool chooses hosts.
     pub host: Option<String>,
-    /// The resources that it has asked for; what is 0 it did not ask for.
+    /// The requested resources. 0 means not requested.
     pub shape: Resources,
-    /// The time limit that it has asked for, if its pool has none.
+    /// The requested time limit, if the pool defines none.
     #[serde(default)]
     pub time_limit_ms: Option<u64>,
-    /// Its state.
     pub state: JobState,
-    /// What the batch system says about it.
+    /// The batch system's explanation of the job's state.
     pub reason: String,
-    /// The time at which it was submitted.
     pub submitted_ms: WallMs,
-    /// The time since which its worker is connected.
+    /// When the worker connected; `None` while it is disconnected.
     pub connected_ms: Option<WallMs>,
     /// Whether its worker was connected at any time.
     pub has_connected: bool,
     /// Whether its worker may have come and gone while the foreman did not answer.
     #[serde(default)]
     pub was_unobserved: bool,
-    /// The number of lists in a row that lacked it.
+    /// The number of consecutive listings that omitted the job.
     pub missing: u32,
-    /// The time since which no waiting task needs it.
+    /// Since when no waiting task has needed the job.
     pub unneeded_ms: Option<WallMs>,
-    /// The time at which it was last cancelled.
+    /// When the job was last cancelled.
     pub cancelled_ms: Option<WallMs>,
-    /// What its time was used for.
+    /// How the job's time was spent.
     #[serde(alias = "hours")]
     pub time: JobTime,
-    /// Whether its worker stays without tasks. So many jobs are such as the pool has workers at least.
+    /// Whether the worker stays even when idle. The pool keeps enough of these jobs to provide
+    /// `min_workers`.
     #[serde(default)]
     pub is_lasting: bool,
     /// The number of its connected workers.
     #[serde(default)]
     pub workers: u32,
-    /// Why it cannot start its worker; empty if nothing is known of that.
+    /// Why the job cannot start its worker; empty if no failure is known.
     #[serde(default)]
     pub failure: String,
     /// Why its worker does not reach the foreman, as the job's output says; empty otherwise.
@@ -63,7 +62,7 @@ pub struct Job {
     /// The hosts that its tasks exclude.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
-    /// Why the batch system has last ended it, if that is known.
+    /// Why the batch system last ended the job, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_cause: Option<JobEndCause>,
     /// Whether the pool has yet to learn the limits of its worker.
@@ -75,29 +74,30 @@ pub struct Job {
     /// The part of its pool's `paid` that the job's current run has cost.
     #[serde(default)]
     pub(crate) paid: Usage,
-    /// The cores that the batch system has listed for it, which may be more than it requested.
+    /// The cores that the batch system lists for the job, which may exceed the request.
     #[serde(default)]
     pub(crate) granted_cores: u32,
     #[serde(skip)]
     pub(crate) live: LiveJob,
 }
 
-/// What holds only while one process watches the job. After a restart it is learned again.
+/// Job state that is not persisted, and is learned again after a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LiveJob {
-    /// Whether this process has got the number. An older one may belong to another job by now.
+    /// Whether this process obtained the job id itself. A stored id may have been reused for
+    /// another job.
     pub has_fresh_number: bool,
     /// Whether the last list had the job.
     pub is_listed: bool,
-    /// Its connected workers without a task.
+    /// The number of connected workers without a task.
     pub idle_workers: u32,
-    /// The time since which it runs without a task.
+    /// Since when the job has been running without a task.
     pub idle_since_ms: Option<WallMs>,
-    /// The time since which it does so beside tasks that fit it and exclude hosts.
+    /// Since when the job has been idle while fitting tasks with host exclusions wait.
     pub passed_over_ms: Option<WallMs>,
     /// The last time at which its workers had tasks, or were new.
     pub active_ms: WallMs,
-    /// The last time at which they had tasks.
+    /// When the job's workers last had tasks.
     pub busy_ms: WallMs,
     /// Whether its workers have had no task since they first connected.
     pub is_unused: bool,
@@ -105,37 +105,37 @@ pub(crate) struct LiveJob {
     pub retired_ms: Option<WallMs>,
 }
 
-/// How far a job has come.
+/// The stage of a job's life cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobState {
-    /// It is being submitted, or it is not known whether the batch system has taken it.
+    /// The submission is in progress, or its result is unknown.
     Submitting,
-    /// It waits in the queue.
+    /// Queued in the batch system.
     Waiting,
-    /// It has started.
+    /// Started by the batch system or on a host.
     Running,
 }
 
 /// A job that has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedJob {
-    /// The number in its name.
+    /// The number in the job's name.
     pub number: u64,
     /// The job as it was last known.
     pub job: Job,
-    /// The time at which that was noticed.
+    /// When the pool noticed the end.
     pub ended_ms: WallMs,
 }
 
-/// What the time of jobs was used for, in milliseconds of a job. The parts make up `total`.
+/// A breakdown of job time in milliseconds. The other fields add up to `total`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobTime {
     /// From the submission to the end.
     pub total: u64,
     /// In the queue.
     pub queued: u64,
-    /// With tasks; of a worker that is partly used, that part.
+    /// Running tasks, prorated for a partly used worker.
     pub used: u64,
     /// With a connected worker without tasks.
     pub idle: u64,
@@ -144,7 +144,6 @@ pub struct JobTime {
 }
 
 impl JobTime {
-    /// Adds the time of a job.
     pub fn add(&mut self, other: &JobTime) {
         self.total += other.total;
         self.queued += other.queued;
@@ -153,7 +152,6 @@ impl JobTime {
         self.lost += other.lost;
     }
 
-    /// Takes the time of a job away.
     pub(crate) fn subtract(&mut self, other: &JobTime) {
         self.total -= other.total;
         self.queued -= other.queued;
@@ -215,7 +213,8 @@ impl Job {
         self.state != JobState::Running
     }
 
-    /// Accounts for the time up to `now`. `busy` is the used part of its worker, of 1000, while that is connected.
+    /// Accounts for the time up to `now`. `busy` is the worker's utilisation in thousandths, or
+    /// `None` if it is disconnected.
     pub(crate) fn account(&mut self, now: WallMs, busy: Option<u64>) {
         let known = self.submitted_ms + self.time.total;
         let span = now.saturating_sub(known);

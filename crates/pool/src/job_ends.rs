@@ -10,14 +10,15 @@ use muster_proto::wire::{EndedPoolJob, GrowablePool, JobEndCause};
 
 use crate::{BatchSystem, Definition, Desired, Job, JobState, Pool, WallMs};
 
-/// The open questions about the ends of a pool's jobs, and the latest answers. They are not stored:
-/// a parent that restarts has forgotten the workers, too.
+/// Open inquiries into why jobs ended, and the causes found recently. Neither is persisted, because
+/// a restarted parent has also forgotten the workers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct JobEnds {
     inquiries: BTreeMap<u64, Inquiry>,
-    /// Each with the time at which it was found.
+    /// The cause for each job, and when it was found.
     causes: BTreeMap<u64, (JobEndCause, WallMs)>,
-    /// The last job that has ended with tasks and without a reason, and the life of its workers.
+    /// The last busy job that ended without a known cause, and its workers' lifetime in
+    /// milliseconds.
     unexplained: Option<(u64, u64)>,
 }
 
@@ -28,26 +29,26 @@ struct Inquiry {
     since_ms: WallMs,
     /// The time for which its workers were connected, if the pool has seen that.
     life_ms: Option<u64>,
-    next_look_ms: WallMs,
-    /// The looks since the job has stopped running.
-    late_looks: u32,
+    next_check_ms: WallMs,
+    /// The number of checks since the job stopped running.
+    late_checks: u32,
 }
 
-/// A job whose end the keeper is to look into.
+/// A job whose end the keeper should investigate.
 #[derive(Clone, Debug)]
 pub struct EndQuestion {
-    /// The number in its name.
+    /// The number in the job's name.
     pub number: u64,
     /// The job as it was last known.
     pub job: Job,
-    /// Whether it no longer runs, so that the system's accounting may have it.
+    /// Whether the job has stopped, so that an accounting record may exist.
     pub has_stopped: bool,
 }
 
 impl Pool {
     /// Returns the jobs whose ends are to be looked into now. [`Pool::answer_end`] takes the answers.
     pub fn end_questions(&self, now: WallMs) -> Vec<EndQuestion> {
-        let due = (self.ends.inquiries.iter()).filter(|(_, it)| it.next_look_ms <= now);
+        let due = (self.ends.inquiries.iter()).filter(|(_, inquiry)| inquiry.next_check_ms <= now);
         due.map(|(number, inquiry)| EndQuestion {
             number: *number,
             job: self.jobs.get(number).unwrap_or(&inquiry.job).clone(),
@@ -68,23 +69,28 @@ impl Pool {
         let Some(inquiry) = self.ends.inquiries.get_mut(&number) else {
             return;
         };
-        inquiry.late_looks += u32::from(has_stopped);
+        inquiry.late_checks += u32::from(has_stopped);
         let is_early = now < inquiry.since_ms + EARLY_MS;
-        inquiry.next_look_ms = now + if is_early { LOOK_MS } else { SLOW_LOOK_MS };
+        inquiry.next_check_ms = now
+            + if is_early {
+                CHECK_INTERVAL_MS
+            } else {
+                SLOW_CHECK_INTERVAL_MS
+            };
         let job = self.jobs.get(&number).unwrap_or(&inquiry.job);
         if let Some(cause) = cause.or_else(|| definition.system.listed_end_cause(job)) {
             self.ends.inquiries.remove(&number);
             self.ends.causes.insert(number, (cause, now));
             self.describe_end(number, cause);
-        } else if inquiry.late_looks >= LATE_LOOKS_MAX {
-            // A person has ended it, or it runs again.
+        } else if inquiry.late_checks >= LATE_CHECKS_MAX {
+            // A user cancelled the job, or it was requeued.
             let is_known = job.reason.starts_with("cancelled") || self.jobs.contains_key(&number);
-            // Idle workers leave after equal times, too.
+            // Idle timeouts also produce equal lifetimes, so ignore idle workers.
             let idle_ms = inquiry.since_ms.saturating_sub(job.live.busy_ms);
             let life_ms = (inquiry.life_ms).filter(|_| !is_known && idle_ms < definition.idle_ms);
             self.ends.inquiries.remove(&number);
             if let Some(life_ms) = life_ms {
-                self.compare_lives(now, definition, number, life_ms);
+                self.infer_time_limit(now, definition, number, life_ms);
             }
         }
     }
@@ -112,8 +118,8 @@ impl Pool {
                 job: job.clone(),
                 since_ms: at_ms,
                 life_ms,
-                next_look_ms: 0,
-                late_looks: 0,
+                next_check_ms: 0,
+                late_checks: 0,
             };
             self.ends.inquiries.insert(number, inquiry);
         }
@@ -121,14 +127,18 @@ impl Pool {
 
     /// Whether a job has lately lost its workers, and the keeper looks for the reason.
     pub(crate) fn awaits_reason(&self, now: WallMs) -> bool {
-        (self.ends.inquiries.values())
-            .any(|it| it.life_ms.is_some() && it.next_look_ms > 0 && now < it.since_ms + EARLY_MS)
+        (self.ends.inquiries.values()).any(|inquiry| {
+            inquiry.life_ms.is_some()
+                && inquiry.next_check_ms > 0
+                && now < inquiry.since_ms + EARLY_MS
+        })
     }
 
     /// Whether a job may have met a time limit that its worker did not know. Its replacement waits
     /// for the reason: it would take the same task, which may need a longer job.
     pub(crate) fn awaits_time_limit(&self, now: WallMs, definition: &Definition) -> bool {
-        let is_recent = |it: &Inquiry| it.life_ms.is_some() && now < it.since_ms + EARLY_MS;
+        let is_recent =
+            |inquiry: &Inquiry| inquiry.life_ms.is_some() && now < inquiry.since_ms + EARLY_MS;
         definition.system.hides_time_limit()
             && definition.may_ask_for_time()
             && (self.ends.inquiries.values().any(is_recent)
@@ -141,15 +151,21 @@ impl Pool {
         self.jobs.get(&number).is_none_or(is_requeued)
     }
 
-    /// Takes two equal lives in a row for a time limit.
-    fn compare_lives(&mut self, now: WallMs, definition: &Definition, number: u64, life_ms: u64) {
+    /// Infers a time limit if two consecutive jobs had about the same lifetime.
+    fn infer_time_limit(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        number: u64,
+        life_ms: u64,
+    ) {
         let Some((earlier, earlier_ms)) = self.ends.unexplained.replace((number, life_ms)) else {
             return;
         };
         if life_ms >= LIFE_MIN_MS && life_ms.abs_diff(earlier_ms) <= LIFE_SPREAD_MS + life_ms / 50 {
             let found = (JobEndCause::TimeLimit, now);
             self.ends.causes.insert(number, found);
-            // Two at once would end a task before it has had a longer job.
+            // Reporting both jobs at once would fail a task before it could get a longer job.
             if !definition.may_ask_for_time() {
                 self.ends.causes.entry(earlier).or_insert(found);
             }
@@ -159,9 +175,9 @@ impl Pool {
 
     /// Keeps the reason with the job, for `muster pool log`.
     fn describe_end(&mut self, number: u64, cause: JobEndCause) {
-        let ended = self.ended.iter_mut().filter(|it| it.number == number);
+        let ended = self.ended.iter_mut().filter(|entry| entry.number == number);
         for job in ended
-            .map(|it| &mut it.job)
+            .map(|entry| &mut entry.job)
             .chain(self.jobs.get_mut(&number))
         {
             job.end_cause = Some(cause);
@@ -189,13 +205,13 @@ impl JobEnds {
     pub fn note_last_state(&mut self, number: u64, job: &Job) {
         if let Some(inquiry) = self.inquiries.get_mut(&number) {
             inquiry.job.clone_from(job);
-            inquiry.next_look_ms = inquiry.next_look_ms.min(1);
+            inquiry.next_check_ms = inquiry.next_check_ms.min(1);
         }
     }
 
     /// Forgets old questions and answers.
     pub fn expire(&mut self, now: WallMs) {
-        (self.inquiries).retain(|_, it| now < it.since_ms + INQUIRY_MS);
+        (self.inquiries).retain(|_, inquiry| now < inquiry.since_ms + INQUIRY_MS);
         self.causes.retain(|_, (_, found)| now < *found + REPEAT_MS);
     }
 }
@@ -223,17 +239,17 @@ impl Definition {
 /// The time after the loss of its workers in which a job is looked at often. Slurm gives the
 /// processes of a job 30 s to exit.
 const EARLY_MS: u64 = 40_000;
-const LOOK_MS: u64 = 3_000;
-const SLOW_LOOK_MS: u64 = 15_000;
-/// The accounting of Grid Engine has a job some seconds after its end.
-const LATE_LOOKS_MAX: u32 = 3;
-/// The time until a question is given up. Batch systems take some minutes to miss a node.
+const CHECK_INTERVAL_MS: u64 = 3_000;
+const SLOW_CHECK_INTERVAL_MS: u64 = 15_000;
+/// Checks after a job has stopped. Grid Engine writes its accounting record a few seconds late.
+const LATE_CHECKS_MAX: u32 = 3;
+/// How long an inquiry stays open. Batch systems take minutes to detect a failed node.
 const INQUIRY_MS: u64 = 30 * 60_000;
-/// The time for which a reason is repeated.
+/// How long a cause keeps being reported.
 const REPEAT_MS: u64 = 5 * 60_000;
-/// The time in which a reason reaches a master, and the master's new demand the pool.
+/// The time for a cause to reach a master, and for the master's new demand to reach the pool.
 const REPORT_MS: u64 = 4_000;
-/// The difference between the lives of workers in equal jobs, besides a fiftieth of these.
+/// Two lifetimes count as equal if they differ by at most this much plus 2%.
 const LIFE_SPREAD_MS: u64 = 3_000;
-/// Shorter lives are all equal within that spread.
+/// Shorter lifetimes are ignored, because nearly all fall within `LIFE_SPREAD_MS` of each other.
 const LIFE_MIN_MS: u64 = 4_000;

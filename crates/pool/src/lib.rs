@@ -56,7 +56,7 @@ pub use prolog::prolog_failure;
 pub use script::{ENVIRONMENT_FILE, JobFiles, job_script};
 pub use submit_backoff::SubmitBackoff;
 
-/// Milliseconds since 1970. A pool outlives processes and hosts.
+/// Milliseconds since 1970. Pools use wall-clock time because they outlive processes and hosts.
 pub type WallMs = u64;
 
 /// Ended jobs that are kept, with their scripts and outputs.

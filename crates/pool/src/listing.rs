@@ -7,7 +7,6 @@ use crate::{Definition, Desired, Job, JobChange, JobNumber, JobRequest, JobState
 /// An answer of the batch system about all jobs of a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobListing {
-    /// The jobs.
     pub jobs: Vec<ListedJob>,
     /// Hosts that did not answer. Nothing is known of their jobs.
     pub silent_hosts: BTreeSet<String>,
@@ -16,15 +15,12 @@ pub struct JobListing {
 /// A job in a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedJob {
-    /// Its name.
     pub name: String,
-    /// Its number.
     pub id: JobNumber,
     /// The cluster that was asked, if it is not the local one.
     pub cluster: Option<String>,
-    /// Its state.
     pub state: ListedState,
-    /// Why it is in that state, in the words of the batch system.
+    /// The batch system's explanation of `state`.
     pub reason: String,
     /// The cores that the job has, and its run time so far, if the list shows them.
     pub granted: Option<(u32, muster_proto::Span)>,
@@ -33,20 +29,18 @@ pub struct ListedJob {
 /// The state of a job as the batch system says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListedState {
-    /// It waits in the queue, or is held.
+    /// Queued or held.
     Waiting,
-    /// It waits, and will never start by itself.
+    /// Queued, but will never start without intervention.
     Stuck,
-    /// It has started.
     Running,
-    /// It has ended.
     Ended,
-    /// It is there.
+    /// Listed without a state.
     Present,
 }
 
 impl Pool {
-    /// Notes the answer to a question for all jobs.
+    /// Updates the pool from a job listing, or records the listing's error.
     pub fn listed(
         &mut self,
         now: WallMs,
@@ -105,11 +99,11 @@ impl Pool {
         self.note_missing(now, definition, &present, &listing.silent_hosts);
     }
 
-    /// Returns the job that has this number under another name. A number that was stored before a
-    /// restart may have gone to another job, so it counts only with the name that is known for it.
+    /// Finds the job that is listed with its id but under another name. An id stored before a
+    /// restart may have been reused, so it matches only together with a known name.
     fn find_renamed(&self, definition: &Definition, listed: &ListedJob) -> Option<u64> {
         let is_in_options = || definition.given_job_name() == Some(&listed.name);
-        let is_it = |job: &Job| {
+        let is_match = |job: &Job| {
             job.id.as_ref() == Some(&listed.id)
                 && (job.cluster.is_none() || job.cluster == listed.cluster)
                 && (job.live.has_fresh_number
@@ -118,13 +112,13 @@ impl Pool {
         };
         self.jobs
             .iter()
-            .find(|(_, job)| is_it(job))
+            .find(|(_, job)| is_match(job))
             .map(|(number, _)| *number)
     }
 
     fn note_present(&mut self, now: WallMs, number: u64, listed: ListedJob) {
         if !self.jobs.contains_key(&number) {
-            // It was taken for ended, or its submission for refused.
+            // The job was wrongly considered ended or rejected.
             let known = self.ended.iter().position(|ended| ended.number == number);
             let known = known.and_then(|at| self.ended.remove(at));
             let job = known.map_or_else(
@@ -179,7 +173,7 @@ impl Pool {
             };
             let enough = match (is_silent, &job.id) {
                 (true, Some(_)) => SILENT_MAX,
-                // Most probably the host was as silent when the job was to start.
+                // The host was probably already unreachable when the job was submitted.
                 (true, None) => SILENT_STARTS_MAX,
                 (false, _) => enough,
             };
@@ -204,7 +198,7 @@ impl Pool {
 
 /// Lists in a row that lack a job until it counts as ended, if its worker has never connected.
 const MISSING_MAX: u32 = 4;
-/// Questions in a row that the host of a job may leave without an answer while its worker is not connected.
+/// Consecutive listings that a host may fail to answer before its disconnected job counts as ended.
 const SILENT_MAX: u32 = 200;
-/// The same for a job that is not known to have started.
+/// Like `SILENT_MAX`, for a job that is not known to have started.
 const SILENT_STARTS_MAX: u32 = 5;

@@ -23,9 +23,9 @@ use crate::{BatchSystem, Definition, Desired, Job, JobChange, JobRequest, JobSta
 pub struct PoolPlan {
     /// Jobs to submit, by the numbers in their names. The pool knows them already: store it first.
     pub submit: Vec<u64>,
-    /// Jobs to cancel: told to exit.
+    /// Jobs to cancel gracefully.
     pub cancel: Vec<u64>,
-    /// Jobs to end at once. They were told to exit and are still there.
+    /// Jobs to kill, because they have outlasted the grace period.
     pub kill: Vec<u64>,
     /// Whether to ask for the list of jobs.
     pub list: bool,
@@ -105,7 +105,7 @@ impl Pool {
 
     fn cancel_jobs(&mut self, now: WallMs, definition: &Definition, plan: &mut PoolPlan) {
         let mut spare = self.jobs.len().saturating_sub(definition.min_jobs());
-        // If others have started, the fault is that of a job and not of the batch system.
+        // If other jobs have started, a late job does not indicate a problem with the batch system.
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
         let mut late = None;
         // Newest first: if only some are spare, the jobs that have queued longest stay.
@@ -164,7 +164,7 @@ impl Pool {
         queued_max: usize,
         plan: &mut PoolPlan,
     ) {
-        // As long as one submission is in doubt, another could double it.
+        // While the result of a submission is unknown, another submission could duplicate it.
         let has_hosts = definition.system.hosts().is_some();
         if !has_hosts && self.jobs.values().any(|job| job.id.is_none())
             || self.awaits_time_limit(now, definition)
@@ -224,7 +224,8 @@ impl Pool {
         self.jobs.values().filter(|job| job.is_lasting).count() < definition.min_jobs()
     }
 
-    /// Returns a job whose worker takes these tasks. While that is a guess, there is one at a time.
+    /// Returns a job whose worker can run these tasks. While the fit is only a guess, at most one
+    /// such job is pending.
     fn job_for(&self, now: WallMs, definition: &Definition, tasks: &WaitingTasks) -> Option<Job> {
         let proposal = self.propose(now, definition, tasks).ok()?;
         let is_awaited = |job: &Job| {
@@ -250,7 +251,8 @@ impl Pool {
         self.last
     }
 
-    /// Takes the tasks that so many idle workers of a job can run out of `waiting`, and returns their number.
+    /// Removes from `waiting` the tasks that `workers` idle workers of `job` can run, and returns
+    /// their number.
     pub(crate) fn take(
         &self,
         now: WallMs,
@@ -353,14 +355,14 @@ impl Definition {
 }
 
 impl Job {
-    /// Whether no task has needed it for a while. A short gap between two batches of tasks must not
-    /// cost a job its place in the queue.
+    /// Whether no task has needed this job for a while. A short gap between two batches of tasks
+    /// must not cost a job its place in the queue.
     pub(crate) fn is_surplus(&self, now: WallMs) -> bool {
         self.unneeded_ms
             .is_some_and(|since| now.saturating_sub(since) >= UNNEEDED_MS)
     }
 
-    /// Whether it will run no more tasks, and does not end by itself.
+    /// Whether this job will run no more tasks, but will not exit on its own.
     fn is_useless(&self, now: WallMs, definition: &Definition) -> bool {
         let idle_ms = self
             .live
@@ -399,7 +401,7 @@ fn fill_worker(kinds: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
     taken
 }
 
-/// Returns the resources of so many tasks.
+/// Returns the total resources of `count` tasks.
 fn times(one: &Resources, count: u64) -> Resources {
     let cores = u64::from(one.cores_milli).saturating_mul(count);
     let gpus = u64::from(one.gpus).saturating_mul(count);
@@ -413,7 +415,8 @@ fn times(one: &Resources, count: u64) -> Resources {
 
 /// The time that an instance of EC2 has to connect its worker.
 pub(crate) const INSTANCE_START_MS: u64 = 30 * 60_000;
-/// The time after which a new worker has its tasks. Until then they count as waiting, and the worker as coming.
+/// The time that a new worker needs to receive its tasks. Until then, the tasks count as waiting
+/// and the worker as pending.
 pub(crate) const SETTLE_MS: u64 = 5_000;
 /// Jobs whose workers may fail to reach the foreman before no more are submitted. One may be on a
 /// bad node.

@@ -15,7 +15,7 @@ use crate::{
     JobTime, SubmitBackoff, WallMs,
 };
 
-/// The state of a pool. It is stored as it is.
+/// The state of a pool, which is also its stored format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pool {
@@ -46,50 +46,50 @@ pub struct Pool {
     pub misfit: String,
     /// Why the last job has failed to start; empty once a worker has connected.
     pub last_failure: String,
-    /// The failure of a prolog after which the latest worker has started all the same.
+    /// A prolog failure despite which the latest worker started.
     pub warning: String,
     /// The warning that a job has got nodes without a worker.
     pub unused_nodes: String,
     /// The number of jobs beyond which the batch system has refused one.
     pub(crate) ceiling: Option<Ceiling>,
-    /// The excluded hosts of tasks that jobs were of no use for.
+    /// Host exclusion lists that jobs have failed to satisfy.
     pub(crate) unserved: Vec<UnservedExclusion>,
     /// Why jobs have lately ended.
     #[serde(skip)]
     pub(crate) ends: JobEnds,
-    /// The back-off of requests that the batch system has refused. Jobs with others are submitted.
+    /// The back-off of each rejected request. Jobs with other requests are still submitted.
     pub(crate) request_holds: Vec<(JobRequest, SubmitBackoff)>,
     /// What workers have offered, oldest first.
     pub(crate) samples: Vec<Sample>,
     /// The proof that jobs work. It is dropped when a job fails to start.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) working_job: Option<WorkingJob>,
-    /// The greatest number of a job.
+    /// The highest job number used so far.
     pub(crate) last: u64,
     /// The time since which tasks have waited although the pool has had a worker.
     #[serde(skip)]
     pub(crate) growing_since_ms: Option<WallMs>,
     /// One-core tasks that a worker has run side by side.
     pub(crate) worker_slots: u32,
-    /// The time at which it last asked for a list; 0 if it is to ask at once.
+    /// When jobs were last listed; 0 forces a listing.
     pub(crate) asked_ms: WallMs,
     /// Whether the last list had none of its jobs.
     pub(crate) is_empty: bool,
     /// Jobs in a row that ended before their workers connected.
     failed_starts: u32,
-    /// Hosts on which a worker did not start, until the time.
+    /// Hosts on which a worker failed to start, and until when each is avoided.
     pub(crate) avoided_hosts: BTreeMap<String, WallMs>,
     /// What has happened and is not in the event log yet.
     #[serde(skip)]
     pub(crate) events: Vec<JobEvent>,
 }
 
-/// The tasks of a connected worker.
+/// The load of a connected worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WorkerUse {
-    /// One-core tasks that it can run side by side.
+    /// The number of single-core tasks that the worker can run at once.
     pub slots: u32,
-    /// Tasks that it has.
+    /// The number of tasks leased to the worker.
     pub tasks: u32,
 }
 
@@ -99,7 +99,6 @@ pub type JobNumber = String;
 /// The identity of a job in its batch system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobId {
-    /// Its number.
     pub number: JobNumber,
     /// The cluster that has given the number, if the system has named one.
     pub cluster: Option<String>,
@@ -137,7 +136,7 @@ impl Pool {
             for job in self
                 .jobs
                 .values_mut()
-                .filter(|it| !it.connect_error.is_empty())
+                .filter(|job| !job.connect_error.is_empty())
             {
                 job.failure.clone_from(&job.connect_error);
             }
@@ -250,7 +249,7 @@ impl Pool {
                     };
                 }
             }
-            // It is looked for in the next list.
+            // The next listing shows whether the job exists.
             Err(text) => job.reason = text,
         }
         self.check_ceiling();
@@ -266,13 +265,13 @@ impl Pool {
             return;
         };
         if let Some(host) = job.host.clone() {
-            // Others may do.
+            // Avoid only this host, because other hosts may work.
             self.last_failure = format!("{host}: {reason}");
             self.avoided_hosts.insert(host, now + AVOIDED_MS);
         } else if self.note_ceiling(now, definition, &job, reason) {
-            // Its other jobs go on, and are replaced.
+            // The pool keeps its other jobs, and replaces them as they end.
         } else if BatchSystem::is_job_limit(reason) {
-            // The user's other jobs will end.
+            // This is temporary, because the user's other jobs will end.
             if !self.hold.is_on(now) {
                 self.hold.postpone(now, reason);
             }
@@ -294,7 +293,7 @@ impl Pool {
     ) -> bool {
         let is_new = self.request_holds.iter().all(|(held, _)| *held != request);
         if let Some(limit_ms) = request.time_limit_ms.filter(|_| is_new) {
-            // The refusals of longer jobs say no more than this one.
+            // This rejection implies the rejections of longer jobs.
             self.request_holds.retain(|(held, _)| {
                 held.shape != request.shape || held.time_limit_ms < Some(limit_ms)
             });
@@ -436,7 +435,7 @@ impl Job {
         name: &str,
         workers: &BTreeMap<String, WorkerUse>,
     ) -> Option<WorkerUse> {
-        // A slash follows the dot in the order of characters.
+        // `/` sorts right after `.`, so this range covers all names with the prefix `NAME.`.
         let of_nodes = workers
             .range(format!("{name}.")..format!("{name}/"))
             .map(|(_, worker)| worker);
@@ -461,5 +460,5 @@ const REQUEST_HOLDS_MAX: usize = 8;
 const LEAVING_MS: u64 = 15_000;
 /// Jobs in a row that may end before their workers connect.
 const FAILED_STARTS_MAX: u32 = 3;
-/// The time for which a host is avoided on which a worker did not start.
+/// How long a host is avoided after a worker failed to start there.
 const AVOIDED_MS: u64 = 600_000;

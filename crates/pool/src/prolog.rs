@@ -58,7 +58,7 @@ fn unguarded_statements(prolog: &str) -> String {
     };
     let statements = prolog
         .split(['\n', ';'])
-        .filter(|it| !it.contains("||") && !is_condition(it));
+        .filter(|statement| !statement.contains("||") && !is_condition(statement));
     let words = |statement: &str| {
         Vec::from_iter(statement.replace("&&", " && ").split_whitespace()).join(" ")
     };

@@ -11,9 +11,9 @@ use crate::{Definition, Desired, JobRequest, Pool, SubmitBackoff, WallMs};
 #[derive(Debug)]
 pub(crate) struct ProposedJob<'a> {
     pub request: JobRequest,
-    /// The hosts that suit them, if the pool chooses hosts.
+    /// The hosts that suit the tasks, if the pool chooses hosts.
     pub hosts: Option<Vec<&'a str>>,
-    /// Whether only a first worker can show that it takes them.
+    /// Whether the fit is unconfirmed until a first worker connects.
     pub is_guess: bool,
 }
 
@@ -76,7 +76,7 @@ impl Pool {
         waiting: &[WaitingTasks],
     ) -> WaitingTasks {
         let (mut largest, step) = (tasks.clone(), tasks.size().step());
-        // The last holds are kept for requests without which tasks cannot run.
+        // Reserve the last entries of `request_holds` for requests that tasks cannot run without.
         if definition.system.hosts().is_some() || self.request_holds.len() >= HALVINGS_MAX {
             return largest;
         }
@@ -124,7 +124,8 @@ impl Pool {
         let mut worker = self.expect(definition, &request, None, tasks);
         let is_short = tasks.misfit(&worker.limits, Span::ZERO) == Some(Misfit::Time);
         let needs_time = definition.asks_for_time && tasks.time_limit().is_some() || is_short;
-        // A worker that does not know its time limit may be like the one that the tasks have used up.
+        // A worker with an unknown time limit may have the same limit that the tasks have already
+        // exceeded.
         let required = required_time(tasks).filter(|_| is_short || worker.limits.time.is_none());
         if let Some(required) = required.filter(|_| definition.may_ask_for_time()) {
             request = self.longer_request(now, request, required)?;
@@ -151,8 +152,8 @@ impl Pool {
         }
     }
 
-    /// Returns the request for as many tasks as a job can serve. No node may have that many cores or
-    /// so much memory, so each refusal halves it.
+    /// Returns the request for as many tasks as a job can serve. Each rejection halves the request,
+    /// because it may exceed every node's cores or memory.
     fn widest_request(&self, definition: &Definition, tasks: &WaitingTasks) -> JobRequest {
         let most = self.tasks_per_job(definition, tasks);
         let mut requests = (0..HALVINGS_MAX)
@@ -162,7 +163,7 @@ impl Pool {
                 .iter()
                 .all(|(held, _)| held.shape != request.shape)
         });
-        // The last holds are kept for requests without which tasks cannot run.
+        // Reserve the last entries of `request_holds` for requests that tasks cannot run without.
         accepted
             .filter(|_| self.request_holds.len() <= HALVINGS_MAX)
             .unwrap_or_else(|| JobRequest::for_tasks(definition, tasks, 1))
@@ -178,7 +179,7 @@ impl Pool {
     ) -> Result<JobRequest, String> {
         let mut reason = "";
         for request in usual.with_longer_times(required.0.div_ceil(1_000)) {
-            // The first refusal must still count when the last is known.
+            // A rejection must stay in effect until all shorter limits have been tried.
             let rules_out = |(held, hold): &&(JobRequest, SubmitBackoff)| {
                 held.shape == request.shape
                     && held.time_limit_ms <= request.time_limit_ms
@@ -221,7 +222,7 @@ impl Pool {
 }
 
 impl Definition {
-    /// Whether its workers run tasks of the person who has submitted these.
+    /// Whether the pool's workers run tasks of the submitter of `tasks`.
     pub(crate) fn serves(&self, tasks: &WaitingTasks) -> bool {
         self.person
             .as_deref()

@@ -195,7 +195,7 @@ impl Pool {
 }
 
 impl ProposedJob<'_> {
-    /// Whether it asks the batch system for all that `job` has, and for more.
+    /// Whether this proposal requests at least the resources of `job`, and more of at least one.
     fn is_larger_than(&self, job: &Job) -> bool {
         self.hosts.is_none()
             && job.shape != self.request.shape
@@ -204,7 +204,8 @@ impl ProposedJob<'_> {
 }
 
 impl Job {
-    /// Whether it is idle, and has been retired for so long that no task can be on its way to it.
+    /// Whether this job is idle, and was retired so long ago that no task assignment can be in
+    /// flight.
     pub(crate) fn is_drained(&self, now: WallMs) -> bool {
         self.live.idle_since_ms.is_some()
             && self

@@ -15,17 +15,16 @@ pub const ENVIRONMENT_FILE: &str = "environment";
 pub struct JobFiles {
     /// The name of the job and its worker.
     pub name: String,
-    /// Its site.
     pub site: String,
     /// The address of the foreman or master.
     pub parent: String,
     /// The directory of the job's files, as the submitting host sees it.
     pub directory: String,
-    /// The program.
+    /// The path of the `muster` executable.
     pub program: String,
     /// The program that the job runs if `program` is in a scratch directory which its host lacks.
     pub installed_program: Option<String>,
-    /// The identity of the worker.
+    /// The path of the worker's identity file.
     pub identity: String,
     /// The keys and the files of the pool, which the worker hides from tasks.
     pub hidden: Vec<String>,
@@ -49,7 +48,7 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     if definition.prolog.is_some() {
         script += &login_lines(&path);
     }
-    // The worker has the identity in its file and no other.
+    // The worker must use only its own identity file.
     script += "unset MUSTER_KEYS MUSTER_CATALOG\n";
     if matches!(
         definition.system,
@@ -79,15 +78,19 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     script + &worker_lines(definition, &worker_command(definition, job, files))
 }
 
-/// Quotes a path so that only `$NAME` and `${NAME}` are expanded. An unset one ends the script.
+/// Quotes a path so that only `$NAME` and `${NAME}` are expanded. An unset variable aborts the
+/// script.
 fn quote_with_variables(path: &str) -> String {
     let mut parts = path.split('$');
     let mut quoted = quote(parts.next().unwrap_or_default());
     for part in parts {
         let is_letter = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-        let braced = part.strip_prefix('{').and_then(|it| it.split_once('}'));
-        let (name, rest) = braced
-            .unwrap_or_else(|| part.split_at(part.find(|it| !is_letter(it)).unwrap_or(part.len())));
+        let braced = part
+            .strip_prefix('{')
+            .and_then(|inner| inner.split_once('}'));
+        let (name, rest) = braced.unwrap_or_else(|| {
+            part.split_at(part.find(|letter| !is_letter(letter)).unwrap_or(part.len()))
+        });
         let is_name =
             name.chars().all(is_letter) && name.starts_with(|first: char| !first.is_ascii_digit());
         quoted += &if is_name {

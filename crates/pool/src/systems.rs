@@ -32,19 +32,16 @@ use crate::{BatchSystem, Definition, Job, JobFiles};
 pub struct CommandLine {
     /// The program and its arguments.
     pub words: Vec<String>,
-    /// What it reads.
     pub input: CommandInput,
 }
 
 /// What a command reads from standard input.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum CommandInput {
-    /// Nothing.
     #[default]
     Nothing,
-    /// A text.
     Text(String),
-    /// The program of this process.
+    /// This process's executable.
     Program,
 }
 
@@ -64,7 +61,6 @@ impl CommandLine {
 /// A command that lists jobs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListCommand {
-    /// The command.
     pub line: CommandLine,
     /// The host whose processes it lists, if the pool starts workers itself.
     pub host: Option<String>,
@@ -85,17 +81,14 @@ impl From<CommandLine> for ListCommand {
 /// A job that is to be submitted.
 #[derive(Clone, Copy, Debug)]
 pub struct JobSubmission<'a> {
-    /// The pool's definition.
     pub definition: &'a Definition,
-    /// The job.
     pub job: &'a Job,
-    /// Its files.
     pub files: &'a JobFiles,
-    /// Its script.
+    /// The text of the job script.
     pub script: &'a str,
     /// The identity of its worker, or the token for it, for systems that have no shared directory.
     pub identity: &'a str,
-    /// Hosts on which it is not to start.
+    /// Hosts on which the job must not start.
     pub excluded: &'a [String],
     /// The architecture of the program, as `uname -m` prints it.
     pub machine: &'a str,
@@ -126,8 +119,8 @@ impl JobSubmission<'_> {
 }
 
 impl BatchSystem {
-    /// The systems that need no settings. `muster up` tries them in this order: Grid Engine comes
-    /// before PBS, whose commands for a list it also has.
+    /// The systems that need no settings, in the order in which `muster up` tries them. Grid Engine
+    /// precedes PBS, because it also has the list commands of PBS.
     pub const PLAIN: [BatchSystem; 5] = [
         BatchSystem::Slurm,
         BatchSystem::GridEngine,
@@ -144,7 +137,7 @@ impl BatchSystem {
     }
 }
 
-/// The enum is what a pool stores, and the handler is what it does.
+/// Dispatches from the stored enum to the batch system's `Handler`.
 impl std::ops::Deref for BatchSystem {
     type Target = dyn Handler;
 

@@ -15,7 +15,8 @@ use muster_proto::task::{FileRef, Policy};
 use muster_proto::{Capabilities, MasterId, Resources, Span, TaskId, TaskKey, Time};
 use muster_sched::{ChildId, ChildKind, ClassSpec, Scheduler, TaskInputs};
 
-/// What a worker finds on its node if its script does not say. Pools do not know it.
+/// A node's defaults, which apply unless the job script overrides them. The pool does not know
+/// them.
 #[derive(Debug)]
 struct Node {
     shape: Resources,
@@ -183,8 +184,8 @@ fn scheduler_with_task(class: &ClassSpec) -> Scheduler {
     sched
 }
 
-/// Lets a pool start jobs until a worker takes the task, or the pool says why none would. Returns
-/// whether one has, and the number of jobs whose workers stayed idle.
+/// Submits jobs until a worker takes the task or the pool refuses it. Returns whether the task was
+/// taken, and the number of jobs whose workers stayed idle.
 fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32) {
     let (mut pool, mut now) = (Pool::default(), 1_700_000_000_000);
     let waiting = scheduler_with_task(class).waiting_tasks(None);

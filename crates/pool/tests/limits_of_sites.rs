@@ -14,7 +14,7 @@ use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span};
 
 #[test]
-fn a_refusal_beside_working_jobs_is_a_ceiling_in_any_words() {
+fn any_rejection_while_other_jobs_work_is_a_job_limit() {
     let mut site = Site::new(BatchSystem::Slurm);
     site.jobs_max = 2;
     site.pass(10 * 3_600);
@@ -159,7 +159,7 @@ fn the_listed_reason_of_an_end_is_repeated_for_some_minutes() {
 }
 
 #[test]
-fn only_equal_lives_of_jobs_are_taken_for_a_time_limit() {
+fn time_limit_is_inferred_only_from_equal_job_lifetimes() {
     for (lives, is_busy, causes) in [
         ([100, 101], true, 2),
         ([100, 130], true, 0),
@@ -182,7 +182,7 @@ fn only_equal_lives_of_jobs_are_taken_for_a_time_limit() {
 }
 
 #[test]
-fn the_words_of_batch_systems_name_the_cause() {
+fn end_cause_is_parsed_from_batch_system_messages() {
     let outputs = [
         (
             "slurmstepd: error: *** JOB 4 ON n1 CANCELLED AT 12:00 DUE TO TIME LIMIT ***",

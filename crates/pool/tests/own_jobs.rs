@@ -9,7 +9,7 @@ use muster_pool::{
 use muster_proto::Resources;
 use muster_proto::wire::WaitingTasks;
 
-/// A pool of Slurm for many waiting tasks.
+/// A Slurm pool with many waiting tasks.
 struct Kept {
     definition: Definition,
     pool: Pool,
@@ -92,7 +92,7 @@ fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
         .system
         .list(&kept.definition, &kept.pool.jobs, 1_000);
     assert_eq!(
-        Vec::from_iter(asked.iter().map(|it| it.cluster.as_deref())),
+        Vec::from_iter(asked.iter().map(|command| command.cluster.as_deref())),
         [Some("other")]
     );
     kept.list(&[(None, "7", "thesis")]);

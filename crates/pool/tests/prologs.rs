@@ -148,7 +148,9 @@ fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
         let ran = run(prolog, true, true);
         assert_eq!(ran.worker, None, "{prolog}");
         assert!(
-            ran.failure.as_ref().is_some_and(|it| it.ends_with(named)),
+            ran.failure
+                .as_ref()
+                .is_some_and(|failure| failure.ends_with(named)),
             "{prolog}: {ran:?}"
         );
     }

@@ -19,7 +19,7 @@ fn definition() -> Definition {
     }
 }
 
-/// A job as it really is.
+/// The true state of a job in the simulated batch system.
 struct RealJob {
     starts_ms: u64,
     ends_ms: u64,
@@ -53,7 +53,7 @@ impl Batch {
         let ends_ms = starts_ms + 2_400_000;
         let job = RealJob {
             starts_ms,
-            // Some are preempted, and some never get to their worker.
+            // Some jobs are preempted, possibly before their worker starts.
             ends_ms: match self.rng.below(20) {
                 0 => starts_ms + 1_000 * self.rng.below(2_400),
                 _ => ends_ms,
@@ -168,7 +168,7 @@ fn run(seed: u64) -> (Pool, Batch) {
         if now >= end {
             definition.desired = Desired::Removed;
         }
-        // Its keeper is killed now and then.
+        // Occasionally restart the pool's keeper.
         if batch.one_in(5_000) {
             pool.restart();
         }
@@ -191,7 +191,7 @@ fn run(seed: u64) -> (Pool, Batch) {
             pool.listed(now, &definition, answer);
         }
         for event in pool.take_events() {
-            // As read from the log.
+            // Round-trip the event through the log format.
             let line = serde_json::to_string(&event).expect("plain data");
             let event: JobEvent = serde_json::from_str(&line).expect("an event");
             logged.apply(&event.change);
@@ -232,7 +232,7 @@ fn no_job_is_forgotten_or_doubled_in_a_day_of_wrong_answers() {
 }
 
 #[test]
-fn a_host_that_does_not_answer_is_avoided_and_keeps_no_pool_from_its_end() {
+fn unreachable_host_is_avoided_and_does_not_block_pool_removal() {
     let hosts = ["up", "down"].map(str::to_owned).into();
     let mut definition = Definition {
         system: BatchSystem::Ssh { hosts },

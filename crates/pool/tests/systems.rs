@@ -150,7 +150,7 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
                 .listed(&pool, &jobs, printed)
                 .unwrap()
                 .into_iter()
-                .map(|it| it.id),
+                .map(|job| job.id),
         )
     };
     assert!(ids("7 me thesis\n").is_empty());
@@ -165,7 +165,7 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
 }
 
 #[test]
-fn a_script_becomes_its_worker_or_passes_signals_on() {
+fn job_script_execs_the_worker_or_forwards_signals() {
     let mut definition = definition(BatchSystem::Slurm);
     let files = JobFiles {
         installed_program: None,

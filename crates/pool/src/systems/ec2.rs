@@ -75,7 +75,7 @@ impl Handler for Ec2Settings {
             .ok_or("`aws ec2 describe-instances` printed an incomplete list")?;
         let instances = reservations
             .iter()
-            .filter_map(|it| it["Instances"].as_array())
+            .filter_map(|reservation| reservation["Instances"].as_array())
             .flatten();
         let job = |instance: &Value| {
             let tag = instance["Tags"]
@@ -94,7 +94,7 @@ impl Handler for Ec2Settings {
                 state: match state {
                     "pending" => ListedState::Waiting,
                     "shutting-down" | "terminated" => ListedState::Ended,
-                    // Its disk is still paid for.
+                    // A stopped instance still incurs charges for its disk.
                     "stopping" | "stopped" => ListedState::Stuck,
                     _ => ListedState::Running,
                 },
@@ -155,7 +155,8 @@ impl Handler for Ec2Settings {
         vec![(USER_DATA, user_data(self, submission))]
     }
 
-    /// Returns the command that prints the console of an instance, where its user data write.
+    /// Returns the command that prints an instance's console, which has the output of its user data
+    /// script.
     fn output(&self, definition: &Definition, _name: &str, job: &Job) -> Option<CommandLine> {
         let id = job.id.as_deref()?;
         Some(call(
@@ -178,7 +179,7 @@ const USER_DATA: &str = "user-data";
 /// The tags by which a pool finds its instances, and tells them apart.
 const POOL_TAG: &str = "muster-pool";
 const JOB_TAG: &str = "muster-job";
-/// The time after which all lists have a new instance.
+/// The time after which a new instance appears in every listing.
 const CONSISTENCY_DELAY_MS: u64 = 5 * 60_000;
 /// The options of `aws` that say where and as whom it calls. They apply to every call.
 const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "--ca-bundle"];

@@ -10,7 +10,8 @@ impl BatchSystem {
         find(output, IN_OUTPUTS)
     }
 
-    /// Whether a refusal says that the user has as many jobs, or as much in them, as is allowed.
+    /// Whether a rejection says that the user has reached a limit on jobs or on their total
+    /// resources.
     pub(crate) fn is_job_limit(refusal: &str) -> bool {
         let refusal = refusal.to_lowercase();
         // One job may exceed a limit "on resource ncpus" by itself.
@@ -18,7 +19,7 @@ impl BatchSystem {
     }
 }
 
-/// Returns the cause of the first phrase that a text has, in any case of letters.
+/// Returns the cause of the first phrase that occurs in `text`, ignoring case.
 pub(super) fn find(text: &str, phrases: &[(&str, JobEndCause)]) -> Option<JobEndCause> {
     let text = text.to_lowercase();
     let found = phrases.iter().find(|(words, _)| text.contains(words));

@@ -37,11 +37,12 @@ impl Handler for GridEngine {
     }
 
     fn needs_trial(&self, job: &Job, _is_usual: bool) -> bool {
-        // It accepts a job that is too long for every queue, and never starts it.
+        // Grid Engine accepts a job that is too long for every queue, and never starts it.
         job.time_limit_ms.is_some()
     }
 
-    /// Other forms cut the names of jobs. A file `.sge_qstat` may select states, so all are named.
+    /// Uses XML, because other formats truncate job names. All states are requested explicitly,
+    /// because `.sge_qstat` may filter them.
     fn list(
         &self,
         _definition: &Definition,
@@ -135,7 +136,7 @@ impl Handler for GridEngine {
     }
 
     fn accounted_end_cause(&self, printed: &str) -> Option<JobEndCause> {
-        // Numbers are used again, and the last record is the latest.
+        // Job ids are reused, and the last record is the most recent.
         end_cause(printed.rsplit("=====").next()?)
     }
 }
@@ -155,7 +156,7 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let time = submission
         .seconds()
         .map(|seconds| format!("h_rt={seconds}"));
-    // Memory is asked for each slot.
+    // Memory is requested per slot.
     let memory = submission
         .memory_mib()
         .map(|memory| memory + WORKER_ADDRESS_SPACE_MIB);
@@ -169,7 +170,7 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
         words.extend(["-l".to_owned(), resource]);
     }
     words.extend(definition.options.iter().cloned());
-    // The last name counts.
+    // The last `-N` wins, so this overrides the user's options.
     words.extend(["-N".to_owned(), submission.files.name.clone()]);
     words.extend(more.iter().map(|word| (*word).to_owned()));
     words.push(submission.path("script"));
@@ -193,14 +194,14 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
     };
     let request = |name: &str| {
         let mut requests = field("category")?.split([' ', ',']);
-        requests.find_map(|it| it.strip_prefix(name))
+        requests.find_map(|entry| entry.strip_prefix(name))
     };
     let amount = |text: &str| {
-        let unit = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
+        let unit = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == '.');
         let number: f64 = text.strip_suffix(unit)?.parse().ok()?;
         let power = ["K", "M", "G", "T"]
             .iter()
-            .position(|it| unit.to_uppercase().starts_with(it));
+            .position(|prefix| unit.to_uppercase().starts_with(prefix));
         Some(number * power.map_or(1.0, |power| f64::from(1 << 10).powf(power as f64 + 1.0)))
     };
     let is_near =
@@ -210,7 +211,7 @@ fn end_cause(record: &str) -> Option<JobEndCause> {
         "46" | "47" => Some(Memory),
         "37" if is_near("ru_wallclock", "h_rt=") == Some(true) => Some(TimeLimit),
         "37" if is_near("maxvmem", "h_vmem=") == Some(true) => Some(Memory),
-        // The queue has the limit.
+        // The exceeded limit is the queue's, not the job's.
         "37" if request("h_rt=").is_some() => Some(Memory),
         "37" => Some(TimeLimit),
         _ => None,

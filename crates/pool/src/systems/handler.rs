@@ -10,7 +10,7 @@ use crate::{Definition, Job, JobFiles, JobId, ListedJob};
 
 /// Builds the commands of one batch system, and reads their answers. It runs nothing itself.
 pub trait Handler {
-    /// Returns its name on the command line.
+    /// Returns the batch system's name on the command line.
     fn name(&self) -> &'static str;
 
     /// Returns the commands that submit a job. The last one prints the job's ID.
@@ -35,7 +35,7 @@ pub trait Handler {
         printed: &str,
     ) -> Result<Vec<ListedJob>, String>;
 
-    /// Returns the commands that end one or more jobs: politely, or at once.
+    /// Returns the commands that cancel jobs: gracefully, or immediately if `at_once` is set.
     fn cancel(
         &self,
         definition: &Definition,
@@ -46,12 +46,12 @@ pub trait Handler {
     /// Parses the user's size options.
     fn job_shape(&self, definition: &Definition) -> JobShape;
 
-    /// Returns its other names.
+    /// Returns alternative names for the batch system.
     fn aliases(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// Returns how `muster up` recognises it on a host.
+    /// Returns how `muster up` detects the batch system on a host.
     fn signs(&self) -> Option<Signs> {
         None
     }
@@ -73,7 +73,7 @@ pub trait Handler {
         false
     }
 
-    /// Returns whether a trial that has failed with this message means yes.
+    /// Returns whether this error message from a trial means that the job would be accepted.
     fn is_consent(&self, _message: &str) -> bool {
         false
     }
@@ -178,13 +178,14 @@ pub struct Signs {
     pub program: &'static str,
     /// The variable that names its configuration.
     pub variable: &'static str,
-    /// Its configuration, without that variable.
+    /// The default configuration file, used if `variable` is unset.
     pub file: Option<&'static str>,
-    /// What its commands say if they have a configuration and the server is down.
+    /// Error messages that mean that the system is configured but its server is down.
     pub outage_texts: &'static [&'static str],
 }
 
-/// Finds a job's ID among the lines that wrappers may add. If two lines could be it, the list decides.
+/// Finds the job ID among the lines that wrappers may add. If it is ambiguous, returns `None` and
+/// leaves it to the next listing.
 pub(super) fn only_job_id(printed: &str, of_line: fn(&str) -> Option<JobId>) -> Option<JobId> {
     let mut ids = printed.lines().map(str::trim).filter_map(of_line);
     ids.next().filter(|first| ids.all(|other| other == *first))

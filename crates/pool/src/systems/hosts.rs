@@ -35,7 +35,7 @@ impl Handler for Hosts {
             );
             return vec![script_on(definition, host, script)];
         }
-        // It is sent once.
+        // Copy the executable only if the host does not have this version.
         let copy = format!(
             "{}; umask 077; p=\"{PLACE}/muster-{version}\"; test -x \"$p\" || {{ mkdir -p \"${{p%/*}}\" && cat > \"$p.$$\" && chmod 700 \"$p.$$\" && mv \"$p.$$\" \"$p\"; }}",
             check_machine(submission)
@@ -127,7 +127,7 @@ impl Handler for Hosts {
         for (name, job) in jobs {
             if let Some(id) = &job.id {
                 let host = job.host.as_deref().unwrap_or("localhost");
-                // Another process may have the number by now.
+                // Check the name, because the process id may have been reused.
                 *scripts.entry(host).or_default() += &format!(
                     "grep -qzxF -e --name={name} /proc/{id}/cmdline 2>/dev/null && kill -{signal} {id}\n"
                 );

@@ -236,7 +236,7 @@ fn description(submission: &JobSubmission<'_>) -> String {
 fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
     let mut words = vec!["condor_submit".to_owned(), "-terse".to_owned()];
     words.extend(submission.definition.options.iter().cloned());
-    // The last name counts.
+    // The last `-batch-name` wins, so this overrides the user's options.
     words.extend(["-batch-name".to_owned(), submission.files.name.clone()]);
     words.extend(more.iter().map(|word| (*word).to_owned()));
     words.push(submission.path("submit"));
@@ -289,10 +289,11 @@ fn tail(definition: &Definition, id: &str) -> CommandLine {
 
 /// The disk of a job beyond that of its tasks: for the program and the cache.
 const WORKER_DISK_KIB: u64 = 1 << 20;
-/// Parts of the reasons of jobs that a person or the submitting command will release.
+/// Substrings of hold reasons which mean that a user or the submit command will release the job.
 const HELD_ON_PURPOSE: [&str; 3] = ["condor_hold", "user's request", "Spooling"];
 
-/// Sites word the reasons of their policies themselves. The default quotes the expression.
+/// Keywords in hold and removal reasons. Sites write their own messages; the default message quotes
+/// the policy expression.
 const HTCONDOR_REASONS: &[(&str, JobEndCause)] = &[
     ("memory", Memory),
     ("residentsetsize", Memory),

@@ -17,7 +17,7 @@ impl Definition {
         for (names, reason) in self.system.refused_options() {
             if let Some(name) = names
                 .iter()
-                .find(|name| self.has_option(&[name]) || self.has_shortened(name))
+                .find(|name| self.has_option(&[name]) || self.has_abbreviated_option(name))
             {
                 return Err(format!("a pool cannot pass on {name}: {reason}"));
             }
@@ -33,18 +33,21 @@ impl Definition {
         self.check_slurm_options()
     }
 
-    /// Whether its jobs ask for whole nodes, whatever these have.
+    /// Whether the pool's jobs request whole nodes, whatever their size.
     pub(crate) fn has_whole_nodes(&self) -> bool {
         let has_cores = self.cores_milli.is_some()
             || self.has_nodes_of_options
             || self.pbs_resource("ncpus=").is_some()
-            || self.given_chunks().is_some_and(|it| it.cores.is_some());
+            || self
+                .given_chunks()
+                .is_some_and(|chunks| chunks.cores.is_some());
         self.nodes.is_some() && !has_cores
     }
 
-    /// Whether an option of Slurm is there as an abbreviation, or behind flags in one word.
-    fn has_shortened(&self, name: &str) -> bool {
-        let is_it = |word: &String| {
+    /// Whether the Slurm option `name` is given in abbreviated form, or combined with short flags
+    /// in one argument.
+    fn has_abbreviated_option(&self, name: &str) -> bool {
+        let is_match = |word: &String| {
             if word.starts_with("--") {
                 let given = word.split('=').next().unwrap_or_default();
                 given.len() > "--".len() && name.starts_with(given)
@@ -55,7 +58,7 @@ impl Definition {
                     .starts_with(&name[1..])
             }
         };
-        self.system == BatchSystem::Slurm && self.options.iter().any(is_it)
+        self.system == BatchSystem::Slurm && self.options.iter().any(is_match)
     }
 
     fn check_slurm_options(&self) -> Result<(), String> {
@@ -79,7 +82,8 @@ impl Definition {
         Ok(())
     }
 
-    /// Returns the name that the options give to jobs. Earlier releases have let it replace the pool's.
+    /// Returns the job name set in the user's options. In earlier releases it overrode the pool's
+    /// job name.
     pub(crate) fn given_job_name(&self) -> Option<&str> {
         let names = self.system.name_options();
         self.option_values(names).last()
@@ -99,7 +103,7 @@ impl Definition {
             .collect()
     }
 
-    /// Whether the options have one of these.
+    /// Whether the user's options include any of `names`.
     pub(super) fn has_option(&self, names: &[&str]) -> bool {
         self.option_values(names).next().is_some()
     }

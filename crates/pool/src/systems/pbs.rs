@@ -45,7 +45,7 @@ impl Handler for Pbs {
         true
     }
 
-    /// A full queue says nothing about the options.
+    /// A job limit does not mean that the options are invalid.
     fn is_consent(&self, message: &str) -> bool {
         crate::BatchSystem::is_job_limit(message)
     }
@@ -69,7 +69,7 @@ impl Handler for Pbs {
         _jobs: &BTreeMap<u64, Job>,
         printed: &str,
     ) -> Result<Vec<ListedJob>, String> {
-        // A long value goes on in the next line, after a tab.
+        // A long value continues on the next line, after a tab.
         let printed = format!("\n{}", printed.replace("\n\t", ""));
         let job = |text: &str| {
             let attribute = |name: &str| attribute(text, name);

@@ -13,7 +13,7 @@ use crate::{BatchSystem, Definition, Pool};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Chunks {
     pub count: u32,
-    /// The cores of the smallest, if all state theirs.
+    /// The smallest number of cores in a chunk, if all chunks state a number.
     pub cores: Option<u32>,
     /// The smallest number of GPUs in a chunk, if all chunks state a number.
     pub gpus: Option<u32>,
@@ -31,7 +31,7 @@ impl Chunks {
         };
         let chunks = || statement.trim_matches(['"', '\'']).split('+');
         Chunks {
-            count: (chunks().map(|it| count(it).unwrap_or(1))).fold(0, u32::saturating_add),
+            count: (chunks().map(|chunk| count(chunk).unwrap_or(1))).fold(0, u32::saturating_add),
             cores: chunks()
                 .map(|chunk| amount(chunk, ["ncpus", "ppn"]))
                 .min()
@@ -45,10 +45,10 @@ impl Chunks {
 }
 
 impl Definition {
-    /// Returns the number of nodes that the options for PBS ask for, if these are several.
+    /// Returns the number of nodes that the PBS options request, if it is more than one.
     pub fn nodes_in_options(&self) -> Option<u32> {
         let place = self.pbs_resource("place=").unwrap_or_default();
-        let is_packed = place.split(':').any(|it| it == "pack");
+        let is_packed = place.split(':').any(|part| part == "pack");
         Some(self.given_chunks()?.count).filter(|count| *count > 1 && !is_packed)
     }
 
@@ -66,8 +66,8 @@ impl Definition {
         let sizes =
             Vec::from_iter(sizes.filter(|size| size.cores_milli > 0 && size.memory_bytes > 0));
         Some(Resources {
-            cores_milli: sizes.iter().map(|it| it.cores_milli).min()?,
-            memory_bytes: sizes.iter().map(|it| it.memory_bytes).min()?,
+            cores_milli: sizes.iter().map(|size| size.cores_milli).min()?,
+            memory_bytes: sizes.iter().map(|size| size.memory_bytes).min()?,
             ..Resources::default()
         })
     }
@@ -81,7 +81,7 @@ impl Definition {
     /// Returns the last value of a resource of `-l`, whose name is given with its `=`.
     pub(super) fn pbs_resource(&self, name: &str) -> Option<&str> {
         let resources = self.option_values(&["-l"]).flat_map(|list| list.split(','));
-        let values = resources.filter_map(|it| it.trim().strip_prefix(name));
+        let values = resources.filter_map(|resource| resource.trim().strip_prefix(name));
         values.last().filter(|_| self.system == BatchSystem::Pbs)
     }
 }
@@ -110,7 +110,7 @@ fn listed_nodes(printed: &str) -> BTreeMap<String, u32> {
     let printed = printed.replace("\n\t", "");
     let job = |text: &str| {
         let chunks = attribute(text, "exec_host")?.split('+');
-        let hosts = BTreeSet::from_iter(chunks.filter_map(|it| it.split('/').next()));
+        let hosts = BTreeSet::from_iter(chunks.filter_map(|chunk| chunk.split('/').next()));
         let name = attribute(text, "Job_Name")?.to_owned();
         Some((name, u32::try_from(hosts.len()).ok()?))
     };

@@ -195,7 +195,7 @@ impl Handler for Slurm {
     }
 
     fn accounting(&self, _definition: &Definition, job: &Job) -> Option<CommandLine> {
-        // The list has had the last state of a completed job.
+        // The listing has already shown the final state of a completed job.
         let id = job
             .id
             .as_deref()
@@ -217,7 +217,7 @@ impl Handler for Slurm {
     }
 
     fn listed_end_cause(&self, job: &Job) -> Option<JobEndCause> {
-        // What follows the state is the reason for which the job has once waited.
+        // Ignore the text after the state, which may be an old pending reason.
         find(job.reason.split(':').next()?, SLURM_STATES)
     }
 }
@@ -237,7 +237,7 @@ fn submit(submission: &JobSubmission<'_>, more: &[&str]) -> CommandLine {
         words.push(format!("--exclude={}", submission.excluded.join(",")));
     }
     words.extend(definition.options.iter().cloned());
-    // The last name counts. The pool finds a job by it when it has not learned the number.
+    // The last `--job-name` wins. The pool finds a job by name if it has not learned the id.
     words.push(format!("--job-name={}", submission.files.name));
     words.extend(more.iter().map(|word| (*word).to_owned()));
     words.push(submission.path("script"));
@@ -348,7 +348,7 @@ fn cancel(definition: &Definition, job: &Job, at_once: bool) -> Option<CommandLi
     line.words
         .extend(job.listed_name.iter().map(|name| format!("--name={name}")));
     if !at_once && job.connected_ms.is_some() {
-        // On several nodes the workers are a step.
+        // In a multi-node job, the workers run as a job step instead of in the batch shell.
         line.words
             .extend(definition.nodes.is_none().then(|| "--batch".to_owned()));
         line.words.push("--signal=TERM".to_owned());
@@ -376,7 +376,7 @@ const WAITING: [&str; 5] = [
     "EXPEDITING",
     "SPECIAL_EXIT",
 ];
-/// The reasons of jobs that ask for more than one job may ever have.
+/// Pending reasons which mean that a job exceeds a per-job limit and will never start.
 const BEYOND_LIMITS: [&str; 4] = [
     "PartitionTimeLimit",
     "PartitionNodeLimit",

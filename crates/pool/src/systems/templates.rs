@@ -44,8 +44,8 @@ impl Handler for Templates {
         vec![shell(&fill(template, &values))]
     }
 
-    /// The first word with a digit: `123.head`, `Submitted batch job 123`, `Job <123> is submitted`.
-    /// Among several lines, one that has only a number or speaks of a job comes first.
+    /// Takes the first word with a digit, as in `123.head`, `Submitted batch job 123` or `Job <123>
+    /// is submitted`. Prefers a line with a single word, then a line that mentions a job.
     fn job_id(&self, printed: &str) -> Option<JobId> {
         let is_one_word = printed.split_whitespace().count() == 1;
         // Flux's IDs, such as `ƒAbC`, may have no digit.
@@ -55,7 +55,10 @@ impl Handler for Templates {
                 || text.contains(|letter: char| letter.is_ascii_digit())
         };
         let rank = |line: &&str| {
-            let is_about_job = line.to_lowercase().split_whitespace().any(|it| it == "job");
+            let is_about_job = line
+                .to_lowercase()
+                .split_whitespace()
+                .any(|word| word == "job");
             (line.split_whitespace().count() > 1, !is_about_job)
         };
         let line = printed.trim().lines().filter(may_be_id).min_by_key(rank)?;
@@ -74,7 +77,7 @@ impl Handler for Templates {
         vec![shell(list).into()]
     }
 
-    /// A job is there if a line has its name or its number as a word.
+    /// A job is present if its name or id appears as a word in the output.
     fn listed(
         &self,
         definition: &Definition,
@@ -87,7 +90,7 @@ impl Handler for Templates {
             .flat_map(|line| line.split(is_end).map(move |word| (word, line)))
             .collect();
         let lines_with = |id: &str| {
-            // `qstat` of PBS cuts `123.head.example.org`.
+            // PBS's `qstat` truncates ids such as `123.head.example.org`.
             let short = id.split('.').next().unwrap_or(id);
             let lines = words
                 .iter()
@@ -107,7 +110,7 @@ impl Handler for Templates {
             // Without a number it is cancelled by its name.
             Some((number, id.unwrap_or_else(|| (*word).to_owned()), *line))
         });
-        // Once a list has shown the name of a job, its number alone is that of another job.
+        // Once a listing has shown a job's name, a line with only its id belongs to another job.
         let is_unnamed =
             |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
         let by_id = jobs.iter().filter(is_unnamed).filter_map(|(number, job)| {
