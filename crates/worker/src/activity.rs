@@ -34,11 +34,11 @@ impl ActivityReports {
     }
 }
 
-/// A task, and the beginning of its run unless it is staged.
+/// A task and its start time, which is `None` while the task is staging.
 type ReportedTask = (TaskKey, Option<Time>);
 
 impl Worker {
-    /// Makes it report its activity, with the number of its batch job if it has one.
+    /// Enables activity reports, which include the id of the worker's batch job, if any.
     #[must_use]
     pub fn with_activity(mut self, batch_job: Option<&str>) -> Self {
         let letters = batch_job.unwrap_or_default().chars();
@@ -73,7 +73,7 @@ impl Worker {
         }
     }
 
-    /// Reports the activity, unless the parent knows it.
+    /// Reports the activity if it has changed since the last report.
     pub(crate) fn report_activity(&mut self, now: Time, out: &mut Vec<Effect>) {
         let copies_bytes = self.copies_bytes();
         let (Some(link), Some(activity)) = (self.link(), &mut self.activity) else {

@@ -52,7 +52,7 @@ pub(crate) struct ActiveAttempt {
     pub body: TaskBody,
     arrival: u64,
     pub stage: AttemptStage,
-    /// Its run time, while it runs.
+    /// Measures the run time while the attempt runs.
     pub clock: RunClock,
     /// Why its run was told to exit.
     pub stop: Option<StopCause>,
@@ -63,9 +63,9 @@ pub(crate) struct ActiveAttempt {
 /// The reason why a run was told to exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopCause {
-    /// Its user has cancelled it, and gets what it has written.
+    /// The user cancelled the task, and receives its output so far.
     Cancelled,
-    /// It is to go on elsewhere.
+    /// The task will continue on another worker.
     Vacated,
 }
 
@@ -132,7 +132,8 @@ impl Worker {
         }
     }
 
-    /// Ends an attempt whose input cannot be had: as failed if its master does not have the file, as lost otherwise.
+    /// Ends an attempt whose input could not be fetched. It fails if the master lacks the file, and
+    /// is otherwise reported as lost or too large.
     pub(crate) fn fail_input(&mut self, key: TaskKey, digest: Digest, result: FetchResult) {
         let Some(attempt) = self.attempts.get(&key) else {
             return;
@@ -161,7 +162,7 @@ impl Worker {
         }
     }
 
-    /// Makes an attempt whose inputs are all here wait for resources. It is done if there is nothing to execute.
+    /// Queues a fully staged attempt for resources. A no-op task finishes at once.
     pub(crate) fn finish_staging(&mut self, key: TaskKey) {
         let Some(attempt) = self.attempts.get(&key) else {
             return;
@@ -255,11 +256,10 @@ impl Worker {
         }
     }
 
-    /// Queues attempts in slots of just the resources that they ask for, strictly in order. An attempt whose start
-    /// has to be known, or that needs a device, is not queued.
+    /// Queues attempts, strictly in order, in slots whose resources match exactly. Attempts that
+    /// report their start or need a device are never queued.
     fn fill_queues(&mut self, now: Time, out: &mut Vec<Effect>) {
-        // While an attempt is short of space, the worker limits the runs at once. Queued runs would
-        // start without it.
+        // Queued runs would bypass the concurrency limit that applies while disk space is short.
         if self.waiting.is_empty() || self.short_of_space.is_some() {
             return;
         }
@@ -459,7 +459,8 @@ impl Worker {
         self.end_attempt(key);
     }
 
-    /// Notes in a failure that another task of its template has run here for long.
+    /// Flags a failed result if another task of the same template has been running here for at
+    /// least `AT_ONCE_MAX`.
     fn note_working_kind(&self, now: Time, key: TaskKey, ran: &mut Arc<RunResult>) {
         let Some(failed) = self.attempts.get(&key).filter(|_| ran.result.is_err()) else {
             return;
@@ -475,7 +476,7 @@ impl Worker {
         }
     }
 
-    /// Removes an attempt that has a result, and notes in that what it has followed.
+    /// Removes a finished attempt, records its cost, and copies its lease's basis into the result.
     fn end_attempt_with(&mut self, key: TaskKey, ran: &mut Arc<RunResult>) {
         let Some(attempt) = self.end_attempt(key) else {
             return;
@@ -539,7 +540,7 @@ impl Worker {
 }
 
 impl ActiveAttempt {
-    /// Its position in the order in which attempts start.
+    /// Returns the attempt's position in the start order.
     pub(crate) fn position(&self, key: TaskKey) -> StartPosition {
         StartPosition {
             priority: Reverse(self.template.policy.priority),
@@ -548,7 +549,8 @@ impl ActiveAttempt {
         }
     }
 
-    /// Whether its parent is told when it starts: to find stragglers, space starts or measure a link.
+    /// Whether the parent needs a start report: to detect stragglers, rate-limit starts or measure
+    /// a link.
     fn is_start_reported(&self) -> bool {
         self.template.policy.fast_abort_percent.is_some()
             || self.template.start_interval.is_some()
@@ -566,7 +568,7 @@ impl ActiveAttempt {
         }
     }
 
-    /// The command that runs it.
+    /// Builds the task runner's command for this attempt.
     fn start_run(&self, key: TaskKey, run: RunId, after: Option<RunId>) -> StartRun {
         let template = &self.template;
         let own = &self.body.argv;
@@ -576,7 +578,8 @@ impl ActiveAttempt {
             Command::Exec(_) | Command::Noop => (own.clone(), None),
         };
         let software = self.body.software.as_ref().or(template.software.as_ref());
-        // A task's own file replaces one of all tasks with the same name. Archives are unpacked beside each other.
+        // A task's own input overrides a template input of the same name. Archives are all
+        // unpacked.
         let own = self.body.inputs.iter();
         let own = own.filter(|input| input.kind != InputKind::Archive);
         let own: BTreeSet<&RelPath> = own.map(|input| &input.name).collect();
@@ -598,7 +601,10 @@ impl ActiveAttempt {
             .filter(|input| !is_made(input));
         let inputs = inputs.chain(made.iter().flat_map(|input| &input.files));
         // Time that earlier attempts were charged for counts against the same time limit.
-        let charged = self.body.checkpoint().map_or(0, |it| it.charged_time.0);
+        let charged = self
+            .body
+            .checkpoint()
+            .map_or(0, |checkpoint| checkpoint.charged_time.0);
         let outputs = template.outputs.iter().chain(&self.body.outputs);
         StartRun {
             run,

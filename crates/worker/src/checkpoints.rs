@@ -17,7 +17,7 @@ impl Worker {
         let running = self
             .attempts
             .values()
-            .filter(|it| matches!(it.stage, AttemptStage::Running { .. }));
+            .filter(|attempt| matches!(attempt.stage, AttemptStage::Running { .. }));
         let saving = running.filter(|attempt| attempt.template.checkpoint);
         saving
             .map(|attempt| attempt.template.grace_time())
@@ -25,7 +25,7 @@ impl Worker {
             .unwrap_or_default()
     }
 
-    /// Returns the attempts that the parent wants to run elsewhere.
+    /// Vacates the attempts that the parent wants to run elsewhere.
     pub(crate) fn vacate_attempts(&mut self, frame: &Vacate, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &frame.attempts {
             self.vacate(AttemptId::new(frame.master, *task, *attempt_no), out);
@@ -74,7 +74,7 @@ impl Worker {
         let previous = attempt.body.checkpoint().cloned().unwrap_or_default();
         let interval = template
             .checkpoint_interval
-            .map(|it| previous.next_interval(it));
+            .map(|configured| previous.next_interval(configured));
         // The whole grace time must fit before the end of the worker's job. A run that would be
         // shorter than its grace time is not stopped early, so the task is not stopped in a loop.
         // A batch job has nothing to save, and may finish in that time.

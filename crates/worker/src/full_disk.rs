@@ -14,13 +14,14 @@ use crate::{Effect, RunnerCommand, Worker, forget};
 
 /// The pause before the next run when the disk was full although no other run was running.
 const FULL_DISK_PAUSE: Span = Span::secs(1);
-/// The time for which an attempt waits for the space of running ones.
+/// How long a parked attempt waits for running attempts to free disk space.
 const PARKED_MAX: Span = Span(muster_proto::limits::IDLE_FIT_MAX.0 / 2);
-/// Runs that end well before one more may run at once after the disk was full.
+/// After the disk was full, the concurrency limit rises by one after this many completed runs.
 const SUCCESSES_PER_STEP: usize = 16;
 
 impl Worker {
-    /// Sizes the cache by a measurement. The copies that slots keep go when the disk gets short.
+    /// Resizes the cache after a disk measurement, and deletes the slots' input copies if space is
+    /// short.
     pub(crate) fn set_space(&mut self, now: Time, space: DiskSpace, out: &mut Vec<Effect>) {
         self.cache.set_space(now, space);
         if space.was_full {
@@ -47,7 +48,7 @@ impl Worker {
     pub(crate) fn copies_bytes(&self) -> u64 {
         self.copies
             .values()
-            .fold(0, |sum, it| sum.saturating_add(*it))
+            .fold(0, |sum, bytes| sum.saturating_add(*bytes))
     }
 
     /// Deletes all files that are kept for later runs. Returns whether the cache had any.
@@ -66,7 +67,8 @@ impl Worker {
         }
         let others = self.slots.running_count();
         if others > 0 {
-            // The disk has space for fewer runs than the resources. This one goes on when another has ended.
+            // The disk limits concurrency more than the resources do. Retry when another run has
+            // ended.
             (self.concurrent_max, self.successes) = (others, 0);
             self.delete_idle_files(out);
             return true;
@@ -85,7 +87,7 @@ impl Worker {
         let Some(attempt) = self
             .attempts
             .get(&key)
-            .filter(|it| it.stop.is_none() && !holds_results)
+            .filter(|attempt| attempt.stop.is_none() && !holds_results)
         else {
             return AttemptEnd::Lost(Loss::DiskFull);
         };
@@ -109,8 +111,8 @@ impl Worker {
             || !empty.is_short() && bytes > empty.free_bytes
     }
 
-    /// Returns the attempts that wait too long for space. The parent takes them for running, and
-    /// would not give them to a free worker (S1).
+    /// Hands back attempts that have waited too long for disk space. The parent considers them
+    /// running, and would not give them to a free worker (S1).
     pub(crate) fn return_parked(&mut self, now: Time) {
         let first = self
             .admission
@@ -118,10 +120,14 @@ impl Worker {
             .filter(|_| !self.slots.is_empty() && self.link().is_some());
         self.parked_until = first.map(|first| {
             self.parked_until
-                .filter(|it| it.0 == first.key)
+                .filter(|parked| parked.0 == first.key)
                 .unwrap_or((first.key, now + PARKED_MAX))
         });
-        if self.parked_until.take_if(|it| it.1 <= now).is_some() {
+        if self
+            .parked_until
+            .take_if(|parked| parked.1 <= now)
+            .is_some()
+        {
             while let Some(first) = self.admission.first()
                 && let Some(attempt) = self.end_attempt(first.key)
             {
@@ -130,7 +136,7 @@ impl Worker {
         }
     }
 
-    /// Counts a run that ended well: after enough of them, one more may run at once.
+    /// Counts a completed run, and gradually raises the concurrency limit.
     pub(crate) fn count_success(&mut self) {
         self.full_disk_retries = 0;
         self.successes += 1;

@@ -76,19 +76,19 @@ pub type Effect = Output<Never, RunnerCommand>;
 /// The settings of a worker.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    /// Its own name, for results.
+    /// The worker's name, which is recorded in results.
     pub name: String,
-    /// Its host, for preferred hosts.
+    /// The host name, which is matched against the preferred hosts of tasks.
     pub host: String,
     /// The resources of the worker.
     pub shape: Resources,
     /// Bytes that its cache may hold beyond the needed files.
     pub cache_bytes_max: u64,
-    /// The time at which it ends by itself, if it does.
+    /// When the worker exits on its own, if it has a time limit.
     pub ends: Option<Time>,
     /// The people whose tasks it runs.
     pub people: ServedPeople,
-    /// What tasks may need besides resources.
+    /// The features that the worker offers to tasks.
     pub features: BTreeSet<String>,
 }
 
@@ -122,9 +122,9 @@ pub struct Worker {
     short_of_space: Option<TaskKey>,
     /// The bytes of the copies of inputs that each slot keeps.
     copies: BTreeMap<u32, u64>,
-    /// The number of runs that may run at once, whatever they ask for: less than all after the disk was full.
+    /// The limit on concurrent runs. It is `usize::MAX` unless the disk was full.
     concurrent_max: usize,
-    /// Runs that have ended well since `concurrent_max` last changed.
+    /// Completed runs since `concurrent_max` last changed.
     successes: usize,
     /// No run starts before this time: the disk was full although no other run was running.
     paused_until: Time,
@@ -135,7 +135,7 @@ pub struct Worker {
     is_stalled: bool,
     returned_in_stall: BTreeSet<TaskKey>,
     direct: replaced_project::DirectMasters,
-    /// How it protects keys, if it serves a site.
+    /// The key protection that the worker reports, if it serves a site.
     protection: ProtectionCounts,
     search_paths: u64,
     /// `None` where no view reads it, as in simulations.
@@ -468,7 +468,7 @@ impl Worker {
         result: FetchResult,
         out: &mut Vec<Effect>,
     ) {
-        // If there can be no space, the attempt is better tried at another worker.
+        // If no space can be freed, the attempt should move to another worker.
         let is_hopeless = result == FetchResult::DiskFull && !self.park_all_but_first(out);
         let counted = if is_hopeless {
             FetchResult::Failed
@@ -590,7 +590,10 @@ impl Machine for Worker {
             at: self.paused_until,
             why: "a full disk may have room again",
         });
-        let activity = self.activity.as_ref().and_then(|it| it.debounce.deadline());
+        let activity = self
+            .activity
+            .as_ref()
+            .and_then(|reports| reports.debounce.deadline());
         let parked = self.parked_until.map(|(_, at)| Deadline {
             at,
             why: "attempts without space go back",

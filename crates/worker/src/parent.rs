@@ -103,7 +103,8 @@ impl Worker {
         known.0 == epoch
     }
 
-    /// Tells a master that runs on a copy if it does not outrank the one before it.
+    /// Handles a master that started from a copy of its state. If its epoch is too low, asks it to
+    /// raise the epoch or closes the link.
     pub(crate) fn note_copy(
         &mut self,
         now: Time,
@@ -157,7 +158,7 @@ impl Worker {
     pub(crate) fn stop_attempts(&mut self, stop: &Stop, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &stop.attempts {
             let id = AttemptId::new(stop.master, *task, *attempt_no);
-            // One that is not here any more has its result on the way.
+            // If the attempt is gone, its result is already on the way.
             let attempt = self.attempts.get_mut(&id.key);
             let Some(attempt) = attempt.filter(|attempt| attempt.attempt_no == id.attempt_no)
             else {
@@ -173,7 +174,7 @@ impl Worker {
         }
     }
 
-    /// Returns attempts that wait for resources or inputs.
+    /// Hands back the recalled attempts that still wait for resources or inputs.
     pub(crate) fn return_waiting(&mut self, recall: &Recall, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &recall.attempts {
             let id = AttemptId::new(recall.master, *task, *attempt_no);
@@ -189,7 +190,8 @@ impl Worker {
         }
     }
 
-    /// Returns the attempts with outdated options that have not started, and extends the time limits of the others.
+    /// Hands back unstarted attempts whose options have changed, and extends the time limits of
+    /// running attempts.
     pub(crate) fn revise_attempts(&mut self, revise: &Revise, out: &mut Vec<Effect>) {
         for (task, attempt_no) in &revise.attempts {
             let id = AttemptId::new(revise.master, *task, *attempt_no);

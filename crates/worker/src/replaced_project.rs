@@ -8,7 +8,7 @@ use crate::{Effect, Worker};
 /// The masters that were the worker's parents.
 #[derive(Debug, Default)]
 pub(crate) struct DirectMasters {
-    /// The last one that has assigned tasks.
+    /// The master that last assigned tasks.
     last: Option<(Peer, MasterId)>,
     /// The masters that were replaced by another master with the same name, but still have attempts
     /// here.
@@ -21,7 +21,7 @@ impl Worker {
         let Some(parent) = self
             .parent
             .as_ref()
-            .filter(|it| it.peer.role == Role::Master)
+            .filter(|parent| parent.peer.role == Role::Master)
         else {
             return;
         };
@@ -56,14 +56,14 @@ impl Worker {
         }
     }
 
-    /// Whether its attempts cannot all run at once.
+    /// Whether the attempts together need more resources than the worker has.
     fn is_overcommitted(&self) -> bool {
-        let amounts = |it: muster_proto::Resources| {
+        let amounts = |resources: muster_proto::Resources| {
             [
-                it.cores_milli.into(),
-                it.gpus.into(),
-                it.memory_bytes,
-                it.disk_bytes,
+                resources.cores_milli.into(),
+                resources.gpus.into(),
+                resources.memory_bytes,
+                resources.disk_bytes,
             ]
         };
         let mut left = amounts(self.config.shape).map(Some);

@@ -25,7 +25,8 @@ pub enum RunnerCommand {
     /// End a run: it is told to exit, and killed after its own grace time or this one, whichever is shorter. It still ends
     /// in [`RunnerEvent::Ended`].
     Kill(RunId, Span),
-    /// Tell a run to exit, and return what it has saved. It is killed after its grace time. One that has not started is lost.
+    /// Tell a run to exit, and return what it has saved. It is killed after its grace time. A run
+    /// that has not started is reported as lost.
     Stop(RunId),
     /// Raise the time limit of a run, or remove it. A shorter limit is ignored.
     Extend(RunId, Option<Span>),
@@ -40,7 +41,6 @@ pub enum RunnerCommand {
 pub enum RunnerEvent {
     /// A run has ended; none of its processes is left.
     Ended {
-        /// The run.
         run: RunId,
         /// The end of the run; none if it was recalled before it started. The state machine sets the worker's name in a result. A
         /// killed run is lost.
@@ -50,7 +50,6 @@ pub enum RunnerEvent {
     },
     /// A slot keeps copies of inputs for later runs.
     CopiesKept {
-        /// The number of the slot.
         slot: u32,
         /// The size of all its copies.
         bytes: u64,
@@ -62,15 +61,15 @@ pub enum RunnerEvent {
 /// An attempt for the task runner to start.
 #[derive(Debug)]
 pub struct StartRun {
-    /// The run's number.
     pub run: RunId,
-    /// The run that has to end first, itself running or queued. This one starts in its slot without another command.
+    /// The running or queued run to wait for. This run then starts in the same slot without another
+    /// command.
     pub after: Option<RunId>,
-    /// The attempt.
     pub attempt: AttemptId,
     /// Program and arguments.
     pub argv: Argv,
-    /// The arguments of a call, if the program is a server that stays; see [`muster_proto::task::Command::Call`].
+    /// The call's arguments, if the program is a function server; see
+    /// [`muster_proto::task::Command::Call`].
     pub call: Option<Argv>,
     /// The task's template, which adds to the environment variables that every task gets.
     pub template: Arc<Template>,
@@ -80,9 +79,9 @@ pub struct StartRun {
     pub direct_inputs: Vec<muster_proto::task::DirectInput>,
     /// Outputs of other tasks. Their separate files are among `inputs`.
     pub made_inputs: Vec<MadeInput>,
-    /// How it continues and is stopped, if its task has checkpoints.
+    /// Set if the task has checkpoints.
     pub checkpoint: Option<Box<CheckpointRun>>,
-    /// The software in which it runs, also in the store.
+    /// The task's software environment, which is also in the store.
     pub software: Option<InputFile>,
     /// Files to collect.
     pub outputs: Vec<OutputFile>,
@@ -92,9 +91,9 @@ pub struct StartRun {
     pub gpus: Vec<u32>,
     /// The CPUs to which the task is pinned, or an empty list for an unpinned task.
     pub cpus: Vec<u32>,
-    /// The run time after which it is ended.
+    /// The wall-time limit.
     pub wall_max: Option<Span>,
-    /// The time that it may take to exit when it is told to.
+    /// How long the run may take to exit after it is signalled.
     pub grace: Span,
     /// Paths that are opened as its standard streams.
     pub streams: Vec<String>,
@@ -118,7 +117,6 @@ pub struct CheckpointRun {
 pub struct OutputRead {
     /// The run, which has its slot to itself.
     pub run: RunId,
-    /// Its attempt.
     pub attempt: AttemptId,
     /// The stream or file to read.
     pub source: OutputSource,

@@ -16,8 +16,8 @@ use muster_sched::SmallMap;
 
 use crate::RunId;
 
-/// The run time of a slot's queue, running run included. A round trip to the task runner takes some 0.3 ms, 3 % of it, so
-/// longer runs are not worth queueing.
+/// The target run time of a slot's whole queue, including the current run. A round trip to the task
+/// runner takes about 0.3 ms, or 3% of this, so longer runs are not worth queueing.
 const QUEUE_SPAN_MAX: Span = Span::millis(10);
 /// Runs queued in one slot: enough for one wake-up of the task runner to serve several runs, few enough to recall soon.
 const QUEUED_MAX: usize = 8;
@@ -45,9 +45,9 @@ struct Run {
 
 #[derive(Debug)]
 enum RunState {
-    /// It occupies a slot. The queued runs start there, in order, when it has ended.
+    /// Occupies a slot. The runs in `queue` start there afterwards, in order.
     Running { since: Time, queue: VecDeque<RunId> },
-    /// It waits in the slot of a running run.
+    /// Waits for the slot of the run `behind`.
     Queued { behind: RunId, since: Time },
     /// The attempt was recalled from a queue. The runner returns it, or starts it if the recall was
     /// too late.
@@ -58,7 +58,7 @@ enum RunState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct OpenSlot {
     pub queued: usize,
-    /// The running run.
+    /// The run that occupies the slot.
     pub running: RunId,
     /// The last run of the queue; the running one if it is empty.
     pub last: RunId,
@@ -241,8 +241,8 @@ impl SlotQueues {
         recalled
     }
 
-    /// Notes that the attempt of a run was dropped; the run occupies its slot until it has ended. Returns whether it has not
-    /// started: it may, before it is killed.
+    /// Records that a run's attempt was dropped. The run keeps its slot until it ends. Returns true
+    /// if the run is still queued, in which case it may start before it is killed.
     pub fn abandon(&mut self, run: RunId) -> bool {
         let Some(run) = self.runs.get_mut(run) else {
             return false;

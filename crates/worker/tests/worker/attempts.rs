@@ -356,7 +356,10 @@ fn s1_an_attempt_without_space_goes_back_before_a_long_run_ends() {
     harness.tick();
 
     let lost = summarize_reports(&harness.take_frames(link)).1;
-    assert_eq!(Vec::from_iter(lost.iter().map(|it| it.0)), [first(2)]);
+    assert_eq!(
+        Vec::from_iter(lost.iter().map(|report| report.0)),
+        [first(2)]
+    );
 }
 
 #[test]

@@ -116,7 +116,7 @@ impl Harness {
             match self
                 .worker
                 .deadline()
-                .filter(|it| it.at < self.now + muster_proto::Span::secs(10))
+                .filter(|deadline| deadline.at < self.now + muster_proto::Span::secs(10))
             {
                 Some(deadline) => self.now = self.now.max(deadline.at),
                 None => return,

@@ -102,7 +102,7 @@ fn a_free_slot_takes_the_last_queued_run() {
         [RunId(7), RunId(6)],
         "each is recalled once"
     );
-    // Too late: it has begun, and ends like any other.
+    // The recall comes too late: run 7 has started, and ends normally.
     harness.end_run(RunId(3), ran_for(Span::millis(1), Vec::new()));
     harness.end_run(RunId(7), ran_for(Span::millis(1), Vec::new()));
     harness.end_run(RunId(6), None);
@@ -123,7 +123,7 @@ fn nothing_is_queued_behind_a_recalled_run() {
             .iter()
             .any(|(_, after, _)| *after == Some(RunId(run)))
     };
-    // It may have left the slot of run 2 already, where another could not wait for it.
+    // Run 6 may already have left the slot of run 2, so no run can queue behind it.
     assert!(!ahead(6) && !ahead(2) && ahead(3), "{started:?}");
 }
 
@@ -148,7 +148,7 @@ fn the_inputs_of_a_cancelled_queued_run_are_kept_until_it_has_ended() {
     assert_eq!(harness.take_started_runs().len(), 1, "it is queued");
     harness.assign(link, &template(1, &[8]), &[first(7)]);
     harness.cancel(link, &[first(6)]);
-    // On a full disk all is given up that nothing needs.
+    // A full disk evicts every unneeded file.
     harness.finish_fetch(link, 8, FetchResult::DiskFull);
     assert!(!harness.forgotten.contains(&digest(9)), "it may begin yet");
     harness.end_run(RunId(6), KILLED);
