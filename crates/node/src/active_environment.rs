@@ -17,7 +17,7 @@ pub const VARIABLES: [(&str, &str); 3] = [
 pub(crate) static CHECKSUMS: LazyLock<[u16; 3]> =
     LazyLock::new(|| values().map(|value| checksum(&value)));
 
-/// Returns the values of [`VARIABLES`]. One that is not set is empty.
+/// Returns the values of [`VARIABLES`]. An unset variable yields an empty string.
 pub fn values() -> [String; 3] {
     VARIABLES.map(|(name, _)| {
         std::env::var_os(name)
@@ -27,7 +27,7 @@ pub fn values() -> [String; 3] {
     })
 }
 
-/// Returns the checksum of a value, which is 0 only for an empty one. The order of modules does not count.
+/// Returns the checksum of a value, ignoring the order of modules. Only an empty value yields 0.
 pub fn checksum(value: &str) -> u16 {
     let sorted = String::from_iter(BTreeSet::from_iter(value.split(':')));
     let [first, second, ..] = *blake3::hash(sorted.as_bytes()).as_bytes();

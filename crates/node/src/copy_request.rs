@@ -17,13 +17,11 @@ use serde::de::DeserializeOwned;
 /// The reason why a request has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CopyRequestError {
-    /// The master cannot be reached.
     #[error("the master cannot be reached: {0}")]
     Unreachable(DialError),
-    /// It does not know this kind of connection.
+    /// The master does not support replication links.
     #[error("the master runs an earlier release without standbys and backups; upgrade the master")]
     EarlierRelease,
-    /// It has refused.
     #[error("the master refuses: {0}")]
     Refused(CopyRefusal),
     /// The connection has ended, or the master has sent something unexpected.
@@ -50,9 +48,7 @@ impl Diagnostic for CopyRequestError {
 /// A connection whose request was accepted.
 #[derive(Debug)]
 pub struct Accepted {
-    /// The master's reply.
     pub reply: Reply,
-    /// The connection.
     pub link: Link,
     pub(crate) sending: SendStream,
     pub(crate) receiving: RecvStream,
@@ -102,7 +98,7 @@ pub async fn ask(
     })
 }
 
-/// Reads one message. A peer that sends nothing for 30 seconds is given up.
+/// Reads one message. Times out if the peer sends nothing for 30 seconds.
 pub(crate) async fn read_message<T: DeserializeOwned>(
     receiving: &mut RecvStream,
 ) -> Result<T, TransferError> {

@@ -68,7 +68,7 @@ pub struct DaemonOptions {
     pub state_dir: PathBuf,
     /// The directory of the authority that issues its certificate.
     pub keys_dir: PathBuf,
-    /// The address to listen at. Port 0 is the port it had before, or any. `None`: it does not listen.
+    /// The listening address, if any. Port 0 means the previous port, or else any free port.
     pub listen: Option<SocketAddr>,
     /// Further addresses to accept connections at, by TCP.
     pub listen_tcp: Vec<SocketAddr>,
@@ -105,16 +105,10 @@ pub struct Discovery {
 pub enum DaemonError {
     /// The state directory cannot be used.
     #[error("the state directory {} cannot be used: {source}", path.display())]
-    State {
-        /// The directory.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
+    State { path: PathBuf, source: io::Error },
     /// Another process uses the state directory.
     #[error("cannot lock the state directory {}: {source}", path.display())]
     Locked {
-        /// The directory.
         path: PathBuf,
         /// The process that holds the lock.
         source: LockError,
@@ -129,7 +123,6 @@ pub enum DaemonError {
         path: PathBuf,
         /// The record's number.
         record: u64,
-        /// The error.
         source: InvalidRecord,
     },
     /// The content store cannot be used.
@@ -150,7 +143,7 @@ pub enum DaemonError {
     /// The records in the journal do not describe a single replica.
     #[error("the journal in {} does not belong to a single catalog replica", .0.display())]
     Misfit(PathBuf),
-    /// A new storage would found a second catalog.
+    /// Starting with empty storage would create a second catalog.
     #[error(
         "this replica has no data, and no other replica in MUSTER_CATALOG ({0}) answers. Start \
          the other replicas first, so that this one can copy their data, or pass --new to create a \
@@ -171,7 +164,6 @@ pub enum DaemonError {
          --standby to become its standby"
     )]
     NameInUse {
-        /// The name.
         project: String,
         /// The other master.
         address: String,
@@ -183,13 +175,13 @@ pub enum DaemonError {
          has"
     )]
     Replaced(String),
-    /// A process that is not the primary by itself has no catalog to ask.
+    /// The process needs a catalog to learn whether it is the primary, but none is configured.
     #[error(
         "a standby, and a master that had one in sync, need the catalog: pass --catalog or set MUSTER_CATALOG. If the other master is \
          permanently lost, --take-over starts without it"
     )]
     NeedsCatalog,
-    /// A new project would take the name of one that a standby has.
+    /// A new project would take the name of a project that has a standby.
     #[error(
         "the project {0} has a standby in sync, and this state directory is empty: start that \
          standby, and pass --standby here. If the standby is permanently lost, --take-over starts a \
@@ -225,7 +217,6 @@ const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 struct PortFile(Option<PathBuf>);
 
 impl PortFile {
-    /// Writes the port to the file.
     fn write(path: Option<PathBuf>, port: u16) -> Result<PortFile, DaemonError> {
         if let Some(path) = &path {
             state::write_atomically(path, &format!("{port}\n"))?;
@@ -293,7 +284,7 @@ fn report_ready(
     credentials: &Credentials,
     listener: Option<&Listener>,
 ) -> Result<PortFile, DaemonError> {
-    // A command that waits for the daemon shows the warnings of its start.
+    // Flush first, so that a command waiting for the daemon can show its startup warnings.
     log_queue::flush();
     let Some(listener) = listener else {
         service_dir::announce("");
@@ -318,7 +309,7 @@ pub fn runtime() -> Result<Runtime, DaemonError> {
     embedded_runtime()
 }
 
-/// Creates the same within a user's program, whose allocator keeps its settings.
+/// Creates the runtime inside a user's program, without changing the allocator's settings.
 fn embedded_runtime() -> Result<Runtime, DaemonError> {
     Runtime::for_daemon().map_err(DaemonError::System)
 }

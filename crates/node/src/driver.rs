@@ -67,7 +67,6 @@ pub struct DriverConfig<M, L, H> {
     pub credentials: Arc<Credentials>,
     /// The journal and the number of its next record; `None` for a machine that makes no records.
     pub journal: Option<(Box<dyn JournalBackend>, Lsn)>,
-    /// The content store.
     pub store: StoreHandle,
     /// Rate limit for file contents on links to other sites.
     pub link_rate: Option<LinkRate>,
@@ -87,7 +86,7 @@ pub struct DriverConfig<M, L, H> {
     pub shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Returns whether a draining machine has nothing left to do.
     pub is_drained: fn(&M) -> bool,
-    /// Returns the time to wait for that. What remains is in the journal.
+    /// Returns how long to wait for `is_drained`. Unfinished work remains in the journal.
     pub drain_timeout: fn(&M) -> Duration,
 }
 
@@ -111,17 +110,17 @@ pub struct Parents {
     pub linked: watch::Sender<BTreeSet<Peer>>,
     /// The projects whose masters may be linked.
     pub project_rules: watch::Receiver<ProjectRules>,
-    /// Has the catalog that is asked when a master no longer answers at its given address. Parents
-    /// add to it, and children are told of it.
+    /// Holds the catalog to query when a master stops answering at its configured address.
+    /// Addresses are learned from parents and passed on to children.
     pub addresses: AddressBook,
 }
 
 /// The projects that a site serves. By default, it serves all projects.
 #[derive(Clone, Debug, Default)]
 pub struct ProjectRules {
-    /// Only these.
+    /// If set, only matching projects are served.
     pub served: Option<NamePattern>,
-    /// All but these.
+    /// Matching projects are never served.
     pub banned: Option<NamePattern>,
 }
 
@@ -175,16 +174,16 @@ impl Parents {
 pub struct GivenAddress {
     /// `HOST:PORT`.
     pub text: String,
-    /// Its first address.
+    /// The first address that `text` resolved to.
     pub address: SocketAddr,
 }
 
 /// A parent to dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parent {
-    /// Its addresses, which are tried in turn.
+    /// Tried in order.
     pub addresses: Vec<SocketAddr>,
-    /// The roles that it may have.
+    /// The roles that the parent may have.
     pub roles: Vec<Role>,
     /// The expected peer, if it is known.
     pub peer: Option<Peer>,
@@ -225,7 +224,7 @@ impl Parent {
 pub struct Observer<M> {
     /// Least time between two calls.
     pub interval: Duration,
-    /// Is called with the machine, and must be quick.
+    /// Runs on the event loop, so it must return quickly.
     pub observe: Box<dyn FnMut(&M) + Send>,
 }
 

@@ -107,7 +107,7 @@ fn scratch_of(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
     let number = number
         .as_deref()
         .map(|number| number.split('.').next().unwrap_or(number));
-    // One without the job's number is there for all jobs.
+    // A `TMPDIR` that does not contain the job number is shared by all jobs.
     let of_job = variable("TMPDIR").filter(|dir| number.is_some_and(|number| dir.contains(number)));
     let dir = variable("_CONDOR_SCRATCH_DIR")
         .or_else(|| variable("SLURM_TMPDIR"))
@@ -152,7 +152,7 @@ pub(crate) fn variable(name: &str) -> Option<String> {
     env::var(name).ok()
 }
 
-/// The time that Slurm may take to answer: a worker does not wait for it.
+/// How long a worker waits for Slurm before it continues without an answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the number at the start of a text such as `4(x2)`.

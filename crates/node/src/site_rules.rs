@@ -28,7 +28,7 @@ pub use weight::{BadWeight, Weight};
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RulesFile {
-    /// Whom users ask.
+    /// Whom users should contact about the site.
     contact: Option<String>,
     /// The most cores that tasks use together.
     cores: Option<u32>,
@@ -36,7 +36,7 @@ pub struct RulesFile {
     pub jobs: Option<u32>,
     /// The most workers and foremen that are linked.
     connections: Option<u32>,
-    /// The hours of work that the site holds for the case that a master is away.
+    /// Hours of work that the site holds in reserve in case a master becomes unreachable.
     reserve_hours: f64,
     /// When tasks may begin, such as `Mon-Fri 18:00-08:00`; always, if it is empty.
     hours: Vec<Hours>,
@@ -50,7 +50,7 @@ pub struct RulesFile {
     banned_people: Vec<String>,
     /// The served people who may write to the site's data. If empty, all of them may.
     writers: Vec<String>,
-    /// The weights of projects that share the site; one for each that is not named.
+    /// The weights of projects that share the site. The default weight is 1.
     pub weights: BTreeMap<String, Weight>,
     /// The limits on core-hours.
     budget: Vec<budget::BudgetRule>,
@@ -62,7 +62,7 @@ pub struct RulesFile {
 struct Hours {
     /// The first and the last day; Monday is 0.
     days: (u32, u32),
-    /// Minutes of the day. An end before the begin is on the next day.
+    /// Minutes since midnight. If `ends` is not after `begins`, it falls on the next day.
     begins: u32,
     ends: u32,
 }
@@ -109,7 +109,7 @@ impl Hours {
         })
     }
 
-    /// Whether a minute of a day is within.
+    /// Whether these hours include `minute` of `day`.
     fn contain(self, day: u32, minute: u32) -> bool {
         let (first, last) = self.days;
         let is_day = |day: u32| {

@@ -39,7 +39,6 @@ pub use rclone::{Remote, rclone_configuration};
 /// A directory or object store that a foreman offers under a name.
 #[derive(Clone, Debug)]
 pub struct DataOffer {
-    /// The storage.
     pub location: DataLocation,
     /// Whether outputs may be written there.
     pub is_writable: bool,
@@ -54,7 +53,7 @@ pub enum DataLocation {
     Remote(Remote),
 }
 
-/// All that a foreman offers.
+/// All directories and object stores that a foreman offers.
 #[derive(Debug)]
 pub(crate) struct SiteStorage {
     offers: BTreeMap<String, OpenOffer>,
@@ -71,7 +70,7 @@ struct OpenOffer {
     disk: Option<Disk>,
 }
 
-/// A kind of storage. Paths are relative to it.
+/// A storage backend. Paths are relative to its root.
 trait Backend: fmt::Debug + Send + Sync {
     fn kind(&self) -> StorageKind;
 
@@ -84,7 +83,7 @@ trait Backend: fmt::Debug + Send + Sync {
         abort: &AtomicBool,
     ) -> Result<FileRef, DataUnavailable>;
 
-    /// Returns what a write would replace.
+    /// Looks up the existing file at `path`, which a write would replace.
     fn find(&self, path: &Path, abort: &AtomicBool) -> io::Result<Option<ExistingFile>>;
 
     /// Copies the contents of a file to `out`.
@@ -109,7 +108,7 @@ trait Backend: fmt::Debug + Send + Sync {
         Ok(Digest(*hasher.finalize().as_bytes()))
     }
 
-    /// Writes a file, which gets its name when it is whole and durable.
+    /// Writes a file atomically: the name appears only once the contents are complete and durable.
     ///
     /// # Errors
     /// Returns `AlreadyExists` if the name belongs to a file other than the one to replace.
@@ -140,7 +139,7 @@ struct Mark {
     version: FileVersion,
 }
 
-/// A mark that holds while its file has this stamp. Its JSON is a stored format.
+/// A mark that is valid only while its file has this stamp. The JSON form is persisted.
 #[derive(Debug, Serialize, Deserialize)]
 struct StampedMark {
     stamp: String,
@@ -168,7 +167,8 @@ struct NewFile<'a> {
     replaces: Option<&'a ExistingFile>,
 }
 
-/// Files of one offer that are read or written at once. Requests to a bucket mostly wait.
+/// Concurrent reads and writes per offer. A bucket gets more threads, because its requests mostly
+/// wait.
 const DIRECTORY_THREADS: usize = 4;
 const BUCKET_THREADS: usize = 8;
 
@@ -229,7 +229,7 @@ impl SiteStorage {
         path: &RelPath,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        // A path outside all offers is refused without a call on a file.
+        // A path outside all offers is rejected without blocking IO.
         let Some((offer, _)) = self.locate(path) else {
             return Some(work());
         };
@@ -285,7 +285,7 @@ impl SiteStorage {
             Some(write)
                 if write
                     .bucket
-                    .is_some_and(|it| kind != StorageKind::Bucket(it)) =>
+                    .is_some_and(|bucket| kind != StorageKind::Bucket(bucket)) =>
             {
                 Err(WriteFailure::NotWritable)
             }
@@ -388,7 +388,7 @@ impl SiteStorage {
         match backend
             .find(below, abort)
             .map_err(failed)?
-            .filter(|it| it.bytes == file.bytes)
+            .filter(|written| written.bytes == file.bytes)
         {
             Some(ExistingFile {
                 mark: None, stamp, ..
@@ -414,8 +414,8 @@ impl SiteStorage {
     }
 }
 
-/// Logs an error, and returns what the master is told. After a file has appeared during a write,
-/// the next try finds out whose it is.
+/// Logs an error and converts it for the master. If a file appeared during the write, the retry
+/// determines its owner.
 fn failure_of(path: &RelPath, error: &io::Error) -> WriteFailure {
     tracing::warn!(%path, %error, "cannot use the destination of an output in the site's storage");
     if muster_store::is_full(error) {
@@ -441,10 +441,10 @@ fn store_file(
     while let count @ 1.. = file.read(&mut chunk)? {
         writer.write_all(&chunk[..count])?;
     }
-    writer.finish(expected.map(|it| it.digest))
+    writer.finish(expected.map(|file| file.digest))
 }
 
-/// Fails once a request has been given up.
+/// Fails if the request has been aborted.
 fn check_abort(abort: &AtomicBool) -> io::Result<()> {
     if abort.load(std::sync::atomic::Ordering::Relaxed) {
         return Err(io::Error::other("the request was given up"));

@@ -38,11 +38,11 @@ pub use overlay::{Overlay, OverlayRule};
 pub use protected_tasks::TaskProtection;
 pub use translate::{BaseEnv, EnvSource};
 
-/// Requests that may wait in a slot: for each queued run its start, its recall and its cancellation, and twice as
-/// many, because the state machine may be told of results before the slot reads on.
+/// Capacity of a slot's request queue: a start, a recall and a cancellation per queued run, doubled
+/// because the state machine may see results before the slot reads its next request.
 const SLOT_REQUESTS_MAX: usize = 64;
 
-/// Templates whose runs are recognised: more than usually run at once.
+/// Capacity of the cache of shared specs, which exceeds the usual number of active templates.
 const SHARED_MAX: usize = 16;
 
 /// Executes the attempts of one worker. In this module's identifiers, "run" means an attempt.
@@ -80,7 +80,7 @@ struct SlotHandle {
     processors: Vec<u32>,
 }
 
-/// What the runs of a template have in common if they have these resources.
+/// A cached `SharedSpec`, keyed by template and assigned resources.
 #[derive(Debug)]
 struct KnownShared {
     template: Arc<Template>,
@@ -192,7 +192,7 @@ impl TaskRunner {
         });
     }
 
-    /// Returns what the runs of a template in a slot have in common, the same value for the same template.
+    /// Returns the cached or newly built `SharedSpec` for a run's template and resources.
     fn shared_spec(&mut self, start: &StartRun, slot: usize) -> Arc<SharedSpec> {
         let SlotHandle {
             gpus, processors, ..
@@ -212,7 +212,7 @@ impl TaskRunner {
             file_access: self
                 .protection
                 .as_ref()
-                .and_then(|it| it.of(&start.template)),
+                .and_then(|protection| protection.of(&start.template)),
             ..shared
         });
         if self.shared.len() == SHARED_MAX {

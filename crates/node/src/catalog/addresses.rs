@@ -69,8 +69,8 @@ pub fn advertised_addresses(local: SocketAddr, far: &[SocketAddr]) -> Vec<String
     addresses
 }
 
-/// Returns the addresses at which the nodes of a cluster may reach a process that listens at
-/// `local`. A head node often has a network for them beside the outer one.
+/// Returns the addresses at which compute nodes may reach a process that listens at `local`. A head
+/// node often has an internal network in addition to its external one.
 pub fn addresses_for_nodes(local: SocketAddr) -> Vec<String> {
     let mut addresses = advertised_addresses(local, &[]);
     let others = interface_addresses(local)
@@ -97,11 +97,12 @@ pub fn for_other_hosts(mut texts: Vec<String>) -> Vec<String> {
 /// Whether `HOST:PORT` is written as an address of the loopback interface.
 pub fn is_loopback(text: &str) -> bool {
     let parsed = text.parse::<SocketAddr>();
-    text.starts_with("localhost:") || parsed.is_ok_and(|it| it.ip().to_canonical().is_loopback())
+    text.starts_with("localhost:")
+        || parsed.is_ok_and(|address| address.ip().to_canonical().is_loopback())
 }
 
-/// Returns the address at which this host reaches a process that listens at `local`. A socket for all
-/// interfaces takes IPv4 in any case.
+/// Returns the address at which this host reaches a process that listens at `local`. A wildcard
+/// socket always accepts IPv4.
 pub fn near_address(mut local: SocketAddr) -> SocketAddr {
     if local.ip().is_unspecified() {
         local.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -109,10 +110,10 @@ pub fn near_address(mut local: SocketAddr) -> SocketAddr {
     local
 }
 
-/// Returns the address for all interfaces, by IPv4 and IPv6; by IPv4 alone if the host has no other.
+/// Returns the dual-stack wildcard address, or the IPv4 wildcard if the host has no IPv6.
 pub fn any_address(port: u16) -> SocketAddr {
     let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
-    if interfaces.iter().any(|it| it.ip().is_ipv6()) {
+    if interfaces.iter().any(|interface| interface.ip().is_ipv6()) {
         SocketAddr::from((Ipv6Addr::UNSPECIFIED, port))
     } else {
         SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
@@ -151,7 +152,8 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// The time within which one of several addresses has to answer, also by TCP.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the addresses of this host that others can use, IPv4 first. A socket of IPv6 takes both kinds.
+/// Returns this host's addresses that other hosts can use, IPv4 first. An IPv6 socket accepts both
+/// address families.
 fn interface_addresses(local: SocketAddr) -> Vec<SocketAddr> {
     let is_usable = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
@@ -169,7 +171,7 @@ fn interface_addresses(local: SocketAddr) -> Vec<SocketAddr> {
 
 /// Returns whether `address` leads to a process on this host that listens at `port`.
 pub fn is_own_address(address: SocketAddr, port: u16) -> bool {
-    // The system binds sockets to addresses of its own only.
+    // Binding succeeds only for a local address.
     let is_local = || std::net::UdpSocket::bind(SocketAddr::new(address.ip(), 0)).is_ok();
     address.port() == port && is_local()
 }
@@ -191,12 +193,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_that_means_all_is_told_as_one_that_can_be_dialled() {
+    fn wildcard_address_is_advertised_as_a_dialable_address() {
         let far = SocketAddr::from(([127, 0, 0, 1], 7));
         let told = advertised_addresses(SocketAddr::from(([0, 0, 0, 0], 9_097)), &[far]);
         let has_network = !interface_addresses(SocketAddr::from(([0, 0, 0, 0], 0))).is_empty();
         assert_eq!(
-            told.iter().any(|it| is_loopback(it)),
+            told.iter().any(|address| is_loopback(address)),
             !has_network,
             "{told:?}"
         );

@@ -72,7 +72,6 @@ pub enum CatalogError {
     /// The membership change is not possible in the current state.
     #[error("the replica cannot be added or removed now")]
     InvalidChange,
-    /// The catalog refused.
     #[error("the catalog refused: {}", refusal_reason(*.0))]
     Refused(Refusal),
     /// The response does not fit the request.
@@ -109,7 +108,7 @@ impl CatalogClient {
     /// federation.
     ///
     /// # Panics
-    /// There are no members; outside a tokio runtime.
+    /// Panics if `members` is empty, or outside a tokio runtime.
     pub fn new(members: Vec<String>, credentials: Arc<Credentials>) -> CatalogClient {
         CatalogClient::start(members, ClientScope::Catalog, credentials)
     }
@@ -412,7 +411,7 @@ impl CatalogClient {
             let mut lacks_quorum = false;
             loop {
                 let now = self.clock.now();
-                // A command takes the round trips of a connection, of a session and of itself.
+                // Allow three round trips: to connect, to open a session and to run the command.
                 let until = until + Span(3 * allowance(&self.learned).0);
                 let tried = self
                     .request_once(operation.clone(), until.min(now + TRY_TIMEOUT))
@@ -492,7 +491,6 @@ fn unexpected_response(response: &Response) -> CatalogError {
     }
 }
 
-/// Explains a refusal.
 fn refusal_reason(refusal: Refusal) -> String {
     let reason = match refusal {
         Refusal::NotFound => "there is no such name",

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::connection::connect_to;
 use super::{CatalogClient, CatalogError};
 
-/// Runs in the replica that listens at `address`, until the catalog knows claims.
+/// Runs in the replica that listens at `address`, until the catalog supports claims.
 pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Arc<Credentials>) {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -98,8 +98,8 @@ pub(super) async fn wire_version_of(member: &Member, credentials: &Credentials) 
     None
 }
 
-/// The command version with claims. A later one is set only when a command needs it, so that
-/// replicas can return to the release before for as long as possible.
+/// The command version that introduced claims. A later version is set only when a command needs it,
+/// so that replicas can be downgraded for as long as possible.
 const CLAIMS_VERSION: u16 = 2;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -46,9 +46,9 @@ pub(super) struct PendingRequest {
 /// The reason why a request has no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RequestLost {
-    /// It was sent; whether it was executed is unknown.
+    /// The request was sent and may have been executed.
     Sent,
-    /// It was never sent, because no replica was reached. Contains the last error.
+    /// No replica was reached. Contains the last error.
     NotSent(String),
 }
 
@@ -59,14 +59,14 @@ pub(super) struct LearnedFacts {
     pub(super) round_trip: watch::Sender<Span>,
     /// The address from which the replica sees this process.
     pub(super) seen_from: watch::Sender<Option<IpAddr>>,
-    /// The addresses of the members. They are asked for while it has a receiver.
+    /// The members' addresses, which are polled while this channel has a receiver.
     pub(super) members: watch::Sender<Vec<String>>,
 }
 
 /// The replicas to which a client connects, besides a leader to which it is referred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClientScope {
-    /// All of which it learns.
+    /// Every replica that the client discovers.
     Catalog,
     /// Only the replicas that the client was given.
     Given,
@@ -75,7 +75,7 @@ pub(super) enum ClientScope {
 /// A new connection, and its streams.
 type Dialled = (Link, (SendStream, FrameReader));
 
-/// The dials that have not ended. A distant replica answers when later rounds have begun.
+/// Connection attempts in progress. A distant replica may answer after later rounds have begun.
 struct OpenDials {
     tasks: Tasks,
     sender: mpsc::Sender<(usize, Result<Dialled, String>)>,
@@ -102,7 +102,7 @@ pub(super) struct ClientConnection {
     requests: mpsc::Receiver<PendingRequest>,
     /// The configured replicas.
     replicas: Vec<String>,
-    /// Where a host that has joined remembers them. Its clients follow changes of the membership.
+    /// The replica list stored on a joined host, which is updated when the membership changes.
     known: Option<KnownReplicas>,
     route: Option<SshRoute>,
     scope: ClientScope,
@@ -136,7 +136,7 @@ struct SentRequest {
 enum ConnectionClosed {
     /// The client is gone.
     ClientClosed,
-    /// It was lost, or another replica is better.
+    /// The connection was lost, or the client should switch to another replica.
     ConnectionLost,
 }
 
@@ -263,8 +263,8 @@ impl ClientConnection {
         self.dial_first(dials, self.dial_timeout + stagger).await
     }
 
-    /// Dials several addresses, each after a pause. Takes the first connection within `patience`,
-    /// also of an earlier round.
+    /// Dials several addresses, each after its delay. Returns the first connection made within
+    /// `patience`, which may come from an earlier round.
     async fn dial_first(
         &mut self,
         dials: Vec<(usize, Duration, SocketAddr)>,
@@ -358,7 +358,8 @@ impl ClientConnection {
         }
     }
 
-    /// Notes what a replica has told, which is a `round_trip` away.
+    /// Records the observed address and the latency reported by a replica that is `round_trip`
+    /// away.
     fn learn_addresses(&mut self, told: &Addresses, round_trip: Span) {
         // A follower asks the leader, which asks a majority.
         let farther = Span(told.round_trip.0.saturating_mul(2));
@@ -396,7 +397,7 @@ impl ClientConnection {
         let Response::Found(page) = response else {
             return;
         };
-        // A replica that is joining knows none yet.
+        // A joining replica knows no members yet.
         if page.items.is_empty() {
             return;
         }
@@ -411,9 +412,9 @@ impl ClientConnection {
         let known = self
             .known
             .as_ref()
-            .map(|it| it.update(members.iter().cloned()));
+            .map(|known| known.update(members.iter().cloned()));
         (self.learned.members)
-            .send_if_modified(|it| std::mem::replace(it, members.clone()) != members);
+            .send_if_modified(|current| std::mem::replace(current, members.clone()) != members);
         seen_members::note(self.credentials.federation(), &self.replicas, &members);
         self.add_replicas(known.unwrap_or(members));
     }
@@ -442,7 +443,7 @@ impl ClientConnection {
             reply,
         } = request;
         if self.version <= LAST_VERSION && needs_upgrade(&operation) {
-            // Such a replica would close the connection.
+            // An older replica would close the connection on this operation.
             let refused = CommandReply::Refused(Refusal::NeedsUpgrade);
             reply.send(Ok(Response::Applied(refused))).ok();
             return;
@@ -519,14 +520,14 @@ impl ClientConnection {
         first <= self.clock.now()
     }
 
-    /// Returns the requests that were sent on a lost connection.
+    /// Fails the requests that were sent on a lost connection.
     fn fail_sent(&mut self) {
         for (_, open) in std::mem::take(&mut self.sent) {
             open.reply.send(Err(RequestLost::Sent)).ok();
         }
     }
 
-    /// Returns the requests that were not sent in time.
+    /// Fails the requests that were not sent before their deadline.
     fn fail_expired(&mut self) {
         let now = self.clock.now();
         let (late, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.unsent)
@@ -581,7 +582,7 @@ fn needs_upgrade(operation: &CatalogOperation) -> bool {
     matches!(operation, CatalogOperation::Command(_, command) if command.version() > 1)
 }
 
-/// Returns the time that a try gets in addition for the distance of the catalog.
+/// Returns the extra time that each try gets for network latency.
 pub(super) fn allowance(learned: &LearnedFacts) -> Span {
     let round_trip = (*learned.round_trip.borrow()).min(ROUND_TRIP_MAX);
     Span(round_trip.0 * 3 / 2)
@@ -595,9 +596,9 @@ pub(super) fn to_span(patience: Duration) -> Span {
 /// The request number used to list the members. Callers' requests are numbered from 1.
 const MEMBERS_REQUEST: u64 = 0;
 const MEMBERS_TIMEOUT: Span = Span::secs(8);
-/// More than a catalog has.
+/// The page size for listing members, larger than any catalog's membership.
 const MEMBERS_MAX: u32 = 32;
-/// The longest time on the network that time-outs follow.
+/// The largest round-trip time to which timeouts adapt.
 const ROUND_TRIP_MAX: Span = Span::secs(4);
 /// The time until the second round of dials. QUIC repeats a lost first packet only after a second, and clients of a replica that
 /// has just started would wait that long.

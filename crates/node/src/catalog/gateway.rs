@@ -36,7 +36,6 @@ use self::expression::Expression;
 use super::replica::LocalReplicaRequest;
 use muster_transport::tasks::Tasks;
 
-/// An HTTP gateway.
 #[derive(Debug)]
 pub struct Gateway {
     listener: TcpListener,

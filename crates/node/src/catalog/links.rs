@@ -35,7 +35,6 @@ pub(super) struct ClientId(u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReplicaLinkId(u64);
 
-/// An event of a link.
 #[derive(Debug)]
 pub(super) enum CatalogLinkEvent {
     /// A link to a replica is up.
@@ -47,26 +46,33 @@ pub(super) enum CatalogLinkEvent {
         message: Message,
     },
     /// A link to a replica is lost.
-    ReplicaLinkLost { node: NodeId, link: ReplicaLinkId },
+    ReplicaLinkLost {
+        node: NodeId,
+        link: ReplicaLinkId,
+    },
     /// A replica could not be dialled.
-    DialFailed { node: NodeId },
+    DialFailed {
+        node: NodeId,
+    },
     /// A client has connected.
     ClientLinked {
         client: ClientId,
         peer: Peer,
-        /// The address from which its packets come.
         address: SocketAddr,
         outbox: Arc<LinkOutbox>,
     },
-    /// A client has sent a request.
     ClientRequest {
         client: ClientId,
         request: CatalogRequest,
     },
-    /// A client has cancelled a request.
-    ClientCancel { client: ClientId, request: u64 },
+    ClientCancel {
+        client: ClientId,
+        request: u64,
+    },
     /// A client has disconnected.
-    ClientLinkLost { client: ClientId },
+    ClientLinkLost {
+        client: ClientId,
+    },
 }
 
 /// A new link to a replica.
@@ -90,11 +96,11 @@ pub(super) struct LinkContext {
 /// The result of a new link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum InsertResult {
-    /// It is the only one to this replica.
+    /// There was no link to this replica.
     New,
-    /// It has replaced an older one.
+    /// The new link replaced an older link.
     Replaced,
-    /// It was closed in favour of the existing one.
+    /// The new link was closed in favour of the existing link.
     Rejected,
 }
 
@@ -259,7 +265,6 @@ impl ReplicaLinks {
         }
     }
 
-    /// Closes all links.
     pub(super) fn close_all(&mut self) {
         for linked in self.links.values() {
             linked.link.outbox.close(CloseCode::Leaving);
@@ -353,7 +358,7 @@ impl LinkContext {
         };
         if let Frame::ReplicaHello(replica) = first {
             let said = send_hello(&mut sending, self.own_id, replica.from).await;
-            // The dialer expects the storage that was lost with an earlier disk.
+            // If `to` differs, the dialer expects an earlier replica whose disk was lost.
             if said.is_some() && replica.to == self.own_id {
                 self.run_replica_link(replica.from, link, sending, frames, false)
                     .await;

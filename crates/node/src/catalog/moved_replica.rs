@@ -18,7 +18,7 @@ use super::{CatalogClient, CatalogError};
 #[derive(Debug)]
 pub(crate) struct ReplicaPlace {
     pub node: NodeId,
-    /// The address at which it listens.
+    /// The listening address.
     pub local: SocketAddr,
     /// The addresses of `--advertise`.
     pub given: Vec<String>,
@@ -28,14 +28,14 @@ pub(crate) struct ReplicaPlace {
 pub(crate) async fn keep_addresses_current(place: ReplicaPlace, credentials: Arc<Credentials>) {
     let own = vec![near_address(place.local).to_string()];
     let client = CatalogClient::of_replica(own, Arc::clone(&credentials));
-    let mut said = None;
+    let mut logged_error = None;
     loop {
         sleep(INTERVAL).await;
         match update(&place, &client, &credentials).await {
-            Ok(()) => said = None,
-            Err(why) if said.as_ref() != Some(&why) => {
+            Ok(()) => logged_error = None,
+            Err(why) if logged_error.as_ref() != Some(&why) => {
                 tracing::warn!(%why, "cannot register the addresses of this replica; trying again");
-                said = Some(why);
+                logged_error = Some(why);
             }
             Err(_) => {}
         }
@@ -48,7 +48,9 @@ async fn update(
     credentials: &Credentials,
 ) -> Result<(), CatalogError> {
     let members = client.members(TIMEOUT).await?;
-    let (own, others): (Vec<Member>, _) = members.into_iter().partition(|it| it.node == place.node);
+    let (own, others): (Vec<Member>, _) = members
+        .into_iter()
+        .partition(|member| member.node == place.node);
     let Some(own) = own.first() else {
         return Ok(());
     };
@@ -79,7 +81,7 @@ async fn update(
     Ok(())
 }
 
-/// Returns the addresses to register, if the listed ones are outdated. Names stay.
+/// Returns the addresses to register, if the listed ones are outdated. Host names are kept.
 async fn new_addresses(
     place: &ReplicaPlace,
     own: &Member,
@@ -95,27 +97,33 @@ async fn new_addresses(
     if own.addresses.iter().all(leads_here) {
         return None;
     }
-    let far = Vec::from_iter(others.iter().flat_map(|it| it.addresses.first().cloned()));
+    let far = Vec::from_iter(
+        others
+            .iter()
+            .flat_map(|member| member.addresses.first().cloned()),
+    );
     let mut addresses = advertised_addresses(place.local, &resolve(&far).await);
     // A host without a network keeps what it had.
     let is_offline = place.local.ip().is_unspecified()
-        && addresses.iter().all(|it| super::addresses::is_loopback(it));
+        && addresses
+            .iter()
+            .all(|address| super::addresses::is_loopback(address));
     if is_offline {
         return None;
     }
     let names = own
         .addresses
         .iter()
-        .filter(|it| it.parse::<SocketAddr>().is_err());
+        .filter(|address| address.parse::<SocketAddr>().is_err());
     addresses.splice(..0, names.cloned());
-    // One earlier address stays behind the new ones: an operator may have added the replica by that
-    // of a router.
-    let earlier = own.addresses.iter().find(|it| !leads_here(it));
+    // Keep one old address after the new ones, because an operator may have added the replica under
+    // a router's address.
+    let earlier = own.addresses.iter().find(|address| !leads_here(address));
     addresses.extend(earlier.cloned());
     addresses.truncate(muster_proto::limits::ADDRESSES_MAX);
     (addresses != own.addresses).then_some(addresses)
 }
 
-/// The time between two looks at the addresses.
+/// How often the addresses are checked.
 const INTERVAL: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(5);

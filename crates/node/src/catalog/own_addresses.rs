@@ -14,11 +14,11 @@ use super::addresses::{advertised_addresses, is_own_address, resolve};
 pub struct OwnAddresses {
     /// The addresses from `--advertise`. If any are given, no other address is used.
     given: Vec<String>,
-    /// The address at which it listens.
+    /// The listening address.
     local: Option<SocketAddr>,
     /// The replicas of the catalog. The routes to them show which interfaces lead outwards.
     replicas: Vec<SocketAddr>,
-    /// The address from which the catalog sees it.
+    /// The daemon's address as seen by the catalog.
     seen_from: watch::Receiver<Option<IpAddr>>,
 }
 
@@ -38,7 +38,8 @@ impl OwnAddresses {
         }
     }
 
-    /// Returns the present addresses. That of a NAT router comes last: it works if the port is forwarded.
+    /// Returns the current addresses. A NAT router's address comes last, because it works only if
+    /// the port is forwarded.
     pub fn current(&self) -> Vec<String> {
         let Some(local) = self.local.filter(|_| self.given.is_empty()) else {
             return self.given.clone();
@@ -56,7 +57,7 @@ impl OwnAddresses {
     /// Returns the daemon's address as seen by the catalog, if it is not an address of this host
     /// (NAT).
     pub fn translated(&self) -> Option<IpAddr> {
-        let listens_everywhere = self.local.is_some_and(|it| it.ip().is_unspecified());
+        let listens_everywhere = self.local.is_some_and(|local| local.ip().is_unspecified());
         let seen =
             (*self.seen_from.borrow()).filter(|_| listens_everywhere && self.given.is_empty());
         seen.filter(|ip| !is_own_address(SocketAddr::new(*ip, 0), 0))

@@ -14,9 +14,8 @@ use super::{CatalogClient, CatalogError};
 /// A project's claim to its name in the catalog.
 #[derive(Clone, Debug)]
 pub struct Claim {
-    /// The project.
     pub project: ProjectClaim,
-    /// Whether it takes the name from an earlier project of its owner.
+    /// Whether the claim takes the name from an earlier project of the same owner.
     pub replaces: bool,
     /// Whether another master was running under the name, which may not have claimed it.
     pub waits_for_name: bool,
@@ -65,11 +64,11 @@ pub async fn keep_registered(
         key,
         claim,
         is_registered: false,
-        told: None,
+        published: None,
         epoch: None,
         unclaimed: 0,
     };
-    let mut said = None;
+    let mut logged_error = None;
     loop {
         let (mut value, was_registered) = (
             values.borrow_and_update().clone(),
@@ -78,7 +77,7 @@ pub async fn keep_registered(
         let addresses = own.as_ref().map(OwnAddresses::current);
         addresses
             .iter()
-            .for_each(|it| set_addresses(&mut value, it));
+            .for_each(|addresses| set_addresses(&mut value, addresses));
         let name = registration.key.name.clone();
         let updated = registration.update(value).await;
         let is_lost = matches!(
@@ -93,8 +92,8 @@ pub async fn keep_registered(
                 if !was_registered {
                     tracing::info!(%name, "registered with the catalog");
                 }
-                said = None;
-                // A new catalog knows claims a second after its first project has registered.
+                logged_error = None;
+                // A new catalog enables claims one second after its first project registers.
                 if (1..=CLAIM_TRIES).contains(&registration.unclaimed) {
                     CLAIM_PAUSE
                 } else {
@@ -104,9 +103,9 @@ pub async fn keep_registered(
             // The lease has expired meanwhile.
             Err(CatalogError::Refused(Refusal::NotFound)) if was_registered => continue,
             Err(why) => {
-                if said.as_ref() != Some(&why) {
+                if logged_error.as_ref() != Some(&why) {
                     tracing::warn!(%name, %why, "cannot register with the catalog; trying again");
-                    said = Some(why);
+                    logged_error = Some(why);
                 }
                 RETRY_PAUSE
             }
@@ -145,10 +144,10 @@ struct Registration {
     claim: Option<Claim>,
     is_registered: bool,
     /// The value that the catalog has.
-    told: Option<Value>,
+    published: Option<Value>,
     /// The epoch with which a project was last registered.
     epoch: Option<Epoch>,
-    /// The times in a row that the catalog has not known claims.
+    /// Consecutive claims rejected because the catalog does not support claims yet.
     unclaimed: u32,
 }
 
@@ -167,7 +166,7 @@ impl Registration {
         {
             claim.lost.try_send(refusal).ok();
         }
-        self.told = sent.is_ok().then_some(value);
+        self.published = sent.is_ok().then_some(value);
         if let Some(claim) = self.claim.as_mut().filter(|_| sent.is_ok()) {
             (claim.replaces, claim.waits_for_name) = (false, false);
         }
@@ -204,7 +203,7 @@ impl Registration {
         let command = if self.is_registered {
             CatalogCommand::Renew {
                 key,
-                value: (self.told.as_ref() != Some(value)).then(|| value.clone()),
+                value: (self.published.as_ref() != Some(value)).then(|| value.clone()),
             }
         } else {
             CatalogCommand::Register {
@@ -219,7 +218,7 @@ impl Registration {
             .map(drop)
     }
 
-    /// Removes the name. If the catalog does not answer, its lease ends it.
+    /// Unregisters the name. If the catalog does not answer, the name expires with its lease.
     async fn remove(self) {
         if !self.is_registered {
             return;
@@ -270,7 +269,7 @@ const LEASE: Span = Span::secs(30);
 const RENEW_INTERVAL: Duration = Duration::from_secs(8);
 /// The shortest interval between two updates.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The tries to claim a name that follow each other quickly, and the pause between them.
+/// The number of fast retries of a claim, `CLAIM_PAUSE` apart.
 const CLAIM_TRIES: u32 = 20;
 const CLAIM_PAUSE: Duration = Duration::from_millis(300);
 /// The pause after a failure.

@@ -57,9 +57,7 @@ pub struct ReplicaResources {
 pub struct LocalReplicaRequest {
     /// The time that its caller waits.
     pub timeout: Span,
-    /// The requested operation.
     pub operation: CatalogOperation,
-    /// The channel for the response.
     pub response: oneshot::Sender<Response>,
 }
 
@@ -106,7 +104,7 @@ struct Replica {
 struct ClientState {
     peer: Peer,
     outbox: Arc<LinkOutbox>,
-    /// Its pending requests, by its own numbers.
+    /// Pending requests, keyed by the client's request numbers.
     requests: BTreeMap<u64, RequestId>,
 }
 
@@ -274,8 +272,9 @@ impl Replica {
         }
     }
 
-    /// Returns whether this replica keeps out of the others' way because its disk has stalled. A
-    /// leader that still sent heartbeats would never be replaced. A replica that the majority needs stays.
+    /// Returns whether this replica stops participating in Raft because its disk has stalled. A
+    /// leader that kept sending heartbeats would never be replaced. With fewer than three voters
+    /// the quorum needs every replica, so none withdraws.
     fn is_withdrawn(&self) -> bool {
         self.catalog.membership().voters.len() > 2 && self.journal.is_stalled()
     }
@@ -374,7 +373,7 @@ impl Replica {
         }
     }
 
-    /// Adds a client, and tells it from where it is seen.
+    /// Adds a client and sends it its observed address.
     fn add_client(&mut self, id: ClientId, client: ClientState, address: SocketAddr) {
         if self.clients.len() >= CLIENTS_MAX {
             return client.outbox.close(CloseCode::Full);

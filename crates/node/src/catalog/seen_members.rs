@@ -22,6 +22,6 @@ pub(super) fn beside(federation: &str, replicas: &[String]) -> Vec<String> {
     let seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
     let lists = replicas
         .iter()
-        .filter_map(|it| seen.get(&(federation.to_owned(), it.clone())));
+        .filter_map(|replica| seen.get(&(federation.to_owned(), replica.clone())));
     lists.flatten().cloned().collect()
 }

@@ -23,9 +23,9 @@ pub async fn watch_items(client: CatalogClient, kind: KeyKind, known: watch::Sen
         names: Pattern::All,
     };
     let mut backoff = Backoff::default();
-    let mut said = None;
+    let mut logged_error = None;
     while !known.is_closed() {
-        let Err(why) = list_and_watch(&client, &filter, &known, &mut said).await else {
+        let Err(why) = list_and_watch(&client, &filter, &known, &mut logged_error).await else {
             sleep(PAUSE_MAX).await;
             continue;
         };
@@ -33,27 +33,27 @@ pub async fn watch_items(client: CatalogClient, kind: KeyKind, known: watch::Sen
         if matches!(why, CatalogError::Compacted { .. }) {
             continue;
         }
-        if said.as_ref() != Some(&why) {
+        if logged_error.as_ref() != Some(&why) {
             tracing::warn!(%why, "the catalog cannot be reached; using its last known state");
-            said = Some(why);
+            logged_error = Some(why);
             backoff = Backoff::default();
         }
         sleep(backoff.next_wait().min(PAUSE_MAX)).await;
     }
 }
 
-/// Lists and then watches; returns when the receivers are dropped, or the connection was lost. The catalog may
-/// have been founded anew then, and counts its revisions from the start.
+/// Lists and then watches, until the receivers are dropped or the connection is lost. The caller
+/// must then list again, because a recreated catalog restarts its revisions.
 async fn list_and_watch(
     client: &CatalogClient,
     filter: &Filter,
     known: &watch::Sender<KnownItems>,
-    said: &mut Option<CatalogError>,
+    logged_error: &mut Option<CatalogError>,
 ) -> Result<(), CatalogError> {
     let (listed, mut revision) = client
         .list(filter, Freshness::Linearizable, LIST_TIMEOUT)
         .await?;
-    *said = None;
+    *logged_error = None;
     let names = listed.into_iter().map(|named| (named.key.name, named.item));
     known.send_replace(Some(names.collect()));
     loop {

@@ -30,15 +30,15 @@ use crate::driver::listen_for_prompt_shutdown;
 pub struct CatalogOptions {
     /// The options common to all daemons.
     pub common: DaemonOptions,
-    /// Its site.
     pub site: String,
-    /// Its name. By default the previous one, or one made from the host name.
+    /// Defaults to the previous name, or a name derived from the host name.
     pub name: Option<String>,
-    /// Replicas of the catalog to join; none: a new storage founds a catalog.
+    /// Replicas of the catalog to join. If empty, a replica without data creates a new catalog.
     pub join: Vec<String>,
-    /// Whether it waits to be added by an operator instead.
+    /// Whether the replica waits for an operator to add it instead of joining by itself.
     pub waits_to_be_added: bool,
-    /// Replicas that clients know. A new storage joins these rather than to found a second catalog: its disk may have been lost.
+    /// Replicas that clients know. A replica without data joins them instead of creating a second
+    /// catalog, because its disk may have been lost.
     pub known: Vec<String>,
     /// The addresses to advertise. If empty, they are detected automatically.
     pub advertise: Vec<String>,
@@ -192,7 +192,7 @@ async fn find_others(
         let status = client.status(FIND_TIMEOUT).await;
         client.close().await;
         is_answered |= status.is_ok();
-        // One that waits to be added to a new catalog belongs to none.
+        // A replica without voters is itself waiting to be added to a catalog.
         if status.is_ok_and(|status| !status.voters.is_empty()) {
             tracing::warn!(
                 at = other,
@@ -226,18 +226,18 @@ fn replica_config(credentials: &Credentials, next: Lsn, role: InitialRole) -> Co
 /// Joins the catalog: first as a learner, then as a voter. Replaces the previous storage of the same identity, if its
 /// disk was lost.
 async fn join_catalog(client: CatalogClient, own: Member) {
-    let mut said = None;
+    let mut logged_error = None;
     loop {
         match join_step(&client, &own).await {
             Ok(JoinStep::Voter) => {
                 tracing::info!("this replica is a member of the catalog");
                 return;
             }
-            Ok(JoinStep::Progressed) => said = None,
+            Ok(JoinStep::Progressed) => logged_error = None,
             Err(why) => {
-                if said.as_ref() != Some(&why) {
+                if logged_error.as_ref() != Some(&why) {
                     tracing::info!(%why, "not yet a member of the catalog; trying again");
-                    said = Some(why);
+                    logged_error = Some(why);
                 }
             }
         }

@@ -6,23 +6,23 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
-use muster_transport::clock::Clock;
-use muster_proto::{Span, Time};
 use muster_proto::Lsn;
 use muster_proto::machine::{Record, RecordedState};
+use muster_proto::{Span, Time};
 use muster_store::{CompactedRecords, Compaction, Journal, JournalError, LockWatch};
+use muster_transport::clock::Clock;
 
 use super::DaemonError;
 use super::state::{OpenedJournal, open_journal};
 use crate::driver::JournalBackend;
 
-/// The journal of a daemon whose records add up to a state.
+/// An opened journal and the records from which a daemon rebuilds its state.
 pub(super) struct OpenedState<E> {
     /// The journal, and the number of its next record.
     pub journal: (Box<dyn JournalBackend>, Lsn),
-    /// The last record before its contents: a compaction has replaced all up to it.
+    /// The number of the record just before `events`. Compaction has replaced all records up to
+    /// this one.
     pub compacted: Lsn,
-    /// Its contents.
     pub events: Vec<E>,
     /// Tells whether another process has taken the journal.
     pub lock: LockWatch,
@@ -66,19 +66,20 @@ pub(super) fn open_state<S: RecordedState>(
     })
 }
 
-/// A journal of records that add up to an `S`. Another thread compacts it when it is twice as long as after the last time.
+/// A journal whose records rebuild a state `S`. A background thread compacts it whenever it has
+/// doubled in size since the last compaction.
 #[derive(Debug)]
 pub(super) struct CompactingJournal<S> {
     journal: Journal,
     /// The length at which the next compaction begins.
     compact_at: u64,
     running: Option<JoinHandle<Result<CompactedRecords, JournalError>>>,
-    /// A file that is made durable before records go.
+    /// A file that is synced before records are dropped.
     synced_first: Option<PathBuf>,
     clock: Clock,
-/// When to return freed memory to the system again. `None` before the first compaction.
-release_at: Option<Time>,
-state: PhantomData<fn() -> S>,
+    /// When to return freed memory to the system again. `None` before the first compaction.
+    release_at: Option<Time>,
+    state: PhantomData<fn() -> S>,
 }
 
 impl<S: RecordedState> CompactingJournal<S> {
@@ -88,7 +89,9 @@ impl<S: RecordedState> CompactingJournal<S> {
             compact_at: COMPACTED_BYTES_MIN,
             running: None,
             synced_first,
-            clock: Clock::start(), release_at: None, state: PhantomData,
+            clock: Clock::start(),
+            release_at: None,
+            state: PhantomData,
         }
     }
 
@@ -125,7 +128,8 @@ impl<S: RecordedState> CompactingJournal<S> {
 
     /// Ends a compaction whose thread has ended.
     fn finish(&mut self, thread: JoinHandle<Result<CompactedRecords, JournalError>>) {
-        self.release_at = Some(self.clock.now()); let before = self.journal.live_bytes();
+        self.release_at = Some(self.clock.now());
+        let before = self.journal.live_bytes();
         let compacted = thread.join().unwrap_or_else(|_| {
             let panicked = std::io::Error::other("the compaction has panicked");
             Err(panicked.into())
@@ -141,18 +145,19 @@ impl<S: RecordedState> CompactingJournal<S> {
     }
 
     /// Returns freed memory to the system, using at most half a percent of the time.
-///
-/// A compaction leaves large holes in the heap. Short-lived allocations touch one hole after
-/// another, so releasing the holes only once does not keep them out of memory.
-fn release_memory(&mut self) {
-let started = self.clock.now();
-if self.release_at.is_some_and(|due| due <= started) {
-muster_transport::memory::release_freed();
-let pause = Span(self.clock.now().since(started).0 * 200);
-self.release_at = Some(started + pause.max(Span::millis(200)));
-}}
+    ///
+    /// A compaction leaves large holes in the heap. Short-lived allocations touch one hole after
+    /// another, so releasing the holes only once does not keep them out of memory.
+    fn release_memory(&mut self) {
+        let started = self.clock.now();
+        if self.release_at.is_some_and(|due| due <= started) {
+            muster_transport::memory::release_freed();
+            let pause = Span(self.clock.now().since(started).0 * 200);
+            self.release_at = Some(started + pause.max(Span::millis(200)));
+        }
+    }
 
-fn postpone(&mut self, error: &JournalError) {
+    fn postpone(&mut self, error: &JournalError) {
         self.compact_at = self.journal.live_bytes() + COMPACTED_BYTES_MIN;
         tracing::warn!(%error, "cannot compact the journal; continuing with the uncompacted journal");
     }
@@ -182,14 +187,15 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
         if self.running.is_none() && self.journal.live_bytes() >= self.compact_at {
             self.begin();
         }
-        self.release_memory(); self.running.is_some()
+        self.release_memory();
+        self.running.is_some()
     }
 }
 
 impl<S> Drop for CompactingJournal<S> {
     fn drop(&mut self) {
         if let Some(thread) = self.running.take() {
-            // It must not write into the directory when the lock is released.
+            // The thread must not write to the directory after the lock is released.
             let _ = thread.join();
         }
     }
@@ -207,7 +213,8 @@ fn compact<S: RecordedState>(
         Err(error) => unknown = Some(error),
     })?;
     if let Some(error) = unknown {
-        // It was read at the start or written since, so this is a defect. The journal stays as it is.
+        // Every record was decoded at startup or written since, so this is a bug. Keep the journal
+        // unchanged.
         return Err(std::io::Error::other(error).into());
     }
     let encode = |record: S::Record| {
@@ -215,12 +222,12 @@ fn compact<S: RecordedState>(
         record.encode(&mut bytes);
         bytes
     };
-    // This second copy of the state must not take memory while the disk is awaited.
+    // Free this second copy of the state before waiting for the disk.
     let records = state.to_records();
     drop(state);
     let records = records.into_iter().map(encode).collect();
     if let Some(file) = synced_first {
-        // Its entries for these records were written while the records were read.
+        // The file's entries for these records were written while the records were read.
         File::open(file)?.sync_data()?;
     }
     compaction.write(records)

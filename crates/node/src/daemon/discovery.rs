@@ -242,7 +242,7 @@ impl ParentSearch {
         }
     }
 
-    /// Gives up a parent that is registered but cannot be reached: it may be dead, or on another network.
+    /// Abandons a parent that is registered but unreachable: it may be dead, or on another network.
     fn give_up_unreachable(&mut self, chosen: Option<&Parent>) {
         let now = self.clock.now();
         let chosen = chosen.and_then(|chosen| chosen.peer.as_ref());
@@ -421,13 +421,13 @@ async fn expect_sites(foremen: watch::Receiver<KnownItems>, own: OwnAddresses, b
             next_tick().await;
         }
         let translated = own.translated();
-        let is_expected = |item: &Item| matches!(&item.value, Value::Foreman(it) if it.projects == 0 || translated.is_some());
+        let is_expected = |item: &Item| matches!(&item.value, Value::Foreman(site) if site.projects == 0 || translated.is_some());
         let now: BTreeSet<String> = {
             let foremen = foremen.borrow();
             let items = foremen.iter().flatten().map(|(_, item)| item);
             items
-                .filter(|it| is_expected(it))
-                .map(|it| it.owner.site.clone())
+                .filter(|entry| is_expected(entry))
+                .map(|entry| entry.owner.site.clone())
                 .collect()
         };
         book.expected.send_replace(ExpectedSites {
@@ -447,9 +447,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(800);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The time after which a parent that is registered but not linked is given up: longer than a restart takes.
 const UNREACHABLE_AFTER: Span = Span::secs(10);
-/// The time that such a parent is avoided.
+/// How long an unreachable parent is avoided.
 const AVOIDED_FOR: Span = Span::secs(300);
-/// Is divided by the number of a foreman's workers.
+/// A foreman's selection weight is this value divided by its worker count plus one.
 const WEIGHT_SCALE: u64 = 1 << 20;
 /// The weight of a project without one of its own.
 const DEFAULT_WEIGHT: u64 = 1_000;

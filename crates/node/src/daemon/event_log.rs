@@ -90,9 +90,9 @@ pub(super) struct EventLog {
     pub core_times: CoreTimes,
     /// Lines that could not be written yet.
     unwritten: Vec<u8>,
-    /// The journal's record of the last line.
+    /// The journal record that the last line belongs to.
     logged: Lsn,
-    /// The ended tasks of that record.
+    /// The finished tasks already logged for the record `logged`.
     logged_tasks: BTreeSet<TaskId>,
     /// The sizes of pools as they were last logged, by site and name.
     pools: BTreeMap<(String, String), PoolSize>,
@@ -128,12 +128,13 @@ impl EventLog {
         Ok(log)
     }
 
-    /// The journal's record up to which the log is complete. Of the tasks of the next one, some may be missing.
+    /// Returns the last journal record that is fully logged. The next record may be logged in part.
     pub(super) fn logged(&self) -> Lsn {
         Lsn(self.logged.0.saturating_sub(1))
     }
 
-    /// Reads which tasks the file has, and cuts an incomplete last line. Returns the time of the first line.
+    /// Rebuilds the index and truncates an incomplete last line. Returns the time of the first
+    /// line.
     fn read_index(&mut self) -> io::Result<Option<u64>> {
         (self.bytes, self.index, self.summary) = (0, Index::default(), Summary::default());
         self.core_times = CoreTimes::default();
@@ -141,7 +142,7 @@ impl EventLog {
         let mut reader = BufReader::new(File::open(&self.path)?);
         let mut line = Vec::new();
         while reader.read_until(b'\n', &mut line)? > 0 {
-            // A crash of the host may have left anything behind the last whole line.
+            // A host crash may leave garbage after the last complete line.
             let Some(found) = parse(&line) else { break };
             let start = self.bytes;
             self.bytes += line.len() as u64;
@@ -175,7 +176,7 @@ impl EventLog {
                     self.index.add_retried(&found.tasks, found.retried_ms);
                     self.summary.failures.add_retries(&found.tasks);
                 }
-                // Of a later release.
+                // The index does not need this event, which may come from a later release.
                 _ => {}
             }
             line.clear();
@@ -275,10 +276,10 @@ impl EventLog {
         now_ms: Option<u64>,
     ) {
         if self.logged_tasks.insert(ended.outcome.task) {
-            let record = self.index.without_early_run(ended.record(now_ms));
+            let record = self.index.without_impossible_end_time(ended.record(now_ms));
             self.summary.failures.add_ended(&record);
             let event = &Event::TaskEnded(Box::new(record));
-            let work = Some(&ended.work).filter(|it| !it.is_empty());
+            let work = Some(&ended.work).filter(|work| !work.is_empty());
             let line = self.append_line(&Line { event, work, lsn });
             self.index.add_ended(ended.outcome.task, &line);
         }
@@ -337,7 +338,7 @@ impl EventLog {
     /// Writes the lines that are not in the file.
     fn write(&mut self) -> io::Result<()> {
         if let Err(error) = self.file.write_all(&self.unwritten) {
-            // A part of them may have been written.
+            // Undo a partial write.
             self.file.set_len(self.bytes)?;
             if self.unwritten.len() > UNWRITTEN_MAX {
                 self.index.remove_from(self.bytes);
@@ -455,7 +456,7 @@ const POOL_CHANGED: &str = "pool_changed";
 const LOAD_SAMPLED: &str = "load_sampled";
 /// The size of the log beyond which its older half is dropped.
 pub(super) const BYTES_MAX: u64 = 64 << 20;
-/// Bytes that wait for a full disk. Beyond them, they are dropped.
+/// The most bytes buffered while the disk is full. A larger buffer is discarded.
 const UNWRITTEN_MAX: usize = 8 << 20;
 /// The age at which lines are dropped when a master starts.
 const AGE_MAX_MS: u64 = 90 * 24 * 60 * 60 * 1_000;
@@ -564,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_says_when_its_task_was_submitted_and_as_what_it_runs_again() {
+    fn record_has_submit_time_and_retry_id() {
         let dir = tempfile::tempdir().expect("a directory");
         let entry = |lsn, event| LogEntry {
             lsn: Lsn(lsn),
@@ -600,7 +601,7 @@ mod tests {
     }
 
     #[test]
-    fn samples_outlive_the_older_half_and_a_reader_goes_on_behind_its_line() {
+    fn truncation_keeps_samples_and_reader_positions() {
         let dir = tempfile::tempdir().expect("a directory");
         let mut log = EventLog::open(dir.path(), 20_000).expect("a log");
         let mut sample = LoadSample::default();

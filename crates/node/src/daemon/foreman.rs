@@ -36,13 +36,12 @@ use crate::storage::{DataOffer, SiteStorage};
 pub struct ForemanOptions {
     /// Options of every daemon.
     pub common: DaemonOptions,
-    /// Whether it logs who ran what at the site.
+    /// Whether to log who ran which task at the site.
     pub keeps_task_log: bool,
-    /// How long the tasks of a disconnected site below it stay there.
+    /// How long a disconnected child site keeps its tasks.
     pub site_grace: super::SiteGrace,
-    /// The site that it schedules.
     pub site: String,
-    /// Its name. By default the one it had before, or one made from the host's name.
+    /// Defaults to the previous name, or a name derived from the host name.
     pub name: Option<String>,
     /// The masters and foremen that it always takes work from.
     pub parents: Vec<GivenAddress>,
@@ -57,11 +56,11 @@ pub struct ForemanOptions {
     pub rules: crate::site_rules::RulesWatch,
     /// The data that it offers, by name.
     pub data: BTreeMap<String, DataOffer>,
-    /// Where its pools are, if it keeps any.
+    /// Where the foreman's pools are, if it manages any.
     pub pools: Option<PoolParent>,
 }
 
-/// Rules and found files that wait for the foreman.
+/// Capacity of the channel for local inputs, such as rule changes and file lookups.
 const LOCAL_INPUTS_MAX: usize = 16;
 
 /// A site's rules, which masters cannot override.
@@ -124,7 +123,7 @@ async fn pass_on_rules(
     }
 }
 
-/// Returns the weights of projects in the catalog. They hold at each site that sets none of its own.
+/// Returns the project weights in the catalog, which apply unless the site overrides them.
 fn weights_of(items: &KnownItems) -> BTreeMap<String, u32> {
     let items = items.iter().flatten();
     let weights = items.filter_map(|(name, item)| {
@@ -139,10 +138,10 @@ fn weights_of(items: &KnownItems) -> BTreeMap<String, u32> {
 /// The source of a foreman's large files that have a URL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum UrlPolicy {
-    /// `curl` downloads them. If that fails, they come from the parent.
+    /// Download with `curl`, falling back to the parent.
     #[default]
     Download,
-    /// From its parent, like all others.
+    /// Ignore the URL and fetch the file from the parent.
     Ignore,
 }
 

@@ -34,7 +34,7 @@ pub(super) struct FoundInCatalog {
     pub weights: watch::Receiver<KnownItems>,
 }
 
-/// The state of that task.
+/// The state of the task that talks to the catalog.
 struct CatalogUser {
     /// The name of the registration.
     name: String,
@@ -56,7 +56,10 @@ impl ForemanDiscovery {
         local: Option<SocketAddr>,
     ) -> (ForemanDiscovery, FoundInCatalog) {
         let roles = [Role::Master, Role::Foreman];
-        let given = options.parents.iter().map(|it| Parent::named(it, &roles));
+        let given = options
+            .parents
+            .iter()
+            .map(|address| Parent::named(address, &roles));
         let (parents, wanted) = watch::channel(Vec::from_iter(given));
         let (weights, known_weights) = watch::channel(KnownItems::None);
         let ((stop, stopped), mut tasks) = (oneshot::channel(), Tasks::new());
@@ -108,9 +111,9 @@ impl CatalogUser {
     async fn run(mut self, session: &mut CatalogSession) {
         let mut replicas = self.book.catalog.subscribe();
         let Ok(catalog) = replicas
-            .wait_for(|it| !it.is_empty())
+            .wait_for(|replicas| !replicas.is_empty())
             .await
-            .map(|it| it.clone())
+            .map(|replicas| replicas.clone())
         else {
             return;
         };

@@ -47,11 +47,9 @@ pub struct MasterOptions {
     pub register: Option<PathBuf>,
     /// The addresses in this user's invitations. If empty, the host's addresses are used.
     pub advertise: Vec<String>,
-    /// Whether it keeps an event log.
     pub keeps_event_log: bool,
     /// The catalog in which it registers.
     pub discovery: Option<Discovery>,
-    /// The role in which it starts.
     pub start: MasterStart,
     /// The limit of open tasks.
     pub open_max: QueueSize,
@@ -68,11 +66,11 @@ pub struct MasterOptions {
 /// The role in which a master is told to start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MasterStart {
-    /// The one that its state directory had.
+    /// Resume the role recorded in the state directory.
     Plain,
-    /// It takes the place of another process with a copy of its state.
+    /// Replace another process that has a copy of the same state.
     TakeOver,
-    /// It follows the primary, unless the catalog says that it is the primary.
+    /// Follow the primary, unless the catalog names this process as the primary.
     Standby,
 }
 
@@ -86,14 +84,14 @@ pub(super) enum PrimaryStart {
     Promoted(u64),
 }
 
-/// How the time as the primary has ended.
+/// Why a process stopped being the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PrimaryEnd {
     Stopped,
     HandedOver,
 }
 
-/// Lists of tasks that wait for the master.
+/// Capacity of the channel for replies from the event log.
 const LISTS_MAX: usize = 16;
 
 /// The roles that may connect, and their relations to a master.
@@ -155,7 +153,7 @@ pub(super) fn remove_stale_address(options: &MasterOptions) {
             .take(2)
             .eq([state::host_name(), dir.display().to_string()])
     {
-        // If it stays, commands take longer to find the primary.
+        // On failure, commands only take longer to find the primary.
         fs::remove_file(path).ok();
     }
 }
@@ -175,7 +173,9 @@ pub(super) async fn run_primary(
         super::store_dir::open_journaled_store(&common.state_dir, common.durability)?;
     let event_log = open_event_log(options)?;
     let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
-    let address = acceptor.as_ref().map(|it| it.listener.local_address());
+    let address = acceptor
+        .as_ref()
+        .map(|acceptor| acceptor.listener.local_address());
     let catalog = MasterCatalog::open(options, &credentials, address, start).await?;
     let config = master_config(
         options,
@@ -188,11 +188,11 @@ pub(super) async fn run_primary(
     .await?;
     let events = std::mem::take(&mut known.events);
     let master = Master::new(clock.now(), config, files.iter().copied(), events);
-    let digests = files.into_iter().map(|it| it.digest);
-    store.distrust(digests.filter(|it| !master.state().is_referenced(*it)));
+    let digests = files.into_iter().map(|file| file.digest);
+    store.distrust(digests.filter(|digest| !master.state().is_referenced(*digest)));
     let master = configure(master, clock, options, owner.clone(), event_log.as_ref());
     let primary = primary_config(options, &master, &config, &role);
-    // The masters of programs and of single commands have a new id at each start.
+    // Embedded and single-command masters get a new id at each start.
     let is_standing = process.kind == MasterKind::Daemon && options.register.is_some();
     let recording = catalog.as_ref().filter(|_| is_standing);
     if let Some(catalog) = recording {
@@ -213,7 +213,7 @@ pub(super) async fn run_primary(
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
     let (mut session, mut observer) = (CatalogSession::default(), None);
-    let addresses = catalog.as_ref().map(|it| it.book.clone());
+    let addresses = catalog.as_ref().map(|catalog| catalog.book.clone());
     if let Some(catalog) = catalog {
         let (name, kind) = (&options.project, process.kind);
         let registration = catalog.register(&mut session, name, owner, &master, &tasks, kind);
@@ -233,7 +233,7 @@ pub(super) async fn run_primary(
     finish(serve(process, master, opened).await, tasks, session).await
 }
 
-/// What a master's driver runs on.
+/// The resources that a master's driver needs.
 struct OpenedMaster {
     clock: Clock,
     credentials: Arc<Credentials>,
@@ -297,7 +297,8 @@ async fn serve(
         tasks.spawn("tunnels", poll);
     }
     let ended = driver::run(master, setup).await.map(drop);
-    // It writes what is left, which is lost if the disk hangs, and logged at the next start.
+    // Wait for the remaining events to be written. If the disk hangs, they are logged at the next
+    // start.
     spawn_blocking(|| log_thread.join()).await.ok();
     Ok(ended?)
 }
@@ -374,7 +375,7 @@ fn open_role(
 }
 
 fn journal_history(options: &MasterOptions) -> JournalHistory {
-    // A master without a register serves one command.
+    // A master without an address file serves a single command.
     match options.register {
         Some(_) => {
             JournalHistory::CompactedAfterSync(options.common.state_dir.join(event_log::FILE_NAME))
@@ -422,7 +423,7 @@ async fn master_config(
     Ok(config)
 }
 
-/// Applies the options that are no part of a master's start.
+/// Applies the options that `MasterConfig` does not cover.
 fn configure(
     mut master: Master,
     clock: Clock,

@@ -28,7 +28,7 @@ pub(super) struct MasterCatalog {
     addresses: OwnAddresses,
     /// The replicas, for the master's children.
     pub book: AddressBook,
-    /// What had the project's name at the start.
+    /// The catalog's entry under the project's name at startup.
     registered: Registered,
     is_promoted: bool,
 }

@@ -44,15 +44,15 @@ pub fn run_embedded_master(
     )
 }
 
-/// Is ready when a master has to stop.
+/// Completes when the master must stop.
 type ShutdownFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What a master does if its name is in use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum MasterKind {
-    /// It does not start.
+    /// Refuses to start.
     Daemon,
-    /// It serves its program, and registers when the name is free.
+    /// Serves its host program, and registers once the name is free.
     Embedded,
 }
 
@@ -65,7 +65,7 @@ impl MasterKind {
     }
 }
 
-/// What outlives a role.
+/// Process state that survives a switch between primary and standby.
 pub(super) struct RoleContext<'a> {
     pub options: &'a MasterOptions,
     pub kind: MasterKind,
@@ -145,7 +145,7 @@ fn run(
 #[derive(Clone, Copy)]
 enum MasterRole {
     Primary(PrimaryStart),
-    /// It asks the catalog, and follows the primary until it is that itself.
+    /// Consults the catalog, and follows the primary until promoted.
     Standby,
 }
 

@@ -16,7 +16,7 @@ use super::task_log::TaskLog;
 use crate::driver::LocalEffects;
 use crate::storage::SiteStorage;
 
-/// Performs what only a foreman asks for.
+/// Performs the effects that are specific to a foreman.
 #[derive(Debug)]
 pub(super) struct ForemanEffects {
     pub data: OfferedData,
@@ -52,7 +52,7 @@ impl LocalEffects<LocalRequest> for ForemanEffects {
     }
 }
 
-/// The reads and writes that are under way. Dropping it gives them up.
+/// Reads and writes in progress. Dropping this value aborts them.
 #[derive(Debug)]
 pub(super) struct OfferedData {
     shared: Arc<SharedData>,
@@ -65,10 +65,10 @@ struct SharedData {
     storage: SiteStorage,
     /// The paths of recent inputs, in a current and a previous generation.
     paths: Mutex<[BTreeMap<Digest, RelPath>; 2]>,
-    /// The flag that gives up each write.
+    /// The abort flag of each write.
     aborts: Mutex<BTreeMap<u64, Arc<AtomicBool>>>,
     is_closed: AtomicBool,
-    /// Writes of one path take turns by one of these.
+    /// Striped locks that serialise writes to the same path.
     path_locks: [tokio::sync::Mutex<()>; 256],
 }
 

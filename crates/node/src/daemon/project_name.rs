@@ -25,7 +25,8 @@ pub(super) struct Registered {
     pub has_answered: bool,
 }
 
-/// Looks at the name. A master that takes over does not care whether the other runs.
+/// Looks up the project's name and, unless `takes_over` is set, checks whether the registered
+/// master is running.
 ///
 /// # Errors
 /// Fails if a copy of this master is running at the registered address.

@@ -112,7 +112,7 @@ pub(super) fn project_owner(common: &DaemonOptions) -> Result<String, DaemonErro
     Ok(owner)
 }
 
-/// A name that begins like `name` and that no other process has.
+/// Returns `name` with a random suffix, shortened to fit the length limit.
 pub(super) fn unique_name(name: &str) -> String {
     let start: String = name.chars().take(NAME_BYTES_MAX - 5).collect();
     format!("{start}-{:04x}", random_number() & 0xffff)
@@ -122,7 +122,7 @@ pub(super) fn unique_name(name: &str) -> String {
 pub(super) struct WantedIdentity<'a> {
     pub(super) role: Role,
     pub(super) site: &'a str,
-    /// Its name, if it matters.
+    /// `None` accepts any name.
     pub(super) name: Option<&'a str>,
 }
 
@@ -231,7 +231,7 @@ pub(super) fn random_number() -> u64 {
 pub(super) fn journal_location(dir: &Path) -> Result<u64, DaemonError> {
     let path = dir.join(JOURNAL_DIR);
     let found = fs::metadata(&path).map_err(|source| DaemonError::State { path, source })?;
-    // Not all file systems record it.
+    // Some file systems do not record the creation time.
     let created = found
         .created()
         .ok()

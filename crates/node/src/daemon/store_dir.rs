@@ -26,7 +26,8 @@ pub const STORE_DIR: &str = "files";
 /// The directory of the stores in a scratch directory.
 pub const STORES_DIR: &str = "stores";
 
-/// The link from such a store back to its state directory, for people and `muster disk`.
+/// The symbolic link from a relocated store back to its state directory, for users and `muster
+/// disk`.
 pub const OWNER_LINK: &str = "state";
 
 /// Opens the content store of a daemon and lists its contents. Their seals are broken, so that they are verified
@@ -69,14 +70,15 @@ pub(super) fn open_journaled_store(
     open_store(dir, durability, allow_segments(dir))
 }
 
-/// Makes older daemons refuse the state. If the disk is too full for that, the next start does it.
+/// Enables segments, and marks the journal so that older releases refuse it. If the disk is too
+/// full for the mark, the next start tries again.
 fn allow_segments(dir: &Path) -> SmallFiles {
     require_segment_support(&dir.join(state::JOURNAL_DIR))
         .map_or(SmallFiles::Separate, |()| SmallFiles::InSegments)
 }
 
-/// Gives a state directory a store below `scratch`, unless it has a link already. Of a store that
-/// it has, the `needed` files move and the others are deleted.
+/// Moves the store below `scratch`, unless it is already a symbolic link. Only the `needed` files
+/// are kept.
 ///
 /// # Errors
 /// Fails if either disk reports an error. The state directory then keeps its previous store.
@@ -107,7 +109,10 @@ pub(super) fn relocate_store(
                     .into_owned(allow_segments(dir))?,
             );
             old.replay_redo_log()?;
-            for digest in needed.iter().filter(|it| old.contains(**it).is_some()) {
+            for digest in needed
+                .iter()
+                .filter(|digest| old.contains(**digest).is_some())
+            {
                 match old.read_small(*digest)? {
                     Some(contents) => drop(new.store_all(&[(*digest, contents)])?),
                     None => drop(new.import(&old.path(*digest))?),
@@ -122,8 +127,8 @@ pub(super) fn relocate_store(
     Ok(finish_relocation(dir)?)
 }
 
-/// Replaces a store by the link to its complete successor, if there is one. A crash may have
-/// interrupted that.
+/// Completes a relocation, which a crash may have interrupted, by replacing the old store with the
+/// link to the new store.
 fn finish_relocation(dir: &Path) -> io::Result<()> {
     let (link, new_link) = (dir.join(STORE_DIR), dir.join(NEW_LINK));
     if new_link.is_symlink() {
@@ -137,7 +142,8 @@ fn finish_relocation(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Says how much a store on a network file system may take there. A master's has no limit.
+/// Warns if the store is on a network file system, and says how much space it may use. A master's
+/// store has no limit.
 pub(super) fn warn_of_network(store: &ContentStore, cache_bytes_max: Option<u64>) {
     if let FileSystemKind::Network(name) = store.file_system().kind {
         let amount = match cache_bytes_max {
@@ -151,7 +157,7 @@ pub(super) fn warn_of_network(store: &ContentStore, cache_bytes_max: Option<u64>
         };
         let free = File::open(store.root())
             .and_then(muster_store::measure_space)
-            .map_or(0, |it| it.free_bytes);
+            .map_or(0, |space| space.free_bytes);
         tracing::warn!(
             "{} is on a network file system, {name}, with {} free; a quota may allow less. This \
              process may use {amount}. Set MUSTER_SCRATCH to use a local disk",
@@ -173,13 +179,13 @@ pub(super) fn spooled_files(events: &[SpoolEvent]) -> BTreeSet<Digest> {
 /// # Errors
 /// Fails if the foreman is running, or its state cannot be read.
 pub fn clean_stopped_foreman(dir: &Path) -> Result<(), DaemonError> {
-    // It holds the lock until the end.
+    // Keep the journal open, so that the directory stays locked.
     let opened = state::open_journal::<SpoolEvent>(dir)?;
     let (needed, (store, files)) = (
         spooled_files(&opened.events),
         open_store(dir, Durability::Synced, SmallFiles::Separate)?,
     );
-    for file in files.iter().filter(|it| !needed.contains(&it.digest)) {
+    for file in files.iter().filter(|file| !needed.contains(&file.digest)) {
         if !store.remove_small(file.digest) {
             store.remove(file.digest)?;
         }

@@ -111,7 +111,7 @@ fn write_all(path: &Path, mut tasks: Receiver<SiteTask>) {
     while tasks.blocking_recv_many(&mut batch, BATCH_MAX) > 0 {
         let mut lines = Vec::new();
         for task in batch.drain(..) {
-            // Plain data always has a form in JSON.
+            // Serialising plain data cannot fail.
             serde_json::to_writer(&mut lines, &task).ok();
             lines.push(b'\n');
         }

@@ -46,9 +46,8 @@ pub struct WorkerOptions {
     pub common: DaemonOptions,
     /// The lock of its state directory; see [`lock_state_dir`].
     pub lock: DirLock,
-    /// Its site.
     pub site: String,
-    /// Its name. By default the one it had before, or one made from the host's name.
+    /// Defaults to the previous name, or a name derived from the host name.
     pub name: Option<String>,
     /// An identity that was issued for this worker, instead of the keys.
     pub identity: Option<Credentials>,
@@ -56,7 +55,6 @@ pub struct WorkerOptions {
     pub parent: ParentSource,
     /// The resources that it offers.
     pub shape: Resources,
-    /// Its counted resources.
     pub counted: Counted,
     /// If given, the worker publishes the state of its connection to the parent here.
     pub parent_state: Option<Arc<ParentState>>,
@@ -72,17 +70,18 @@ pub struct WorkerOptions {
     pub unoffered_cores: u32,
     /// The clock that `ends` refers to.
     pub clock: Clock,
-    /// The time at which it leaves by itself, if it does. Its parent gives it no task that would take longer.
+    /// When the worker exits on its own. Its parent assigns no task that would run past this time.
     pub ends: Option<Time>,
     /// The people whose tasks it runs.
     pub people: ServedPeople,
-    /// What tasks may need of it besides resources.
+    /// The features that the worker offers to tasks.
     pub features: BTreeSet<String>,
-    /// Whether tasks may run in a user namespace, where this process is not allowed to make other ones.
+    /// Whether tasks may run in a user namespace if this process lacks the privilege to create
+    /// other namespaces.
     pub user_namespace: bool,
-    /// When other tasks get a user namespace, so that their large inputs take no copy.
+    /// When tasks get a user namespace for an overlay mount, which avoids copying large inputs.
     pub overlay: Overlay,
-    /// The limits of its tasks' access to files; none for a worker of one command.
+    /// Restricts the file access of tasks. `None` for a worker that serves a single command.
     pub protection: Option<TaskProtection>,
     /// The environment variables that tasks inherit from it.
     pub env_source: EnvSource,
@@ -95,7 +94,9 @@ pub struct WorkerOptions {
 impl WorkerOptions {
     fn overlay_rule(&self) -> OverlayRule {
         let disk = rustix::fs::statvfs(&self.common.state_dir);
-        let free = disk.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        let free = disk.map_or(u64::MAX, |stats| {
+            stats.f_bavail.saturating_mul(stats.f_frsize)
+        });
         OverlayRule {
             // With --user-namespace, each task has one anyway.
             when: if self.user_namespace {
@@ -125,7 +126,7 @@ impl ParentSource {
     /// Returns the addresses that were given.
     pub fn given_addresses(&self) -> Vec<SocketAddr> {
         match self {
-            ParentSource::Address(given, _) => given.iter().map(|it| it.address).collect(),
+            ParentSource::Address(given, _) => given.iter().map(|parent| parent.address).collect(),
             ParentSource::Catalog(..) | ParentSource::Followed(_) => Vec::new(),
         }
     }
@@ -414,7 +415,12 @@ fn new_worker(
         .with_search_paths(hash_search_paths())
         .with_activity(crate::host::job_number().as_deref())
         .with_unoffered_cores(options.unoffered_cores)
-        .with_protection(options.protection.as_ref().map(|it| it.access.protection))
+        .with_protection(
+            options
+                .protection
+                .as_ref()
+                .map(|settings| settings.access.protection),
+        )
 }
 
 fn drain_timeout(worker: &Worker) -> std::time::Duration {

@@ -20,18 +20,17 @@ pub struct AddressBook {
     pub catalog: watch::Sender<Vec<String>>,
     /// The address from which a parent has last seen this process.
     pub seen_from: watch::Sender<Option<IpAddr>>,
-    /// Of a master: the sites that should have a link to it.
+    /// The sites that should be connected. Used only by masters.
     pub expected: watch::Sender<ExpectedSites>,
 }
 
 /// The sites that the catalog has listed for a while, and that may not reach a master.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExpectedSites {
-    /// Their names.
     pub sites: Vec<String>,
     /// The addresses that the master has registered.
     pub addresses: Vec<String>,
-    /// The address from which the catalog sees the master, if the host does not have that itself.
+    /// The master's address as seen by the catalog, if the master is behind NAT.
     pub translated: Option<IpAddr>,
 }
 
@@ -47,9 +46,9 @@ impl AddressBook {
     /// Adds `replicas` to the front of the list of known replicas.
     pub fn add_replicas(&self, replicas: &[String]) {
         self.catalog.send_if_modified(|known| {
-            let is_new = replicas.iter().any(|it| !known.contains(it));
+            let is_new = replicas.iter().any(|replica| !known.contains(replica));
             if is_new {
-                known.retain(|it| !replicas.contains(it));
+                known.retain(|replica| !replicas.contains(replica));
                 known.splice(..0, replicas.iter().cloned());
                 known.truncate(ADDRESSES_MAX);
             }
@@ -57,7 +56,7 @@ impl AddressBook {
         });
     }
 
-    /// Notes what a parent has told. A host that has joined remembers the catalog.
+    /// Records the addresses sent by a parent. A joined host also stores the catalog's addresses.
     pub(super) fn learn(&self, told: &Addresses, credentials: &Credentials) {
         self.add_replicas(&told.catalog);
         KnownReplicas::learn(credentials, &told.catalog);
@@ -73,7 +72,7 @@ impl AddressBook {
             let mut replicas = catalog.borrow_and_update().clone();
             if !ip.is_loopback() {
                 replicas = for_other_hosts(replicas);
-                replicas.retain(|it| !crate::catalog::addresses::is_loopback(it));
+                replicas.retain(|replica| !crate::catalog::addresses::is_loopback(replica));
             }
             replicas.truncate(ADDRESSES_MAX);
             let told = Addresses {
@@ -105,5 +104,5 @@ impl AddressBook {
     }
 }
 
-/// Sites that a note names.
+/// The most sites listed in a status note.
 pub(super) const NAMED_SITES_MAX: usize = 8;

@@ -13,7 +13,7 @@ pub(super) struct ChildLinks {
     links: Arc<Mutex<BTreeMap<Peer, (u64, Link)>>>,
 }
 
-/// Keeps a connection among the others until it is dropped.
+/// Keeps a connection registered in `ChildLinks` until the guard is dropped.
 #[derive(Debug)]
 pub(super) struct ChildLinkGuard {
     children: ChildLinks,
@@ -22,8 +22,9 @@ pub(super) struct ChildLinkGuard {
 }
 
 impl ChildLinks {
-    /// Adds the connection of a child, unless another one of that name is alive: then two processes have one name, and would push
-    /// each other off for ever. Finding that out takes as long as a keep-alive.
+    /// Registers a child's connection, unless a live connection has the same name. Two processes
+    /// with one name would otherwise keep displacing each other. The liveness check takes as long
+    /// as a keep-alive.
     pub async fn admit(&self, link: &Link) -> Option<ChildLinkGuard> {
         let peer = link.peer().clone();
         let older = self.with(|links| links.get(&peer).cloned());
@@ -36,7 +37,7 @@ impl ChildLinks {
         }
         self.with(|links| {
             let present = links.get(&peer).map(|(number, _)| *number);
-            // Another one of that name may have come meanwhile. The next attempt finds it.
+            // Another child of this name may have connected meanwhile. The next attempt checks it.
             if present.is_some() && present != before {
                 return None;
             }

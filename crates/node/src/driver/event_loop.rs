@@ -195,7 +195,7 @@ where
         })
     }
 
-    /// Makes it look after the certificates and the disk.
+    /// Starts the background tasks that renew certificates and monitor the disk.
     pub(super) fn with_upkeep(mut self) -> Self {
         self.transfers = start_upkeep(&self.credentials, &self.store);
         self
@@ -284,7 +284,7 @@ where
     }
 
     fn handle_wake(&mut self, reason: WakeReason<L>) {
-        // Before any frame, which may be the submit for which they were announced.
+        // Handle announced files before any frame, which may be the submit that uses them.
         let announced = self.store.take_announced();
         if !announced.is_empty() {
             // A standby or a backup can delay a deletion for long.
@@ -404,7 +404,8 @@ where
             LinkEvent::Fetched { batch, results } => {
                 let (link, is_full) = (batch.link, results.contains(&FetchResult::DiskFull));
                 if is_full {
-                    // The machine requests it again at once, and a full disk does not empty itself.
+                    // Pause, because the machine requests the file again at once and the disk would
+                    // still be full.
                     self.disk_full_until = self.clock.now() + span(DISK_FULL_PAUSE);
                 }
                 for (digest, end) in self.fetch_queue.finish(&batch, results) {
@@ -452,7 +453,7 @@ where
             peer: new_link.link.peer().clone(),
             relation: new_link.relation,
         };
-        // Commands come and go, hundreds of them in a workflow.
+        // Log user links at debug level, because a workflow runs hundreds of commands.
         if new_link.relation == Relation::User {
             tracing::debug!(link = %new_link.id, peer = %new_link.link.peer(), "user link established");
         } else {

@@ -78,7 +78,7 @@ struct Batch {
     bytes: Vec<u8>,
     /// The end of each record in `bytes`.
     ends: Vec<usize>,
-    /// The contents that they name.
+    /// The stored files that the records refer to.
     files: Vec<Digest>,
 }
 
@@ -111,7 +111,7 @@ enum Job {
 pub(crate) struct JournalState {
     /// Every record up to this one is durable.
     pub(crate) durable: Lsn,
-    /// The reason why nothing can be written, for people.
+    /// A readable message while the journal cannot be written.
     pub(crate) error: Option<String>,
     /// The size of the records that this process has made durable.
     durable_bytes: usize,
@@ -238,7 +238,7 @@ impl JournalWriter {
         self.state.changed().await.map_err(|_| JournalLost)
     }
 
-    /// The current state, which counts as read.
+    /// Returns the current state and marks it as seen.
     pub(crate) fn state(&mut self) -> JournalState {
         self.state.borrow_and_update().clone()
     }

@@ -31,34 +31,28 @@ use super::{Acceptor, AddressBook, Parent};
 pub(super) enum LinkEvent {
     /// A link is open.
     Up(Box<NewLink>),
-    /// A frame has arrived.
     Frame {
-        /// The link.
         link: LinkId,
-        /// The frame.
         frame: Frame,
     },
-    /// A link has ended. Nothing more comes with its number.
+    /// A link has closed. No later event carries its id.
     Down {
-        /// The link.
         link: LinkId,
     },
     /// A parent says that another process has this one's name.
     NameTaken,
-    /// This foreman serves another master with a copy of this one's state.
+    /// The given foreman serves another master that has a copy of this master's state.
     OtherCopy(Peer),
-    /// Contents are stored, and have left a transfer that goes on.
+    /// Some files of an unfinished transfer are already stored.
     Stored {
-        /// The link of the transfer.
         link: LinkId,
-        /// The contents.
         digests: Vec<Digest>,
     },
     /// A transfer has ended.
     Fetched {
         /// The requested contents.
         batch: FetchBatch,
-        /// The result for each of them, in order.
+        /// The result for each file of `batch`, in order.
         results: Vec<FetchResult>,
     },
 }
@@ -71,7 +65,7 @@ pub(super) struct LinkContext {
     pub(super) children: ChildLinks,
     pub(super) masters: LinkedMasters,
     pub(super) addresses: AddressBook,
-    /// Gets the connections that ask about copies of a master's state.
+    /// Receives replication connections, such as mirror and backup requests.
     pub(super) copies: Option<super::Copies>,
     pub(super) store: StoreHandle,
     pub(super) credentials: Arc<Credentials>,
@@ -119,7 +113,7 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
                     }
                 });
             }
-            // Its listener answers it.
+            // The listener itself serves certificate links.
             (LinkKind::Certificates, Some(_)) => link.close(CloseCode::Protocol),
             (LinkKind::Bulk, Some(_)) => {
                 bulks.spawn(
@@ -289,7 +283,7 @@ impl LinkContext {
         if *why != CloseReason::Closed(CloseCode::OtherCopy) {
             return;
         }
-        // Workers are not trusted with the end of a master.
+        // Only a foreman is trusted to fence a master.
         if (self.credentials.peer().role, peer.role) == (Role::Master, Role::Foreman) {
             self.events
                 .send(LinkEvent::OtherCopy(peer.clone()))
@@ -355,7 +349,8 @@ impl LinkContext {
         }
     }
 
-    /// Maintains a bulk connection beside a link that this process dialled. Beside any other link it waits for ever.
+    /// Maintains a bulk connection alongside a link that this process dialled. For an accepted
+    /// link, it waits forever.
     async fn maintain_bulk_connection(
         &self,
         control: &Link,
@@ -366,7 +361,7 @@ impl LinkContext {
         };
         let mut backoff = Backoff::default();
         loop {
-            // Boxed, so that the links of a parent's children do not carry the state of either.
+            // Both futures are boxed, so that accepted links do not pay for their size.
             match Box::pin(backoff.dial(address, &self.credentials, LinkKind::Bulk, &parent.roles))
                 .await
             {
@@ -423,5 +418,5 @@ impl LinkContext {
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(600);
 /// The time to wait until all peers know that the listener is closed. Its address is free again then.
 const LISTENER_CLOSE_TIMEOUT: Duration = Duration::from_millis(900);
-/// The same on loopback, where no packet is lost: peers need to be told once.
+/// The listener's close timeout on loopback, where no packet needs to be retransmitted.
 const LOOPBACK_CLOSE_TIMEOUT: Duration = Duration::from_millis(20);

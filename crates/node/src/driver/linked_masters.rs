@@ -67,10 +67,11 @@ impl LinkedMasters {
         }
     }
 
-    /// Compares the master at `address` with the linked one of the same name. The replaced one is told so, and its link is closed.
+    /// Compares the master at `address` with the connected master of the same name, and notifies
+    /// and disconnects whichever has been replaced.
     pub async fn compare(&self, peer: &Peer, address: SocketAddr, credentials: &Credentials) {
         if peer.role == Role::Master && credentials.peer().role == Role::Foreman {
-            // Without an answer, both go on as they are.
+            // If the comparison times out, both masters keep running.
             timeout(
                 COMPARE_TIMEOUT,
                 self.try_to_compare(peer, address, credentials),

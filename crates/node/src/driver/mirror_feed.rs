@@ -14,7 +14,8 @@ use muster_standby::Backlog;
 use muster_transport::endpoint::Link;
 use tokio::sync::Notify;
 
-/// The event loop adds records and deletions, and acknowledges no record beyond the limit.
+/// Feeds the event loop's records and deletions to the standby, and limits which records the event
+/// loop may acknowledge.
 #[derive(Debug)]
 pub struct MirrorFeed {
     state: Mutex<FeedState>,
@@ -56,7 +57,7 @@ pub(crate) struct FeedState {
 }
 
 impl FeedState {
-    /// Stops the master. The first reason counts.
+    /// Stops the master. Only the first reason is kept.
     pub fn fence(&mut self, successor: SuccessorNotice) {
         self.successor.get_or_insert(successor);
     }
@@ -65,13 +66,13 @@ impl FeedState {
 /// How a master has learned that another process has taken its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SuccessorNotice {
-    /// The catalog names it, with this epoch if that is known.
+    /// The catalog names a successor. Contains its epoch, if known.
     Catalog(Option<Epoch>),
-    /// It is another project, and has the name in the catalog. Sites have followed the name.
+    /// Another project has taken the name in the catalog, and sites now serve that project.
     Name,
-    /// This foreman serves it.
+    /// The given foreman serves the successor.
     Foreman(Peer),
-    /// It has the lock of the state directory; the text says which process.
+    /// Another process holds the state directory's lock. The text describes that process.
     Lock(String),
 }
 
@@ -258,5 +259,6 @@ impl MirrorFeed {
     }
 }
 
-/// The time for which a status mentions a refused standby or an excluding site. Both ask more often.
+/// How long the status shows a refused standby or an excluding site. Both repeat their requests at
+/// shorter intervals.
 const REFUSAL_SHOWN: Span = Span::secs(15);

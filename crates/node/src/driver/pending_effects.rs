@@ -27,7 +27,6 @@ impl<E> Default for PendingEffects<E> {
 pub(super) enum Effect {
     /// Send an encoded frame.
     Frame {
-        /// The link.
         link: LinkId,
         /// Header and payload.
         bytes: Vec<u8>,
@@ -60,8 +59,8 @@ impl<E> PendingEffects<E> {
         self.waiting.insert(at, (lsn, effect));
     }
 
-    /// Returns whether an effect behind `lsn` may happen at once. It must not overtake one that has
-    /// waited for the same record or an earlier one, and is about to be removed.
+    /// Returns whether an effect gated on `lsn` may bypass the queue. It must not overtake a queued
+    /// effect gated on the same or an earlier record.
     pub(super) fn may_skip(&self, lsn: Lsn, durable: Lsn) -> bool {
         lsn <= durable && self.waiting.front().is_none_or(|(first, _)| lsn < *first)
     }

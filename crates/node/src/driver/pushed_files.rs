@@ -12,11 +12,14 @@ pub(super) fn may_name_files(frame: &Frame) -> bool {
 /// Pushes the inputs of tasks that can start at once, and the files of results.
 pub(super) fn push_files(frame: &Frame, pushes: &Pushes) {
     if let Frame::Assign(assign) = frame {
-        let shared = assign.templates.iter().flat_map(|(_, it)| it.files());
+        let shared = assign
+            .templates
+            .iter()
+            .flat_map(|(_, template)| template.files());
         let ready = assign
             .tasks
             .iter()
-            .filter(|it| it.body.dependencies.is_empty());
+            .filter(|task| task.body.dependencies.is_empty());
         let own = ready.flat_map(|task| task.body.files());
         pushes.push(shared.chain(own).map(|input| input.file));
     } else if let Frame::Reports(frame) = frame {

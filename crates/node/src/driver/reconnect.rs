@@ -226,7 +226,7 @@ impl LinkRules {
             return Some(format!("the rules of this site exclude {peer}"));
         }
         if self.linked.borrow().contains(&peer) {
-            // It is linked by another of its addresses. This one is used when that link is lost.
+            // The parent is already connected at another address. Keep this address as a fallback.
             link.close(CloseCode::Done);
             context
                 .masters
@@ -326,7 +326,7 @@ async fn close_when_moved(
 /// The time limit for asking the catalog where a master has gone.
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Ends a link by TCP once its peer answers by UDP. The next link is better.
+/// Closes a TCP link once its peer answers over UDP, so that the next link uses UDP.
 async fn prefer_udp(by_tcp: Option<Link>, address: SocketAddr, credentials: &Credentials) {
     let Some(link) = by_tcp else { return };
     let reached = async {

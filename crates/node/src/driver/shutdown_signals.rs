@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Returns a future that is ready when this process receives a signal by which people and batch systems end programs.
 ///
-/// A signal that was ignored when the process started stays ignored, as `nohup` wants it.
+/// A signal that was ignored at startup stays ignored, so that `nohup` works.
 ///
 /// # Errors
 /// Fails if the signal handlers cannot be installed.

@@ -14,7 +14,7 @@ use muster_transport::runtime::stalls;
 use super::address_book::NAMED_SITES_MAX;
 use super::link_table::LinkTable;
 
-/// Returns the status that a frame has.
+/// Returns the status reply inside a frame, if any.
 pub(super) fn status_in(frame: &mut Frame) -> Option<&mut StatusReply> {
     if let Frame::StatusReply(reply) = frame {
         Some(reply)
@@ -49,7 +49,7 @@ pub(super) fn fill_status(
             peer: peer.clone(),
             time,
         }));
-        // The other end mentions the paths that lead up.
+        // A link to a parent is reported by the parent.
         if status.is_below {
             notes.extend(notes_of_path(peer, link));
         }
@@ -72,8 +72,8 @@ pub(super) fn add_missing_sites(
     mut excluding: Vec<String>,
 ) {
     let is_linked = |site: &str| {
-        let peers = reply.links.iter().map(|it| &it.peer);
-        (peers.chain(reply.sites.iter().map(|it| &it.peer))).any(|peer| peer.site == site)
+        let peers = reply.links.iter().map(|link| &link.peer);
+        (peers.chain(reply.sites.iter().map(|status| &status.peer))).any(|peer| peer.site == site)
     };
     excluding.retain(|site| !is_linked(site));
     let note = addresses
@@ -120,7 +120,7 @@ pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credential
     reply.notes.splice(..0, notes);
 }
 
-/// Says what is unusual about the way to a peer; nothing about an ordinary one.
+/// Returns notes if the link to a peer uses TCP or loses many packets.
 fn notes_of_path(peer: &Peer, link: &Link) -> impl Iterator<Item = NoteKind> {
     let statistics = link.statistics();
     let lost = statistics.lost_packets as f64 / statistics.sent_packets.max(1) as f64;
@@ -136,9 +136,9 @@ fn notes_of_path(peer: &Peer, link: &Link) -> impl Iterator<Item = NoteKind> {
 
 /// Notes about links in a reply.
 const NOTES_MAX: usize = 20;
-/// The least packets after which their loss means something.
+/// The minimum number of sent packets for a meaningful loss rate.
 const LOSS_PACKETS_MIN: u64 = 1_000;
-/// The share of lost packets from which it is mentioned. Congestion alone costs less.
+/// The loss rate above which a note is shown. Congestion alone causes less loss.
 const LOSS_NOTED: f64 = 0.02;
 
 fn fill_link_status(status: &mut LinkStatus, links: &LinkTable, connections: &ConnectionPool) {
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_has_a_size() {
+    fn resident_memory_is_measured() {
         assert!(rss_bytes() > 1 << 20);
     }
 }

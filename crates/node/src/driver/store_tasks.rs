@@ -17,7 +17,8 @@ use muster_transfer::StoreHandle;
 use muster_transport::clock::wall_ms;
 use muster_transport::runtime::{housekeeping, next_tick};
 
-/// The file in a store by which `muster disk --clean` asks its daemon. The daemon removes it.
+/// The marker file that `muster disk --clean` creates in a store. The daemon removes it and cleans
+/// the store.
 pub const CLEAN_REQUEST_FILE: &str = "clean-requested";
 
 /// The last measurement of a disk, for the status.

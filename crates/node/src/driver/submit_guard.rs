@@ -16,7 +16,7 @@ pub(super) struct SubmitGuard {
 #[derive(Debug)]
 struct TakenSubmit {
     id: SubmitId,
-    /// The first record that the state machine may have made of it.
+    /// The earliest journal record that may belong to this submit.
     first_record: Lsn,
 }
 

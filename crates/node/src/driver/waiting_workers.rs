@@ -22,7 +22,8 @@ use tokio::time::sleep;
 use super::event_loop::Driver;
 use super::{DriverConfig, LocalEffects, Parent, Parents};
 
-/// Starts a worker of one core in `tasks`. A task waits for the seconds of its last argument.
+/// Spawns a single-core worker in `tasks`. Each task sleeps for the number of seconds in its last
+/// argument.
 pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, store: StoreHandle) {
     let name = credentials.peer().name.clone();
     let config = WorkerConfig {
@@ -68,7 +69,7 @@ pub fn start(tasks: &mut Tasks, credentials: Credentials, parent: SocketAddr, st
     });
 }
 
-/// Performs runs by timers, one after the other.
+/// Simulates runs with timers, one at a time.
 struct WaitingRunner {
     results: mpsc::Sender<RunnerEvent>,
     slot: Arc<Mutex<()>>,
@@ -80,7 +81,7 @@ struct WaitingRunner {
 impl WaitingRunner {
     fn start(&mut self, run: RunId, length: Span) {
         let (kill, killed) = oneshot::channel();
-        self.kills.retain(|_, it| !it.is_closed());
+        self.kills.retain(|_, sender| !sender.is_closed());
         self.kills.insert(run, kill);
         let (slot, results) = (Arc::clone(&self.slot), self.results.clone());
         self.runs.spawn("waiting run", async move {
@@ -113,7 +114,7 @@ impl LocalEffects<RunnerCommand> for WaitingRunner {
                     .argv
                     .iter()
                     .last()
-                    .and_then(|it| it.parse::<f64>().ok());
+                    .and_then(|argument| argument.parse::<f64>().ok());
                 self.start(start.run, Span((seconds.unwrap_or(0.0) * 1e6) as u64));
             }
             RunnerCommand::Kill(run, _) | RunnerCommand::Stop(run) => drop(self.kills.remove(&run)),

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use rustix::io::Errno;
 
-/// The commands of Slurm that this program is when it is started under their names.
+/// The Slurm commands that Muster emulates when it is invoked under their names.
 pub const SLURM_COMMANDS: [&str; 9] = [
     "sbatch", "squeue", "scancel", "sacct", "srun", "sinfo", "scontrol", "sacctmgr", "sshare",
 ];

@@ -7,7 +7,7 @@ use muster_proto::features::{LIBRARY, PROCESSOR};
 /// Returns the names of the features: one for each level and version that programs may have been built for.
 pub fn host_features() -> Vec<String> {
     let output = Command::new("getconf").arg("GNU_LIBC_VERSION").output();
-    // Without the program, there is no such library.
+    // If `getconf` is missing, assume that glibc is too.
     let library = output.map_or_else(|_| String::new(), |output| lossy(&output.stdout));
     let levels = (1..=processor_level()).map(|level| format!("{PROCESSOR}{level}"));
     levels.chain(library_versions(&library)).collect()
@@ -61,7 +61,7 @@ fn processor_level() -> u32 {
 
 /// The minor version of the C library on the oldest systems in use, which date from 2014.
 const OLDEST_LIBRARY: u32 = 17;
-/// A bound for what a strange `getconf` may say.
+/// Caps the minor version, in case `getconf` reports nonsense.
 const NEWEST_LIBRARY: u32 = 99;
 
 #[cfg(test)]
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_library_runs_what_was_built_for_older_ones() {
+    fn glibc_features_include_older_versions() {
         let versions = ["glibc-2.17", "glibc-2.18", "glibc-2.19"];
         assert_eq!(library_versions("glibc 2.19\n"), versions);
         assert_eq!(library_versions("glibc 2.19.1"), versions);

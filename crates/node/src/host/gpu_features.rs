@@ -24,7 +24,8 @@ pub fn gpu_features() -> Vec<String> {
     features
 }
 
-/// Reads a line such as `8.6` for each device. Programs run on their own generation and later ones, so the least counts.
+/// Parses one compute capability per device, such as `8.6`. Programs run on their own and later
+/// generations, so the oldest device determines the features.
 fn nvidia_generations(text: &str) -> Vec<String> {
     let generation = |line: &str| {
         let (major, minor) = line.trim().split_once('.')?;

@@ -35,8 +35,8 @@ pub fn temporary_dirs() -> Vec<PathBuf> {
         .collect()
 }
 
-/// Returns the file system of a directory, unless it takes the memory of tasks, is tiny, or forbids
-/// the programs that tasks bring along.
+/// Returns a directory's file system, unless it is in memory, has too little free space, or is
+/// mounted `noexec`.
 fn examine(dir: &Path) -> Option<FileSystem> {
     let dir = File::open(dir).ok()?;
     let may_execute = !rustix::fs::fstatvfs(&dir)
@@ -46,8 +46,8 @@ fn examine(dir: &Path) -> Option<FileSystem> {
     let has_room = measure_space(&dir).ok()?.free_bytes >= FREE_BYTES_MIN;
     FileSystem::of(&dir)
         .ok()
-        .filter(|it| it.kind != FileSystemKind::Memory && may_execute && has_room)
+        .filter(|file_system| file_system.kind != FileSystemKind::Memory && may_execute && has_room)
 }
 
-/// The free space below which a disk is tiny, such as the system partition of a diskless node.
+/// The minimum free space, which rules out the system partition of a diskless node, for example.
 const FREE_BYTES_MIN: u64 = 1 << 30;

@@ -13,16 +13,14 @@ use muster_proto::text::shell::quote_line;
 use super::secrets::is_storage_credential;
 use crate::host::real_program;
 
-/// A command that has ended, or was given up.
+/// The result of a command that has exited or timed out.
 #[derive(Clone, Debug)]
 pub struct Ran {
-    /// The command.
     pub command: String,
-    /// Its exit code; none if it did not start, was killed or took too long.
+    /// The exit status. `None` if the command did not start, was killed or timed out.
     pub code: Option<i32>,
-    /// What it wrote to standard output.
     pub stdout: String,
-    /// What it wrote to standard error, or why it did not end.
+    /// The standard error, or the reason why the command could not be completed.
     pub stderr: String,
 }
 
@@ -84,7 +82,7 @@ fn try_run(
         }
         CommandInput::Program => File::open("/proc/self/exe")?.into(),
     };
-    // A command may leave processes behind that keep a pipe open.
+    // Use files instead of pipes, which a leftover child process could keep open.
     let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
     let program = real_program(program, environment.get("PATH").map(String::as_str))?;
     let mut command = Command::new(program);
@@ -93,7 +91,7 @@ fn try_run(
             command.env_remove(name);
         }
     }
-    // A pool of EC2 has its own credentials here.
+    // An EC2 pool has its own credentials in `environment`.
     command.args(args).envs(environment);
     let names = std::env::vars_os()
         .map(|(name, _)| name)
@@ -135,7 +133,7 @@ fn try_run(
 
 fn text_of(file: &mut File) -> io::Result<String> {
     if file.metadata()?.len() > OUTPUT_BYTES_MAX {
-        // A part of a list would make jobs count as ended.
+        // A truncated listing would make the missing jobs look finished.
         return Err(io::Error::other(format!(
             "the command printed more than {} MiB",
             OUTPUT_BYTES_MAX >> 20
@@ -150,10 +148,10 @@ fn text_of(file: &mut File) -> io::Result<String> {
 /// Prefixes of variables that change which jobs a command lists or cancels. The rclone variables
 /// are included because they may hold site credentials, which jobs must not inherit.
 const FILTERS: [&str; 4] = ["RCLONE_", "SQUEUE_", "SCANCEL_", "SINFO_"];
-/// With these, `sbatch` would submit an array, or not return.
+/// Variables that would make `sbatch` submit an array or block.
 const ESCAPES: [&str; 2] = ["SBATCH_ARRAY_INX", "SBATCH_WAIT"];
-/// Schedulers of large clusters may take long; one that takes longer has a fault.
+/// Generous, because the schedulers of large clusters can be slow.
 const TIMEOUT: Duration = Duration::from_secs(45);
 const STEP: Duration = Duration::from_millis(20);
-/// A description of 6 kB for each of 20 000 jobs.
+/// Enough for 20 000 jobs at 6 kB each.
 const OUTPUT_BYTES_MAX: u64 = 128 << 20;

@@ -31,7 +31,6 @@ impl PoolDir {
         dirs
     }
 
-    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.0
     }
@@ -70,7 +69,7 @@ impl PoolDir {
 
     /// Records that the batch system would accept the pool's jobs.
     pub fn mark_tried(&self) {
-        // Without this file it is asked again.
+        // If the write fails, the trial submission is only repeated.
         fs::write(self.0.join(TRIED), "").ok();
     }
 
@@ -153,7 +152,7 @@ impl PoolDir {
 
     /// Removes the pool and its files.
     pub fn delete(&self, definition: &Definition) -> Result<(), FileError> {
-        // Without a definition it is no pool, whatever else remains.
+        // Remove the definition first, because a directory without it is no longer a pool.
         let removed = fs::remove_file(self.0.join(DEFINITION));
         removed.map_err(|source| FileError::new(&self.0, source))?;
         self.discard(definition)
@@ -175,7 +174,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<T, FileError> {
     value.map_err(|source| FileError::new(path, source))
 }
 
-/// Writes a file that is there whole or not at all, whenever the host fails.
+/// Writes a JSON file atomically, so that a crash leaves no partial file.
 fn write<T: Serialize>(path: &Path, value: &T) -> Result<(), FileError> {
     let draft = path.with_extension("new");
     let written = serde_json::to_vec_pretty(value)
@@ -194,7 +193,7 @@ const STATE: &str = "state.json";
 /// A line for each change of a job.
 const EVENTS: &str = "events.jsonl";
 const OLD_EVENTS: &str = "events.old.jsonl";
-/// A month of a pool whose 500 workers change every four hours.
+/// Enough for a month of a pool whose 500 workers are replaced every four hours.
 const EVENTS_BYTES_MAX: u64 = 64 << 20;
 const JOBS: &str = "jobs";
 const TRIED: &str = "tried";

@@ -25,7 +25,7 @@ pub(super) fn explain_starts(
     pool: &mut Pool,
     events: &[JobEvent],
 ) {
-    // The batch system may take long to say that such a job has ended.
+    // Check live jobs too, because the batch system may be slow to report that a job has ended.
     let is_starting = |job: &Job| {
         definition.prolog.is_some()
             && definition.checks_prolog
@@ -124,7 +124,8 @@ pub(super) fn local_output(dir: &PoolDir, definition: &Definition, number: u64) 
     read_end(&output_path(dir, definition, number), 0).unwrap_or_default()
 }
 
-/// Returns the same without the first `start` bytes, and with what PBS has added to its own file.
+/// Returns the tail of a job's output after the first `start` bytes, followed by PBS's own output
+/// file.
 pub(super) fn local_output_after(
     dir: &PoolDir,
     definition: &Definition,
@@ -138,7 +139,7 @@ pub(super) fn local_output_after(
 
 /// Returns the size of the output in a job's directory.
 pub(super) fn output_bytes(dir: &PoolDir, definition: &Definition, number: u64) -> u64 {
-    (output_path(dir, definition, number).metadata()).map_or(0, |it| it.len())
+    (output_path(dir, definition, number).metadata()).map_or(0, |metadata| metadata.len())
 }
 
 fn output_path(dir: &PoolDir, definition: &Definition, number: u64) -> PathBuf {
@@ -160,7 +161,7 @@ fn read_end(path: &Path, start: u64) -> io::Result<String> {
 
 const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 const FAILURE_CHARS_MAX: usize = 300;
-/// The reasons that are shown, of the many addresses that a host may have.
+/// The most connection errors shown, because a host may have many addresses.
 const REASONS_MAX: usize = 3;
 /// What a worker logs when it fails to connect.
 const UNREACHED: &str = "cannot reach a parent";

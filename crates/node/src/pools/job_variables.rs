@@ -42,7 +42,8 @@ pub(super) fn remove_job_variables(
     }
 }
 
-/// Each release of a batch system has more of these, so the exceptions are listed instead.
+/// Prefixes of job variables. Each batch system release adds variables, so only the exceptions are
+/// listed by name.
 const JOB_PREFIXES: &str = "SLURM_ SLURMD_ SRUN_ PBS_O_ PBS_JOB PBS_NODE PBS_NUM_ PBS_ARRAY SGE_ \
     LSB_ PMI_ PMIX_ _CONDOR_JOB_ _CONDOR_ANCESTOR_ _CONDOR_CHIRP_ _CONDOR_Assigned";
 const JOB_NAMES: &str = "TMPDIR TMP TEMP HOSTNAME ENVIRONMENT BATCH_SYSTEM NCPUS OMP_NUM_THREADS \

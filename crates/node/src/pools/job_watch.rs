@@ -11,7 +11,7 @@ use super::job_output::{
 };
 use super::{PoolDir, run_command};
 
-/// What the keeper of one pool remembers between its looks at jobs.
+/// The state that a pool's keeper retains between job checks.
 #[derive(Debug, Default)]
 pub(super) struct JobWatch {
     /// The size of each job's output when its worker connected. A requeued job appends to it.
@@ -21,14 +21,15 @@ pub(super) struct JobWatch {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Unconnected {
-    next_look_ms: WallMs,
+    next_check_ms: WallMs,
     looks: u64,
-    /// The time since which its output has an error. The next address may still answer.
+    /// When a connection error first appeared in the output. The worker may still reach another
+    /// address.
     failing_ms: Option<WallMs>,
 }
 
 impl JobWatch {
-    /// Tells a pool what there is to read about its jobs. Runs commands for at most [`TURN_MS`].
+    /// Updates the pool with diagnoses of its jobs. Starts commands for at most [`TURN_MS`].
     pub fn look(
         &mut self,
         dir: &PoolDir,
@@ -36,15 +37,18 @@ impl JobWatch {
         pool: &mut Pool,
         events: &[JobEvent],
     ) {
-        for event in events.iter().filter(|it| it.change == JobChange::Connected) {
+        for event in events
+            .iter()
+            .filter(|event| event.change == JobChange::Connected)
+        {
             let bytes = output_bytes(dir, definition, event.job);
             self.connected_at.insert(event.job, bytes);
         }
         let until = wall_ms() + TURN_MS;
         self.explain_ends(dir, definition, pool, until);
-        self.explain_silence(dir, definition, pool, until);
+        self.diagnose_unconnected_jobs(dir, definition, pool, until);
         (self.connected_at).retain(|number, _| {
-            pool.jobs.contains_key(number) || pool.ended.iter().any(|it| it.number == *number)
+            pool.jobs.contains_key(number) || pool.ended.iter().any(|ended| ended.number == *number)
         });
     }
 
@@ -66,7 +70,7 @@ impl JobWatch {
         }
     }
 
-    fn explain_silence(
+    fn diagnose_unconnected_jobs(
         &mut self,
         dir: &PoolDir,
         definition: &Definition,
@@ -84,17 +88,18 @@ impl JobWatch {
             let (now, known) = (wall_ms(), self.unconnected.entry(*number).or_default());
             let name = definition.job_name(*number);
             let is_remote = definition.system.output(definition, &name, job).is_some();
-            if now < known.next_look_ms || is_remote && (job.is_queued() || now >= until) {
+            if now < known.next_check_ms || is_remote && (job.is_queued() || now >= until) {
                 continue;
             }
-            // Most workers connect before their host is asked.
+            // Skip the first remote check, because most workers connect before the second.
             known.looks += u64::from(is_remote);
             let output = match (is_remote, known.looks) {
                 (true, 1) => String::new(),
                 (true, _) => job_output(dir, definition, *number, job),
                 (false, _) => local_output(dir, definition, *number),
             };
-            known.next_look_ms = now + LOOK_MS * known.looks.saturating_sub(4).clamp(1, 30);
+            known.next_check_ms =
+                now + CHECK_INTERVAL_MS * known.looks.saturating_sub(4).clamp(1, 30);
             if let Some(error) = connect_error(&output) {
                 let since = *known.failing_ms.get_or_insert(now);
                 if since + PATIENCE_MS <= now {
@@ -117,7 +122,7 @@ impl JobWatch {
 
 /// The time after which a turn starts no more commands, so that jobs are still submitted.
 const TURN_MS: u64 = 2_000;
-/// The time between two looks at a job. It grows if each costs a command.
-const LOOK_MS: u64 = 3_000;
-/// The time for which a worker fails to connect until that is shown.
+/// The interval between checks of a job. It grows if each check runs a command.
+const CHECK_INTERVAL_MS: u64 = 3_000;
+/// How long a worker must fail to connect before the error is shown.
 const PATIENCE_MS: u64 = 5_000;

@@ -29,22 +29,21 @@ use crate::site_rules::RulesFile;
 /// The foreman or master for whose tasks workers are started.
 #[derive(Clone, Debug)]
 pub struct PoolParent {
-    /// The directory with the directories of its pools.
+    /// The directory that contains one subdirectory per pool.
     pub pools: PathBuf,
     /// The site of the workers.
     pub site: String,
-    /// Its role.
     pub role: Role,
     /// The directory of the federation's keys.
     pub keys: PathBuf,
-    /// The address at which it listens. The port may be 0: then it is in `port_file`.
+    /// The listening address. If the port is 0, the actual port is in `port_file`.
     pub listen: SocketAddr,
     /// The file in which a foreman keeps its port.
     pub port_file: PathBuf,
 }
 
 impl PoolParent {
-    /// The address at which it listens, once it does.
+    /// Returns the listening address, with the port from `port_file` once that exists.
     fn address(&self) -> SocketAddr {
         let port = fs::read_to_string(&self.port_file);
         let port = port.ok().and_then(|text| text.trim().parse().ok());
@@ -97,7 +96,7 @@ type SharedSite = Arc<Mutex<SiteLoad>>;
 pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl Fn() -> bool) {
     let pace = link.pace().unwrap_or_default();
     let _lock = loop {
-        // `muster pool` holds it for a moment to learn whether anyone keeps the pools.
+        // Retry, because `muster pool` briefly takes the lock to check for a running keeper.
         match create_private(&parent.pools).map(|()| DirLock::acquire(&parent.pools)) {
             Ok(Ok(lock)) => break lock,
             Ok(Err(error)) => tracing::debug!(%error, "the pools are managed by another process"),
@@ -158,11 +157,11 @@ async fn update(
     Ok(())
 }
 
-/// The back-off of questions that a factory's master has not answered.
+/// Exponential back-off after failed requests to a factory's master.
 #[derive(Default)]
 struct Failures {
     in_a_row: u32,
-    /// Intervals until the next question.
+    /// Rounds until the next request.
     wait: u32,
 }
 
@@ -195,7 +194,7 @@ fn keep(parent: &PoolParent, dir: &PoolDir, site_state: &SharedSite) {
     let mut name = String::new();
     match try_keep(parent, dir, site_state, &mut name) {
         Ok(()) => {}
-        // It is tried again.
+        // `keep_pools` restarts the keeper in its next round.
         Err(error) => {
             tracing::warn!(pool = %dir.path().display(), %error, "cannot manage the pool; trying again")
         }
@@ -254,7 +253,7 @@ fn carry_out(
     plan: &PoolPlan,
 ) -> Result<(), FileError> {
     if !plan.submit.is_empty() {
-        // From here on the jobs may exist.
+        // Record the jobs before submitting them, so that a crash cannot orphan them.
         dir.store(definition, pool)?;
     }
     // The jobs of one kind of tasks exclude the same hosts.
@@ -298,8 +297,8 @@ fn carry_out(
     Ok(())
 }
 
-/// Submits a job. Before the first one, and before one that asks for more than the smallest, asks
-/// the batch system whether it would take it: a refusal is then known at once.
+/// Submits a job. The first job, and jobs with unusual requests, are preceded by a trial
+/// submission, so that a rejection is known at once.
 fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     let name = &submitter.definition.name;
     let Some(job) = pool.jobs.get(&number).cloned() else {
@@ -353,5 +352,5 @@ fn list(definition: &Definition, pool: &mut Pool) -> Result<JobListing, String> 
     Ok(listing)
 }
 
-/// Questions without a back-off: a master that starts does not listen yet.
+/// Retries before the back-off begins, because a starting master may not be listening yet.
 const QUICK_TRIES: u32 = 5;

@@ -46,11 +46,11 @@ impl SiteLoad {
         self.waiting.is_empty() && self.pools.values().all(rests)
     }
 
-    /// Lets a pool decide, with the tasks that no other pool has workers for. Without a recent answer of the foreman, a pool only
-    /// cancels jobs, if it is paused or being removed.
+    /// Plans a pool's jobs for the tasks that no other pool covers. Without a recent answer from
+    /// the foreman, only a paused or removed pool acts, by cancelling its jobs.
     pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> PoolPlan {
         let is_fresh =
-            (self.since_answer.as_ref()).is_some_and(|it| it.now().since(Time(0)) < FRESH);
+            (self.since_answer.as_ref()).is_some_and(|clock| clock.now().since(Time(0)) < FRESH);
         if !is_fresh {
             pool.jobs
                 .values_mut()
@@ -125,7 +125,8 @@ impl SiteLoad {
                 ..PoolSummary::default()
             }
         });
-        let paused = (self.pools.iter()).filter(|(_, (it, _))| it.desired == Desired::Paused);
+        let paused = (self.pools.iter())
+            .filter(|(_, (definition, _))| definition.desired == Desired::Paused);
         Pools {
             pools: pools.collect(),
             limits: self.limits(),
@@ -281,5 +282,5 @@ fn pending_jobs(now: WallMs, definition: &Definition, pool: &Pool) -> Option<Pen
 
 const PENDING_MIN: Span = Span::secs(30);
 const REASON_CHARS_MAX: usize = 200;
-/// The time for which an answer of the foreman counts.
+/// How long the foreman's answer stays valid.
 const FRESH: Span = Span::secs(10);

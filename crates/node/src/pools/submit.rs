@@ -24,9 +24,7 @@ use super::{PoolDir, PoolParent, Ran, run_command};
 pub struct Submitter<'a> {
     /// The foreman or master, and its keys.
     pub parent: &'a PoolParent,
-    /// The pool's directory.
     pub dir: &'a PoolDir,
-    /// Its definition.
     pub definition: &'a Definition,
     /// Hosts on which no worker is to start, as the batch system names them.
     pub excluded: Vec<String>,
@@ -63,7 +61,7 @@ impl Submitter<'_> {
                 }
             }
         }
-        // Without it, `pool log` shows less.
+        // Only `muster pool log` needs this file, so errors are ignored.
         fs::write(self.place(&prepared.files.name).join(SUBMISSION), log).ok();
         match failed {
             Some(error) => Err(error),
@@ -94,7 +92,7 @@ impl Submitter<'_> {
         let definition = self.definition;
         let name = definition.job_name(number);
         let place = self.place(&name);
-        // The nodes may see these as another user, who knows the path.
+        // Nodes may access `job_dir` as another user, so it cannot be private.
         let made = match definition.job_dir {
             Some(_) => fs::create_dir_all(&place),
             None => create_private(&place),
@@ -121,7 +119,7 @@ impl Submitter<'_> {
             installed_program: std::env::current_exe()
                 .ok()
                 .filter(|_| Path::new(&program).is_absolute() && Path::new(&program).is_symlink())
-                .map(|it| text_of(&it)),
+                .map(|path| text_of(&path)),
             site: self.parent.site.clone(),
             parent: self.parent.parent_for(definition),
             directory: text_of(&place),
@@ -162,7 +160,8 @@ impl Submitter<'_> {
         if let Some(script) = super::job_environment::export_script(self.definition) {
             write(ENVIRONMENT_FILE, &script, 0o600)?;
         }
-        // Its host has a copy of its own.
+        // SSH hosts and EC2 instances get the identity by other means, and multi-node jobs have one
+        // per node.
         if !matches!(
             self.definition.system,
             BatchSystem::Ssh { .. } | BatchSystem::Ec2(_)
@@ -227,7 +226,7 @@ impl Submitter<'_> {
         Ok(String::new())
     }
 
-    /// Issues the identity of one worker. It is valid as long as the job can be.
+    /// Issues a worker identity that is valid for the job's maximum queue time plus its time limit.
     fn identity(&self, keys: &Keys, name: &str, job: &Job) -> Result<Credentials, CommandError> {
         let peer = Peer {
             role: Role::Worker,
@@ -275,7 +274,7 @@ impl Submitter<'_> {
                 .map_or_else(|| path.clone(), |dir| dir.join(format!("muster-{version}")));
             copy_program(own, &copy).map_err(|source| FileError::new(&copy, source))?;
             if copy != path {
-                // The link of a purged copy.
+                // Remove a dangling link to a purged copy.
                 fs::remove_file(&path).ok();
                 std::os::unix::fs::symlink(&copy, &path)
                     .map_err(|source| FileError::new(&path, source))?;
@@ -400,7 +399,7 @@ pub const SCRIPT: &str = "script";
 const IDENTITY: &str = "identity";
 /// The user as whom HTCondor runs jobs of root.
 const NOBODY: u32 = 65_534;
-/// The life of an identity beyond the queue if jobs have no time limit: a month.
+/// The run time assumed for an identity's validity if jobs have no time limit: 30 days.
 const UNLIMITED_MS: u64 = 30 * 86_400_000;
 
 #[cfg(test)]

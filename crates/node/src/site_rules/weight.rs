@@ -5,7 +5,7 @@ use std::str::FromStr;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use serde::Deserialize;
 
-/// A weight in thousandths of the usual one.
+/// A weight in thousandths; the default is 1000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "f64")]
 pub struct Weight(pub u32);

@@ -44,7 +44,7 @@ pub(super) fn import(
 
 /// Removes the downloads of a foreman that was killed.
 pub(super) fn remove_leftovers(store: &ContentStore) {
-    // Usually there are none.
+    // The directory usually does not exist.
     fs::remove_dir_all(store.root().join(DOWNLOADS)).ok();
 }
 

@@ -39,17 +39,17 @@ impl Backend for Directory {
     ) -> Result<FileRef, DataUnavailable> {
         let file = self
             .resolve(path)
-            .filter(|it| !it.is_dir())
+            .filter(|path| !path.is_dir())
             .ok_or(DataUnavailable::NoFile)?;
         let imported = match expected {
             Some(expected)
-                if file
-                    .metadata()
-                    .is_ok_and(|it| it.is_file() && it.len() == expected.bytes) =>
+                if file.metadata().is_ok_and(|metadata| {
+                    metadata.is_file() && metadata.len() == expected.bytes
+                }) =>
             {
                 File::open(&file)
                     .map_err(ContentError::from)
-                    .and_then(|it| store_file(it, expected.bytes, store, Some(expected)))
+                    .and_then(|opened| store_file(opened, expected.bytes, store, Some(expected)))
             }
             Some(_) => return Err(DataUnavailable::NoFile),
             None => store.import(&file),
@@ -78,7 +78,7 @@ impl Backend for Directory {
     }
 
     fn read(&self, path: &Path, out: &mut dyn io::Write, _: &AtomicBool) -> io::Result<()> {
-        let file = self.resolve(path).filter(|it| it.is_file());
+        let file = self.resolve(path).filter(|path| path.is_file());
         let file = file.ok_or_else(|| {
             io::Error::other(format!("{path:?} is not a file in the offered directory"))
         })?;
@@ -115,7 +115,7 @@ impl Backend for Directory {
 
     fn write(&self, path: &Path, new: &NewFile<'_>, abort: &AtomicBool) -> io::Result<()> {
         let (directory, name) = self.open_parent(path)?;
-        // The next try has the same name, and so removes what a killed foreman has left.
+        // The temporary name is deterministic, so a retry removes the leftover of a killed foreman.
         let hash = blake3::hash(&[self.writer.as_bytes(), name.as_encoded_bytes()].concat());
         let temporary = format!(".muster-{}.part", &hash.to_hex()[..16]);
         rustix::fs::unlinkat(&directory, &temporary, AtFlags::empty()).ok();
@@ -133,7 +133,8 @@ impl Backend for Directory {
         while io::copy(&mut (&source).take(COPIED_BYTES), &mut &draft.file)? > 0 {
             check_abort(abort)?;
         }
-        // A file server sets the time when it has all writes.
+        // Flush first, because a file server sets the modification time only once it has all
+        // writes.
         publish::flush(&draft.file, Durability::Unsynced)?;
         let mark = StampedMark::encode(&stamp_of(&draft.file.metadata()?), new.mark)?;
         // If this fails, the ledger keeps the mark.
@@ -166,7 +167,8 @@ impl Directory {
         Ok((dir, name_of(path)?))
     }
 
-    /// Opens the last directory above a file that exists. Returns the names of the missing ones too.
+    /// Opens the deepest existing ancestor of `path`, and returns it with the names of the missing
+    /// directories.
     fn open_ancestor<'a>(&self, path: &'a Path) -> io::Result<(File, Vec<&'a OsStr>)> {
         let mut dir = File::open(&self.root)?;
         let mut parts = path.parent().into_iter().flatten().peekable();
@@ -235,7 +237,8 @@ fn find_in(dir: &File, name: &OsStr) -> io::Result<Option<ExistingFile>> {
         .is_file()
         .then(|| open_in(dir, name, OFlags::NONBLOCK).ok());
     let Some(file) = readable.flatten() else {
-        // No output has this length, so it is taken for none.
+        // Report an impossible length, so that an unreadable or special file never matches an
+        // output.
         return Ok(Some(ExistingFile {
             bytes: u64::MAX,
             stamp: String::new(),
@@ -259,7 +262,8 @@ fn open_in(dir: &File, name: &OsStr, flags: OFlags) -> Result<File, Errno> {
     rustix::fs::openat(dir, name, flags, Mode::empty()).map(File::from)
 }
 
-/// A copy keeps attributes and time, but has another inode.
+/// Returns a file's stamp. It includes the inode, because a copy can preserve attributes and
+/// modification time.
 fn stamp_of(found: &Metadata) -> String {
     format!(
         "{} {} {}.{}",
@@ -272,5 +276,5 @@ fn stamp_of(found: &Metadata) -> String {
 
 const MARK_ATTRIBUTE: &str = "user.muster.written";
 const MARK_BYTES_MAX: usize = 1_024;
-/// Bytes that are copied before the request is looked at again.
+/// Bytes copied between two checks of the abort flag.
 const COPIED_BYTES: u64 = 64 << 20;

@@ -86,7 +86,7 @@ pub fn rclone_configuration<'a>(
         .lines()
         .last()
         .map(PathBuf::from)
-        .filter(|it| it.is_file()))
+        .filter(|path| path.is_file()))
 }
 
 /// An object as `rclone lsjson` prints it.
@@ -156,12 +156,12 @@ impl Backend for Remote {
             let json = listed
                 .metadata
                 .get(MARK_KEY)
-                .and_then(|it| URL_SAFE_NO_PAD.decode(it).ok());
-            let mark = json.and_then(|it| serde_json::from_slice::<Mark>(&it).ok());
+                .and_then(|encoded| URL_SAFE_NO_PAD.decode(encoded).ok());
+            let mark = json.and_then(|json| serde_json::from_slice::<Mark>(&json).ok());
             ExistingFile {
                 bytes: listed.size,
                 stamp: format!("{} {}", listed.size, listed.mod_time),
-                mark: mark.filter(|it| it.version.file.bytes == listed.size),
+                mark: mark.filter(|mark| mark.version.file.bytes == listed.size),
             }
         }))
     }
@@ -287,12 +287,12 @@ impl Remote {
     }
 }
 
-/// Without these, rclone creates a bucket whose name is mistyped, and fails with keys that may create
-/// none. They are variables because an older rclone refuses options that it does not know.
+/// Without these, rclone creates a bucket whose name is mistyped, and fails if the credentials may
+/// not create buckets. They are variables because an older rclone rejects unknown options.
 const NO_NEW_BUCKETS: [&str; 3] = [
     "RCLONE_S3_NO_CHECK_BUCKET",
     "RCLONE_GCS_NO_CHECK_BUCKET",
     "RCLONE_AZUREBLOB_NO_CHECK_CONTAINER",
 ];
-/// The key of an object's metadata. Azure allows no hyphen there.
+/// The metadata key that holds the mark. Azure allows no hyphens in keys.
 const MARK_KEY: &str = "muster";

@@ -16,7 +16,8 @@ use crate::pools::is_secret;
 
 pub(super) fn rclone() -> Command {
     let mut command = Command::new("rclone");
-    // The master repeats a write that fails. Progress would be printed among the contents.
+    // The master retries failed writes itself. Progress output would be mixed into the file
+    // contents.
     command.args([
         "--ask-password=false",
         "--retries=1",
@@ -43,7 +44,7 @@ pub(super) fn output_of(command: &mut Command, abort: &AtomicBool) -> io::Result
 /// Takes a chunk of what rclone prints.
 type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;
 
-/// Runs rclone to its end, unless the request is given up.
+/// Runs rclone until it exits or the request is aborted.
 pub(super) fn run(command: &mut Command, abort: &AtomicBool, sink: Sink<'_>) -> io::Result<()> {
     let messages = File::from(rustix::fs::memfd_create(
         "rclone",
@@ -67,8 +68,8 @@ pub(super) fn run(command: &mut Command, abort: &AtomicBool, sink: Sink<'_>) -> 
         Some(_) | None => {
             let words = command
                 .get_args()
-                .filter(|it| !it.as_encoded_bytes().starts_with(b"--"));
-            let line = Vec::from_iter(words.map(|it| format!("{it:?}"))).join(" ");
+                .filter(|argument| !argument.as_encoded_bytes().starts_with(b"--"));
+            let line = Vec::from_iter(words.map(|argument| format!("{argument:?}"))).join(" ");
             Err(io::Error::other(format!(
                 "`rclone {line}` has failed ({status}): {}",
                 cause_in(messages)?

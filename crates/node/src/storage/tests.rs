@@ -83,7 +83,7 @@ fn a_file_is_replaced_only_by_a_later_submit_of_its_writer() {
         );
         let is_replaced = model
             .get(name)
-            .is_none_or(|it| it.0 == who && it.1 / 10 < task / 10);
+            .is_none_or(|last_write| last_write.0 == who && last_write.1 / 10 < task / 10);
         if who == "rm" {
             fs::remove_file(site.path(name)).ok();
             model.remove(name);
@@ -103,7 +103,7 @@ fn a_file_is_replaced_only_by_a_later_submit_of_its_writer() {
         }
         assert_eq!(
             fs::read_to_string(site.path(name)).ok().as_ref(),
-            model.get(name).map(|it| &it.2)
+            model.get(name).map(|last_write| &last_write.2)
         );
         assert_eq!(fs::read_dir(site.path("")).unwrap().count(), model.len());
     }

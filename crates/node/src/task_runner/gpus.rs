@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use crate::host::{Grant, claim_name, is_batch_job, read_output, variable};
 
-/// Names the workers that divide the devices of a host, where no batch system does.
+/// The variable that names a group of workers that share a host's GPUs without a batch system.
 const GROUP: &str = "MUSTER_GPU_GROUP";
 const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
 /// On AMD GPUs, these variables index into the devices selected by [`ROCR`].
 const AFTER_ROCR: [&str; 3] = [CUDA, "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
-/// What batch systems tell a job without GPUs: Slurm, and HTCondor.
+/// The values that Slurm and HTCondor set for a job without GPUs.
 const NO_DEVICE: [&str; 4] = ["", "-1", "NoDevFiles", "10000"];
 
 /// A worker's GPUs, as named in variables such as `CUDA_VISIBLE_DEVICES`.
@@ -152,7 +152,7 @@ impl Gpus {
             (false, _) => (&[CUDA], nvidia),
         };
         gpus.variables = names.iter().map(|name| (*name, Vec::new())).collect();
-        // A job that is told of no device has none, whatever its host has.
+        // A batch job without assigned devices gets no GPUs, even if its host has some.
         gpus.with_count(wanted.unwrap_or(if is_batch_job(variable) { 0 } else { found }))
     }
 
@@ -275,7 +275,7 @@ fn count_devices(dir: &Path, prefix: &str) -> u32 {
     numbers.count() as u32
 }
 
-/// Returns the devices that the value of such a variable names. What follows an invalid name does not count.
+/// Parses a device list such as `CUDA_VISIBLE_DEVICES`, stopping at the first `NO_DEVICE` entry.
 fn names(value: &str) -> Vec<String> {
     let names = value.split(',').map(str::trim);
     names
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_told_its_devices_as_their_maker_counts_them() {
+    fn device_variables_follow_vendor_numbering() {
         let both = [(CUDA, "4,5,6"), (ROCR, "4,5,6")];
         let told = |devices: &[&str]| gpus(&both, devices, None).environment(&[1, 2]);
         assert_eq!(

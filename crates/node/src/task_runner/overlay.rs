@@ -8,19 +8,17 @@ use muster_executor::{Confinement, RunSpec, UserNamespace};
 /// When to give an attempt a user namespace, so that its large inputs need not be copied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overlay {
-    /// Never.
     Never,
     /// If a copy in each slot would exceed the cache, or half of the free disk.
     #[default]
     Auto,
-    /// Whenever it has large inputs.
+    /// Whenever the attempt has large inputs.
     Always,
 }
 
-/// The rule of one worker.
+/// A worker's policy for overlay mounts.
 #[derive(Clone, Copy, Debug)]
 pub struct OverlayRule {
-    /// The choice of its operator.
     pub when: Overlay,
     /// The bytes that the copies of all slots may take.
     pub copies_bytes_max: u64,
@@ -36,7 +34,7 @@ impl OverlayRule {
         cores_milli: 0,
     };
 
-    /// Returns what the supervisor of a run may have.
+    /// Returns whether a run's supervisor should create a user namespace for an overlay.
     pub(super) fn namespace_for(&self, run: &RunSpec) -> UserNamespace {
         let slots = self.cores_milli / run.shared.cores_milli.max(1);
         let copies = || run.overlay_bytes().saturating_mul(slots.max(1).into());
@@ -53,7 +51,7 @@ impl OverlayRule {
     }
 }
 
-/// What the supervisors of a slot have got, by what they were allowed.
+/// The confinement that a slot's supervisors obtained for each `UserNamespace` setting.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct KnownConfinements {
     as_configured: Option<Confinement>,

@@ -8,8 +8,8 @@ use tempfile::TempDir;
 
 use crate::host::{is_batch_job, real_program, variable};
 
-/// Numbers of threads that would override `OMP_NUM_THREADS`, or stand for it. HTCondor and Slurm
-/// set most of them to the cores of the whole job.
+/// Thread-count variables that override or replace `OMP_NUM_THREADS`. HTCondor and Slurm set most
+/// of them to the cores of the whole job.
 pub(super) const THREAD_COUNTS: [&str; 17] = [
     "OMP_THREAD_LIMIT",
     "OPENBLAS_NUM_THREADS",
@@ -53,7 +53,7 @@ const IGNORE_JOB: [(&str, &str); 5] = [
     ("I_MPI_HYDRA_BOOTSTRAP", "fork"),
 ];
 
-/// What a worker's batch job means for the programs of its tasks.
+/// Settings for `mpirun` and `srun` that depend on the worker's batch job.
 #[derive(Debug, Default)]
 pub(super) struct Launchers {
     is_in_job: bool,
@@ -93,7 +93,7 @@ impl Launchers {
         self.srun_dir.is_some()
     }
 
-    /// Puts that `srun` first into the search path among `variables`.
+    /// Prepends the directory of the `srun` wrapper to `PATH` in `variables`.
     pub fn extend_path(&self, variables: &mut [(String, String)]) {
         let path = variables.iter_mut().rfind(|(name, _)| name == "PATH");
         if let (Some((_, path)), Some(dir)) = (path, &self.srun_dir) {

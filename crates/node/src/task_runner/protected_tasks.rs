@@ -6,12 +6,12 @@ use muster_executor::file_access::FileAccess;
 use muster_proto::protection::Protection;
 use muster_proto::task::Template;
 
-/// The limits of a worker's tasks, and the person whose account the worker has.
+/// File access restrictions for a worker's tasks.
 #[derive(Clone, Debug)]
 pub struct TaskProtection {
-    /// The limits.
     pub access: Arc<FileAccess>,
-    /// The person, if it is known. Their tasks are free unless all are confined.
+    /// The person whose account runs the worker, if known. That person's tasks are unrestricted
+    /// unless all tasks are confined.
     pub own_person: Option<String>,
 }
 

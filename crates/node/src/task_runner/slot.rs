@@ -51,15 +51,15 @@ struct SupervisorConnection {
     /// The fork server that has started the supervisor.
     server: u32,
     confinement: Confinement,
-    /// Whether it has a user namespace only for the sake of an overlay.
+    /// Whether the supervisor has a user namespace only to mount an overlay.
     is_for_overlay: bool,
-    /// A run for which it has to be replaced.
+    /// A pending run that needs a supervisor with a different namespace.
     unsuited: Option<ToSupervisor>,
     decoder: Decoder,
     buffer: Vec<u8>,
     /// Buffer for encoded requests.
     frame: Vec<u8>,
-    /// What the supervisor knows that its runs have in common.
+    /// The `SharedSpec` last sent to the supervisor.
     shared: Arc<SharedSpec>,
     /// Runs that the supervisor was given and has not reported as finished.
     runs: VecDeque<AssignedRun>,
@@ -81,7 +81,9 @@ impl SlotTask {
     pub(super) async fn serve(mut self) {
         let mut supervisor: Option<SupervisorConnection> = None;
         loop {
-            let unsuited = supervisor.as_mut().and_then(|it| it.unsuited.take());
+            let unsuited = supervisor
+                .as_mut()
+                .and_then(|connection| connection.unsuited.take());
             let result = match (&mut supervisor, unsuited) {
                 (_, Some(request)) => {
                     supervisor = None;
@@ -135,7 +137,7 @@ impl SlotTask {
         match self.connect(namespace).await {
             Ok((stream, server, confinement)) => {
                 self.confinements.note(namespace, confinement);
-                // It has removed the copies of the one before it.
+                // A new supervisor removes its predecessor's input copies.
                 self.report_copies(0).await;
                 let connection = supervisor.insert(SupervisorConnection {
                     stream,
@@ -316,7 +318,8 @@ impl SlotTask {
     /// Returns whether a run needs a supervisor with a user namespace and has none, or the reverse.
     fn needs_other(&mut self, connection: &SupervisorConnection, request: &ToSupervisor) -> bool {
         let present = connection.confinement;
-        (self.namespace_for(request)).is_some_and(|it| self.confinements.needs_other(it, present))
+        (self.namespace_for(request))
+            .is_some_and(|namespace| self.confinements.needs_other(namespace, present))
     }
 
     async fn connect(
@@ -357,7 +360,8 @@ fn signal_spread(end: Option<&AttemptEnd>) -> Option<Duration> {
         {
             Duration::from_secs(1)
         } else {
-            // Some programs exit with a code of their own. Usually the worker has its signal before its tasks.
+            // Some programs catch the signal and exit with their own status. The worker usually
+            // receives the signal before its tasks, so a short wait suffices.
             Duration::from_millis(20)
         },
     )
@@ -446,7 +450,7 @@ mod tests {
             signal_spread(Some(&AttemptEnd::Ran(Arc::new(ran))))
         };
         let held_back = |ms| Some(Duration::from_millis(ms));
-        // SIGTERM and SIGXCPU, and what shells make of them.
+        // SIGTERM and SIGXCPU, and the exit statuses that shells report for them.
         for told in [15, 24] {
             assert_eq!(spread(Err(Failure::Signal(told))), held_back(1_000));
             assert_eq!(spread(Err(Failure::Exit(128 + told))), held_back(1_000));

@@ -94,7 +94,7 @@ pub(super) fn shared_spec(
     gpus: Vec<(&'static str, String)>,
 ) -> SharedSpec {
     let mut shared = SharedSpec {
-        // The command line of a server is its whole program, as a rule.
+        // Share a function server's command line, which usually contains its whole program.
         argv: match start.call {
             Some(_) => start.argv.clone(),
             None => Argv::default(),
@@ -153,10 +153,10 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &Bas
     run.inputs.clone_from(&start.inputs);
     run.direct_inputs.clone_from(&start.direct_inputs);
     run.made_inputs.clone_from(&start.made_inputs);
-    run.checkpoint = start.checkpoint.as_ref().map(|it| {
+    run.checkpoint = start.checkpoint.as_ref().map(|checkpoint| {
         Box::new(CheckpointSpec {
-            previous: it.previous.clone(),
-            stop_after: it.stop_after,
+            previous: checkpoint.previous.clone(),
+            stop_after: checkpoint.stop_after,
             shares_signals: base_env.belongs_to_site(),
         })
     });
@@ -188,7 +188,7 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     ];
     let mut all = base_env.variables.clone();
     if start.in_place.is_none() {
-        // The user's shell was somewhere else.
+        // The inherited working directory does not apply in a sandbox.
         all.retain(|(name, _)| !matches!(name.as_str(), "PWD" | "OLDPWD"));
     } else if base_env.belongs_to_site() {
         // The user's own environment comes with the task.
@@ -219,7 +219,8 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     all
 }
 
-/// Returns the variables that describe the attempt. A server outlives the one it is started for, and has none.
+/// Returns the variables that describe the attempt. A function server gets none, because it
+/// outlives the attempt.
 fn attempt_variables(start: &StartRun) -> Vec<(String, String)> {
     if start.call.is_some() {
         return Vec::new();
@@ -297,7 +298,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         ExitReason::InputMissing(name) => Err(Failure::InputMissing(name)),
         ExitReason::TooMuchOutput => Err(Failure::TooMuchOutput),
         ExitReason::Stopped => Err(Failure::Cancelled),
-        // It did not run, or is not needed.
+        // The attempt did not run, or its result is not needed.
         ExitReason::Cancelled => return Some(AttemptEnd::Lost(Loss::Evicted)),
         ExitReason::Recalled => return None,
         ExitReason::NoSpace => return Some(AttemptEnd::TooLarge(finished.disk_bytes)),
@@ -355,8 +356,8 @@ fn missing_output(missing: &MissingOutput) -> Failure {
     }
 }
 
-/// Returns whether a program may start elsewhere that this host could not start: it has no memory, processes or files left, or
-/// its disk or file server fails.
+/// Returns whether `errno` indicates a host problem, so that the program may start elsewhere:
+/// exhausted memory, processes or file descriptors, or a failing disk or file server.
 fn lacks_resources(errno: i32) -> bool {
     let host_errors = [
         Errno::NOMEM,

@@ -35,9 +35,9 @@ enum Rule {
     NoUdp,
     /// Stalls a TCP connection at its first jumbo frame.
     SmallTcpPackets,
-    /// Closes each TCP connection after so many bytes.
+    /// Closes each TCP connection after this many bytes.
     CutTcp(usize),
-    /// Changes a byte of each TCP connection after so many.
+    /// Corrupts each TCP connection after this many bytes.
     CorruptTcp(usize),
 }
 

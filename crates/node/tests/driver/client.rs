@@ -62,7 +62,7 @@ async fn a_submit_is_cut_into_frames_and_its_tasks_stay_in_order() {
 }
 
 #[tokio::test]
-async fn a_submit_that_a_crash_cut_off_is_said_again_with_its_number() {
+async fn interrupted_submit_is_resent_with_the_same_sequence() {
     let world = World::new();
     let mut master = world.master();
     let client = connect(&world, &master).await;
@@ -117,7 +117,7 @@ async fn an_outcome_is_handed_over_once_however_often_the_master_restarts() {
 }
 
 #[tokio::test]
-async fn questions_have_answers() {
+async fn concurrent_requests_get_their_replies() {
     let world = World::new();
     let mut master = world.master();
     let client = connect(&world, &master).await;

@@ -276,7 +276,7 @@ async fn versions_that_do_not_overlap_are_a_refusal_on_both_sides() {
             .expect("written");
         assert_eq!(link.closed().await, CloseReason::Closed(CloseCode::Version));
     }
-    // The state machine was told of none of them.
+    // The state machine saw neither of the refused links.
     world.raw(Role::Worker, "good", &master).await;
     assert_eq!(master.hears_up().await.1.name, "good");
 }

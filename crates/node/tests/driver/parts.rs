@@ -114,7 +114,7 @@ async fn contents_are_served_while_they_arrive() {
     let bytes = pattern(7, 24 << 20);
     let digest = hold(&master.store, &bytes);
     ask(&foreman, to_master, digest, bytes.len()).await;
-    // Its state machine is told that it may forward tasks that need the contents.
+    // The foreman's state machine learns that it may forward tasks that need the file.
     while !matches!(foreman.hears().await, Input::Arriving { digest: begun } if begun == digest) {}
     ask(&worker, to_foreman, digest, bytes.len()).await;
 

@@ -339,7 +339,7 @@ impl Raw {
 
     pub async fn frame(&mut self) -> Frame {
         loop {
-            // The driver sends these by itself.
+            // Skip `Addresses` frames, which the driver sends on its own.
             let frame = self.any_frame().await;
             if !matches!(frame, Frame::Addresses(_)) {
                 return frame;

@@ -91,7 +91,8 @@ fn compare(left: &Value, comparison: Comparison, right: &Value) -> Option<bool> 
     }
 }
 
-/// A parser by recursive descent. Each method takes what it parses from `rest`, or returns nothing where it stops.
+/// A recursive-descent parser. Each method consumes tokens from `rest`, and returns `None` on a
+/// syntax error.
 struct Parser<'a> {
     rest: &'a [&'a str],
     nesting: usize,
@@ -104,7 +105,7 @@ impl Parser<'_> {
         })
     }
 
-    /// Parses one part or several, between which one of `operators` stands.
+    /// Parses one or more parts separated by `operators`.
     fn joined(
         &mut self,
         operators: [&str; 2],
@@ -175,7 +176,7 @@ const COMPARISONS: [(&str, Comparison); 6] = [
     (">=", Ordering::is_ge),
 ];
 
-/// Parentheses within each other.
+/// The maximum nesting depth of parentheses.
 const NESTING_MAX: usize = 32;
 
 #[cfg(test)]

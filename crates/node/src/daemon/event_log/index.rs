@@ -7,10 +7,10 @@ use std::ops::{Range, RangeInclusive};
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::TaskRecord;
 
-/// The places of the lines of ended tasks, the times of submits, and the new numbers of tasks that run again.
+/// Line positions of finished tasks, submit times, and the new ids of retried tasks.
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    /// The lines of successive tasks, by the number of the first divided by their count.
+    /// Line positions in chunks, keyed by task id divided by `CHUNK_TASKS`.
     ended: BTreeMap<u64, Box<[Line; CHUNK_TASKS]>>,
     /// Submits: the last task and the time in milliseconds since 1970, by the first task.
     submits: BTreeMap<TaskId, (TaskId, u64)>,
@@ -18,7 +18,7 @@ pub(super) struct Index {
     retried: BTreeMap<TaskId, TaskId>,
 }
 
-/// The place of a line in the file. Without a line, it has no bytes.
+/// A line's position in the file. Zero `bytes` means that there is no line.
 #[derive(Clone, Copy, Debug, Default)]
 struct Line {
     start: u32,
@@ -39,7 +39,7 @@ impl Index {
         }
     }
 
-    /// Removes the lines of ended tasks from a place in the file on.
+    /// Forgets the lines at or after the offset `start`.
     pub(super) fn remove_from(&mut self, start: u64) {
         for line in self.ended.values_mut().flat_map(|chunk| chunk.iter_mut()) {
             if u64::from(line.start) >= start {
@@ -98,19 +98,21 @@ impl Index {
         (task <= *last).then_some(*at_ms)
     }
 
-    /// Removes the end of a run by its worker's clock if the run would have begun before its submit.
-    /// That clock is wrong.
-    pub(super) fn without_early_run(&self, mut record: TaskRecord) -> TaskRecord {
+    /// Clears `run_ended_ms` if it implies that the task started before it was submitted, which
+    /// means that the worker's clock is wrong.
+    pub(super) fn without_impossible_end_time(&self, mut record: TaskRecord) -> TaskRecord {
         let earliest = |submitted_ms: u64| submitted_ms.saturating_add(record.wall.0 / 1_000);
         let is_possible = |ended_ms: &u64| {
             let submitted_ms = self.submitted_ms(record.task);
-            submitted_ms.is_some_and(|it| earliest(it) <= ended_ms.saturating_add(MERGED_MS))
+            submitted_ms.is_some_and(|submitted_ms| {
+                earliest(submitted_ms) <= ended_ms.saturating_add(MERGED_MS)
+            })
         };
         record.run_ended_ms = record.run_ended_ms.filter(is_possible);
         record
     }
 
-    /// Adds to a record what other lines say of its task.
+    /// Fills in a record's submit time and retry id.
     pub(super) fn complete(&self, record: TaskRecord) -> TaskRecord {
         TaskRecord {
             submitted_ms: self.submitted_ms(record.task),
@@ -120,9 +122,9 @@ impl Index {
     }
 }
 
-/// Time between submits that have one entry in the index.
+/// Consecutive submits within this time share one index entry.
 const MERGED_MS: u64 = 100;
-/// Tasks whose places are kept together.
+/// Line positions per chunk.
 const CHUNK_TASKS: usize = 256;
 
 fn place_in_chunk(task: TaskId) -> usize {
@@ -142,7 +144,7 @@ mod tests {
                 r#"{{"task":1,"state":"done","wall":3000000,"run_ended_ms":{run_ended_ms}}}"#
             );
             let record = serde_json::from_str(&line).expect("a record");
-            index.without_early_run(record).run_ended_ms
+            index.without_impossible_end_time(record).run_ended_ms
         };
 
         assert_eq!([kept(53_000), kept(51_000)], [Some(53_000), None]);

@@ -9,8 +9,8 @@ use muster_proto::wire::{EventLines, LogPosition};
 use super::EventLog;
 
 impl EventLog {
-    /// Returns the lines behind a position. The position may be of an earlier form of the file, or
-    /// of the primary's copy of it.
+    /// Returns the lines after `position`, which may refer to an earlier version of the file or to
+    /// the primary's copy.
     pub(super) fn read_lines(&self, position: LogPosition) -> io::Result<EventLines> {
         let found = self.locate(position)?;
         let mut lines = EventLines {
@@ -35,7 +35,7 @@ impl EventLog {
             if text.len() <= PART_BYTES_MAX {
                 lines.text.extend([&text, "\n"]);
             }
-            lines.end = position_behind(lines.end.offset, &line);
+            lines.end = position_after(lines.end.offset, &line);
             line.clear();
         }
         Ok(lines)
@@ -50,7 +50,7 @@ impl EventLog {
         if let Some(start) = wanted.offset.checked_sub(line.len() as u64)
             && wanted.offset <= self.bytes
             && self.file.read_exact_at(&mut line, start).is_ok()
-            && position_behind(start, &line) == wanted
+            && position_after(start, &line) == wanted
         {
             return Ok(Some(wanted));
         }
@@ -58,7 +58,7 @@ impl EventLog {
         line.clear();
         while reader.read_until(b'\n', &mut line)? > 0 {
             if line.len() == wanted.line_bytes as usize {
-                let found = position_behind(offset, &line);
+                let found = position_after(offset, &line);
                 if found.line_hash == wanted.line_hash {
                     return Ok(Some(found));
                 }
@@ -70,8 +70,8 @@ impl EventLog {
     }
 }
 
-/// Returns the position behind a line that begins at `start`.
-fn position_behind(start: u64, line: &[u8]) -> LogPosition {
+/// Returns the position just after a line that begins at `start`.
+fn position_after(start: u64, line: &[u8]) -> LogPosition {
     let mut hash = [0; 8];
     hash.copy_from_slice(&blake3::hash(line).as_bytes()[..8]);
     LogPosition {

@@ -65,7 +65,7 @@ impl LocalEffects<LogRequest> for EventLogHandle {
         } = request
             && self.disk.is_stalled()
         {
-            // Views can do without these summaries, and have to show the stall.
+            // Answer at once: status views must show the stall, and can omit these summaries.
             let frame = InspectReply {
                 ask,
                 answer: Answer::Unavailable,
@@ -177,7 +177,7 @@ fn answer(log: Option<&EventLog>, question: LogQuestion) -> io::Result<Answer> {
 }
 
 impl EventLog {
-    /// Adds to a record of the master's state what the log says of its task.
+    /// Fills in a record from the master's state with the logged submit time and retry id.
     fn complete(&self, record: TaskRecord) -> TaskRecord {
         let retried_as = record.retried_as;
         let record = self.index.complete(record);
@@ -188,8 +188,9 @@ impl EventLog {
     }
 }
 
-/// Returns the first tasks of a list. The state's records of `ended` tasks count if the log has none,
-/// and say what can change after the end.
+/// Merges logged records with the master's records, and returns as many as fit in a frame. An
+/// `ended` record replaces a missing log record, and updates the fields that can change after a
+/// task finishes.
 fn merge(
     log: Option<&EventLog>,
     mut tasks: BTreeMap<TaskId, TaskRecord>,

@@ -6,7 +6,7 @@ use muster_proto::logs::failure_groups::FailureGroups;
 use muster_proto::logs::load_history::{LoadHistory, LoadSample};
 use muster_proto::logs::task_record::TaskRecord;
 
-/// A fold of the log.
+/// Aggregates over all lines of the log.
 #[derive(Debug, Default)]
 pub(super) struct Summary {
     pub history: LoadHistory,

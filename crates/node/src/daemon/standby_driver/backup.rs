@@ -29,23 +29,19 @@ use crate::copy_request::{CopyRequestError, ask};
 /// A summary of a backup's contents.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct BackupContents {
-    /// The name of the project.
     pub project: String,
     /// The time of the backup in milliseconds since 1970.
     pub at_ms: u64,
-    /// The epoch of the master.
     pub epoch: u32,
     /// The tasks that were submitted.
     pub submitted: u64,
-    /// The last of them.
+    /// The last task that was submitted.
     pub last_task: Option<TaskId>,
     /// The tasks without an outcome.
     pub open: u64,
     /// The outcomes that their users have not taken.
     pub undelivered: u64,
-    /// The files.
     pub files: u64,
-    /// Their bytes.
     pub file_bytes: u64,
     /// The outputs that sites keep, which the backup only names.
     pub site_outputs: u64,
@@ -56,32 +52,22 @@ pub struct BackupContents {
 /// The reason why a backup cannot be written or restored.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The master does not send it.
+    /// The request to the master failed.
     #[error(transparent)]
     Request(#[from] CopyRequestError),
-    /// The master has stopped sending it.
+    /// The transfer ended before the backup was complete.
     #[error("the backup was interrupted, and nothing was written; the master's log may say why")]
     Interrupted,
     /// A file or directory cannot be read or written.
     #[error("{}: {source}", path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// The file is something else.
+    File { path: PathBuf, source: io::Error },
+    /// The file is not in a known backup format.
     #[error(
         "{} is not a master's backup, or a later release wrote it; the file was not changed", .0.display())]
     NotABackup(PathBuf),
     /// The file is truncated or changed.
     #[error("the backup {} is damaged: {why}", path.display())]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
+    Damaged { path: PathBuf, why: String },
     /// The backup is not of the project that was named.
     #[error("this is a backup of the project {0}")]
     OtherProject(String),
@@ -149,7 +135,7 @@ pub async fn write(
 /// # Errors
 /// See [`BackupError`].
 pub fn inspect(path: &Path) -> Result<BackupContents, BackupError> {
-    read_coverage(&mut open(path)?).map_err(|error| {
+    read_contents(&mut open(path)?).map_err(|error| {
         let why = if error.kind() == io::ErrorKind::UnexpectedEof {
             "the file is incomplete".to_owned()
         } else {
@@ -213,7 +199,7 @@ fn open(path: &Path) -> Result<ItemReader<BufReader<File>>, BackupError> {
     Ok(ItemReader::hashing(input))
 }
 
-fn read_coverage(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents> {
+fn read_contents(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents> {
     let (mut coverage, mut state, mut files) = (
         BackupContents::default(),
         DurableState::default(),
@@ -241,7 +227,7 @@ fn read_coverage(items: &mut ItemReader<impl Read>) -> io::Result<BackupContents
             "the project name is invalid, or data follows the end marker",
         ));
     }
-    // Only now are the records known to be a master's records.
+    // Decode the records only after the checksum has been verified.
     for record in records {
         state.apply(&MasterEvent::decode(&record).map_err(io::Error::other)?);
     }

@@ -13,18 +13,19 @@ use crate::daemon::{DaemonError, state};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(in crate::daemon) enum CopyRole {
-    /// A primary whose place no standby can have taken. It starts without the catalog.
+    /// A primary that no standby can have replaced, so it may start without the catalog.
     #[default]
     Alone,
     /// A primary whose standby may be in sync, or may have taken over.
     Paired,
-    /// A standby's copy, with the mirror that it is, unless a snapshot was interrupted.
+    /// A standby's copy. The mirror id is `None` if a snapshot was interrupted.
     Mirror(Option<MirrorId>),
-    /// A primary that has learned of a successor, for this reason. A restart would outrank that.
+    /// A primary that has been replaced, with the reason. It must not restart, because it would
+    /// outrank its successor.
     Replaced(String),
 }
 
-/// The file, and what it says. A directory without one is [`CopyRole::Alone`].
+/// The role file and its contents. A directory without the file is [`CopyRole::Alone`].
 #[derive(Debug)]
 pub(in crate::daemon) struct RoleFile {
     dir: PathBuf,
@@ -34,9 +35,9 @@ pub(in crate::daemon) struct RoleFile {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Stored {
     role: CopyRole,
-    /// Identifies the directory of the journal, so that a copy of a mirror is not taken for it.
+    /// Identifies the journal's directory, to tell a mirror from a copy of that mirror.
     location: u64,
-    /// Drawn with each snapshot. Directories of two hosts may have the same location.
+    /// A new random value for each snapshot, because `location` may be equal on two hosts.
     nonce: u64,
     /// Whether the last start had `--take-over`. A service repeats that at each restart.
     #[serde(default)]

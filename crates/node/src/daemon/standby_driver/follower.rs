@@ -44,7 +44,7 @@ pub(super) struct Follower {
     pub own_addresses: OwnAddresses,
     /// Whether the primary could connect to `own_addresses` at the last check.
     pub is_reachable: AtomicBool,
-    /// Is locked as long as a thread writes to it.
+    /// Locked while a thread writes to the directory.
     pub dir: Arc<Mutex<MirrorDir>>,
     pub events: mpsc::Sender<FollowerEvent>,
 }
@@ -81,7 +81,7 @@ impl From<TransferError> for MirrorError {
 impl Follower {
     /// Runs until it is aborted. The last known addresses serve while the catalog is unreachable.
     pub async fn run(self) {
-        let (mut addresses, mut said) = (Vec::new(), String::new());
+        let (mut addresses, mut logged_error) = (Vec::new(), String::new());
         for round in 0.. {
             if let Ok(found) = find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await {
                 addresses = found;
@@ -97,12 +97,12 @@ impl Follower {
                 None => MirrorError::NoPrimary,
             };
             let why = error.to_string();
-            if why != said || matches!(error, MirrorError::Ended) {
+            if why != logged_error || matches!(error, MirrorError::Ended) {
                 tracing::warn!(%why,
                     "not connected to a primary; this master takes over if the catalog lists it \
                      as the primary or as an in-sync standby, and otherwise needs --take-over"
                 );
-                said = why;
+                logged_error = why;
             }
             sleep(if matches!(error, MirrorError::Local(_)) {
                 DISK_PAUSE
@@ -175,7 +175,7 @@ impl Follower {
     }
 
     async fn read_signals(&self, receiving: &mut RecvStream) -> Result<(), MirrorError> {
-        // The reply to the request counts as the first.
+        // The reply to the request counts as the first heartbeat.
         self.events
             .send(FollowerEvent::Signal(Signal::Heartbeat))
             .await
@@ -239,5 +239,5 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The pause after a failure of the disk. Each try may cost the primary a snapshot.
 const DISK_PAUSE: Duration = Duration::from_secs(5);
-/// The interval at which a firewall that was closed or opened is noticed.
+/// How often reachability is rechecked, in case firewall rules change.
 const REACH_INTERVAL: Duration = Duration::from_secs(5);

@@ -7,7 +7,6 @@ use muster_proto::Digest;
 use muster_proto::wire::copies::{self, CopyItem, MESSAGE_BYTES_MAX};
 use muster_store::journal::RECORD_BYTES_MAX;
 
-/// Writes items.
 pub(super) struct ItemWriter<W> {
     pub output: W,
     /// The hash of all items so far, if they are a backup.
@@ -124,7 +123,7 @@ impl<R: Read> ItemReader<R> {
     }
 }
 
-/// Returns the error for items that make no sense.
+/// Returns the error for an invalid item.
 pub(super) fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }

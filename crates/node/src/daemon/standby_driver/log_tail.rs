@@ -13,10 +13,11 @@ use serde::Deserialize;
 use super::items::ItemWriter;
 use crate::daemon::event_log;
 
-/// The place in the event log up to which it is sent.
+/// Tracks how much of the event log has been sent.
 pub(super) struct LogTail {
     path: PathBuf,
-    /// The open file and the bytes that are sent of it. A master that drops old lines replaces the file.
+    /// The open file and the number of bytes sent. The master replaces the file when it drops old
+    /// lines.
     file: Option<(File, u64)>,
 }
 
@@ -33,7 +34,7 @@ impl LogTail {
         }
     }
 
-    /// Sends the log from its start, up to the record `last`. The caller ends it.
+    /// Sends the log from its start, up to the record `last`. The caller sends the end marker.
     pub fn send_whole(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
         self.file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -57,7 +58,8 @@ impl LogTail {
         items.write(&CopyItem::LogEnd, &[])
     }
 
-    /// A line about a record that the standby lacks would be wrong there after a take-over.
+    /// Sends lines up to the record `last` only. After a take-over, a later line would describe a
+    /// record that the standby lacks.
     fn send_lines(&mut self, last: Lsn, items: &mut ItemWriter<impl Write>) -> io::Result<()> {
         let Some((file, sent)) = &mut self.file else {
             return Ok(());

@@ -46,7 +46,7 @@ impl MirrorDir {
             .map_err(|source| DaemonError::State { path, source })
     }
 
-    /// Returns the master of which it has a copy.
+    /// Returns the master whose state this directory holds.
     pub fn master(&self) -> Option<MasterId> {
         self.held.map(|(master, _)| master)
     }
@@ -69,7 +69,7 @@ impl MirrorDir {
         ))
     }
 
-    /// Returns the end of its mirror, if it is one.
+    /// Commits, and returns the mirror's position if the directory holds a mirror.
     pub fn position(&mut self) -> io::Result<Option<MirrorPosition>> {
         let durable = self.commit()?;
         Ok(self
@@ -184,7 +184,7 @@ impl MirrorDir {
         }
     }
 
-    /// Moves a state that may have what the primary lacks to a directory of its own.
+    /// Moves the current state to a subdirectory, because it may hold data that the primary lacks.
     fn set_aside(&mut self, epoch: Epoch) -> io::Result<()> {
         let dir = self.writer.dir.clone();
         let aside = tempfile::Builder::new()
@@ -211,7 +211,7 @@ impl MirrorDir {
         let store = fs::read_link(aside.join(crate::daemon::STORE_DIR)).unwrap_or_default();
         if let Some(scratch) = store
             .parent()
-            .filter(|it| it.ends_with(crate::daemon::STORES_DIR))
+            .filter(|parent| parent.ends_with(crate::daemon::STORES_DIR))
             .and_then(Path::parent)
         {
             crate::daemon::store_dir::relocate_store(
@@ -225,7 +225,7 @@ impl MirrorDir {
     }
 }
 
-/// The items after which records are committed although more are waiting.
+/// The most items received between two commits.
 const BATCH_ITEMS_MAX: u64 = 256;
-/// The size of a file for which earlier records do not wait.
+/// Pending records are committed before a file larger than this is received.
 const LARGE_BYTES: u64 = 1 << 20;

@@ -64,7 +64,7 @@ pub(super) fn from_stream(receiving: &mut RecvStream) -> (PipeReader, impl Futur
 }
 
 impl PipeWriter {
-    /// Returns an error if nothing is sent any more.
+    /// Fails if the other end of the pipe is closed.
     pub fn check_open(&self) -> io::Result<()> {
         if self.chunks.is_closed() {
             Err(io::ErrorKind::BrokenPipe.into())

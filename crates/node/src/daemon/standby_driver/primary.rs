@@ -37,7 +37,7 @@ pub(in crate::daemon) struct PrimarySetup<'a> {
     pub common: &'a DaemonOptions,
     pub clock: Clock,
     pub config: PrimaryConfig,
-    /// The catalog that keeps its record. Without one it has no standby.
+    /// The catalog that stores the primary's record. A standby requires a catalog.
     pub catalog: Option<CatalogClient>,
     pub role: RoleFile,
     pub owner: &'a str,
@@ -212,12 +212,12 @@ impl PrimaryTasks {
         ))
     }
 
-    /// Returns what the registration tells that it has lost the name.
+    /// Returns the channel on which the registration reports that the name was lost.
     pub fn name_lost(&self) -> mpsc::Sender<NameRefusal> {
         self.name_lost.clone()
     }
 
-    /// Returns what is told the master's epoch, which a take-over may raise.
+    /// Returns a callback that records the master's epoch, which a take-over may raise.
     pub fn epoch_observer(&self) -> impl Fn(Epoch) + use<> {
         let context = Arc::clone(&self.context);
         move |epoch| context.epoch.store(epoch.0, Ordering::Relaxed)
@@ -249,7 +249,8 @@ impl PrimaryTasks {
     }
 }
 
-/// Stops the master when its name is taken. The master of a program needs no name, and waits until it is free.
+/// Stops the master when its name is taken. An embedded master needs no name, and waits until the
+/// name is free.
 async fn watch_for_successor(
     feed: Arc<MirrorFeed>,
     mut refusals: mpsc::Receiver<NameRefusal>,
@@ -312,7 +313,7 @@ struct PrimaryDriver {
     context: Arc<PrimaryContext>,
     /// Never full, because the machine makes one call at a time.
     jobs: mpsc::Sender<Job>,
-    /// The host of each standby's link, and the way to its task.
+    /// For each standby link, its host and the channel to its task.
     links: BTreeMap<LinkId, (String, mpsc::Sender<Order>)>,
     hand_overs: Vec<oneshot::Sender<CopyRefusal>>,
     stops: Vec<oneshot::Sender<()>>,
@@ -503,5 +504,5 @@ impl PrimaryDriver {
 pub(super) const EVENTS_MAX: usize = 256;
 /// The interval at which a master that cannot acknowledge makes its users ask the catalog.
 const REDIRECT_INTERVAL: Span = Span::secs(5);
-/// The time after which the standby counts again, if an announced stop has not come.
+/// How long an announced stop prevents a take-over.
 const STOP_TIMEOUT: Span = Span::secs(60);

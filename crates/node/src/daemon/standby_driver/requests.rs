@@ -330,7 +330,7 @@ impl Connection {
         }
     }
 
-    /// Whether the owner has allowed the peer's host, or that has the keys of this one.
+    /// Whether the peer's host is an allowed standby host, or has the same key as this host.
     fn is_listed(&self) -> bool {
         let key = self.link.member_key();
         key == self.context.own_key
@@ -406,7 +406,7 @@ impl Connection {
         sending: &mut SendStream,
         mut orders: mpsc::Receiver<Order>,
     ) -> Result<(), TransferError> {
-        // They must not wait behind a large file.
+        // Signals must not queue behind a large file.
         sending.set_priority(1).ok();
         let was_listed = self.is_listed();
         while self.is_listed() || !was_listed {

@@ -92,7 +92,8 @@ impl Sender<'_> {
         Ok((last, sent))
     }
 
-    /// Reads the journal up to its present end at least. A compaction or a write may disturb a try.
+    /// Reads the journal at least up to its current end. Retries, because a concurrent compaction
+    /// or write can make a read fail.
     fn read_journal(&self) -> io::Result<(Vec<Vec<u8>>, Lsn)> {
         let feed = &self.context.feed;
         let mut state = feed.lock();
@@ -170,7 +171,8 @@ impl Sender<'_> {
         Ok(())
     }
 
-    /// Sends contents. Returns false if the store lacks them, or has damaged ones, which the peer drops.
+    /// Sends a stored file. Returns false if it is missing or damaged; the peer discards a damaged
+    /// file.
     fn send_file(&mut self, digest: Digest) -> io::Result<bool> {
         let mut file = match self.context.store.open_object(digest) {
             Err(ContentError::Absent { .. }) => return Ok(false),

@@ -36,7 +36,7 @@ pub(in crate::daemon) async fn run_standby(
     dir.set_took_over(options.start == MasterStart::TakeOver)?;
     remove_stale_address(options);
     let credentials = Arc::new(load_identity(options)?);
-    // It keeps its port for the take-over.
+    // Hold the port, so that it is available for a take-over.
     let mut listener =
         open_acceptor(common, &credentials, &RELATIONS, None)?.map(|acceptor| acceptor.listener);
     let address = listener.as_ref().map(Listener::local_address);
@@ -102,7 +102,7 @@ async fn drive(
         });
         let before = clock.now();
         let input = tokio::select! {
-            // After a pause of this process, heartbeats that have waited count first.
+            // If this process was paused, handle queued heartbeats before the timer.
             biased;
             Some(event) = events.recv() => match event {
                 FollowerEvent::Signal(Signal::Heartbeat) => StandbyInput::Heard,

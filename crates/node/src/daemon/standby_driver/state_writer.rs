@@ -84,7 +84,7 @@ impl StateWriter {
             CopyItem::LogPart => match &mut self.new_log {
                 Some(file) => file.write_all(&payload),
                 None => {
-                    // No line may be there before its record.
+                    // A line must not reach the disk before its journal record.
                     self.commit()?;
                     OpenOptions::new()
                         .append(true)
@@ -144,10 +144,11 @@ impl StateWriter {
         }
     }
 
-    /// The lines of the old event log do not belong to the new journal, so they go first.
+    /// Replaces the journal with the received snapshot. The old event log is emptied first, because
+    /// it does not match the new journal.
     fn install_snapshot(&mut self, last: Lsn) -> io::Result<()> {
         let stored: io::Result<BTreeSet<Digest>> =
-            self.store.list().map(|it| Ok(it?.digest)).collect();
+            self.store.list().map(|object| Ok(object?.digest)).collect();
         self.store.make_durable(&stored?)?;
         File::create(self.dir.join(event_log::FILE_NAME))?.sync_all()?;
         let replaced = self

@@ -56,5 +56,6 @@ impl<M, L, E, C, H> Driver<M, L, E, C, H> {
 
 /// The time that a process that shuts down waits for its peers.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// The time that it then waits for its disk. With a drain timeout of 8 seconds it ends within 10 (D2).
+/// How long shutdown waits for the journal. With a drain timeout of 8 seconds, the process exits
+/// within 10 seconds (D2).
 const JOURNAL_CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
