@@ -88,7 +88,7 @@ def start(id: str, options: dict[str, str], threads: str) -> None:
         env[name] = value or os.environ[name]
     env.update(PATH=f"{STATE}/bin:/usr/bin:/bin", PBS_O_PATH=os.environ["PATH"], PBS_JOBID=id, PBS_NODEFILE=f"{STATE}/{id}.nodes")
     env.update(PBS_ENVIRONMENT="PBS_BATCH", NCPUS=threads, OMP_NUM_THREADS=threads)
-    env.update(PBS_NODENUM="0", PBS_TASKNUM="1", PBS_STAND_IN_NODE="n1")
+    env.update(PBS_NODENUM="0", PBS_TASKNUM="1", PBS_NODE_STAND_IN="n1")
     (STATE / f"{id}.env").write_text(json.dumps(env))
     line = 'trap : TERM; "$1" "$0.SC" > "$0.OU" 2>&1; mv "$0.OU" "$2"; touch "$0.ended"'
     silent: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
@@ -149,7 +149,7 @@ def pbsdsh(words: list[str]) -> None:
     env = json.loads((STATE / f"{os.environ['PBS_JOBID']}.env").read_text())
     tasks = []
     for task, node in enumerate(Path(env["PBS_NODEFILE"]).read_text().split()):
-        env.update(PATH="/bin:/usr/bin", PBS_NODENUM=str(int(node[1:]) - 1), PBS_TASKNUM=f"{task + 2:08X}", PBS_STAND_IN_NODE=node)
+        env.update(PATH="/bin:/usr/bin", PBS_NODENUM=str(int(node[1:]) - 1), PBS_TASKNUM=f"{task + 2:08X}", PBS_NODE_STAND_IN=node)
         tasks.append(subprocess.Popen(getopt.getopt(words, "c:n:svo")[1], cwd=env["HOME"], env=env))
     for process in tasks:
         process.wait()

@@ -55,7 +55,7 @@ class Slurm(Scheduler):
 
 
 class Pbs(Scheduler):
-    location = "$PBS_JOBID/${PBS_STAND_IN_NODE:-$(hostname)}"
+    location = "$PBS_JOBID/${PBS_NODE_STAND_IN:-$(hostname)}"
     suspend, resume, cancel = "qsig -s suspend", "qsig -s resume", "qdel"
 
     def grants(self, site: Site, job: str) -> dict[str, Grant]:
