@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::sort::IndexSort as _;
 
 /// Returns the state directory of the user's foreman of a site, or of the only one.
 pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
@@ -14,7 +13,7 @@ pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
     let mut known: Vec<String> = entries
         .filter_map(|entry| entry.file_name().into_string().ok())
         .collect();
-    known.index_sort();
+    known.sort();
     let has_run = |name: &String| foremen.join(name).join("port").exists();
     if site.is_none() && known.iter().any(has_run) {
         known.retain(has_run);

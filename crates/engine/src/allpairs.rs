@@ -16,7 +16,6 @@ use muster_frontend::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::sort::IndexSort as _;
 use muster_proto::text::escape::escape_control;
 use muster_workflow::pairs::{PairBlock, Pairs, cells};
 
@@ -312,7 +311,7 @@ impl Run<'_> {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             inputs.push(JobFile::path(file, &name));
         }
-        inputs.index_sort_by(|one, other| one.there.cmp(&other.there));
+        inputs.sort_by(|one, other| one.there.cmp(&other.there));
         inputs.dedup_by(|one, other| one.there == other.there);
         let words = [
             "--extra-args",

@@ -11,7 +11,6 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
 use muster_proto::protection::Protection;
-use muster_proto::sort::IndexSort as _;
 use serde::{Deserialize, Serialize};
 
 /// The files that a worker's tasks may access.
@@ -77,7 +76,7 @@ impl Restriction {
         });
         let hidden = rules.hidden.iter().map(PathBuf::from).chain(linked);
         let mut hidden: Vec<PathBuf> = hidden.filter_map(|path| path.canonicalize().ok()).collect();
-        hidden.index_sort();
+        hidden.sort();
         hidden.dedup_by(|below, above| below.starts_with(above));
         let allowed: Vec<(&Path, Access)> = if rules.protection == Protection::Confined {
             let readable = SYSTEM

@@ -17,7 +17,6 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use muster_proto::RelPath;
-use muster_proto::sort::IndexSort as _;
 use muster_store::content::ContentStore;
 use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, flock};
 
@@ -105,7 +104,7 @@ impl SharedTrees {
     fn remove_idle_beyond(&self, bytes_max: u64) -> bool {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut trees = Vec::from_iter(entries.filter_map(|entry| KnownTree::of(entry.path())));
-        trees.index_sort_by_key(|tree| std::cmp::Reverse(tree.used));
+        trees.sort_by_key(|tree| std::cmp::Reverse(tree.used));
         let (mut room, mut kept, mut has_removed) = (bytes_max, 0, false);
         for tree in trees {
             let Some(_lock) = lock(&tree.path, FlockOperation::NonBlockingLockExclusive) else {

@@ -25,7 +25,6 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task::{Argv, InputFile};
 use muster_proto::{Digest, HERE, RelPath};
 use muster_store::content::ContentStore;
@@ -161,7 +160,7 @@ impl SoftwareDir {
         let time = |path: &PathBuf| fs::metadata(path).and_then(|found| found.modified()).ok();
         let mut marks: Vec<(Option<SystemTime>, PathBuf)> =
             marks.map(|path| (time(&path), path)).collect();
-        marks.index_sort();
+        marks.sort();
         let surplus = marks.len().saturating_sub(KEPT_MAX - 1);
         for (_, mark) in marks.into_iter().take(surplus) {
             // The lock is held until the last file is removed.

@@ -5,7 +5,6 @@ use std::collections::{HashMap, HashSet};
 use std::os::fd::{BorrowedFd, OwnedFd};
 
 use muster_proto::RelPath;
-use muster_proto::sort::IndexSort as _;
 use rustix::fs::{AtFlags, FileType, Stat};
 use rustix::io::Errno;
 
@@ -155,7 +154,7 @@ impl StagedFiles {
         });
         let names = deleted.filter_map(|(name, _)| RelPath::of_bytes(name).ok());
         let mut names: Vec<RelPath> = names.filter(|name| name.levels_up() == 0).collect();
-        names.index_sort();
+        names.sort();
         names
     }
 

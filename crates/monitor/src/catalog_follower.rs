@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use muster_node::catalog::{CatalogClient, CatalogError};
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::SiteActivity;
 use muster_report::live::federation::CatalogView;
 use muster_transport::identity::Credentials;
@@ -104,7 +103,7 @@ impl CatalogFollower {
             Some(async { (member.peer.name.clone(), self.role_of(member).await) })
         });
         let mut replicas = join_all(roles).await;
-        replicas.index_sort();
+        replicas.sort();
         self.view.borrow_mut().replicas = replicas;
     }
 

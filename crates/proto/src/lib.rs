@@ -71,7 +71,6 @@ mod resources;
 pub mod rng;
 pub mod served_people;
 pub mod sizes;
-pub mod sort;
 pub mod space;
 pub mod submit;
 pub mod tagged;

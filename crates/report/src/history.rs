@@ -22,7 +22,6 @@ use std::io::{self, BufRead};
 use muster_proto::logs::failure_groups::FailureGroups;
 use muster_proto::logs::load_history::LoadHistory;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
-use muster_proto::sort::IndexSort as _;
 use muster_proto::text::quantity::counted;
 
 pub use buckets::{Buckets, Slots};
@@ -253,7 +252,7 @@ impl History {
     pub fn slowest(&self) -> Vec<SlowTask> {
         let mut slowest: Vec<&(u64, u64, String)> =
             self.slowest.iter().map(|slow| &slow.0).collect();
-        slowest.index_sort_by_key(|(wall_ms, task, _)| (Reverse(*wall_ms), *task));
+        slowest.sort_by_key(|(wall_ms, task, _)| (Reverse(*wall_ms), *task));
         let tasks = slowest.into_iter().map(|(wall_ms, task, what)| SlowTask {
             task: *task,
             wall_ms: *wall_ms,

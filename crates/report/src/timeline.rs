@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::sort::IndexSort as _;
 use serde_json::{Value, json};
 
 use crate::history::{Event, parse_event};
@@ -57,7 +56,7 @@ impl Timeline {
             events.push(
                 json!({"ph": "M", "pid": process, "name": "process_name", "args": {"name": name}}),
             );
-            runs.index_sort_by_key(|run| (run.begin_ms, run.end_ms));
+            runs.sort_by_key(|run| (run.begin_ms, run.end_ms));
             // The end of the last run in each row.
             let mut rows: Vec<u64> = Vec::new();
             for run in runs {

@@ -4,7 +4,6 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 use muster_frontend::to_ranges;
 use muster_proto::TaskId;
-use muster_proto::sort::IndexSort as _;
 
 use crate::fields::{date, memory, or_null, short_time, time_limit};
 use crate::host::user_name;
@@ -106,7 +105,7 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
     if args.json {
         return print(&json::document(jobs.iter().map(json::of_queue)));
     }
-    jobs.index_sort_by_key(|job| job.state() != State::PENDING);
+    jobs.sort_by_key(|job| job.state() != State::PENDING);
     let mut rows: Vec<Row> = Vec::new();
     for listed in jobs {
         let element = listed

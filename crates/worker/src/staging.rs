@@ -6,7 +6,6 @@
 //! the others in again as [`muster_sched::Admission`] finds space.
 
 use muster_proto::TaskKey;
-use muster_proto::sort::IndexSort as _;
 
 use crate::attempts::{AttemptStage, StartPosition};
 use crate::{Effect, Worker, forget};
@@ -56,7 +55,7 @@ impl Worker {
     /// now or later.
     pub(crate) fn park_all_but_first(&mut self, out: &mut Vec<Effect>) -> bool {
         let mut staging = self.positions(|stage| matches!(stage, AttemptStage::Staging { .. }));
-        staging.index_sort();
+        staging.sort();
         // The attempt that starts first keeps what it has, so that one can complete.
         let others = staging.split_off(staging.len().min(1));
         let has_freed = self.free_space(&others, out);

@@ -12,7 +12,6 @@ use muster_node::host::real_program;
 use muster_node::pools::run_command;
 use muster_pool::systems::{CommandLine, Signs};
 use muster_pool::{BatchSystem, Definition};
-use muster_proto::sort::IndexSort as _;
 
 use super::ClusterError;
 
@@ -53,7 +52,7 @@ pub fn detect() -> Result<BatchSystem, ClusterError> {
     );
     installed.retain(|(signs, _)| is_installed(signs.program));
     // Prefer a system whose variable is set, because the user has loaded its module.
-    installed.index_sort_by_key(|(signs, _)| !has_variable(signs));
+    installed.sort_by_key(|(signs, _)| !has_variable(signs));
     let mut silent = None;
     for (signs, system) in installed {
         match list_jobs(&system) {

@@ -13,7 +13,6 @@ use muster_frontend::records::{dirs, site_keys};
 use muster_node::daemon::DaemonError;
 use muster_node::daemon::service_dir::{self, DEFINITION_FILE as FILE};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::sort::IndexSort as _;
 use muster_store::{DirLock, LockError, LockHolder};
 use serde::{Deserialize, Serialize};
 
@@ -388,7 +387,7 @@ pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
         .map(|entry| entry.path())
         .filter(|place| place.join(FILE).exists())
         .collect();
-    places.index_sort();
+    places.sort();
     let read = |place: PathBuf| {
         let path = place.join(FILE);
         let text = fs::read(&path);

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use muster_frontend::describe::directory_entries;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::os_text;
-use muster_proto::sort::IndexSort as _;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;
 use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files};
@@ -142,7 +141,7 @@ fn directory_state(top: &str, own: &OwnFiles<'_>) -> DirectoryState {
                     format!("{name}/{}", os_text::encode(entry.file_name().as_bytes()))
                 }),
             );
-            below.index_sort();
+            below.sort();
         }
         // A directory's modification time reveals deleted files, unless rules write there.
         if name == "."

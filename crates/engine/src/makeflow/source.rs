@@ -11,7 +11,6 @@ use muster_frontend::describe::arguments::plain_text;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
-use muster_proto::sort::IndexSort as _;
 use muster_workflow::makeflow::jx::{self, Decimals, External, Variables};
 use muster_workflow::makeflow::{Graph, Makeflow, from_json, limits, parse};
 use serde_json::Value;
@@ -131,7 +130,7 @@ impl External for Files {
             os_text::encode(name.as_bytes()).into_owned()
         });
         let mut names: Vec<String> = names.collect();
-        names.index_sort();
+        names.sort();
         Ok(names)
     }
 }

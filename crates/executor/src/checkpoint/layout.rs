@@ -9,7 +9,6 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use muster_proto::RelPath;
 use muster_proto::limits::SANDBOX_FILES_MAX;
-use muster_proto::sort::IndexSort as _;
 use muster_store::content::times_of;
 use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags, SeekFrom, Stat};
 use rustix::io::Errno;
@@ -166,7 +165,7 @@ impl Reader<'_> {
             names.push(name.to_owned());
             (names.len() as u64) < SANDBOX_FILES_MAX
         })?;
-        names.index_sort();
+        names.sort();
         for last in &names {
             let path = match parent {
                 [] => last.to_bytes().to_vec(),

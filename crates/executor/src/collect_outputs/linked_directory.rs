@@ -8,7 +8,6 @@ use std::os::fd::{AsFd, OwnedFd};
 use muster_proto::RelPath;
 use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::outcome::DroppedFile;
-use muster_proto::sort::IndexSort as _;
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 
 use super::{Collector, FoundLink, LISTED_MAX, UNNAMED_MAX, resolve_name, store_failure};
@@ -84,7 +83,7 @@ impl Collector<'_> {
     pub(super) fn name_unsearched_links(&mut self) {
         let is_file = |(_, found): (OwnedFd, Stat)| kind_of(&found) != FileType::Directory;
         let mut links = std::mem::take(&mut self.unsearched_links);
-        links.index_sort();
+        links.sort();
         links.dedup();
         links.retain(|name| {
             !self.taken.contains(name)

@@ -5,7 +5,6 @@ use std::mem::MaybeUninit;
 use std::os::fd::AsFd as _;
 
 use muster_proto::outcome::{DropReason, DroppedFile};
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task::OutputFile;
 use muster_proto::{RelPath, os_text};
 use rustix::fs::{AtFlags, FileType};
@@ -70,7 +69,7 @@ impl Collector<'_> {
                 break;
             }
         }
-        found.index_sort_by(|a, b| a.name.cmp(&b.name));
+        found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
 }

@@ -11,7 +11,6 @@ use muster_node::daemon::{StoppedMaster, host_name};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::text::quantity::counted;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, block_on};
@@ -484,7 +483,7 @@ pub fn stored_projects() -> Vec<String> {
     let names = entries.into_iter().flatten().flatten();
     let names = names.filter_map(|entry| entry.file_name().into_string().ok());
     let mut names = Vec::from_iter(names.filter(|name| is_name(name)));
-    names.index_sort();
+    names.sort();
     names
 }
 
@@ -571,7 +570,7 @@ pub fn projects_here() -> Result<Vec<String>, CommandError> {
         .filter_map(|entry| entry.file_name().into_string().ok())
         .filter(|name| is_name(name))
         .collect();
-    names.index_sort();
+    names.sort();
     Ok(names)
 }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use muster_node::catalog::{self, CatalogError, addresses};
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
 use muster_proto::certificates::life_of_derived;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Peer, Role};
 use muster_transport::certificates::peer_at;
@@ -54,7 +53,7 @@ pub fn projects(keys: Option<&Path>) -> Vec<String> {
     if names.is_empty() {
         names.extend(host(keys).iter().flat_map(masters).map(|(_, name)| name));
     }
-    names.index_sort();
+    names.sort();
     names.dedup();
     *known = Some((keys.map(Path::to_owned), names.clone()));
     names

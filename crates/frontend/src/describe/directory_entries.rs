@@ -4,7 +4,6 @@ use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt as _;
 
 use muster_proto::os_text;
-use muster_proto::sort::IndexSort as _;
 
 use crate::describe::sandbox_path::local_path;
 
@@ -31,6 +30,6 @@ pub fn entries_below(
             }
         }
     }
-    entries.index_sort_by(|(a, _), (b, _)| a.cmp(b));
+    entries.sort_by(|(a, _), (b, _)| a.cmp(b));
     entries
 }

@@ -7,7 +7,6 @@ use std::path::Path;
 use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
-use muster_proto::sort::IndexSort as _;
 
 use crate::describe::sandbox_path::{is_pattern, local_path};
 
@@ -48,7 +47,7 @@ pub fn matching_paths(text: &str) -> io::Result<Vec<(String, String)>> {
             )));
         }
     }
-    found.index_sort();
+    found.sort();
     let base = pattern.base();
     let slash = if base.is_empty() { "" } else { "/" };
     Ok(found

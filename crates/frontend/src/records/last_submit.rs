@@ -4,7 +4,6 @@
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::numbering::{Numbering, TaskIdentity};
-use muster_proto::sort::IndexSort as _;
 use muster_proto::submit::{RowRun, SubmitKey};
 use muster_proto::task_set::TaskSet;
 use serde::{Deserialize, Serialize};
@@ -70,7 +69,7 @@ impl LastSubmit {
 
     /// Sets the command's tasks. Each range comes with the number of its first row.
     pub(crate) fn select(&mut self, selection: &mut [(u64, TaskRange)]) {
-        selection.index_sort();
+        selection.sort();
         let joined = selection.chunk_by(|(_, before), (_, next)| before.1.0 + 1 == next.0.0);
         self.ranges = joined
             .map(|ranges| (ranges[0].1.0, ranges[ranges.len() - 1].1.1))

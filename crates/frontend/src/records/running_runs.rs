@@ -5,8 +5,6 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use muster_proto::sort::IndexSort as _;
-
 use crate::records::dirs;
 
 /// A running `muster run` with a federation of its own.
@@ -24,7 +22,7 @@ pub struct RunningRun {
 pub fn running_runs() -> Vec<RunningRun> {
     let runs = dirs::command_dirs().filter_map(|dir| find_run(&dir));
     let mut runs: Vec<RunningRun> = runs.collect();
-    runs.index_sort_by(|a, b| a.name.cmp(&b.name));
+    runs.sort_by(|a, b| a.name.cmp(&b.name));
     runs
 }
 

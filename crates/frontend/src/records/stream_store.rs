@@ -10,7 +10,6 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use muster_proto::sort::IndexSort as _;
 use muster_transport::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
@@ -114,7 +113,7 @@ impl StreamWriter {
             Some((name.ends_with(ENDINGS[1]), name, bytes))
         });
         let mut segments = Vec::from_iter(entries);
-        segments.index_sort();
+        segments.sort();
         let mut total: u64 = segments.iter().map(|(.., bytes)| bytes).sum();
         for (_, name, bytes) in segments {
             if total + 2 * self.bytes_max / SEGMENTS <= self.bytes_max {

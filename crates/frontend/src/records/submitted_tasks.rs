@@ -14,7 +14,6 @@ use std::time::Duration;
 use muster_executor::glob::is_pattern;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
-use muster_proto::sort::IndexSort as _;
 use muster_proto::submit::RowRun;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{Incarnation, MasterId, TaskId};
@@ -290,7 +289,7 @@ impl SubmittedTasks {
             );
             all.extend((age != (None, None)).then_some((age, index)));
         }
-        all.index_sort_by_key(|(age, _)| *age);
+        all.sort_by_key(|(age, _)| *age);
         Ok(all
             .into_iter()
             .rev()
@@ -403,7 +402,7 @@ impl SubmittedTasks {
                         .is_some_and(|identity| identity.incarnation == *incarnation)
             });
         let mut rows = Vec::from_iter(found.map(|(_, (_, rows))| *rows));
-        rows.index_sort_by_key(|rows| rows.first);
+        rows.sort_by_key(|rows| rows.first);
         rows
     }
 

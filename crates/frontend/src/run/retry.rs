@@ -14,7 +14,6 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::outcome::Failure;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task_set::{TaskSet, describe_tasks, tasks_of};
 use muster_proto::text::escape::escape_control;
 use muster_proto::wire::OptionChanges;
@@ -111,7 +110,7 @@ impl Retry<'_> {
             kept.into_iter()
                 .filter(|record| !retried.contains_key(&record.task)),
         );
-        others.index_sort_by_key(|record| record.task);
+        others.sort_by_key(|record| record.task);
         retried.extend(self.submit_again(&others, &amended)?);
         Ok(retried)
     }

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{BATCH_MAX, SUBMITS_BYTES_MAX};
 use muster_proto::reason::Explanation;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::submit::{RowRun, Rows, SubmitKey};
 use muster_proto::task_set::{TaskRange, TaskSet};
 use muster_proto::wire::{QuerySubmit, SubmitInfo, SubmitProgress, SubmitRecord};
@@ -110,7 +109,7 @@ pub(crate) fn submit_progress(state: &DurableState, owner: Option<&str>) -> Vec<
         .union(&latest)
         .map(|name| progress_of(state, owner, name))
         .collect();
-    shown.index_sort_by_key(|submit| submit.ranges.first().copied());
+    shown.sort_by_key(|submit| submit.ranges.first().copied());
     shown
 }
 

@@ -6,7 +6,6 @@ use muster_proto::logs::core_times::CoreTimes;
 use muster_proto::peer::is_name;
 use muster_proto::reason::{NoteKind, Sentence};
 use muster_proto::served_people::OWNER;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::{
     ActivitySummary, Frame, OutputUnavailable, PersonUsage, ReserveState, ReserveStatus,
     StatusReply, TaskCounts,
@@ -170,7 +169,7 @@ impl StatusView<'_> {
             ..usage
         });
         let mut people = Vec::from_iter(named.filter(|person| is_name(&person.name)));
-        people.index_sort_by_key(|person| person.queued + person.running == 0);
+        people.sort_by_key(|person| person.queued + person.running == 0);
         people
     }
 }

@@ -1,7 +1,6 @@
 //! Draws the pages of `muster top`.
 
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::{SubmitProgress, pool_of_worker};
 use muster_report::amounts::{bytes, count, seconds, share};
 use muster_report::escape::escape_control;
@@ -69,7 +68,7 @@ impl View {
     fn draw_overview(&mut self, frame: &mut Frame<'_>, area: Rect) {
         let project = &self.project;
         let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
-        submits.index_sort_by_key(|submit| submit.open == 0);
+        submits.sort_by_key(|submit| submit.open == 0);
         let submits = submits.into_iter().take(usize::from(area.height / 4));
         let reasons = tables::wait_reasons(project)
             .into_iter()

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use muster_proto::logs::task_record::TaskRecord;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::{LinkStatus, WorkerInfo, WorkerKey, WorkerPage, WorkerTask};
 use muster_proto::{Span, TaskId};
 use muster_report::live::LiveProject;
@@ -203,8 +202,8 @@ impl View {
             .filter(|worker| worker_matches(worker, &self.filter))
             .collect();
         match self.sort {
-            Sort::Size => workers.index_sort_by_key(|worker| Reverse(worker.shape.cores_milli)),
-            Sort::Used => workers.index_sort_by_key(|worker| Reverse(worker.used.cores_milli)),
+            Sort::Size => workers.sort_by_key(|worker| Reverse(worker.shape.cores_milli)),
+            Sort::Used => workers.sort_by_key(|worker| Reverse(worker.used.cores_milli)),
             Sort::Name => {}
         }
         workers
@@ -222,7 +221,7 @@ impl View {
             .worker()
             .map(|worker| worker.tasks.clone())
             .unwrap_or_default();
-        tasks.index_sort_by_key(|task| (Reverse(task.run_time.unwrap_or(Span::ZERO)), task.task));
+        tasks.sort_by_key(|task| (Reverse(task.run_time.unwrap_or(Span::ZERO)), task.task));
         tasks
     }
 
@@ -231,9 +230,9 @@ impl View {
         let passes = |link: &&LinkStatus| link.is_below && name_of(link).contains(&self.filter);
         let mut links: Vec<&LinkStatus> = self.project.status.links.iter().filter(passes).collect();
         match self.sort {
-            Sort::Size => links.index_sort_by_key(|link| (Reverse(link.slots), &link.peer)),
-            Sort::Used => links.index_sort_by_key(|link| (Reverse(link.leased), &link.peer)),
-            Sort::Name => links.index_sort_by_key(|link| &link.peer),
+            Sort::Size => links.sort_by_key(|link| (Reverse(link.slots), &link.peer)),
+            Sort::Used => links.sort_by_key(|link| (Reverse(link.leased), &link.peer)),
+            Sort::Name => links.sort_by_key(|link| &link.peer),
         }
         links
     }

@@ -9,7 +9,6 @@ use futures_util::future::join_all;
 use muster_frontend::connect::find_master::MasterLocation;
 use muster_proto::TaskId;
 use muster_proto::limits::TASK_NUMBER_MAX;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task_set::TaskSet;
 use muster_report::live::LiveProject;
 use muster_report::live::federation::Federation;
@@ -184,7 +183,7 @@ impl ServedProjects {
             .iter()
             .map(|follower| follower.project())
             .collect();
-        projects.index_sort_by(|one, other| one.name.cmp(&other.name));
+        projects.sort_by(|one, other| one.name.cmp(&other.name));
         let catalog = self.catalog.as_ref().map(|(catalog, _)| catalog.view());
         let mut distinct: Vec<&LiveProject> = Vec::new();
         for project in &projects {

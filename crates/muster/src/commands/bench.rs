@@ -10,7 +10,6 @@ mod wide_area;
 
 use clap::Subcommand;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::sort::IndexSort as _;
 
 use crate::output::warn_if_unoptimised;
 use crate::simulation::many_workers;
@@ -53,6 +52,6 @@ pub fn run(bench: &Bench) -> Result<(), CommandError> {
 }
 
 fn median(mut of: Vec<f64>) -> f64 {
-    of.index_sort_by(f64::total_cmp);
+    of.sort_by(f64::total_cmp);
     of[of.len() / 2]
 }

@@ -10,7 +10,6 @@ use std::path::Path;
 
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::sort::IndexSort as _;
 use muster_report::amounts;
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
@@ -48,7 +47,7 @@ pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
     let total: u64 = sizes.iter().sum();
     let freed = args.clean.then(|| before.saturating_sub(total));
     let mut rows = Vec::from_iter(places.iter().zip(sizes).filter(|(_, bytes)| *bytes > 0));
-    rows.index_sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+    rows.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let text = if args.json {
         to_json(&rows, total, freed)
     } else {

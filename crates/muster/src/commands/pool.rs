@@ -18,7 +18,6 @@ use muster_frontend::records::dirs;
 use muster_node::pools::{PoolDir, describe};
 use muster_pool::{Definition, Desired};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::sort::IndexSort as _;
 
 use crate::output::print;
 
@@ -104,7 +103,7 @@ impl SiteArgs {
             state_dir: entry.path(),
         });
         let mut sites: Vec<Site> = sites.collect();
-        sites.index_sort_by(|a, b| a.name.cmp(&b.name));
+        sites.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(sites)
     }
 }

@@ -19,7 +19,6 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
 use muster_proto::reason::NoteKind;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::StatusReply;
 use muster_report::live::LiveProject;
 use muster_transport::clock::Clock;
@@ -165,7 +164,7 @@ async fn group_unretried(
         let page = page.unwrap_or_default();
         let Some(last) = page.last() else {
             let mut groups = Vec::from_iter(groups.into_values());
-            groups.index_sort_by_key(|(count, first): &(u64, TaskRecord)| {
+            groups.sort_by_key(|(count, first): &(u64, TaskRecord)| {
                 (Reverse(count - first.repaired), first.task)
             });
             return Ok(groups);

@@ -19,7 +19,6 @@ use muster_node::daemon::task_log_files;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::logs::site_task::SiteTask;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::usage::{Usage, UsageAccount};
 use muster_report::amounts::{count, number};
 use muster_report::escape::escape_control;
@@ -130,7 +129,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         names.chain(numbers.into_iter().take(shown)),
     );
     let mut rows = Vec::from_iter(sums);
-    rows.index_sort_by(|(_, one), (_, other)| other.used.core_time.cmp(&one.used.core_time));
+    rows.sort_by(|(_, one), (_, other)| other.used.core_time.cmp(&one.used.core_time));
     for (key, Sum { used, paid }) in rows {
         let hours = [
             used.core_time,

@@ -7,7 +7,6 @@ use muster_frontend::local::embedded::{ChildProcesses, EmbeddedFederation, Feder
 use muster_frontend::{Client, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task::TaskBody;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::StatusReply;
@@ -208,7 +207,7 @@ fn traffic(status: &StatusReply) -> Vec<LinkTraffic> {
             up_bytes: link.received_bytes,
         })
         .collect();
-    links.index_sort_by(|a, b| a.site.cmp(&b.site));
+    links.sort_by(|a, b| a.site.cmp(&b.site));
     links
 }
 

@@ -8,7 +8,6 @@ use std::sync::{Mutex, PoisonError};
 use crate::output::print_warnings;
 use muster_frontend::describe::arguments::read_measurements;
 use muster_proto::os_text;
-use muster_proto::sort::IndexSort as _;
 use muster_report::escape::escape_control;
 use muster_sim::scenario::{self, Override, Scenario};
 
@@ -144,7 +143,7 @@ fn unknown(name: &str) -> SimError {
         .map(|(known, _)| (similarity(name, known), *known))
         .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
         .collect();
-    near.index_sort_by(|a, b| b.0.total_cmp(&a.0));
+    near.sort_by(|a, b| b.0.total_cmp(&a.0));
     SimError::Unknown {
         name: name.to_owned(),
         near: near

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use muster_proto::Role;
 use muster_proto::limits::ADDRESSES_MAX;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::CloseCode;
 use muster_transport::endpoint::{LinkKind, dial, remember_host_name};
 use muster_transport::identity::Credentials;
@@ -165,7 +164,7 @@ fn interface_addresses(local: SocketAddr) -> Vec<SocketAddr> {
         .map(if_addrs::Interface::ip)
         .filter(is_usable);
     let mut addresses: Vec<SocketAddr> = ips.map(|ip| SocketAddr::new(ip, local.port())).collect();
-    addresses.index_sort_by_key(SocketAddr::is_ipv6);
+    addresses.sort_by_key(SocketAddr::is_ipv6);
     addresses
 }
 

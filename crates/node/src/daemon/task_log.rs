@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use std::thread;
 
 use muster_proto::logs::site_task::SiteTask;
-use muster_proto::sort::IndexSort as _;
 use muster_transport::clock::wall_ms;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
@@ -97,7 +96,7 @@ fn rotate(path: &Path, now_ms: u64) -> io::Result<()> {
     for file in task_log_files(path.parent().unwrap_or(path))? {
         files.push((u64::try_from(file.metadata()?.mtime()).unwrap_or(0), file));
     }
-    files.index_sort();
+    files.sort();
     for (newer, (written_s, file)) in files.iter().rev().enumerate() {
         if newer >= FULL_FILES_MAX || written_s + AGE_MAX_S < now_ms / 1_000 {
             fs::remove_file(file)?;

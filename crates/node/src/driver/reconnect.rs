@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::machine::Relation;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Peer, Role};
@@ -160,7 +159,7 @@ async fn look_up_again(addresses: &mut Vec<SocketAddr>, parent: &Parent) {
     if let Some(name) = &parent.name {
         let mut found = resolve(std::slice::from_ref(name)).await;
         // Earlier releases listen by IPv4 only.
-        found.index_sort_by_key(SocketAddr::is_ipv6);
+        found.sort_by_key(SocketAddr::is_ipv6);
         if !found.is_empty() {
             *addresses = found;
         }

@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use muster_proto::sort::IndexSort as _;
 use muster_store::{FileSystem, FileSystemKind, measure_space};
 use rustix::fs::StatVfsMountFlags;
 
@@ -19,7 +18,7 @@ pub fn job_scratch_dirs() -> Vec<PathBuf> {
             .into_iter()
             .filter_map(|dir| Some((examine(&dir)?.is_remote(), dir))),
     );
-    usable.index_sort_by_key(|(is_remote, _)| *is_remote);
+    usable.sort_by_key(|(is_remote, _)| *is_remote);
     usable.into_iter().map(|(_, dir)| dir).collect()
 }
 

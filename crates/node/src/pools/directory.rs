@@ -6,7 +6,6 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use muster_pool::{Definition, ENDED_MAX, JobEvent, Pool};
-use muster_proto::sort::IndexSort as _;
 use muster_store::{FileError, create_private};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,7 +26,7 @@ impl PoolDir {
         let entries = fs::read_dir(pools).into_iter().flatten().flatten();
         let dirs = entries.map(|entry| PoolDir(entry.path()));
         let mut dirs: Vec<PoolDir> = dirs.filter(PoolDir::exists).collect();
-        dirs.index_sort_by(|a, b| a.0.cmp(&b.0));
+        dirs.sort_by(|a, b| a.0.cmp(&b.0));
         dirs
     }
 
@@ -97,7 +96,7 @@ impl PoolDir {
                 number => ended.push((number, entry.path())),
             }
         }
-        ended.index_sort();
+        ended.sort();
         let more = ended.len().saturating_sub(ENDED_MAX);
         for (_, path) in ended.drain(..more) {
             // What cannot be removed now is removed later.

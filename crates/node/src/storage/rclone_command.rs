@@ -7,7 +7,6 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::AtomicBool;
 
-use muster_proto::sort::IndexSort as _;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
@@ -115,7 +114,7 @@ fn redact(line: &str, secrets: &[String]) -> String {
         .replace(char::is_control, "?");
     let mut secrets = Vec::from_iter(secrets);
     // One secret may contain another.
-    secrets.index_sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     secrets
         .into_iter()
         .fold(line, |line, secret| line.replace(secret, "[secret]"))

@@ -8,7 +8,6 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::outcome::{DropReason, DroppedFile, LowerLimit, Packing, ProcessLimit, ReturnedFile};
-use crate::sort::IndexSort as _;
 use crate::task::{FileAttributes, FileRef, OutputLocation, ThinVec};
 use crate::{Digest, RelPath};
 
@@ -179,7 +178,7 @@ impl<'a> JoinedList<'a> {
                 },
             ));
         }
-        others.index_sort_by_key(|(index, _)| *index);
+        others.sort_by_key(|(index, _)| *index);
         let mut entries = Vec::with_capacity(self.files.len() + others.len());
         let mut files = self.files.iter().map(OutputEntry::from);
         for (index, entry) in others {

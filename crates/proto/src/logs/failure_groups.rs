@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use super::task_record::{TaskRecord, TaskState};
 use crate::TaskId;
-use crate::sort::IndexSort as _;
 use crate::task_set::TaskSet;
 
 /// The failures of a project.
@@ -88,7 +87,7 @@ impl FailureGroups {
                 },
             )
         }));
-        groups.index_sort_by_key(|(count, first)| (Reverse(count - first.repaired), first.task));
+        groups.sort_by_key(|(count, first)| (Reverse(count - first.repaired), first.task));
         groups
     }
 }

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::phase::PhaseCounts;
-use crate::sort::IndexSort as _;
 
 /// What a project did in a span of time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +38,7 @@ impl LoadSample {
     pub fn limit_sites(&mut self) {
         if self.run_ms.len() > SITES_MAX {
             let mut sites = Vec::from_iter(std::mem::take(&mut self.run_ms));
-            sites.index_sort_by_key(|(_, ms)| Reverse(*ms));
+            sites.sort_by_key(|(_, ms)| Reverse(*ms));
             for (rank, (site, ms)) in sites.iter().enumerate() {
                 self.add_run_time(
                     if rank < SITES_MAX - 1 {

@@ -11,7 +11,6 @@ use crate::peer::is_name;
 use crate::phase::Phase;
 use crate::reason::{Note, Sentence};
 use crate::resources::Resources;
-use crate::sort::IndexSort as _;
 use crate::tagged_fields;
 use crate::time::Span;
 
@@ -146,7 +145,7 @@ impl WorkerPage {
             notes.extend(page.notes);
         }
         workers.retain(|worker| end.as_ref().is_none_or(|end| worker.key <= *end));
-        workers.index_sort_by(|one, other| one.key.cmp(&other.key));
+        workers.sort_by(|one, other| one.key.cmp(&other.key));
         tasks_at_sites.truncate(4 * BATCH_MAX);
         notes.truncate(NOTES_MAX);
         let mut page = WorkerPage::of(workers);

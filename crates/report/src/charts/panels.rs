@@ -3,8 +3,6 @@
 
 use std::ops::Range;
 
-use muster_proto::sort::IndexSort as _;
-
 use super::axes::Axes;
 use super::event_marks::{self, EventMark};
 use super::figure::Figure;
@@ -105,7 +103,7 @@ impl Panels {
             .flat_map(|series| &series.points)
             .map(|point| point.0)
             .collect();
-        positions.index_sort_by(f64::total_cmp);
+        positions.sort_by(f64::total_cmp);
         positions.dedup();
         let every = positions.len().div_ceil(TABLE_ROWS_MAX).max(1);
         for &at in positions.iter().rev().step_by(every).rev() {

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::sort::IndexSort as _;
-
 use super::History;
 use super::buckets::SlotChange;
 use super::prediction::{PredictedProgress, Prediction};
@@ -305,7 +303,7 @@ fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
         .iter()
         .filter(|(_, work)| work.done > 0)
         .collect();
-    categories.index_sort_by_key(|(_, work)| std::cmp::Reverse(work.done));
+    categories.sort_by_key(|(_, work)| std::cmp::Reverse(work.done));
     let limits = categories.into_iter().take(LIMITS_MAX).map(|(name, work)| {
         let factor = f64::from(work.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
         let limit = factor * work.run_times.mean();

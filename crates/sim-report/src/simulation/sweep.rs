@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use muster_proto::sort::IndexSort as _;
 use muster_sim::run::RunReport;
 use muster_sim::scenario::{Bytes, Duration, Override, Rate};
 use serde_json::Value;
@@ -272,7 +271,7 @@ impl Sweep {
             }
         }
         for (_, points) in &mut lines {
-            points.index_sort_by(|a, b| a.x.total_cmp(&b.x));
+            points.sort_by(|a, b| a.x.total_cmp(&b.x));
         }
         LinePlot {
             x_title: axis.title.clone(),

@@ -6,8 +6,6 @@
 
 use std::collections::HashSet;
 
-use muster_proto::sort::IndexSort as _;
-
 /// The state of a key: value and version.
 pub type RegisterState = Option<(u64, u64)>;
 
@@ -77,7 +75,7 @@ pub fn is_linearizable(calls: &[Call]) -> bool {
         events.push((call.begun, number, true));
         events.push((call.ended.map_or(u64::MAX, |(at, _)| at), number, false));
     }
-    events.index_sort_by_key(|(at, number, begins)| (*at, !begins, *number));
+    events.sort_by_key(|(at, number, begins)| (*at, !begins, *number));
     Search::new(calls, &events).run()
 }
 

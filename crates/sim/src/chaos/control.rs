@@ -45,6 +45,6 @@ pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
             Time(0) + duration + Span::secs(30),
             UserAction::Update(Box::new(release)),
         ));
-        script.actions.index_sort_by_key(|(at, _)| *at);
+        script.actions.sort_by_key(|(at, _)| *at);
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use muster_proto::certificates::PEOPLE;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::{MasterId, Peer, Resources, Role, Span, TaskId, Time};
 
 use crate::actor::{ActorId, ActorSpec};
@@ -365,7 +364,7 @@ impl ScenarioBuilder<'_> {
         session: u64,
         mut actions: Vec<(Time, user::UserAction)>,
     ) {
-        actions.index_sort_by_key(|(at, _)| *at);
+        actions.sort_by_key(|(at, _)| *at);
         for (_, action) in &actions {
             self.world.observer.note_submit(action);
         }

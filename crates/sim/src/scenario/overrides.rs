@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use muster_proto::sort::IndexSort as _;
 use toml::de::{DeTable, DeValue};
 
 use super::parse::{InvalidScenario, SourceLocation, line_of};
@@ -183,7 +182,7 @@ pub(super) fn variants(text: &str) -> Result<Vec<Variant>, InvalidScenario> {
         let at = name.span().start;
         all.push((at, (name.get_ref().to_string(), flatten(text, table))));
     }
-    all.index_sort_by_key(|(at, _)| *at);
+    all.sort_by_key(|(at, _)| *at);
     Ok(all.into_iter().map(|(_, variant)| variant).collect())
 }
 
@@ -201,7 +200,7 @@ fn flatten(text: &str, table: &DeTable<'_>) -> Vec<(String, String)> {
             }
         }
     }
-    flat.index_sort_by_key(|(at, _)| *at);
+    flat.sort_by_key(|(at, _)| *at);
     flat.into_iter().map(|(_, change)| change).collect()
 }
 

@@ -1,6 +1,5 @@
 //! Suggestions for misspelled words.
 
-use muster_proto::sort::IndexSort as _;
 use strsim::levenshtein;
 
 /// Returns a hint about an unknown `word`: the nearest of `known`, or all of them if none is near.
@@ -20,7 +19,7 @@ pub(super) fn suggest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> S
 /// Returns the words of `known` that are nearest to `word`, quoted.
 pub(super) fn nearest_words<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
     let mut known: Vec<&str> = known.collect();
-    known.index_sort_by_key(|other| levenshtein(word, other));
+    known.sort_by_key(|other| levenshtein(word, other));
     known.truncate(NEAREST_COUNT);
     quote(&known)
 }

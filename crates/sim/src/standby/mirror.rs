@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use muster_proto::machine::Machine;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::copies::{MirrorPosition, Progress, Signal};
 use muster_proto::{CopyId, Digest, Epoch, LinkId, Lsn, MirrorId, Time};
 use muster_standby::{
@@ -111,7 +110,7 @@ impl World {
             Stage::Changes(cursor) => {
                 let mut steps = cursor.next_steps(backlog);
                 if self.mutant == Some(StandbyMutant::RecordBeforeFile) {
-                    steps.index_sort_by_key(|step| matches!(step, Step::File(_)));
+                    steps.sort_by_key(|step| matches!(step, Step::File(_)));
                 }
                 for step in steps {
                     match step {

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 
-use muster_proto::sort::IndexSort as _;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
@@ -114,7 +113,7 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     let preferred = rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider
         .cipher_suites
-        .index_sort_by_key(|suite| suite.suite() != preferred);
+        .sort_by_key(|suite| suite.suite() != preferred);
     Arc::new(provider)
 }
 

@@ -11,7 +11,6 @@ use std::str::FromStr;
 
 use muster_proto::certificates::CertificateRefusal;
 use muster_proto::peer::is_name;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::{Digest, Role};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use serde::{Deserialize, Serialize};
@@ -375,7 +374,7 @@ impl Authority {
                 None => open.push((invitation, 1)),
             }
         }
-        open.index_sort_by_key(|(invitation, _)| invitation.expires_ms);
+        open.sort_by_key(|(invitation, _)| invitation.expires_ms);
         Ok(open)
     }
 

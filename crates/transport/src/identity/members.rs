@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use muster_proto::certificates::person_of;
 use muster_proto::served_people::OWNER;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::{Digest, Peer, Role};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
@@ -58,7 +57,7 @@ impl Authority {
             let member = leaf.ok().and_then(|leaf| self.member_of(&leaf));
             members.extend(member);
         }
-        members.index_sort_by(|a, b| (&a.peer, a.key).cmp(&(&b.peer, b.key)));
+        members.sort_by(|a, b| (&a.peer, a.key).cmp(&(&b.peer, b.key)));
         Ok(members)
     }
 

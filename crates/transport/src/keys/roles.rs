@@ -8,7 +8,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use muster_proto::Role;
-use muster_proto::sort::IndexSort as _;
 
 use super::JoinedHost;
 use crate::identity::{Credentials, IdentityError};
@@ -27,7 +26,7 @@ pub(super) fn open_all(root: &Path) -> Result<Vec<JoinedHost>, IdentityError> {
     {
         roles.extend(JoinedHost::open_role(&entry.path())?);
     }
-    roles.index_sort_by_key(|host| match host.credentials.peer().role {
+    roles.sort_by_key(|host| match host.credentials.peer().role {
         Role::User | Role::Submitter => 0,
         Role::Master => 1,
         Role::Observer => 2,

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 use muster_executor::glob::ExcludedPaths;
 use muster_proto::limits::{LISTED_BYTES_MAX, LISTED_FILES_MAX, SANDBOX_FILES_MAX};
 use muster_proto::os_text;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task::FileAttributes;
 
 /// The contents of an input directory. Names are relative to it, as the file system has them.
@@ -90,7 +89,7 @@ pub(crate) fn list_current_dir(excluded: &ExcludedPaths) -> io::Result<Vec<Strin
             names.push(name.into_owned());
         }
     }
-    names.index_sort();
+    names.sort();
     Ok(names)
 }
 
@@ -150,8 +149,8 @@ pub(crate) fn list_directory(path: &Path, excluded: &ExcludedPaths) -> io::Resul
             }
         }
     }
-    files.index_sort();
-    others.index_sort_by(|a, b| a.name().cmp(b.name()));
+    files.sort();
+    others.sort_by(|a, b| a.name().cmp(b.name()));
     let mut listed = if files.len() > SEPARATE_FILES_MAX {
         DirectoryFiles::of_many(files)
     } else {
@@ -170,7 +169,7 @@ impl DirectoryFiles {
     pub(crate) fn of_many(files: Vec<LocalFile>) -> DirectoryFiles {
         let mut large = Vec::from_iter(files.iter().enumerate());
         large.retain(|(_, file)| file.bytes > ARCHIVED_FILE_BYTES_MAX);
-        large.index_sort_by_key(|(_, file)| Reverse(file.bytes));
+        large.sort_by_key(|(_, file)| Reverse(file.bytes));
         let (mut is_separate, mut name_bytes) = (vec![false; files.len()], 0);
         for (at, file) in large.into_iter().take(LISTED_FILES_MAX) {
             name_bytes += file.name.len();

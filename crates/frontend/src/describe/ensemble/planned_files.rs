@@ -4,7 +4,6 @@ use std::cell::OnceCell;
 use std::sync::PoisonError;
 
 use muster_proto::limits::BATCH_MAX;
-use muster_proto::sort::IndexSort as _;
 
 use super::{Ensemble, escape_pattern, name_arguments};
 use crate::describe::arguments::{CommandPattern, Row};
@@ -47,7 +46,7 @@ impl Ensemble {
                 .iter()
                 .flat_map(|row| self.own_plan(row)),
         );
-        inputs.index_sort();
+        inputs.sort();
         inputs.dedup_by(|next, input| next.name == input.name);
         inputs
     }

@@ -7,7 +7,6 @@ use std::env;
 use std::path::PathBuf;
 
 use muster_proto::os_text;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task::OutputLocation;
 use serde::Serialize;
 
@@ -36,7 +35,7 @@ impl TaskIdentities {
     /// directory of outputs, and further places of results.
     pub fn new(spec: &EnsembleSpec, ensemble: &Ensemble) -> TaskIdentities {
         let mut variables = select_variables(&spec.options.env, PassedVariables::None);
-        variables.index_sort_by(|a, b| a.0.cmp(&b.0));
+        variables.sort_by(|a, b| a.0.cmp(&b.0));
         let parse = |(name, value): (String, String)| (name, ensemble.parse_placeholders(&value));
         let has_outputs = !ensemble.outputs.is_empty() && ensemble.in_place().is_none();
         let is_generated = spec.map.as_ref().is_some_and(|map| map.has_generated_dir);
@@ -108,8 +107,8 @@ impl TaskIdentities {
         let destinations = ensemble.destination_texts(sandbox_row);
         let places = places.chain(destinations.map(|(name, place)| format!("{name}={place}")));
         let (mut inputs, mut outputs) = (Vec::from_iter(inputs), Vec::from_iter(outputs));
-        inputs.index_sort();
-        outputs.index_sort();
+        inputs.sort();
+        outputs.sort();
         short_digest(&(
             ensemble.command_pattern.fill(&row),
             ensemble.in_place().is_some(),

@@ -9,7 +9,6 @@ use std::os::unix::fs::MetadataExt as _;
 use muster_executor::glob::{ExcludedPaths, is_tool_directory};
 use muster_proto::limits::SANDBOX_FILES_MAX;
 use muster_proto::os_text;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::text::quantity::counted;
 
 use super::{Syntax, list, shown};
@@ -56,7 +55,7 @@ impl SandboxNotice<'_> {
         }
         let rest = names.split_off(names.len().min(NAMES_MAX));
         names.extend((!rest.is_empty()).then(|| format!("and {} more", rest.len())));
-        self.shared.index_sort();
+        self.shared.sort();
         self.shared.dedup();
         let with = if self.shared.is_empty() {
             String::new()
@@ -122,7 +121,7 @@ impl SandboxNotice<'_> {
         if parts.is_empty() {
             return text;
         }
-        parts.index_sort_by_key(|(path, size)| (*size >= LARGE_BYTES, path.matches('/').count()));
+        parts.sort_by_key(|(path, size)| (*size >= LARGE_BYTES, path.matches('/').count()));
         let rest = if parts.len() > NAMES_MAX { ", ..." } else { "" };
         parts.truncate(NAMES_MAX);
         let names = Vec::from_iter(
@@ -163,7 +162,7 @@ impl Reader {
         }));
         self.entries_left -= paths.len();
         paths.retain(|path| !self.excluded.covers(path));
-        paths.index_sort();
+        paths.sort();
         paths
     }
 
@@ -232,7 +231,7 @@ fn abbreviate(paths: Vec<String>) -> Vec<String> {
             paths
         }
     }));
-    names.index_sort_by_key(|name| {
+    names.sort_by_key(|name| {
         (
             name.matches('/').count(),
             name.starts_with('.'),

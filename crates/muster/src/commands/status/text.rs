@@ -6,7 +6,6 @@
 use muster_frontend::connect::status_json;
 use muster_proto::outcome::Failure;
 use muster_proto::reason::NoteKind;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::text::explanation_text::describe_named_loss;
 use muster_proto::text::quantity::counted;
 use muster_proto::wire::{LinkStatus, SiteActivity, SiteStatus, StatusReply, WaitingQueue};
@@ -179,7 +178,7 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
             None => groups.push((queue.tasks, queue)),
         }
     }
-    groups.index_sort_by_key(|(tasks, queue)| (!queue.is_blocked, std::cmp::Reverse(*tasks)));
+    groups.sort_by_key(|(tasks, queue)| (!queue.is_blocked, std::cmp::Reverse(*tasks)));
     let explained = groups
         .iter()
         .map(|(tasks, _)| *tasks)

@@ -7,7 +7,6 @@ use muster_frontend::connect::find_master::{MasterLocation, projects_here};
 use muster_frontend::connect::status_json;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::peer::Role;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::{LinkStatus, StatusReply};
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
@@ -100,7 +99,7 @@ fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandE
     projects.extend(muster_frontend::connect::joined::projects(
         location.keys.as_deref(),
     ));
-    projects.index_sort();
+    projects.sort();
     projects.dedup();
     Ok(projects.into_iter().map(of_project).collect())
 }

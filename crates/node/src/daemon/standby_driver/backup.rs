@@ -13,7 +13,6 @@ use muster_proto::diagnostic::Diagnostic;
 use muster_proto::machine::Record;
 use muster_proto::outcome::OutcomeKind;
 use muster_proto::peer::is_name;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::copies::{CopyItem, CopyRequest};
 use muster_proto::{Digest, TaskId};
@@ -183,7 +182,7 @@ fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
     let mut names = fs::read_dir(from)?
         .map(|entry| Ok(entry?.file_name()))
         .collect::<io::Result<Vec<_>>>()?;
-    names.index_sort_by_key(|name| name == crate::daemon::state::JOURNAL_DIR);
+    names.sort_by_key(|name| name == crate::daemon::state::JOURNAL_DIR);
     names
         .iter()
         .try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use muster_proto::reason::{Note, Sentence};
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::LinkStatus;
 
 use super::{ROWS_MAX, address, alert};
@@ -117,7 +116,7 @@ pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
     let mut table = Table::new("Linked to the master", columns);
     let below = project.status.links.iter().filter(|link| link.is_below);
     let mut links: Vec<&LinkStatus> = below.collect();
-    links.index_sort_by_key(|link| (Reverse(link.slots), &link.peer));
+    links.sort_by_key(|link| (Reverse(link.slots), &link.peer));
     for link in links.iter().take(rows_max) {
         table.push([
             format!("{}/{}", link.peer.site, link.peer.name),

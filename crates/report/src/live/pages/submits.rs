@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::SubmitProgress;
 
 use super::{address, link};
@@ -17,7 +16,7 @@ use crate::page::section;
 pub(super) fn submits(project: &LiveProject) -> Markup {
     let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
     // Sort by total size, so that the order is stable as tasks end.
-    submits.index_sort_by_key(|submit| Reverse((submit.open > 0).then(|| tasks_of(submit))));
+    submits.sort_by_key(|submit| Reverse((submit.open > 0).then(|| tasks_of(submit))));
     let shown = submits
         .iter()
         .map(|submit| submit.open)

@@ -2,7 +2,6 @@
 
 use muster_proto::certificates::PEOPLE;
 use muster_proto::rng::Rng;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::wire::{DrainChange, DrainWindow, Drains, FindData};
 use muster_proto::{MasterId, Role, Span, Time};
 
@@ -56,7 +55,7 @@ impl TopologyBuilder {
                 actions.push((at, UserAction::Drain(self.draw_drain(rng, at))));
             }
         }
-        actions.index_sort_by_key(|(at, _)| *at);
+        actions.sort_by_key(|(at, _)| *at);
         let script = Script {
             session: rng.next(),
             actions,

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use muster_proto::Digest;
-use muster_proto::sort::IndexSort as _;
 use muster_proto::task::Template;
 
 use crate::run::metrics::ActorLevel;
@@ -95,7 +94,7 @@ impl FileTraffic {
             .chain([&self.single_task_inputs, &self.results]);
         let crossed = all.filter(|file| file.crossed_bytes > 0);
         let mut crossed: Vec<FileReport> = crossed.cloned().collect();
-        crossed.index_sort_by_key(|file| std::cmp::Reverse(file.crossed_bytes));
+        crossed.sort_by_key(|file| std::cmp::Reverse(file.crossed_bytes));
         crossed.truncate(REPORTED_MAX);
         crossed
     }

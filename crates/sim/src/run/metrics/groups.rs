@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::sort::IndexSort as _;
 use muster_proto::{Span, TaskKey, Time};
 
 use crate::run::quantiles::Quantiles;
@@ -157,7 +156,7 @@ impl Groups {
     /// Returns a report for each group with runs, by kind.
     pub fn reports(&self) -> Vec<GroupReport> {
         let mut groups: Vec<&Group> = self.groups.iter().filter(|group| group.runs > 0).collect();
-        groups.index_sort_by_key(|group| group.kind);
+        groups.sort_by_key(|group| group.kind);
         let report = |group: &Group| {
             let days = |core_us: u128| core_us as f64 / 86_400e6;
             let share = group.busy_core_us as f64 / group.run_core_us as f64;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::sort::IndexSort as _;
 use muster_proto::{Role, Span, Time};
 
 use super::RunMetrics;
@@ -63,7 +62,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         name: name.to_owned(),
         load,
     }));
-    loads.index_sort_by(|a, b| b.load.total_cmp(&a.load));
+    loads.sort_by(|a, b| b.load.total_cmp(&a.load));
     loads.truncate(LOADS_MAX);
     let greatest = loads
         .first()
@@ -127,7 +126,7 @@ fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, 
                 .map_or(0.0, |most| total_s / f64::from(most)),
         );
     }
-    linked.index_sort_by_key(|(_, links, _)| links.order);
+    linked.sort_by_key(|(_, links, _)| links.order);
     let mut ends = BTreeMap::new();
     for (table, links, run_s) in linked {
         let start_s = links

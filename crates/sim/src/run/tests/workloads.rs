@@ -1,7 +1,6 @@
 //! A property test: the simulator runs exactly the jobs of a table, in the order of its rows.
 
 use muster_proto::rng::Rng;
-use muster_proto::sort::IndexSort as _;
 
 use super::traces::play_with;
 use super::*;
@@ -26,7 +25,7 @@ fn tasks_core_time_bytes_and_order_equal_those_of_the_table() {
         assert_eq!(link.files_up, sum(|row| row.output), "seed {seed}");
         for person in PEOPLE {
             let mut wanted = Vec::from_iter(rows.iter().filter(|row| row.person == person));
-            wanted.index_sort_by_key(|row| row.submit_s);
+            wanted.sort_by_key(|row| row.submit_s);
             let mut found =
                 Vec::from_iter(report.tasks.iter().filter(|task| task.submitter == person));
             found.sort_unstable_by_key(|task| task.task);

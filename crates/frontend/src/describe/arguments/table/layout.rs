@@ -4,8 +4,6 @@
 //! and a row with the column names that the command uses. If the command uses no names, the types
 //! of the values show whether the first row is a header.
 
-use muster_proto::sort::IndexSort as _;
-
 use super::cells::{ValueKind, column_kind};
 use super::records::{Record, Separator, read_records};
 use super::{HeaderPlace, TableDoubt, TableOptions};
@@ -77,7 +75,7 @@ fn choose(
     doubts: &mut Vec<TableDoubt>,
 ) -> Option<Layout> {
     // The sort is stable, so the order of the separators decides among equals.
-    readings.index_sort_by_key(|layout| std::cmp::Reverse(layout.rank()));
+    readings.sort_by_key(|layout| std::cmp::Reverse(layout.rank()));
     let mut readings = readings.into_iter();
     let best = readings.next()?;
     let mut rival = readings.find(|layout| layout.width > 1 && layout.rank() == best.rank());
