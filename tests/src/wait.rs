@@ -1,6 +1,5 @@
 //! Waits for conditions. No other module of the tests sleeps.
 
-use std::sync::mpsc;
 use std::time::Duration;
 
 use muster_proto::Span;
@@ -32,9 +31,7 @@ pub fn until_true(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) 
 
 /// Sleeps for `time`. Use this only to time faults, never to wait for a condition.
 pub fn pass(time: Duration) {
-    let (_sender, receiver) = mpsc::channel::<()>();
-    // Nothing is ever sent, so this call sleeps until the timeout.
-    let _passed = receiver.recv_timeout(time).is_err();
+    std::thread::sleep(time);
 }
 
 pub fn span(time: Duration) -> Span {

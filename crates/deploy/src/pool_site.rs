@@ -145,7 +145,7 @@ pub fn wait_for_removal(site: &Site, dir: &PoolDir) -> Result<(), CommandError> 
         Waiting::for_event("the pool's jobs to end; the foreman continues if you interrupt this");
     while dir.exists() {
         match site.lock() {
-            None => thread::park_timeout(INTERVAL),
+            None => thread::sleep(INTERVAL),
             Some(_lock) => finish_removal(&site.parent()?, dir)?,
         }
     }

@@ -38,7 +38,7 @@ pub fn wait_for<T>(event: &str, timeout: Span, mut check: impl FnMut() -> Option
         if found.is_some() || clock.now() > deadline {
             return found;
         }
-        thread::park_timeout(INTERVAL);
+        thread::sleep(INTERVAL);
     }
 }
 

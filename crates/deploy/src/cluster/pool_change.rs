@@ -119,7 +119,7 @@ fn wait_for_empty_queue(dir: &PoolDir) -> Result<(), CommandError> {
             notify(&Notice::EarlierJobsQueued);
             break;
         }
-        thread::park_timeout(INTERVAL);
+        thread::sleep(INTERVAL);
     }
     Ok(())
 }

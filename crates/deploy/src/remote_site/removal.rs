@@ -139,7 +139,7 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
     let clock = Clock::start();
     let (mut unblocked_at, mut next_message) = (clock.now(), clock.now());
     loop {
-        thread::park_timeout(INTERVAL);
+        thread::sleep(INTERVAL);
         let message = match progress(site) {
             Some(Progress::Empty) => return Ok(()),
             Some(Progress::Waiting(event)) => {

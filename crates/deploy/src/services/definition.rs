@@ -170,7 +170,7 @@ impl ServiceDefinition {
                     if error.kind() == ErrorKind::DirectoryNotEmpty && attempts < LOCK_ATTEMPTS =>
                 {
                     attempts += 1;
-                    thread::park_timeout(LOCK_INTERVAL);
+                    thread::sleep(LOCK_INTERVAL);
                 }
                 ended => return ended.map_err(|source| FileError::new(&self.place, source)),
             }
@@ -184,7 +184,7 @@ impl ServiceDefinition {
             if waited >= END_TIMEOUT {
                 return Ok(false);
             }
-            thread::park_timeout(LOCK_INTERVAL);
+            thread::sleep(LOCK_INTERVAL);
             waited += LOCK_INTERVAL;
         }
         Ok(true)
@@ -277,7 +277,7 @@ impl ServiceDefinition {
                 Ok(lock) => break lock,
                 Err(LockError::Held { by }) if attempts < self.lock_attempts(by.as_ref()) => {
                     attempts += 1;
-                    thread::park_timeout(LOCK_INTERVAL);
+                    thread::sleep(LOCK_INTERVAL);
                 }
                 Err(LockError::Held { .. }) => std::process::exit(0),
                 Err(source) => return self.locked(source),

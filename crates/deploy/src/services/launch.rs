@@ -77,7 +77,7 @@ impl Launch {
                 return (is_other_program && runs && clock.now().since(started) > SPAWN_TIMEOUT)
                     .then(String::new);
             };
-            thread::park_timeout(SETTLE);
+            thread::sleep(SETTLE);
             definition
                 .ready_address()
                 .filter(|current| *current == address)
@@ -113,7 +113,7 @@ impl Launch {
                 let (service, log) = (self.definition.name().to_owned(), self.describe_log());
                 return Err(NotReady { service, log }.into());
             }
-            thread::park_timeout(INTERVAL);
+            thread::sleep(INTERVAL);
         }
     }
 

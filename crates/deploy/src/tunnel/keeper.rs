@@ -141,7 +141,7 @@ pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
         {
             pause = PAUSE_MIN;
         }
-        thread::park_timeout(pause);
+        thread::sleep(pause);
         pause = (2 * pause).min(PAUSE_MAX);
     }
 }

@@ -234,7 +234,7 @@ fn wait_until(child: &mut Child, clock: &Clock, end: Time) -> io::Result<Option<
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
-        thread::park_timeout(STEP);
+        thread::sleep(STEP);
     }
     if let Some(process) = Pid::from_raw(child.id() as i32) {
         kill_process_group(process, Signal::KILL)?;

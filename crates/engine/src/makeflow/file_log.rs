@@ -163,7 +163,7 @@ fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
             // The process may have exited already.
             kill_process_group(process, Signal::KILL).ok();
             while is_rule_process() {
-                thread::park_timeout(Duration::from_millis(5));
+                thread::sleep(Duration::from_millis(5));
             }
         }
     }

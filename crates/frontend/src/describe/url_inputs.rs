@@ -89,7 +89,7 @@ fn download(url: &str, path: &Path) -> io::Result<()> {
         io::copy(&mut contents, &mut File::create(path)?)?;
         match (curl.finish(), waits.next()) {
             (Err(error), Some(wait)) if is_transient(&error) => {
-                thread::park_timeout(Duration::from_secs(wait))
+                thread::sleep(Duration::from_secs(wait))
             }
             (ended, _) => return ended,
         }

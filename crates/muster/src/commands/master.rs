@@ -176,7 +176,7 @@ fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), Co
     spawn_thread(move || {
         for _ in 0..WEB_TRIES {
             // The master has to listen first.
-            thread::park_timeout(WEB_WAIT);
+            thread::sleep(WEB_WAIT);
             match web.status() {
                 Ok(status) if status.code() == Some(ExitCode::Unreachable as i32) => {}
                 Ok(status) => return tracing::warn!(%status, "the web server has exited"),

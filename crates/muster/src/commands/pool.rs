@@ -138,7 +138,7 @@ fn note_missing_foreman(site: &Site) {
     // A foreman that has just started needs a moment to take the lock.
     let is_free = || site.lock().is_some();
     let is_missing = is_free() && {
-        thread::park_timeout(2 * INTERVAL);
+        thread::sleep(2 * INTERVAL);
         is_free()
     };
     if is_missing {

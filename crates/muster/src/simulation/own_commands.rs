@@ -76,7 +76,7 @@ impl BenchCommands {
             if let Ok(port) = text.trim().parse::<u16>() {
                 return Ok((daemon, SocketAddr::new(address.ip(), port)));
             }
-            std::thread::park_timeout(Duration::from_millis(10));
+            std::thread::sleep(Duration::from_millis(10));
         }
         Err(io::Error::other(
             "a daemon of the benchmark has not started",

@@ -55,8 +55,8 @@ pub(crate) fn listen_for_prompt_shutdown() -> io::Result<Pin<Box<dyn Future<Outp
 /// Ends the process after `delay`. Its clean-up takes that long only on a stalled disk.
 pub(crate) fn exit_after(delay: Duration) {
     spawn_long("exit", move || {
-        // The event loop and its timers may be gone by the deadline. Nothing unparks this thread.
-        thread::park_timeout(delay);
+        // The event loop and its timers may be gone by the deadline.
+        thread::sleep(delay);
         std::process::exit(0)
     });
 }

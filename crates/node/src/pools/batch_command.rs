@@ -125,7 +125,7 @@ fn try_run(
                 "the command timed out after {seconds} s"
             )));
         }
-        thread::park_timeout(STEP);
+        thread::sleep(STEP);
         waited += STEP;
     };
     Ok((code, text_of(&mut stdout)?, text_of(&mut stderr)?))

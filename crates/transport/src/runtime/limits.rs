@@ -66,7 +66,7 @@ pub fn note_refusal(error: &io::Error) {
 /// the system does not signal a free thread or descriptor.
 pub fn pause_after(error: &io::Error) {
     note_refusal(error);
-    thread::park_timeout(RETRY_PAUSE);
+    thread::sleep(RETRY_PAUSE);
 }
 
 /// Starts a thread like [`thread::spawn`], but blocks instead of panicking while the system refuses.

@@ -3,7 +3,6 @@
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -143,14 +142,13 @@ pub fn until<T>(
     mut look: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
     let watch = Stopwatch::start();
-    let (_sender, silence) = mpsc::channel::<()>();
+
     loop {
         if let Some(found) = look()? {
             return Ok(found);
         }
         ensure!(watch.elapsed() < limit, "{what}: not within {limit:?}");
-        // Nothing is ever sent, so this call sleeps until the timeout.
-        let _passed = silence.recv_timeout(POLL_INTERVAL).is_err();
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

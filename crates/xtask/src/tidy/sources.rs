@@ -6,7 +6,7 @@ const LINES_MAX: usize = 800;
 
 /// Strings that must not appear in any Rust file, each with advice. They are split in two so that
 /// the check does not flag this file.
-const FORBIDDEN: [(&str, &str); 5] = [
+const FORBIDDEN: [(&str, &str); 4] = [
     (
         concat!("todo", "!("),
         "do it, or delete the code that waits for it.",
@@ -22,10 +22,6 @@ const FORBIDDEN: [(&str, &str); 5] = [
     (
         concat!("#[should", "_panic"),
         "return an error and assert on it, or catch the panic and read its message.",
-    ),
-    (
-        concat!("thread::", "sleep"),
-        "wait for the thing itself: a line, a file's arrival, an exit, a deadline.",
     ),
 ];
 

@@ -29,7 +29,7 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
         if !requests.is_empty() {
             // Wait once more after the last request is picked up, so that its daemon can delete the
             // files.
-            thread::park_timeout(POLL_INTERVAL);
+            thread::sleep(POLL_INTERVAL);
         }
         if were_taken {
             break;

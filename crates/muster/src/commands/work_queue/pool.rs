@@ -152,7 +152,7 @@ impl FactoryPool {
             .try_for_each(File::unlock)
             .map_err(SystemError)?;
         while self.dir.exists() {
-            thread::park_timeout(INTERVAL);
+            thread::sleep(INTERVAL);
         }
         self.is_over.store(true, Ordering::Relaxed);
         Ok(self

@@ -33,7 +33,7 @@ pub fn follow(name: &str, keys: PathBuf) -> ParentSource {
                     location.project.as_deref().unwrap_or_default()
                 );
             }
-            thread::park_timeout(Duration::from_secs(1));
+            thread::sleep(Duration::from_secs(1));
         }
     });
     ParentSource::Followed(parents)

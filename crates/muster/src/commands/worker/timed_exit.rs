@@ -16,11 +16,11 @@ pub fn exit_after(
     spawn_thread(move || {
         let mut idle = Duration::ZERO;
         while idle < Duration::from_micros(timeout().0) {
-            thread::park_timeout(INTERVAL);
+            thread::sleep(INTERVAL);
             idle = if is_needed() {
                 // Poll less often while the worker is needed. This delays the exit by at most 5% of
                 // the timeout.
-                thread::park_timeout(Duration::from_micros(timeout().0 / 20).min(20 * INTERVAL));
+                thread::sleep(Duration::from_micros(timeout().0 / 20).min(20 * INTERVAL));
                 Duration::ZERO
             } else {
                 idle + INTERVAL
@@ -34,7 +34,7 @@ pub fn exit_after(
 pub fn exit_at(clock: Clock, ends: Time) {
     spawn_thread(move || {
         while clock.now() < ends {
-            thread::park_timeout(clock.until(ends));
+            thread::sleep(clock.until(ends));
         }
         exit();
     });
