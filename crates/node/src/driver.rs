@@ -38,6 +38,7 @@ mod address_book;
 mod child_links;
 mod event_loop;
 pub(crate) mod journal_writer;
+pub(crate) mod link_log;
 mod link_table;
 mod link_task;
 mod linked_masters;

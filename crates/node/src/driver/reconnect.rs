@@ -12,13 +12,14 @@ use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Peer, Role};
 use muster_transport::backoff::{BACKOFF_MAX, Backoff};
 use muster_transport::clock::Clock;
-use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
+use muster_transport::endpoint::{Carrier, DialError, Link, LinkKind, answers_by_udp};
 use muster_transport::frames::LinkSide;
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::link_log;
 use super::link_task::LinkContext;
 use super::{Parent, Parents, ProjectRules};
 use crate::catalog::addresses::resolve;
@@ -121,6 +122,11 @@ async fn maintain_link(
             Ok(()) = target.changed() => continue,
             _ = context.shutting_down.wait_for(|is_set| *is_set) => return,
         };
+        let state = if matches!(dialled, Err(DialError::NoAnswer { .. })) {
+            link_log::SILENT
+        } else {
+            link_log::FAILED
+        };
         let why = match dialled {
             Ok(link) => {
                 project = (link.peer().role == Role::Master).then(|| link.peer().name.clone());
@@ -133,7 +139,7 @@ async fn maintain_link(
         match why {
             // A parent may be unreachable for days. Each new reason is logged once.
             Some(why) if why != last_error => {
-                tracing::warn!(address = %muster_transport::route::describe(address), %why, "cannot reach a parent; trying again");
+                tracing::warn!(address = %muster_transport::route::describe(address), link_state = %state, %why, "cannot reach a parent; trying again");
                 last_error = why;
                 address_index += 1;
             }

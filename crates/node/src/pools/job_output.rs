@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use muster_pool::{Definition, Job, JobChange, JobEvent, Pool, prolog_failure};
 
 use super::{PoolDir, run_command};
+use crate::driver::link_log;
 
 /// Returns the tail of a job's output, or the reason why it cannot be read from the job's host.
 pub fn job_output(dir: &PoolDir, definition: &Definition, number: u64, job: &Job) -> String {
@@ -97,17 +98,20 @@ pub(super) fn explain_starts(
 /// that fails.
 pub(super) fn connect_error(output: &str) -> Option<String> {
     let mut reasons: Vec<&str> = Vec::new();
-    for line in output.lines() {
-        let dialled = (line.split_once(UNREACHED)).and_then(|(_, rest)| rest.split_once("why="));
-        let unresolved = || line.find("cannot resolve host").map(|at| &line[at..]);
-        if let Some(reason) = dialled.map(|(_, why)| why.trim()).or_else(unresolved) {
+    let mut is_silent = false;
+    for (state, reason) in output.lines().filter_map(link_log::parse) {
+        is_silent = state == link_log::SILENT;
+        if state == link_log::UP {
+            reasons.clear();
+        } else {
             reasons.retain(|known| *known != reason);
             reasons.push(reason);
-        } else if line.contains("link established") {
-            reasons.clear();
         }
     }
-    let advice = if reasons.last()?.starts_with("no answer") {
+    if reasons.is_empty() {
+        return None;
+    }
+    let advice = if is_silent {
         " by UDP or TCP; check the firewall, or add the pool with another --address"
     } else {
         ""
@@ -163,5 +167,3 @@ const OUTPUT_BYTES_MAX: u64 = 1 << 20;
 const FAILURE_CHARS_MAX: usize = 300;
 /// The most connection errors shown, because a host may have many addresses.
 const REASONS_MAX: usize = 3;
-/// What a worker logs when it fails to connect.
-const UNREACHED: &str = "cannot reach a parent";

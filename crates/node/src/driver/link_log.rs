@@ -1,0 +1,15 @@
+//! The values of the log field `link_state`.
+//!
+//! A worker that cannot connect has only its log to say why. Its pool reads this field from the
+//! job's output, so the wording of the log messages is free to change.
+
+pub const UP: &str = "up";
+/// Nothing has answered, by UDP or by TCP.
+pub const SILENT: &str = "silent";
+pub const FAILED: &str = "failed";
+
+/// Returns the state in a log line, and the field `why` that follows the state of a failure.
+pub fn parse(line: &str) -> Option<(&str, &str)> {
+    let (_, fields) = line.trim_end().split_once(" link_state=")?;
+    Some(fields.split_once(" why=").unwrap_or((fields, "")))
+}
