@@ -207,7 +207,7 @@ fn files(submission: &JobSubmission<'_>) -> String {
     let prefix = submission.definition.job_prefix();
     format!(
         "umask 077\nd=\"{PLACE}/{name}\"\nmkdir -p \"$d\" && cd \"$d\" || exit 1\n\
-         ls -dt \"{PLACE}/{prefix}\"* | tail -n +{} | xargs rm -rf\n\
+         (cd .. && ls -dt \"{prefix}\"* | tail -n +{} | xargs rm -rf)\n\
          cat > identity <<'END-{name}'\n{}\nEND-{name}\n\
          cat > script <<'END-{name}'\n{}\nEND-{name}\n",
         ENDED_MAX + 1,
