@@ -38,7 +38,7 @@ pub fn check_replaceable(dir: &Path, is_wanted: bool) -> Result<(), CommandError
         return Ok(());
     }
     let state = dirs::state()?;
-    let is_used = ["masters", "foremen", "workers", "catalog"]
+    let is_used = ["masters", "foremen", "workers", "catalog", "catalogs"]
         .iter()
         .any(|name| state.join(name).exists());
     if is_used && !is_wanted {

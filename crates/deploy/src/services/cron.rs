@@ -11,12 +11,7 @@ use super::definition::ServiceDefinition;
 
 /// Returns whether the user is allowed to have a crontab on this host.
 pub fn is_available() -> bool {
-    let mut command = Command::new("crontab");
-    command.arg("-l").stdin(Stdio::null());
-    // `crontab -l` also fails if the user has no crontab yet.
-    command.output().is_ok_and(|output| {
-        output.status.success() || String::from_utf8_lossy(&output.stderr).contains("no crontab")
-    })
+    read().is_ok()
 }
 
 /// Adds a service's lines to the crontab, replacing its previous lines.
@@ -61,14 +56,18 @@ fn without(table: &str, definition: &ServiceDefinition) -> String {
     others.map(|line| format!("{line}\n")).collect()
 }
 
+/// Returns the user's crontab. A failure must not pass for an empty table, which would overwrite it.
 fn read() -> Result<String, CommandError> {
-    let output = Command::new("crontab").arg("-l").output();
-    let output = output.map_err(DaemonError::System)?;
-    if output.status.success() {
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    } else {
-        Ok(String::new())
+    let mut command = Command::new("crontab");
+    let output = command
+        .arg("-l")
+        .stdin(Stdio::null())
+        .output()
+        .map_err(DaemonError::System)?;
+    if !String::from_utf8_lossy(&output.stderr).contains("no crontab") {
+        super::check(Ok(output.status), &command)?;
     }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 fn write(table: &str) -> Result<(), CommandError> {
