@@ -93,7 +93,7 @@ impl Hours {
         let minute = |time: &str| {
             let (hours, minutes) = time.split_once(':')?;
             let (hours, minutes): (u32, u32) = (hours.parse().ok()?, minutes.parse().ok()?);
-            let minute = hours * 60 + minutes;
+            let minute = hours.checked_mul(60)?.checked_add(minutes)?;
             (minutes < 60 && minute <= DAY_MINUTES).then_some(minute)
         };
         let (days, times) = match text.trim().split_once(' ') {

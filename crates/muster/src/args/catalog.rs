@@ -78,7 +78,8 @@ impl CatalogClientArgs {
     }
 
     fn time_limit(&self) -> Duration {
-        Duration::from_secs_f64(self.timeout.clamp(0.0, TIMEOUT_SECONDS_MAX))
+        Duration::try_from_secs_f64(self.timeout.clamp(0.0, TIMEOUT_SECONDS_MAX))
+            .unwrap_or_default()
     }
 }
 

@@ -100,9 +100,11 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             } else {
                 ""
             };
-            let printed = print(&format!("{clear}{text}"))?;
-            if printed != ExitCode::Success {
-                return Ok(printed);
+            match io::Write::write_all(&mut io::stdout(), format!("{clear}{text}").as_bytes()) {
+                Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                    return Ok(ExitCode::Success);
+                }
+                written => written.map_err(crate::output::stdout_error)?,
             }
             sleep(WATCH_INTERVAL).await;
         }

@@ -49,7 +49,7 @@ impl FromStr for DailyHours {
         let time = |text: &str| {
             let (hours, minutes) = text.trim().split_once(':')?;
             let (hours, minutes): (u64, u64) = (hours.parse().ok()?, minutes.parse().ok()?);
-            let minutes = (minutes < 60).then_some(60 * hours + minutes)?;
+            let minutes = (hours <= 24 && minutes < 60).then(|| 60 * hours + minutes)?;
             (minutes <= 24 * 60).then_some(minutes * 60_000_000 % DAY)
         };
         let hours = text.split_once('-');
