@@ -19,7 +19,6 @@ mod old_names;
 mod output;
 mod own_tunnels;
 mod receive;
-mod simulation;
 mod site_probe;
 mod task_list;
 mod unknown_option;
@@ -30,14 +29,15 @@ use std::{env, process};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use muster_deploy::remote_site;
+use muster_experiments::bench;
 use muster_node::runtime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use commands::{
-    allpairs, bench, cancel, catalog, completions, data, demo, drain, events, exec, explain,
-    foreman, join, journal, key, links, local_cluster, logs, makeflow, master, net, pool, projects,
-    report, retry, run, sand, service, shell, sim, site, sites, status, submit, top, update, usage,
-    wait, wavefront, web, work_queue, worker, workers,
+    allpairs, cancel, catalog, completions, data, demo, drain, events, exec, explain, foreman,
+    join, journal, key, links, local_cluster, logs, makeflow, master, net, pool, projects, report,
+    retry, run, sand, service, shell, sim, site, sites, status, submit, top, update, usage, wait,
+    wavefront, web, work_queue, worker, workers,
 };
 use logging::LogFormat;
 
@@ -181,7 +181,7 @@ impl Command {
             Command::Net(command) => net::run(command),
             Command::Sites(args) => sites::sites(args),
             Command::Site(command) => site::run(command),
-            Command::Bench(command) => bench::run(command).map(|()| ExitCode::Success),
+            Command::Bench(command) => commands::bench::run(command),
             Command::Sim(command) => sim::run(command),
             Command::Journal(command) => journal::run(command),
             Command::LocalCluster(args) => {

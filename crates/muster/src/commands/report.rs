@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_experiments::predict;
 use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_lines;
@@ -15,7 +16,6 @@ use muster_report::timeline::Timeline;
 
 use crate::args::EventSource;
 use crate::output::print;
-use crate::simulation::predict;
 
 /// Report on a project or the last run: workers and tasks over time, run times, lost attempts and
 /// groups of similar failures
@@ -52,6 +52,9 @@ pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
     let (name, history) = args.source.history()?;
     for note in history.notes() {
         eprintln!(" {note}");
+    }
+    if args.predicted.is_some() {
+        crate::output::warn_if_unoptimised();
     }
     let prediction = args.predicted.as_deref().map(predict).transpose()?;
     let prediction = prediction.as_ref();

@@ -27,8 +27,9 @@ pub const PURE: [&str; 12] = [
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Crates of the workspace that do IO; no pure crate may depend on them.
-const IMPURE: [&str; 14] = [
+const IMPURE: [&str; 15] = [
     "muster-deploy",
+    "muster-experiments",
     "muster-engine",
     "muster-monitor",
     "muster-slurm",
@@ -49,8 +50,9 @@ const EXTERNAL_IO_CRATES: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
 
 /// Async crates that only the packages in `ASYNC_ALLOWED` may depend on directly.
 const ASYNC: [&str; 2] = ["tokio", "quinn"];
-const ASYNC_ALLOWED: [&str; 13] = [
+const ASYNC_ALLOWED: [&str; 14] = [
     "muster-deploy",
+    "muster-experiments",
     "muster-monitor",
     "muster-slurm",
     "muster-transport",

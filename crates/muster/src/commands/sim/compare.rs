@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_experiments::{Repeats, ScenarioSource, SimError, Simulation, simulate_all};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::run::RunReport;
 use muster_sim::scenario::{Override, sweep};
@@ -13,7 +14,6 @@ use serde_json::Value;
 use super::report_files::ReportFiles;
 use crate::error::JsonError;
 use crate::output::{print, print_warnings};
-use crate::simulation::{Repeats, ScenarioSource, SimError, Simulation, simulate_all};
 
 /// Compare scenarios, their variants, or saved reports, with ratios to the first
 #[derive(Args, Debug)]
@@ -98,6 +98,7 @@ fn sides_of(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, Com
             }
         }
     }
+    crate::output::warn_if_unoptimised();
     let reports = simulate_all(&simulations, Repeats::new(seed, seeds), |_| Ok(()))?;
     for (side, runs) in sides
         .iter_mut()

@@ -5,13 +5,13 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
 use clap::Args;
+use muster_experiments::SimError;
 use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::replay::{LoggedRun, RunScenario, WorkerChoice};
 
 use crate::args::EventSource;
 use crate::output::print;
-use crate::simulation::SimError;
 
 /// Print a scenario that simulates the tasks, files, dependencies and workers of a real run
 #[derive(Args, Debug)]

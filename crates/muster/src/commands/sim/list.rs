@@ -1,6 +1,7 @@
 //! `muster sim list`: lists the scenarios that ship with Muster.
 
 use clap::Args;
+use muster_experiments::ScenarioSource;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
@@ -9,7 +10,6 @@ use muster_sim_report::simulation::first_sentence;
 use serde_json::json;
 
 use crate::output::print;
-use crate::simulation::ScenarioSource;
 
 /// List the scenarios that ship with Muster
 #[derive(Args, Debug)]

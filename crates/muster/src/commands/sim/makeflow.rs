@@ -7,6 +7,8 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_engine::Unsupported;
 use muster_engine::makeflow::{Language, default_log, read_workflow};
+use muster_experiments::SimError;
+use muster_experiments::makeflow_work::jobs_of;
 use muster_frontend::FileError;
 use muster_node::host;
 use muster_proto::Span;
@@ -20,8 +22,6 @@ use muster_workflow::makeflow::{Forecast, Makeflow};
 use serde_json::json;
 
 use crate::output::{print, print_warnings};
-use crate::simulation::SimError;
-use crate::simulation::makeflow_work::jobs_of;
 
 /// Predict a Makeflow workflow's run time, critical path and best number of workers
 #[derive(Args, Debug)]

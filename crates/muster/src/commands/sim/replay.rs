@@ -8,6 +8,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use muster_experiments::{Repeats, SimError, Simulation, simulate_all};
 use muster_frontend::records::dirs;
 use muster_master::MasterEvent;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -25,7 +26,6 @@ use super::from::{read_log, scenario_of};
 use crate::args::{LAST_RUN, default_state_dir, journal_dir};
 use crate::error::RecordError;
 use crate::output::print;
-use crate::simulation::{Repeats, SimError, Simulation, simulate_all};
 
 /// Summarize a real run from its journal, and simulate it with other scheduling policies
 #[derive(Args, Debug)]
@@ -95,6 +95,7 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
             set,
         });
     }
+    crate::output::warn_if_unoptimised();
     let reports = simulate_all(&simulations, Repeats::new(args.seed, 1), |report| {
         super::run::print_if_json(args.json.then_some(report))
     })?;

@@ -3,6 +3,9 @@
 use std::io::Write as _;
 
 use clap::Args;
+use muster_experiments::{
+    Repeats, ScenarioSource, SimError, Simulation, simulate_all, simulate_scenario,
+};
 use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sim::run::RunReport;
@@ -12,9 +15,6 @@ use muster_sim_report::simulation::{self, Comparison, Side, Sweep, SweepTasks};
 use super::report_files::ReportFiles;
 use crate::error::JsonError;
 use crate::output::print;
-use crate::simulation::{
-    Repeats, ScenarioSource, SimError, Simulation, simulate_all, simulate_scenario,
-};
 
 /// Simulate a scenario using Muster's real schedulers
 #[derive(Args, Debug)]
@@ -54,7 +54,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     args.files.prepare()?;
     print_variants(&source)?;
     match scenarios.as_slice() {
-        [Simulation { scenario, set, .. }] if args.seeds == 1 => report_run(
+crate::output::warn_if_unoptimised();         [Simulation { scenario, set, .. }] if args.seeds == 1 => report_run(
             args,
             &simulate_scenario(
                 &source.name,
@@ -97,7 +97,7 @@ fn simulate_sweep(args: &RunArgs, all: &[Simulation]) -> Result<Vec<Vec<RunRepor
     };
     let mut table = args.files.create_table("tasks.csv")?;
     let mut rows = SweepTasks::default();
-    simulate_all(all, repeats, |report| {
+    crate::output::warn_if_unoptimised(); simulate_all(all, repeats, |report| {
         if let Some((path, file)) = &mut table {
             file.write_all(rows.next_lines(report).as_bytes())
                 .map_err(|error| FileError::new(path, error))?;

@@ -1,10 +1,10 @@
 //! `muster sim show`: prints a scenario that ships with Muster.
 
 use clap::Args;
+use muster_experiments::shipped_scenario;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::output::print;
-use crate::simulation::shipped_scenario;
 
 /// Print a scenario as TOML, as a starting point for your own scenario
 #[derive(Args, Debug)]

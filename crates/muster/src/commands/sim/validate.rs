@@ -9,6 +9,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser};
+use muster_experiments::many_workers::ManyWorkers;
+use muster_experiments::role_costs::measure_slow_master;
+use muster_experiments::{
+    SimError, calibrate, real_run, simulate_scenario, site_run, workload_files,
+};
 use muster_frontend::FileError;
 use muster_frontend::local::embedded::site_name;
 use muster_frontend::local::scratch::Scratch;
@@ -27,11 +32,6 @@ use super::from::{read_log, scenario_of};
 use crate::error::{JsonError, SystemError};
 use crate::output::print;
 use crate::runtime::runtime;
-use crate::simulation::many_workers::ManyWorkers;
-use crate::simulation::role_costs::measure_slow_master;
-use crate::simulation::{
-    SimError, calibrate, real_run, simulate_scenario, site_run, workload_files,
-};
 
 /// Measure the simulator's error by running and simulating the same workloads; exit with status 1
 /// if a makespan differs by more than 10 %, or 25 % when a CPU is saturated
@@ -159,6 +159,7 @@ fn compare(
             fs::write(&path, text).map_err(|error| FileError::new(&path, error))?;
         }
     }
+    crate::output::warn_if_unoptimised();
     let simulated = simulate_scenario(name, &parse(name, scenario)?, args.seed, &[], true);
     Ok(ValidationResult {
         workload: name.to_owned(),

@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use muster_experiments::{ScenarioSource, simulate_scenario};
 use muster_master::{Opened, Submitted};
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ResourceUsage, RunResult};
@@ -9,7 +10,6 @@ use muster_sim::run::RunReport;
 use muster_store::journal::{Journal, Limits};
 
 use super::*;
-use crate::simulation::{ScenarioSource, simulate_scenario};
 
 #[test]
 fn the_statistics_are_those_of_the_journal() {

@@ -16,7 +16,7 @@ use muster_proto::diagnostic::CommandError;
 use serde::Serialize;
 
 use super::median;
-use crate::simulation::own_commands::{BenchCommands, timed};
+use crate::bench_commands::{BenchCommands, timed};
 
 /// Options of `bench files`.
 #[derive(Args, Debug)]

@@ -10,6 +10,8 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use muster_frontend::FileError;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_node::runtime::SystemError;
+use muster_node::runtime::runtime;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_report::text_table::{Align, TextTable};
@@ -18,10 +20,8 @@ use muster_sim::validation::wide_area::{WideAreaLink, WorkShape, predict_seconds
 use serde::Serialize;
 
 use super::median;
-use crate::error::SystemError;
 use crate::output::print;
-use crate::runtime::runtime;
-use crate::simulation::{SimError, calibrate, real_run};
+use crate::{SimError, calibrate, real_run};
 
 /// Options of `bench wide-area`.
 #[derive(Args, Debug)]

@@ -10,6 +10,7 @@ use clap::Args;
 use muster_frontend::local::embedded::EmbeddedCatalog;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_node::catalog::CatalogClient;
+use muster_node::runtime::runtime;
 use muster_proto::catalog::{
     CatalogCommand, Filter, Freshness, Key, KeyKind, Pattern, Project, Value,
 };
@@ -20,9 +21,6 @@ use muster_transport::tasks::Tasks;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
-
-use crate::args::NoCatalog;
-use crate::runtime::runtime;
 
 /// Options of `bench catalog`.
 #[derive(Args, Debug)]
@@ -91,7 +89,9 @@ async fn measure(args: &CatalogArgs) -> Result<Measured, CommandError> {
     let clients: Vec<CatalogClient> = (0..args.clients)
         .map(|n| client(&replicas, n))
         .collect::<Result<_, _>>()?;
-    let first = clients.first().ok_or(NoCatalog)?;
+    let first = clients.first().ok_or_else(|| {
+        muster_node::runtime::SystemError(std::io::Error::other("the benchmark needs a client"))
+    })?;
     while first.status(REQUEST_TIMEOUT).await?.voters.len() < args.replicas as usize {
         sleep(Duration::from_millis(50)).await;
     }

@@ -114,7 +114,6 @@ pub fn simulate_scenario(
     set: &[Override],
     lists_tasks: bool,
 ) -> RunReport {
-    crate::output::warn_if_unoptimised();
     let asked = RunOptions {
         name: name.to_owned(),
         seed,

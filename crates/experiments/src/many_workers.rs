@@ -9,6 +9,8 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::{Client, ClientOptions, Relocation, ShareDir};
 use muster_node::driver::waiting_workers;
+use muster_node::runtime::SystemError;
+use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role, Span};
 use muster_store::{ContentStore, Durability};
@@ -22,10 +24,8 @@ use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-use super::own_commands::{BenchCommands, BenchDaemon};
-use super::processor_time::{resident_bytes_of, seconds_of, threads_of};
-use crate::error::SystemError;
-use crate::runtime::runtime;
+use super::bench_commands::{BenchCommands, BenchDaemon};
+use super::cpu_time::{resident_bytes_of, seconds_of, threads_of};
 
 /// The processes of a benchmark. Dropping it kills them.
 pub struct ManyWorkers {

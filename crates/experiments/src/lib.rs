@@ -1,11 +1,14 @@
-//! Finds and simulates scenarios, and runs workloads for comparison: for `sim`, `bench` and `report --predicted`.
+//! Benchmarks of real processes, and the drivers that run scenarios in the simulator. The commands
+//! `bench`, `sim` and `report --predicted` use this crate.
 
+pub mod bench;
+pub mod bench_commands;
 pub mod calibrate;
+pub mod cpu_time;
 mod error;
 pub mod makeflow_work;
 pub mod many_workers;
-pub mod own_commands;
-pub mod processor_time;
+mod output;
 pub mod real_run;
 pub mod role_costs;
 mod scenario_source;

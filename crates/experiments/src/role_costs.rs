@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
+use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::OutcomeKind;
 use muster_proto::task::{Argv, FileRef, InputFile, InputKind, TaskBody};
@@ -20,7 +21,6 @@ use tokio::time::sleep;
 
 use super::many_workers::{ByRole, ManyWorkers};
 use super::real_run::await_successes;
-use crate::error::SystemError;
 
 /// The resources that one role has used. Times are CPU time per item.
 #[derive(Clone, Copy, Debug, Default, Serialize)]

@@ -18,14 +18,14 @@ use muster_frontend::FileError;
 use muster_frontend::local::embedded::{EmbeddedFederation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_frontend::{Client, MasterUse, OutcomeWatch};
+use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
 use muster_proto::{Resources, TaskId};
 use muster_transport::clock::Clock;
 use serde::Serialize;
 
-use crate::runtime::runtime;
-use crate::simulation::processor_time;
+use crate::cpu_time;
 
 /// Options of `bench dispatch`.
 #[derive(Args, Debug)]
@@ -124,9 +124,9 @@ async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
     } else {
         Command::Exec(words(&args.program)?)
     };
-    let before = processor_time::by_role();
+    let before = cpu_time::by_role();
     let (seconds, failed) = burst(clock, client, &template(command), args.tasks).await?;
-    let mut processor_us = processor_time::by_role();
+    let mut processor_us = cpu_time::by_role();
     for (role, seconds) in &mut processor_us {
         let used = *seconds - before.get(role).copied().unwrap_or(0.0);
         *seconds = 1e6 * used / f64::from(args.tasks);

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_node::runtime::runtime;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_report::amounts;
@@ -12,8 +13,7 @@ use muster_sim::scenario::Costs;
 use serde::Serialize;
 
 use crate::output::print;
-use crate::runtime::runtime;
-use crate::simulation::role_costs::{CostMeter, RoleCosts};
+use crate::role_costs::{CostMeter, RoleCosts};
 
 /// Options of `bench scale`.
 #[derive(Args, Debug)]

@@ -18,7 +18,7 @@ use muster_sim_report::validation::RunSummary;
 use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
-use super::own_commands::{BenchCommands, BenchDaemon};
+use super::bench_commands::{BenchCommands, BenchDaemon};
 
 /// Runs the scenario in the new directory `dir`.
 ///

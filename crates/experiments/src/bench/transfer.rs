@@ -10,20 +10,20 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_frontend::FileError;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_node::runtime::SystemError;
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::text::quantity::parse_bytes;
 use muster_transfer::netbench::{self, BenchError, Measurement, NetworkConditions};
 use serde::Serialize;
 
 use super::median;
-use crate::args::values::parse_size;
-use crate::error::SystemError;
 
 /// Options of `bench transfer`.
 #[derive(Args, Debug)]
 pub struct TransferArgs {
     /// Size of each file
-    #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = parse_size)]
+    #[arg(long, value_name = "SIZE", default_value = "512MiB", value_parser = parse_bytes)]
     bytes: u64,
     /// Number of files
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]

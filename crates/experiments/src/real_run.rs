@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use muster_frontend::local::embedded::{ChildProcesses, EmbeddedFederation, FederationPlan};
 use muster_frontend::{Client, OutcomeWatch};
+use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
 use muster_proto::task::TaskBody;
@@ -19,7 +20,6 @@ use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
 use super::workload_files::StagedWorkload;
-use crate::error::SystemError;
 
 /// Runs a workload below `dir`.
 ///

@@ -1,0 +1,21 @@
+//! Prints the results and warnings of experiments.
+
+use std::io::{self, Write};
+
+use muster_node::runtime::SystemError;
+use muster_proto::os_text;
+use muster_report::escape::escape_control;
+
+/// Writes to standard output. A reader that has exited, such as `head`, is no error.
+pub fn print(text: &str) -> Result<(), SystemError> {
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(SystemError(error)),
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+pub fn print_warnings(warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        eprintln!(" warning: {}", escape_control(&os_text::display(&warning)));
+    }
+}
