@@ -1,7 +1,7 @@
 """Writes the manual of the Python packages from their docstrings: a page for each class in ``docs/python``.
 
-    python crates/python/manual.py           writes
-    python crates/python/manual.py --check   says what is not as it would be written, and fails
+python crates/python/manual.py           writes
+python crates/python/manual.py --check   says what is not as it would be written, and fails
 """
 
 from __future__ import annotations

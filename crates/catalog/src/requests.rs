@@ -6,7 +6,7 @@ use muster_proto::catalog::{
     CatalogCommand, CommandReply, Filter, Freshness, LeaderHint, NodeId, Query, Refusal,
     RequestError, Response, Revision,
 };
-use muster_proto::limits::{APPEND_BYTES_MAX, ASK_WAIT_MAX, ASKS_MAX};
+use muster_proto::limits::{APPEND_BYTES_MAX, ASK_WAIT_MAX, PENDING_REQUESTS_MAX};
 use muster_proto::machine::Deadline;
 use muster_proto::{Role, Span, Time};
 use raft::eraftpb::{Message as RaftMessage, MessageType};
@@ -54,7 +54,7 @@ impl Requests {
     }
 
     pub(crate) fn has_room(&self, id: RequestId) -> bool {
-        self.by_id.len() < ASKS_MAX && !self.by_id.contains_key(&id)
+        self.by_id.len() < PENDING_REQUESTS_MAX && !self.by_id.contains_key(&id)
     }
 
     pub(crate) fn contains(&self, id: RequestId) -> bool {

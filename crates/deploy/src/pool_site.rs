@@ -65,7 +65,7 @@ pub fn check_with_batch_system(
     dir: &PoolDir,
     definition: &Definition,
 ) -> Result<(), CommandError> {
-    let answers = ask_for_job(site, dir, definition)?;
+    let answers = dry_run_job(site, dir, definition)?;
     let refusals: Vec<String> = answers
         .iter()
         .filter(|ran| ran.code != Some(0))
@@ -88,7 +88,7 @@ pub fn check_with_batch_system(
 
 /// Asks the batch system, or each host, whether it would accept a job. Returns no answers if the
 /// batch system has no dry-run command.
-pub fn ask_for_job(
+pub fn dry_run_job(
     site: &Site,
     dir: &PoolDir,
     definition: &Definition,

@@ -18,7 +18,7 @@ use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::CommandError;
 use rustix::process::{Pid, Signal, kill_process};
 
-use self::definition::{OtherHost, ServiceDefinition, Whereabouts};
+use self::definition::{OtherHost, ServiceDefinition, ServiceLocation};
 use self::launch::Launch;
 use crate::notice::{Notice, notify};
 use crate::waiting::Waiting;
@@ -171,7 +171,7 @@ pub fn find_here(name: &str) -> Result<Option<ServiceDefinition>, CommandError> 
     let Ok(known) = definition::open(name, None) else {
         return Ok(None);
     };
-    if let Whereabouts::Elsewhere(host) = known.whereabouts()? {
+    if let ServiceLocation::Elsewhere(host) = known.whereabouts()? {
         let name = name.to_owned();
         return Err(OtherHost { name, host }.into());
     }
@@ -190,7 +190,7 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
 
 /// Stops the process of a service, if it runs on this host.
 pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
-    if let Whereabouts::Process(pid) = definition.whereabouts()? {
+    if let ServiceLocation::Process(pid) = definition.whereabouts()? {
         // Errors are ignored, because the process may have exited already.
         let send = |signal| {
             i32::try_from(pid)

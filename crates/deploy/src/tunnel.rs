@@ -24,7 +24,7 @@ use keeper::TunnelState;
 use crate::remote_site::SiteError;
 use crate::remote_site::ssh::Ssh;
 use crate::services;
-use crate::services::definition::{ServiceDefinition, Whereabouts};
+use crate::services::definition::{ServiceDefinition, ServiceLocation};
 use crate::services::{Manager, definition};
 use crate::step::Step;
 use crate::waiting::wait_for;
@@ -102,7 +102,7 @@ pub fn remove(service: &ServiceDefinition) -> Result<(), CommandError> {
 /// Restarts this host's tunnels to sites if they are down or run an older program.
 pub fn start_all(manager: Manager) -> Result<(), CommandError> {
     for (_, service) in all() {
-        if matches!(service.whereabouts()?, Whereabouts::Elsewhere(_)) {
+        if matches!(service.whereabouts()?, ServiceLocation::Elsewhere(_)) {
             continue;
         }
         let (wanted, state) = (
@@ -140,7 +140,7 @@ pub fn notes() -> Vec<NoteKind> {
     let note = |(site, service): (String, ServiceDefinition)| {
         let state = TunnelState::of(&service);
         let needs_login = state.needs_login();
-        let is_stopped = service.whereabouts().ok()? == Whereabouts::Stopped;
+        let is_stopped = service.whereabouts().ok()? == ServiceLocation::Stopped;
         let reason = if is_stopped {
             "its service does not run; `muster up` starts it".to_owned()
         } else {

@@ -171,7 +171,7 @@ fn place_file(
     if let InputKind::File(attributes) = input.kind
         && large_files == LargeFiles::Linked
         && input.file.bytes > COPIED_BYTES_MAX
-        && let Ok(Some(object)) = store.give_attributes(digest, attributes)
+        && let Ok(Some(object)) = store.apply_user_attributes(digest, attributes)
         && rustix::fs::linkat(CWD, &object, dir, path_of(name), AtFlags::empty()).is_ok()
     {
         return Ok(());

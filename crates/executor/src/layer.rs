@@ -76,7 +76,7 @@ pub(super) fn choose_files(
             return None;
         };
         let object = store
-            .give_attributes(input.file.digest, attributes)
+            .apply_user_attributes(input.file.digest, attributes)
             .ok()??;
         let name = path_below_top(&input.name, levels)?;
         Some(LayerFile { name, object })

@@ -109,7 +109,7 @@ fn trace_text(name: &str, bytes: Vec<u8>) -> Result<String, String> {
         return Err("it is compressed; unpack it with `gunzip`".to_owned());
     }
     let text = os_text::encode(&bytes);
-    if scenario::is_no_table(&text) || text.trim().is_empty() {
+    if scenario::has_fixed_format(&text) || text.trim().is_empty() {
         return Ok(text.into_owned());
     }
     let (plain, warnings) = read_measurements(name, &text).map_err(|error| error.to_string())?;

@@ -84,7 +84,7 @@ impl Files {
 
     /// Fetches some outputs from each full site, until the site reports that it is no longer full.
     /// Returns whether the next turn has messages to send to a site.
-    pub fn bring_outputs_home(
+    pub fn move_outputs_to_master(
         &mut self,
         now: Time,
         state: &DurableState,

@@ -48,8 +48,8 @@ pub struct Job {
     pub time: JobTime,
     /// Whether the worker stays even when idle. The pool keeps enough of these jobs to provide
     /// `min_workers`.
-    #[serde(default)]
-    pub is_lasting: bool,
+    #[serde(default, rename = "is_lasting")]
+    pub stays_when_idle: bool,
     /// The number of its connected workers.
     #[serde(default)]
     pub workers: u32,
@@ -181,7 +181,7 @@ impl Job {
             unneeded_ms: None,
             cancelled_ms: None,
             time: JobTime::default(),
-            is_lasting: false,
+            stays_when_idle: false,
             workers: 0,
             failure: String::new(),
             connect_error: String::new(),

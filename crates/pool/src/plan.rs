@@ -40,7 +40,7 @@ impl Pool {
         definition: &Definition,
         waiting: &[WaitingTasks],
     ) -> PoolPlan {
-        self.follow_user(definition.resumed);
+        self.reset_if_resumed(definition.resumed);
         self.note_idle_workers(now, definition, waiting);
         let mut misfits = waiting
             .iter()
@@ -82,7 +82,7 @@ impl Pool {
                 .connected_ms
                 .is_none_or(|since| now.saturating_sub(since) < SETTLE_MS);
             // If an idle worker that fits the tasks gets none, a new one would get none either.
-            let counts_idle = !job.is_lasting && self.drained_hosts.is_empty();
+            let counts_idle = !job.stays_when_idle && self.drained_hosts.is_empty();
             let workers = if is_coming {
                 definition.workers_per_job()
             } else {
@@ -123,7 +123,7 @@ impl Pool {
                     is_late
                         || job.is_drained(now)
                         || job.is_useless(now, definition)
-                        || is_unneeded && spare > 0 && !job.is_lasting
+                        || is_unneeded && spare > 0 && !job.stays_when_idle
                 }
             };
             // Only a list shows that a number belongs to this job. On hosts, the command checks that.
@@ -192,7 +192,7 @@ impl Pool {
             hosts: definition.system.hosts(),
             is_guess: false,
         };
-        while self.lacks_lasting_job(definition)
+        while self.is_below_minimum(definition)
             && self.has_room(now, definition, queued_max)
             && let Some(job) = self.place(now, definition, &smallest)
         {
@@ -220,8 +220,8 @@ impl Pool {
             && !self.jobs.values().any(is_probe)
     }
 
-    fn lacks_lasting_job(&self, definition: &Definition) -> bool {
-        self.jobs.values().filter(|job| job.is_lasting).count() < definition.min_jobs()
+    fn is_below_minimum(&self, definition: &Definition) -> bool {
+        self.jobs.values().filter(|job| job.stays_when_idle).count() < definition.min_jobs()
     }
 
     /// Returns a job whose worker can run these tasks. While the fit is only a guess, at most one
@@ -244,7 +244,7 @@ impl Pool {
     }
 
     fn add_job(&mut self, now: WallMs, definition: &Definition, mut job: Job) -> u64 {
-        (job.is_lasting, job.needs_sample) = (self.lacks_lasting_job(definition), true);
+        (job.stays_when_idle, job.needs_sample) = (self.is_below_minimum(definition), true);
         self.last += 1;
         self.jobs.insert(self.last, job);
         self.note(now, self.last, JobChange::Submitted);
@@ -371,7 +371,7 @@ impl Job {
         if self.connected_ms.is_some() {
             // The workers of a job with several nodes stay until all are idle.
             return definition.nodes.is_some()
-                && !self.is_lasting
+                && !self.stays_when_idle
                 && idle_ms >= Some(definition.idle_ms);
         }
         let is_instance = matches!(definition.system, BatchSystem::Ec2(_));

@@ -123,8 +123,8 @@ impl Pool {
     }
 
     /// Forgets refusals and learned limits if the user has resumed the pool since.
-    pub(crate) fn follow_user(&mut self, resumed: u32) {
-        if self.hold.follow_user(resumed) {
+    pub(crate) fn reset_if_resumed(&mut self, resumed: u32) {
+        if self.hold.reset_if_resumed(resumed) {
             self.request_holds.clear();
             self.ceiling = None;
             self.unserved.clear();

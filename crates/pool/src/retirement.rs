@@ -41,7 +41,7 @@ impl Pool {
         if definition.desired == Desired::Running {
             // One worker stays for the usual idle time, so that the next task need not queue.
             let others = self.working_jobs().skip(1);
-            let surplus = others.filter(|(_, job)| job.is_surplus(now) && !job.is_lasting);
+            let surplus = others.filter(|(_, job)| job.is_surplus(now) && !job.stays_when_idle);
             retired.extend(surplus.map(|(number, _)| *number));
             retired.extend(self.undersized_jobs(now, definition, waiting));
             if self.jobs.len() >= self.jobs_max(now, definition) && !self.hold.is_on(now) {
@@ -164,7 +164,7 @@ impl Pool {
         });
         unfit.sort_unstable_by_key(|(number, job)| {
             (
-                job.is_lasting,
+                job.stays_when_idle,
                 job.live.idle_since_ms.is_none(),
                 job.live.retired_ms.is_none(),
                 **number,
@@ -177,7 +177,7 @@ impl Pool {
             let may_go = if fitting.is_empty() && leaving == 0 {
                 true
             } else {
-                !job.is_lasting
+                !job.stays_when_idle
                     && (is_idle || leaving < fitting.len() && proposal.is_larger_than(job))
             };
             if may_go && leaving < needed && retired.insert(*number) {

@@ -158,7 +158,7 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
 /// Returns the options that say when the worker leaves.
 fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
     let mut options = Vec::new();
-    if !job.is_lasting {
+    if !job.stays_when_idle {
         options.push(format!(
             "--idle-timeout={}s",
             definition.idle_ms.div_ceil(1_000)

@@ -46,7 +46,7 @@ impl SubmitBackoff {
     }
 
     /// Resets the back-off and returns true if the user has resumed the pool since the last call.
-    pub fn follow_user(&mut self, resumed: u32) -> bool {
+    pub fn reset_if_resumed(&mut self, resumed: u32) -> bool {
         let is_resumed = std::mem::replace(&mut self.resumed, resumed) != resumed;
         if is_resumed {
             self.succeed();

@@ -274,7 +274,7 @@ pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Option<T> {
 /// the request is not allowed.
 ///
 /// The match has no default arm: a new role without a row does not build.
-pub fn life_of_derived(holder: &Peer, wanted: &Peer) -> Option<u64> {
+pub fn derived_lifetime_ms(holder: &Peer, wanted: &Peer) -> Option<u64> {
     let is_same_site = holder.site == wanted.site;
     match (holder.role, wanted.role) {
         // An owner may do all that the project needs.

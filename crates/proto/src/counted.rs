@@ -72,7 +72,7 @@ impl Counted {
 
     /// Returns how many times these amounts fit into `total` minus `used`, or `u32::MAX` if they
     /// are empty.
-    pub fn times_beside(&self, used: &Counted, total: &Counted) -> u32 {
+    pub fn times_in_remaining(&self, used: &Counted, total: &Counted) -> u32 {
         let times = |(name, amount): (&str, u32)| {
             total.get(name).saturating_sub(used.get(name)) / amount.max(1)
         };
@@ -81,7 +81,7 @@ impl Counted {
 
     /// Returns how many times these amounts fit into `total`, or `u32::MAX` if they are empty.
     pub fn times_in(&self, total: &Counted) -> u32 {
-        self.times_beside(&Counted::NONE, total)
+        self.times_in_remaining(&Counted::NONE, total)
     }
 
     /// Splits the amounts into the resources that `other` also has, and the rest.

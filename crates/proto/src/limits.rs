@@ -149,7 +149,7 @@ pub const DIGESTS_PER_REQUEST_MAX: usize = 1_024;
 pub const PARTS_PER_REQUEST_MAX: usize = 64;
 /// Files of at least this size are first sought at other workers of the site or at their source
 /// URL. The parent can send a smaller file faster than another source can be found.
-pub const ELSEWHERE_BYTES_MIN: u64 = 8 << 20;
+pub const PEER_FETCH_BYTES_MIN: u64 = 8 << 20;
 /// The largest file that is pushed to a distant master or foreman without a request. At 100 Mbit/s,
 /// an unnecessary push costs 5 ms.
 pub const PUSHED_BYTES_MAX: u64 = 64 << 10;
@@ -367,7 +367,7 @@ pub const PAGE_ITEMS_MAX: usize = 1_024;
 /// limit.
 pub const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
 /// Maximum number of pending queries, commands and watches at one replica.
-pub const ASKS_MAX: usize = 16_384;
+pub const PENDING_REQUESTS_MAX: usize = 16_384;
 /// The longest time that a catalog request may wait for its response.
 pub const ASK_WAIT_MAX: Span = Span::secs(60);
 /// Maximum number of voters and learners: five replicas, five replacements and one spare.

@@ -124,9 +124,7 @@ def parsl(count: int) -> float:
     from parsl.providers import LocalProvider
 
     provider = LocalProvider(init_blocks=1, max_blocks=1)
-    executor = HighThroughputExecutor(
-        label="here", address="127.0.0.1", max_workers_per_node=WORKERS, provider=provider, encrypted=False
-    )
+    executor = HighThroughputExecutor(label="here", address="127.0.0.1", max_workers_per_node=WORKERS, provider=provider, encrypted=False)
     # It looks for programs of its own.
     os.environ["PATH"] = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
     parsl.clear()
@@ -177,8 +175,7 @@ def main() -> None:
     for name, unit, _ in field:
         values = measured[name]
         told = " ".join(
-            f"{value:>10.3f}" if unit == "s" else f"{value:>10.0f}"
-            for value in (statistics.median(values), min(values), max(values))
+            f"{value:>10.3f}" if unit == "s" else f"{value:>10.0f}" for value in (statistics.median(values), min(values), max(values))
         )
         print(f"{name:<36} {told} {unit}")
     for name in ("muster.Queue, /bin/true", "work_queue, /bin/true"):

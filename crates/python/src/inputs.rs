@@ -14,10 +14,10 @@ use crate::errors::{to_python, value_error};
 /// does not exist or is the current directory or an ancestor, and `False` for a directory that
 /// exceeds the limit.
 #[pyfunction]
-pub fn goes_along(text: PathBuf) -> Option<bool> {
+pub fn is_uploaded(text: PathBuf) -> Option<bool> {
     let text = os_text::encode(text.as_os_str().as_encoded_bytes()).into_owned();
     match LocalEntries::of_current_dir().find(&text) {
-        LocalEntry::GoesAlong => Some(true),
+        LocalEntry::Uploaded => Some(true),
         LocalEntry::Large => Some(false),
         LocalEntry::None => None,
     }

@@ -27,7 +27,7 @@ mod _core {
     #[pymodule_export]
     use super::errors::MusterError;
     #[pymodule_export]
-    use super::inputs::goes_along;
+    use super::inputs::is_uploaded;
     #[pymodule_export]
     use super::map_files::MapFiles;
     #[pymodule_export]

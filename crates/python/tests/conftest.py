@@ -126,7 +126,7 @@ def packed_environment(place: Path) -> Path:
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", "--symlinks", place / "env"], check=True)
     modules = next((place / "env" / "lib").glob("python*/site-packages"))
     (modules / "only_there.py").write_text("VALUE = 7\n")
-    (place / "env" / "bin" / "activate").write_text('VIRTUAL_ENV=$0; PATH=$0/bin:$PATH; export VIRTUAL_ENV PATH\n')
+    (place / "env" / "bin" / "activate").write_text("VIRTUAL_ENV=$0; PATH=$0/bin:$PATH; export VIRTUAL_ENV PATH\n")
     subprocess.run(["tar", "-czf", place / "env.tar.gz", "-C", place / "env", "."], check=True)
     return place / "env.tar.gz"
 

@@ -52,7 +52,12 @@ def test_files_that_the_command_names_go_along(federation: Federation, quiet) ->
 
 
 def test_the_warnings_about_files_name_options_that_work(federation: Federation) -> None:
-    for name, text in [("ref.fa", ""), ("ref.fa.bwt", "1"), ("hidden.ini", "2"), ("step.sh", "cat $1.bwt hidden.ini 2>&1 > res/$2.txt | tail -1 >&2")]:
+    for name, text in [
+        ("ref.fa", ""),
+        ("ref.fa.bwt", "1"),
+        ("hidden.ini", "2"),
+        ("step.sh", "cat $1.bwt hidden.ini 2>&1 > res/$2.txt | tail -1 >&2"),
+    ]:
         Path(name).write_text(text)
     command = "mkdir -p res; sh step.sh ref.fa {s}"
     with pytest.warns(UserWarning) as caught:

@@ -197,6 +197,7 @@ queue = muster.Queue()
 
 def test_an_initializer_runs_once_in_each_process(executor: muster.Executor) -> None:
     queue = executor._calls._queue
+
     def begin(word: str) -> None:
         sys.begun = [*getattr(sys, "begun", []), word]  # type: ignore[attr-defined]
 
@@ -226,9 +227,7 @@ def test_no_more_calls_run_side_by_side_than_was_said(home: Path) -> None:
             muster.Executor(federation, max_tasks_per_child=3)
 
 
-def test_what_a_call_prints_appears_line_by_line_while_it_runs(
-    executor: muster.Executor, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_what_a_call_prints_appears_line_by_line_while_it_runs(executor: muster.Executor, capsys: pytest.CaptureFixture[str]) -> None:
     def work(go: Path) -> int:
         print("one\ntw", end="", flush=True)
         logging.warning("logged")

@@ -381,7 +381,7 @@ def test_another_version_of_python_is_refused_before_anything_is_sent(home: Path
         "exec(text)\n"
     )
     (tmp_path / "main.py").write_text(script)
-    other.write_text(f"#!/bin/sh\nexec {sys.executable} {tmp_path}/main.py \"$@\"\n")
+    other.write_text(f'#!/bin/sh\nexec {sys.executable} {tmp_path}/main.py "$@"\n')
     other.chmod(other.stat().st_mode | stat.S_IXUSR)
     with Executor(workers=1, python=str(other)) as executor:
         futures = [executor.submit(abs, number) for number in range(3)]

@@ -134,7 +134,9 @@ def test_a_killed_driver_goes_on_from_checkpoints() -> None:
 
 def evaluate(code: str) -> str:
     """Returns what code prints that imports the example."""
-    return subprocess.run([sys.executable, "-B", "-c", code], env={**os.environ, "PYTHONPATH": str(EXAMPLE)}, capture_output=True, text=True, check=True).stdout
+    return subprocess.run(
+        [sys.executable, "-B", "-c", code], env={**os.environ, "PYTHONPATH": str(EXAMPLE)}, capture_output=True, text=True, check=True
+    ).stdout
 
 
 def test_a_pause_of_the_driver_is_no_time_on_this_computer_and_a_worker_has_its_slots() -> None:
@@ -148,13 +150,19 @@ def test_a_pause_of_the_driver_is_no_time_on_this_computer_and_a_worker_has_its_
         ]
 
     events = [{"event": "tasks_submitted", "first": 1, "count": 1, "submitted_ms": 1_000}, *session(1_000), *session(101_000)]
-    events.append({"event": "task_ended", "task": 1, "state": "done", "category": "c", "attempts": 1, "wall": 10_000_000, "ended_ms": 106_000})
+    events.append(
+        {"event": "task_ended", "task": 1, "state": "done", "category": "c", "attempts": 1, "wall": 10_000_000, "ended_ms": 106_000}
+    )
     found = []
     for name in ("c.1.local.jsonl", "c.1.jsonl"):
         Path(name, "events").mkdir(parents=True)
         Path(name, "events", name).write_text("".join(f"{json.dumps(event)}\n" for event in events))
         work = f"event_log.read_work(types.SimpleNamespace(directory=pathlib.Path('{name}')))"
-        found.append(evaluate(f"import event_log, pathlib, types; w = {work}; print(w.assigned, w.workers, w.workers_over_time[-1][0], w.slots_per_worker)"))
+        found.append(
+            evaluate(
+                f"import event_log, pathlib, types; w = {work}; print(w.assigned, w.workers, w.workers_over_time[-1][0], w.slots_per_worker)"
+            )
+        )
 
     assert found == ["3 2 10.0 4\n", "3 4 105.0 4\n"]
 

@@ -57,7 +57,9 @@ def test_calls_go_to_the_workers_that_can_run_them(queue, has_foreman):
     with contextlib.ExitStack() as stack:
         port = queue.port
         if has_foreman:
-            stack.enter_context(daemon("foreman", "--site", "s", "--parent", f"127.0.0.1:{port}", "--listen", "127.0.0.1:0", "--port-file", "port"))
+            stack.enter_context(
+                daemon("foreman", "--site", "s", "--parent", f"127.0.0.1:{port}", "--listen", "127.0.0.1:0", "--port-file", "port")
+            )
             until("it listens", lambda: Path("port").exists() and Path("port").read_text())
             port = int(Path("port").read_text())
         for name, interpreter in {"other": OTHER_VERSION, "none": None, "bare": BARE}.items():

@@ -79,7 +79,9 @@ def test_the_results_of_a_dead_kernel_reach_their_places_without_running_again(l
     assert shell(f"cat T300/energy logs/300 {tmp_path}/started").stdout == "300\n300\n\n"
 
 
-@pytest.mark.parametrize(("on", "retry"), [(None, "retry --run last"), ("lab", "retry --run last"), ("lab", "retry && muster wait all")], indirect=["on"])
+@pytest.mark.parametrize(
+    ("on", "retry"), [(None, "retry --run last"), ("lab", "retry --run last"), ("lab", "retry && muster wait all")], indirect=["on"]
+)
 def test_a_retry_reads_the_corrected_script(on, retry):
     Path("job.sh").write_text("echo old > out; [ $1 = 1 ]")
     muster.map("sh job.sh {x}", x=[1, 2], output="out", output_dir="x{x}", on=on)

@@ -52,7 +52,10 @@ def test_modules_are_sent_however_they_are_imported(is_shared):
         "lib/spread/two.py": "VALUE = 5",
         "unrelated.py": "",
     }
-    run(files, is_shared, """
+    run(
+        files,
+        is_shared,
+        """
         sys.path.append("lib")
         import top as module
 
@@ -66,12 +69,16 @@ def test_modules_are_sent_however_they_are_imported(is_shared):
         values, point, unrelated = at(work, module.Point())
         assert (values, type(point), unrelated) == ((1, 2, 3, 4, 5), module.Point, None)
         assert "late" not in sys.modules
-        """)
+        """,
+    )
 
 
 def test_modules_with_computed_names_are_sent_and_listed(is_shared):
     files = {"model_a.py": "VALUE = 1", "plugins/__init__.py": "", "plugins/b.py": "VALUE = 2", "plugins/c.py": "VALUE = 3"}
-    run(files, is_shared, """
+    run(
+        files,
+        is_shared,
+        """
         import pkgutil, plugins
 
         def work(letter):
@@ -79,7 +86,8 @@ def test_modules_with_computed_names_are_sent_and_listed(is_shared):
             return [importlib.import_module(name).VALUE for name in names]
 
         assert at(work, "a") == [1, 2, 3]
-        """)
+        """,
+    )
 
 
 def test_modules_read_their_data_files(is_shared):
@@ -89,17 +97,24 @@ def test_modules_read_their_data_files(is_shared):
         "package/__init__.py": "from importlib.resources import files\ndef read(): return (files(__name__) / 'data/a').read_text()",
         "package/data/a": "within",
     }
-    run(files, is_shared, """
+    run(
+        files,
+        is_shared,
+        """
         import package, settings
         def read(): return settings.read(), package.read()
         later = executor.submit(read)
         assert at(read) == later.result(120) == ("beside", "within")
         assert (at(lambda: package.__file__) == package.__file__) == IS_SHARED
-        """)
+        """,
+    )
 
 
 def test_an_edit_is_seen_by_the_next_executor_and_after_a_reload(is_shared):
-    run({"edited.py": "def value(): return 1"}, is_shared, """
+    run(
+        {"edited.py": "def value(): return 1"},
+        is_shared,
+        """
         def work():
             import edited
             return edited.value()
@@ -118,11 +133,15 @@ def test_an_edit_is_seen_by_the_next_executor_and_after_a_reload(is_shared):
         edit(3)
         importlib.reload(edited)
         assert at(work) == 3
-        """)
+        """,
+    )
 
 
 def test_a_running_process_gets_new_and_reloaded_modules():
-    run({"first.py": "def value(): return 1"}, True, """
+    run(
+        {"first.py": "def value(): return 1"},
+        True,
+        """
         import first
         def work():
             import second
@@ -139,7 +158,8 @@ def test_a_running_process_gets_new_and_reloaded_modules():
         pathlib.Path("first.py").write_text("def value(): return 22")
         importlib.reload(first)
         assert executor.submit(first.value).result(120) == 22
-        """)
+        """,
+    )
 
 
 def test_an_interactive_program_sends_the_modules_of_its_directory():
@@ -163,7 +183,10 @@ def test_a_main_module_in_a_package_imports_its_neighbours():
 
 def test_a_module_that_is_not_sent_is_used_in_place_or_named_with_the_cause(is_shared):
     files = {"large.py": "#" * 50_000_001, "small.py": "", "fast/__init__.py": "", "fast/kernel.so": ""}
-    run(files, is_shared, """
+    run(
+        files,
+        is_shared,
+        """
         def large(): import large
         def fast(): import fast
         def small(): import small
@@ -175,11 +198,15 @@ def test_a_module_that_is_not_sent_is_used_in_place_or_named_with_the_cause(is_s
             except ModuleNotFoundError as error:
                 assert not IS_SHARED and error.name == function.__name__ and cause in str(error) and "software=" in str(error), error
         at(small)
-        """)
+        """,
+    )
 
 
 def test_a_missing_package_is_named_with_the_interpreter_and_the_remedy():
-    run({"site-packages/installed.py": "def value(): pass"}, True, """
+    run(
+        {"site-packages/installed.py": "def value(): pass"},
+        True,
+        """
         sys.path.append("site-packages")
         import installed
         try:
@@ -188,7 +215,8 @@ def test_a_missing_package_is_named_with_the_interpreter_and_the_remedy():
         except ModuleNotFoundError as error:
             assert str(error).startswith(f"No module named 'installed' in the worker's {sys.executable}. "), error
             assert "python=" in str(error), error
-        """)
+        """,
+    )
 
 
 def run(files, is_shared, script, main="main.py", start=("main.py",)):

@@ -12,7 +12,9 @@ WHOLE = "muster submit --input . --output ."
 
 def test_undownloaded_outputs_replace_old_copies_in_the_input_directory(lab):
     shell("mkdir -p deep/er; echo old | tee deep/er/f1 deep/mine large small")
-    Path("make.sh").write_text("for i in $(seq 400); do echo new > deep/er/f$i; done; seq 500000 > large; echo first > small; ln -s small link")
+    Path("make.sh").write_text(
+        "for i in $(seq 400); do echo new > deep/er/f$i; done; seq 500000 > large; echo first > small; ln -s small link"
+    )
     shell(f"{WHOLE} sh make.sh; {WHOLE} --after here 'echo second > small'")
     shell(f"{WHOLE} --after here '(cat deep/er/* | uniq -c; cat deep/mine link; tail -1 large; ls -A | grep -c step-) | xargs > seen'")
     shell("muster wait all")

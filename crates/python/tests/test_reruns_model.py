@@ -266,7 +266,9 @@ class Study:
     def start(self, line, directory=None):
         print(f"$ muster {line}")
         pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-        return subprocess.Popen(f"exec env --default-signal=INT {MUSTER} {line}", shell=True, cwd=directory or self.path, text=True, **pipes)
+        return subprocess.Popen(
+            f"exec env --default-signal=INT {MUSTER} {line}", shell=True, cwd=directory or self.path, text=True, **pipes
+        )
 
     def muster(self, line, status=0, directory=None):
         """Runs a command, and returns its messages. With no `status`, tasks may fail or be cancelled, but Muster may not crash."""

@@ -35,8 +35,10 @@ finally:
 
 def run(script: Path, *words: str, after: str = "") -> str:
     """What a script prints, whose last words may be another line of Python."""
-    text = BESIDE.replace('"__main__"})', '"__main__"})') if not after else BESIDE.replace(
-        'open(sys.argv[0]).read()', f"open(sys.argv[0]).read() + {after!r}"
+    text = (
+        BESIDE.replace('"__main__"})', '"__main__"})')
+        if not after
+        else BESIDE.replace("open(sys.argv[0]).read()", f"open(sys.argv[0]).read() + {after!r}")
     )
     command = [sys.executable, str(HERE / "alone.py"), sys.executable, "-c", text, str(script), *words]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)}
@@ -101,10 +103,6 @@ def picture(path: Path, width: int, height: int) -> None:
     def chunk(kind: bytes, body: bytes) -> bytes:
         return struct.pack(">I", len(body)) + kind + body + struct.pack(">I", zlib.crc32(kind + body))
 
-    rows = b"".join(
-        b"\0" + b"".join(bytes((x * 255 // width, y * 255 // height, 128)) for x in range(width)) for y in range(height)
-    )
+    rows = b"".join(b"\0" + b"".join(bytes((x * 255 // width, y * 255 // height, 128)) for x in range(width)) for y in range(height))
     header = struct.pack(">IIBBBBB", width, height, 8, 2, 0, 0, 0)
-    path.write_bytes(
-        b"\x89PNG\r\n\x1a\n" + chunk(b"IHDR", header) + chunk(b"IDAT", zlib.compress(rows)) + chunk(b"IEND", b"")
-    )
+    path.write_bytes(b"\x89PNG\r\n\x1a\n" + chunk(b"IHDR", header) + chunk(b"IDAT", zlib.compress(rows)) + chunk(b"IEND", b""))

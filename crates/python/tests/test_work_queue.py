@@ -271,9 +271,7 @@ def test_the_hierarchy_counts_the_workers_of_foremen(home: Path, tmp_path: Path)
         port = tmp_path / "port"
         above, state = f"127.0.0.1:{queue.port}", str(tmp_path)
         words = [binary, "foreman", "--parent", above, "--site", "campus", "--state-dir", f"{state}/f"]
-        foreman = subprocess.Popen(
-            [*words, "--listen", "127.0.0.1:0", "--port-file", str(port)], stderr=subprocess.DEVNULL
-        )
+        foreman = subprocess.Popen([*words, "--listen", "127.0.0.1:0", "--port-file", str(port)], stderr=subprocess.DEVNULL)
         workers = []
         try:
             until("the foreman is ready", lambda: port.exists() and port.read_text().strip())

@@ -594,7 +594,7 @@ impl Cache {
     }
 
     /// Whether files that cannot be evicted take more than the disk or its quota allows.
-    pub fn exceeds_room(&self) -> bool {
+    pub fn exceeds_disk_limit(&self) -> bool {
         self.idle.is_empty() && self.stored.disk_bytes > self.limit.room()
     }
 

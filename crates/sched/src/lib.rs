@@ -19,7 +19,7 @@
 //! | keep working on a full disk | `admission` | [`Admission`] |
 //! | spread a large file among workers | `broadcast_tree` | [`BroadcastTrees`] |
 //! | answer users' questions about the sites below | `user_queries`, `status` | [`UserQueries`] |
-//! | know which pools can start workers | `pool_rooms` | [`PoolRooms`] |
+//! | know which pools can start workers | `pool_rooms` | [`PoolCapacities`] |
 //! | find out why the jobs of workers have ended | `job_ends` | [`JobEnds`] |
 //! | know what children run | `activity_table`, `debounce` | [`ActivityTable`], [`Debounce`] |
 //! | count workers by site and pool | `pool_table` | [`PoolTable`] |
@@ -89,7 +89,7 @@ pub use ledger::Ledger;
 pub use linger::{LINGER_DEADLINE, Linger};
 pub use meter::Meter;
 pub use outbox::{Gates, Outbox, send_after, send_now};
-pub use pool_rooms::PoolRooms;
+pub use pool_rooms::PoolCapacities;
 pub use pool_table::PoolTable;
 pub use pool_tracker::PoolTracker;
 pub use recall_timer::RecallTimer;

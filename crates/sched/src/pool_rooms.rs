@@ -8,12 +8,12 @@ use muster_proto::wire::{PoolNote, WaitingTasks};
 
 /// The number of workers that the pools behind each link can still start, and what they cannot run.
 #[derive(Debug, Default)]
-pub struct PoolRooms {
+pub struct PoolCapacities {
     rooms: BTreeMap<LinkId, u32>,
     notes: BTreeMap<LinkId, Vec<PoolNote>>,
 }
 
-impl PoolRooms {
+impl PoolCapacities {
     /// Notes how many workers the pools behind a link can still start.
     pub fn set_room(&mut self, link: LinkId, workers: u32) {
         self.rooms.insert(link, workers);
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn b1_a_refusal_is_reported_only_if_no_other_pool_has_room() {
-        let mut rooms = PoolRooms::default();
+        let mut rooms = PoolCapacities::default();
         rooms.set_room(LinkId(1), 1);
         rooms.set_room(LinkId(2), 50);
         let tasks = WaitingTasks {

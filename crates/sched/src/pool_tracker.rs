@@ -9,14 +9,14 @@ use muster_proto::wire::{Demand, Offer, PoolLimit, PoolNote, PoolSummary, Pools,
 use muster_proto::{LinkId, Peer, Role};
 
 use crate::worker_samples::WorkerSamples;
-use crate::{ChildRegistry, PoolRooms, PoolTable, Scheduler};
+use crate::{ChildRegistry, PoolCapacities, PoolTable, Scheduler};
 
 /// The workers that pools can still start, and the jobs and workers that they have.
 #[derive(Debug, Default)]
 pub struct PoolTracker {
     /// The foremen that were last told that no task is waiting. Their pools rarely poll for demand.
     idle: std::collections::BTreeSet<LinkId>,
-    rooms: PoolRooms,
+    rooms: PoolCapacities,
     samples: WorkerSamples,
     /// The size that the pools behind each link may reach.
     limits: BTreeMap<LinkId, Vec<PoolLimit>>,

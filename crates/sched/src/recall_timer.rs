@@ -41,7 +41,7 @@ impl RecallTimer {
 
     /// Returns the tasks to recall now, each with the child that holds it. Called in each turn.
     pub fn take_due(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
-        let mut held = sched.held_at_reserved();
+        let mut held = sched.take_displaced_tasks();
         held.extend(sched.take_overdue(RECALLED_MAX));
         self.note_wanted(&held);
         self.due = None;
@@ -67,7 +67,7 @@ impl RecallTimer {
     fn search(&mut self, now: Time, sched: &mut Scheduler) -> Vec<Placement> {
         let pause = Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT));
         self.next_search = now + pause;
-        let held = sched.held_beside_free_slots(RECALLED_MAX);
+        let held = sched.find_recall_candidates(RECALLED_MAX);
         let is_known = held.iter().all(|placement| self.asked.contains(placement));
         if is_known && now < self.next_repeat {
             self.due = Some(self.next_repeat.max(self.next_search));
@@ -98,7 +98,7 @@ impl RecallTimer {
             .contains(&true);
         // A task with a speculative copy continues as that copy, instead of returning to its queue.
         is_asked
-            && sched.second_child_of(key).is_none()
+            && sched.speculative_child_of(key).is_none()
             && matches!(loss, Loss::Evicted | Loss::Returned)
             && sched.is_open(child)
     }

@@ -124,9 +124,9 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
         ));
     }
     if profile.topology == Topology::Sites {
-        checkers.calm_since = Time(0);
+        checkers.fault_free_since = Time(0);
     } else if generated.fault_plan.cache_disk_bytes.is_none() {
-        checkers.calm_since = Time(0) + generated.fault_plan.duration + CALMING_TIME;
+        checkers.fault_free_since = Time(0) + generated.fault_plan.duration + CALMING_TIME;
     }
     let chaos_observer = ChaosObserver {
         event_hash: EventHash::new(),

@@ -219,7 +219,7 @@ pub struct Checkers {
     /// contention.
     pub fairness: Option<FairnessChecker>,
     /// The time after which faults no longer have any effect.
-    pub calm_since: Time,
+    pub fault_free_since: Time,
     /// The violations found, oldest first.
     pub violations: Vec<Violation>,
 }
@@ -254,7 +254,7 @@ impl Checkers {
             identity: IdentityChecker::default(),
             idle_fit: IdleFitChecker::default(),
             in_place: Default::default(),
-            calm_since: Time(u64::MAX),
+            fault_free_since: Time(u64::MAX),
             limits: LimitChecker::default(),
             order: OrderChecker::default(),
             progress: ProgressChecker::default(),
@@ -339,7 +339,7 @@ impl Checkers {
 
     /// Checks that no task has waited too long beside a free slot.
     pub fn check_idle_fit(&mut self, now: Time) {
-        if now < self.calm_since {
+        if now < self.fault_free_since {
             return;
         }
         let facts = Facts {
@@ -349,7 +349,8 @@ impl Checkers {
         };
         let violations = &mut self.violations;
         let findings = &mut Findings { now, violations };
-        self.idle_fit.check(now, self.calm_since, facts, findings);
+        self.idle_fit
+            .check(now, self.fault_free_since, facts, findings);
     }
 
     /// Checks a record that a master has made durable.
@@ -387,7 +388,7 @@ impl Checkers {
             ledger::check_run(facts, key, outcome, findings);
             self.failures.check(facts, key, outcome, findings);
             self.host_faults
-                .check(self.calm_since, facts, key, outcome, findings);
+                .check(self.fault_free_since, facts, key, outcome, findings);
             self.storage.check(facts, key, outcome, findings);
             self.order.check(facts.book, key, outcome, findings);
             self.reference.check(facts.book, key, outcome, findings);

@@ -37,7 +37,7 @@ pub use dist::{Dist, SHAPE_MAX, SHAPE_MIN, SPREAD_MAX};
 pub use host_times::HostTimes;
 pub use job_list::{
     FoundJob, InvalidJobs, JobKind, JobList, LinkedFile, ListedTask, NamedFile, TaskLinks,
-    TaskNames, category_name, is_no_table, write_table,
+    TaskNames, category_name, has_fixed_format, write_table,
 };
 pub use measured_times::{InvalidTimes, MeasuredTimes};
 pub use overrides::{Override, RUNS_MAX, Variant, sweep};
@@ -217,7 +217,7 @@ pub struct WorkSpec {
 
 impl WorkSpec {
     /// Returns the default task settings, which the rows of a job list may override.
-    pub fn usual_kind(&self) -> JobKind {
+    pub fn default_kind(&self) -> JobKind {
         JobKind {
             category: self.category.clone(),
             cores: self.cores,
@@ -233,7 +233,7 @@ impl WorkSpec {
     pub fn kinds(&self) -> Cow<'_, [JobKind]> {
         match &self.jobs {
             Some(list) => Cow::Borrowed(&list.kinds),
-            None => Cow::Owned(vec![self.usual_kind()]),
+            None => Cow::Owned(vec![self.default_kind()]),
         }
     }
 
@@ -345,7 +345,7 @@ pub struct PoolSpec {
     /// no restarts.
     pub returns_for: Option<Dist>,
     /// The `muster pool` options, if the pool starts workers on demand.
-    pub kept: Option<KeptSpec>,
+    pub kept: Option<OnDemandSpec>,
 }
 
 /// Outages that all workers of a pool have in common.
@@ -359,7 +359,7 @@ pub struct OutageSpec {
 
 /// Options of `muster pool`, and faults of the batch system.
 #[derive(Clone, Copy, Debug)]
-pub struct KeptSpec {
+pub struct OnDemandSpec {
     /// Whether each job requests what the waiting tasks need. The pool's cores, memory and GPUs are
     /// then the limits of a job.
     pub sizes_jobs: bool,

@@ -29,7 +29,7 @@ mod transfers;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use muster_proto::limits::ELSEWHERE_BYTES_MIN;
+use muster_proto::limits::PEER_FETCH_BYTES_MIN;
 use muster_proto::machine::{Input, Output};
 use muster_proto::outcome::Loss;
 use muster_proto::peer::Role;
@@ -173,7 +173,7 @@ impl Default for WorldConfig {
             has_ledgers: false,
             transfer_bytes_per_s: 100_000_000,
             stream_above_bytes: 1 << 20,
-            peer_transfer_bytes_min: ELSEWHERE_BYTES_MIN,
+            peer_transfer_bytes_min: PEER_FETCH_BYTES_MIN,
             loss_permille: 0,
             duplicate_permille: 0,
             jitter_percent: 10,

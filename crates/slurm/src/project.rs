@@ -38,11 +38,11 @@ pub fn name() -> Result<String> {
 
 /// Connects, runs `action`, and disconnects.
 pub async fn with_client<T>(action: impl AsyncFnOnce(&Client) -> Result<T>) -> Result<T> {
-    with_patient_client(CONNECT_TIMEOUT, action).await
+    with_reconnect_timeout(CONNECT_TIMEOUT, action).await
 }
 
 /// Like `with_client`, but tolerates a master that is unreachable for up to `reconnect_timeout`.
-pub async fn with_patient_client<T>(
+pub async fn with_reconnect_timeout<T>(
     reconnect_timeout: Duration,
     action: impl AsyncFnOnce(&Client) -> Result<T>,
 ) -> Result<T> {

@@ -23,7 +23,7 @@ use crate::host::{now_s, os_string, text_of};
 use crate::job::{Element, SbatchJob, task_command};
 use crate::listing::{KNOWN_S, State, list_from};
 use crate::options::JobOptions;
-use crate::project::{self, with_client, with_patient_client};
+use crate::project::{self, with_client, with_reconnect_timeout};
 use crate::records;
 use crate::spool::{self, Launch};
 use crate::table::print;
@@ -101,7 +101,7 @@ pub async fn sbatch(words: &[String]) -> Result<u8> {
         ))?;
     }
     if args.wait {
-        with_patient_client(RECONNECT_TIMEOUT, async |client| wait(client, tasks).await).await
+        with_reconnect_timeout(RECONNECT_TIMEOUT, async |client| wait(client, tasks).await).await
     } else {
         Ok(0)
     }

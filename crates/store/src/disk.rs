@@ -11,12 +11,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// Whether syncs are disabled; see `forgo_durability`.
+/// Whether syncs are disabled; see `disable_syncs`.
 static IS_TEMPORARY: AtomicBool = AtomicBool::new(false);
 
 /// Disables all syncing in this process, for files that are only needed by the command that started
 /// it. The files survive a process crash, but not a machine crash.
-pub fn forgo_durability() {
+pub fn disable_syncs() {
     IS_TEMPORARY.store(true, Ordering::Relaxed);
 }
 

@@ -33,7 +33,7 @@ pub mod sparse;
 pub use content::{
     CheckoutMode, ContentError, ContentStore, FileUse, HashCache, Stamp, StoredFile, Writer,
 };
-pub use disk::{forgo_durability, is_full};
+pub use disk::{disable_syncs, is_full};
 pub use disk_hash_cache::DiskHashCache;
 pub use file_error::FileError;
 pub use file_system::{FileSystem, FileSystemKind, create_probe_file, measure_space};

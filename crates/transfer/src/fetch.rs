@@ -46,7 +46,7 @@ pub async fn fetch(
 pub type ReportStored<'a> = &'a mut (dyn FnMut(Vec<Digest>) -> bool + Send);
 
 /// A local source of files that is tried before a peer, namely the data that a site offers.
-pub trait OwnSource: std::fmt::Debug + Send + Sync {
+pub trait LocalSource: std::fmt::Debug + Send + Sync {
     /// Verifies a file and copies it into the store. Returns whether this succeeded.
     fn import(self: Arc<Self>, file: FileRef) -> BoxFuture<'static, bool>;
 }

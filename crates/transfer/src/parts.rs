@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_proto::limits::ELSEWHERE_BYTES_MIN;
+use muster_proto::limits::PEER_FETCH_BYTES_MIN;
 use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, Groups};
@@ -149,13 +149,13 @@ async fn fetch_from(
         }
     };
     if store.uses_url_sources()
-        && bytes >= ELSEWHERE_BYTES_MIN
+        && bytes >= PEER_FETCH_BYTES_MIN
         && peer.role == Role::Master
         && let Some(end) = url_source::download(connections, peer, store, &incoming).await
     {
         return Some(end);
     }
-    if let Some(site_peers) = store.site_peers().filter(|_| bytes >= ELSEWHERE_BYTES_MIN)
+    if let Some(site_peers) = store.site_peers().filter(|_| bytes >= PEER_FETCH_BYTES_MIN)
         && let Some(link) = connections.wait_for(peer, CONNECTION_TIMEOUT).await
         && let Some(end) = site_peers.fetch(&link, store, &incoming).await
     {

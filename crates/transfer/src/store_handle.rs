@@ -23,7 +23,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::jobs::{Job, run_jobs};
 use super::SitePeers;
-use super::fetch::OwnSource;
+use super::fetch::LocalSource;
 use super::parts::{IncomingParts, PartsSource};
 use super::url_source::UrlSources;
 use crate::host_share::entry_name;
@@ -51,7 +51,7 @@ pub struct StoreHandle {
     url_sources: Arc<UrlSources>,
     /// Whether large contents are downloaded from URLs.
     uses_url_sources: bool,
-    own_source: Option<Arc<dyn OwnSource>>,
+    own_source: Option<Arc<dyn LocalSource>>,
 }
 
 /// Events for the state machine.
@@ -157,12 +157,12 @@ impl StoreHandle {
 
     /// Makes fetches look for files in `source` before asking a peer.
     #[must_use]
-    pub fn with_own_source(mut self, source: Arc<dyn OwnSource>) -> StoreHandle {
+    pub fn with_own_source(mut self, source: Arc<dyn LocalSource>) -> StoreHandle {
         self.own_source = Some(source);
         self
     }
 
-    pub(super) fn own_source(&self) -> Option<&Arc<dyn OwnSource>> {
+    pub(super) fn own_source(&self) -> Option<&Arc<dyn LocalSource>> {
         self.own_source.as_ref()
     }
 

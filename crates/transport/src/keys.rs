@@ -108,11 +108,13 @@ impl Keys {
     }
 
     /// Configures a process's credentials to be renewed and replaced using these keys.
-    pub fn look_after(&self, dir: &Path, credentials: Credentials) -> Credentials {
+    pub fn configure_renewal(&self, dir: &Path, credentials: Credentials) -> Credentials {
         match self {
             Keys::Authority(_) => credentials.renewed_by(dir),
             Keys::Joined(joined) => {
-                joined.role_for(credentials.peer()).look_after(&credentials);
+                joined
+                    .role_for(credentials.peer())
+                    .configure_renewal(&credentials);
                 credentials
             }
         }

@@ -90,7 +90,7 @@ impl Devices {
         if gpus.len() < wanted
             || request
                 .counted
-                .times_beside(&self.counted_use, &self.counted)
+                .times_in_remaining(&self.counted_use, &self.counted)
                 == 0
         {
             return None;

@@ -2,7 +2,7 @@
 
 use muster_frontend::connect::joined;
 use muster_frontend::records::{dirs, site_keys};
-use muster_proto::certificates::life_of_derived;
+use muster_proto::certificates::derived_lifetime_ms;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role};
 
@@ -33,7 +33,7 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
         Some(first)
             if roles
                 .iter()
-                .all(|own| life_of_derived(own, &wanted).is_none()) =>
+                .all(|own| derived_lifetime_ms(own, &wanted).is_none()) =>
         {
             Err(first.role)
         }

@@ -18,7 +18,7 @@ use super::ClusterError;
 use crate::defaults::{FOREMAN_PORT, MASTER_PORT};
 use crate::pool_site::Site;
 use crate::private_file;
-use crate::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
+use crate::services::definition::{self, OtherHost, ServiceDefinition, ServiceLocation};
 use crate::services::own_catalog::{self, CATALOG_SERVICE};
 use crate::services::{self, Manager};
 use crate::step::{ServiceChange, Started, Step};
@@ -179,7 +179,7 @@ impl Daemon {
 
     /// Fails if a manually started process holds the lock on the state directory.
     pub fn refuse_manual_start(&self) -> Result<(), CommandError> {
-        if self.whereabouts()? == Whereabouts::Stopped
+        if self.whereabouts()? == ServiceLocation::Stopped
             && let Some(holder) = self.holder()
         {
             let (role, name, holder) = (self.role, self.name.clone(), holder.to_string());
@@ -221,10 +221,10 @@ impl Daemon {
     }
 
     /// Returns where the daemon's service runs.
-    pub fn whereabouts(&self) -> Result<Whereabouts, CommandError> {
+    pub fn whereabouts(&self) -> Result<ServiceLocation, CommandError> {
         self.installed
             .as_ref()
-            .map_or(Ok(Whereabouts::Stopped), ServiceDefinition::whereabouts)
+            .map_or(Ok(ServiceLocation::Stopped), ServiceDefinition::whereabouts)
     }
 
     /// Returns the service's arguments, or nothing if it is not installed.
@@ -276,7 +276,7 @@ impl Daemon {
     ) -> Result<Started, CommandError> {
         let role = self.role.to_owned();
         let change = match self.whereabouts()? {
-            Whereabouts::Elsewhere(host) if self.words() == wanted.words() => {
+            ServiceLocation::Elsewhere(host) if self.words() == wanted.words() => {
                 let (address, change) = (
                     wanted.last_address().unwrap_or_default(),
                     ServiceChange::LeftOn(host),
@@ -287,15 +287,15 @@ impl Daemon {
                     change,
                 });
             }
-            Whereabouts::Elsewhere(host) => {
+            ServiceLocation::Elsewhere(host) => {
                 return Err(OtherHost {
                     name: self.service.clone(),
                     host,
                 }
                 .into());
             }
-            Whereabouts::Stopped => ServiceChange::Started,
-            Whereabouts::Process(_)
+            ServiceLocation::Stopped => ServiceChange::Started,
+            ServiceLocation::Process(_)
                 if self
                     .installed
                     .as_ref()
@@ -303,7 +303,7 @@ impl Daemon {
             {
                 ServiceChange::WasRunning
             }
-            Whereabouts::Process(_) => ServiceChange::Restarted,
+            ServiceLocation::Process(_) => ServiceChange::Restarted,
         };
         if self.installed.is_none() {
             self.prefer_port(self.port())?;

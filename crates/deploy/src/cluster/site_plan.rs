@@ -19,7 +19,7 @@ use crate::options::overlay::OverlayName;
 use crate::options::site_options::SiteOptions;
 use crate::pool_site::{PoolError, Site, check_with_batch_system, note_loopback, remove_pools};
 use crate::private_file;
-use crate::services::definition::Whereabouts;
+use crate::services::definition::ServiceLocation;
 use crate::services::{self, Manager, environment};
 use crate::step::Step;
 use crate::waiting::Waiting;
@@ -261,7 +261,7 @@ impl SitePlan {
         wanted.renew_environment()?;
         // A restart by cron loses secrets, for example a bucket's credentials.
         if manager != Manager::Systemd
-            && let (Some(installed), Whereabouts::Process(pid)) =
+            && let (Some(installed), ServiceLocation::Process(pid)) =
                 (&foreman.installed, foreman.whereabouts()?)
             && environment::lacks_secrets(pid)
         {

@@ -24,7 +24,7 @@ use crate::cluster::joined_site;
 use crate::joining::{JoinError, join_with_free_name};
 use crate::notice::{Notice, notify};
 use crate::pool_site::Site;
-use crate::services::definition::{Whereabouts, this_host};
+use crate::services::definition::{ServiceLocation, this_host};
 use crate::services::{self, Manager};
 use crate::step::Step;
 use crate::tunnel::far_end;
@@ -59,7 +59,7 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
         return Err(DaemonError::System(command.exec()).into());
     }
     let site = Site::named(&args.site)?;
-    if let Whereabouts::Elsewhere(host) = Daemon::foreman(&site)?.whereabouts()? {
+    if let ServiceLocation::Elsewhere(host) = Daemon::foreman(&site)?.whereabouts()? {
         if !args.after.contains(&Stage::Hop)
             && hop(args, &host).is_ok_and(|status| status.success())
         {

@@ -57,7 +57,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
             .into());
         }
         // A restart would make a primary unregister for a moment.
-        if master.whereabouts()? == services::definition::Whereabouts::Stopped {
+        if master.whereabouts()? == services::definition::ServiceLocation::Stopped {
             master.start_if_installed(manager)?;
         }
         listed.push(Standby {

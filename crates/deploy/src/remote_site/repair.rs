@@ -24,7 +24,7 @@ use crate::pool_site::Site;
 use crate::remote_site::ssh::Ssh;
 use crate::remote_site::{SiteError, SiteRecord};
 use crate::services::Manager;
-use crate::services::definition::Whereabouts;
+use crate::services::definition::ServiceLocation;
 use crate::step::{SiteProblem, Step};
 use crate::waiting::{Waiting, wait_for};
 use crate::{private_file, services, tunnel};
@@ -164,7 +164,7 @@ pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
         .chain(Daemon::standbys()?)
     {
         if let Some(service) = &daemon.installed
-            && service.whereabouts()? == Whereabouts::Stopped
+            && service.whereabouts()? == ServiceLocation::Stopped
         {
             launches.push(Manager::lasting().install(service)?);
         }

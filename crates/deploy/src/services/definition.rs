@@ -180,7 +180,7 @@ impl ServiceDefinition {
     /// Waits up to `END_TIMEOUT` for the service's process `pid` to exit. Returns whether it did.
     pub fn wait_for_end(&self, pid: u32) -> Result<bool, CommandError> {
         let mut waited = Duration::ZERO;
-        while self.whereabouts()? == Whereabouts::Process(pid) {
+        while self.whereabouts()? == ServiceLocation::Process(pid) {
             if waited >= END_TIMEOUT {
                 return Ok(false);
             }
@@ -193,7 +193,7 @@ impl ServiceDefinition {
     /// Returns the service's address if it is running and has reported that it is ready.
     pub fn ready_address(&self) -> Option<String> {
         let (pid, address) = service_dir::last_ready(&self.place)?;
-        (self.whereabouts().ok()? == Whereabouts::Process(pid)).then_some(address)
+        (self.whereabouts().ok()? == ServiceLocation::Process(pid)).then_some(address)
     }
 
     /// Returns the address at which the service was last ready.
@@ -204,7 +204,7 @@ impl ServiceDefinition {
     /// Returns whether the service is running as `wanted`, and its executable has not been
     /// replaced.
     pub fn runs_as(&self, wanted: &ServiceDefinition) -> bool {
-        let Ok(Whereabouts::Process(pid)) = self.whereabouts() else {
+        let Ok(ServiceLocation::Process(pid)) = self.whereabouts() else {
             return false;
         };
         // The link of a program that was replaced ends in "(deleted)".
@@ -224,21 +224,21 @@ impl ServiceDefinition {
     }
 
     /// Finds out where the service runs.
-    pub fn whereabouts(&self) -> Result<Whereabouts, CommandError> {
+    pub fn whereabouts(&self) -> Result<ServiceLocation, CommandError> {
         if let Some(host) = self.other_host() {
-            return Ok(Whereabouts::Elsewhere(host.to_owned()));
+            return Ok(ServiceLocation::Elsewhere(host.to_owned()));
         }
         match DirLock::acquire(&self.place) {
-            Ok(_) | Err(LockError::Held { by: None }) => Ok(Whereabouts::Stopped),
+            Ok(_) | Err(LockError::Held { by: None }) => Ok(ServiceLocation::Stopped),
             Err(LockError::Held {
                 by: Some(LockHolder {
                     host: Some(host), ..
                 }),
-            }) => Ok(Whereabouts::Elsewhere(host)),
+            }) => Ok(ServiceLocation::Elsewhere(host)),
             Err(LockError::Held {
                 by: Some(LockHolder { pid, .. }),
-            }) if self.may_be_run_by(pid) => Ok(Whereabouts::Process(pid)),
-            Err(LockError::Held { .. }) => Ok(Whereabouts::Elsewhere(
+            }) if self.may_be_run_by(pid) => Ok(ServiceLocation::Process(pid)),
+            Err(LockError::Held { .. }) => Ok(ServiceLocation::Elsewhere(
                 "another host or container of this name".to_owned(),
             )),
             Err(source) => Err(self.locked(source)),
@@ -353,7 +353,7 @@ impl ServiceDefinition {
 
 /// Where a service runs.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Whereabouts {
+pub enum ServiceLocation {
     /// The service belongs to this host, but is not running.
     Stopped,
     /// The service runs on this host with the given PID.

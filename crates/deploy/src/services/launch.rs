@@ -11,7 +11,7 @@ use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_transport::clock::Clock;
 
-use super::definition::{ServiceDefinition, Whereabouts};
+use super::definition::{ServiceDefinition, ServiceLocation};
 use crate::notice::{Notice, notify};
 
 /// A service that runs, or is starting.
@@ -73,7 +73,7 @@ impl Launch {
         self.wait(|| {
             let Some(address) = definition.ready_address() else {
                 // Earlier releases do not report readiness.
-                let runs = matches!(definition.whereabouts(), Ok(Whereabouts::Process(_)));
+                let runs = matches!(definition.whereabouts(), Ok(ServiceLocation::Process(_)));
                 return (is_other_program && runs && clock.now().since(started) > SPAWN_TIMEOUT)
                     .then(String::new);
             };
@@ -98,7 +98,7 @@ impl Launch {
             if let Some(found) = look() {
                 return Ok(found);
             }
-            if self.definition.whereabouts()? != Whereabouts::Stopped {
+            if self.definition.whereabouts()? != ServiceLocation::Stopped {
                 seen = clock.now();
             }
             let status = self

@@ -9,7 +9,7 @@ use muster_node::catalog::addresses::{is_own_address, near_address};
 use muster_proto::diagnostic::CommandError;
 use muster_transport::keys::KnownReplicas;
 
-use super::definition::{self, Whereabouts};
+use super::definition::{self, ServiceLocation};
 use super::{MASTER_PREFIX, Manager};
 use crate::step::Step;
 
@@ -25,7 +25,7 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
     KnownReplicas::write(&dirs::keys()?, &[near_address(address).to_string()])?;
     let mut steps = Vec::new();
     for master in definition::of_current_keys()? {
-        let runs_here = matches!(master.whereabouts()?, Whereabouts::Process(_));
+        let runs_here = matches!(master.whereabouts()?, ServiceLocation::Process(_));
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
             let address = master.last_address();
             manager.replace(&master, &master)?.wait_until_ready()?;

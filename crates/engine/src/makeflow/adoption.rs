@@ -163,7 +163,7 @@ impl Engine<'_> {
         let new = open.count().saturating_sub(adopted.len());
         client.check_room(QueueSize::of(new as u64, 0)).await?;
         // Older masters do not report which outputs they have recomputed.
-        self.site_files.is_supported = client.keeps_submits();
+        self.site_files.is_supported = client.stores_submits();
         Ok(adopted)
     }
 

@@ -178,7 +178,7 @@ impl Engine<'_> {
         }
         self.log
             .add(number, RuleState::Complete, 0, self.counts(), &lines)?;
-        Ok(self.void_rules()?)
+        Ok(self.invalidate_rules()?)
     }
 
     /// Saves the streams and outputs of a failed rule. Returns the directory that holds them.

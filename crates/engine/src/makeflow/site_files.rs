@@ -170,7 +170,7 @@ impl Engine<'_> {
             }
             has_lost |= files.lost.contains(&rule);
         }
-        self.void_rules()?;
+        self.invalidate_rules()?;
         Ok(has_lost && self.site_files.needs_pass)
     }
 
@@ -194,12 +194,12 @@ impl Engine<'_> {
                 files.changed.insert(*number, OTHER_BYTES);
             }
         }
-        self.void_rules()?;
+        self.invalidate_rules()?;
         Ok(self.site_files.needs_pass)
     }
 
     /// Logs that the results of the changed rules, and of their readers, are void.
-    pub fn void_rules(&mut self) -> Result<(), FileError> {
+    pub fn invalidate_rules(&mut self) -> Result<(), FileError> {
         for (number, reason) in std::mem::take(&mut self.site_files.changed) {
             self.reporter.message(&format!(
                 "an output of {} {reason}; running that rule and the rules that depend on it again",

@@ -160,7 +160,7 @@ pub(crate) fn mark_started(
         let attempt = AttemptId::new(frame.master, *task, *attempt_no);
         if leases.is_leased(attempt, child) {
             note_start(now, leases, links, attempt);
-        } else if leases.sched.second_child_of(attempt.key) == Some(child) {
+        } else if leases.sched.speculative_child_of(attempt.key) == Some(child) {
             report_paced_start(&leases.by_task, links, attempt.key);
         }
     }

@@ -163,7 +163,9 @@ fn return_unless_started(
     };
     match lease.holder() {
         Some(child) => {
-            let children = [child].into_iter().chain(leases.sched.second_child_of(key));
+            let children = [child]
+                .into_iter()
+                .chain(leases.sched.speculative_child_of(key));
             for link in children.filter_map(|child| links.children.link_of(child)) {
                 links.outbox.revise(link, attempt, time_limit);
             }

@@ -206,7 +206,7 @@ impl Foreman {
             losses::retry_or_return(leases, cache, links, policy, child, attempt.key, loss);
         } else if leases.is_forwarded(attempt, child) {
             leases.lose(cache, links, attempt.key, loss);
-        } else if leases.sched.second_child_of(attempt.key) == Some(child) {
+        } else if leases.sched.speculative_child_of(attempt.key) == Some(child) {
             leases.end_speculative_run(links, attempt.key);
             placement::report_paced_start(&leases.by_task, links, attempt.key);
         }

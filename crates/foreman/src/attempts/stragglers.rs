@@ -95,7 +95,7 @@ fn use_permit(
         && let Some(second) = leases.sched.speculate(attempt.key)
     {
         assign_speculative_run(leases, links, journal, second, out);
-    } else if leases.sched.second_child_of(attempt.key).is_none() {
+    } else if leases.sched.speculative_child_of(attempt.key).is_none() {
         placement::report_paced_start(&leases.by_task, links, attempt.key);
     }
 }
@@ -128,7 +128,7 @@ pub(crate) fn end_other_run(
     child: ChildId,
 ) {
     let key = attempt.key;
-    let Some(second) = leases.sched.second_child_of(key) else {
+    let Some(second) = leases.sched.speculative_child_of(key) else {
         return;
     };
     if leases.is_leased(attempt, child) {

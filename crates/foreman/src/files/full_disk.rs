@@ -161,7 +161,7 @@ pub(crate) fn try_larger_disk(
     let needed = leases.too_large.entry(key).or_default();
     *needed = bytes.max(*needed);
     let (needed, is_paced) = (*needed, leases.by_task[&key].is_paced());
-    if leases.sched.may_find_room(key) && leases.may_place_again(policy, key) && !is_paced {
+    if leases.sched.may_fit_another_disk(key) && leases.may_place_again(policy, key) && !is_paced {
         leases.sched.remove(key);
         leases.enqueue(cache, key, None);
     } else {
@@ -172,7 +172,9 @@ pub(crate) fn try_larger_disk(
 /// Returns the waiting leases whose last untried child has left.
 pub(crate) fn return_too_large(leases: &mut SiteLeases, cache: &mut Cache, links: &mut SiteLinks) {
     for (key, bytes) in leases.too_large.clone() {
-        if leases.by_task[&key].stage == LeaseStage::Ready && !leases.sched.may_find_room(key) {
+        if leases.by_task[&key].stage == LeaseStage::Ready
+            && !leases.sched.may_fit_another_disk(key)
+        {
             give_up_too_large(leases, cache, links, key, bytes);
         }
     }

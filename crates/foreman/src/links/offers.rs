@@ -249,7 +249,7 @@ impl ChildOffers {
     ) {
         // Reporting a full disk makes masters download their site outputs.
         let is_disk_full = disk.is_full()
-            || cache.exceeds_room()
+            || cache.exceeds_disk_limit()
             || policy.rules.state == crate::SiteState::Leaving;
         let was_disk_full = std::mem::replace(&mut self.is_disk_full, is_disk_full);
         let has_changed = std::mem::take(&mut self.has_changed) || was_disk_full != is_disk_full;

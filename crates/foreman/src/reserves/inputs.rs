@@ -52,7 +52,7 @@ impl Foreman {
         let Self {
             reserves, cache, ..
         } = self;
-        let is_disk_short = self.disk.is_full() || cache.exceeds_room();
+        let is_disk_short = self.disk.is_full() || cache.exceeds_disk_limit();
         let lacks_space = is_disk_short || self.journal.spool().results.len() >= RESULTS_HELD_MAX;
         self.leases.needs_turn |=
             std::mem::replace(&mut reserves.lacks_space, lacks_space) != lacks_space;

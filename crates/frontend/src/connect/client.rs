@@ -293,7 +293,7 @@ impl Client {
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.
     pub async fn follow(&self, task: TaskId) -> Result<OutcomeStream, ClientError> {
-        if !self.keeps_submits() {
+        if !self.stores_submits() {
             self.check_allowed(FrameKind::Watch)?;
         }
         self.identity.note_named(&[(task, task)]);
@@ -382,7 +382,7 @@ impl Client {
     }
 
     /// Like [`Client::retry`], but changes the options of the `changed` tasks. Changing options
-    /// requires [`Client::keeps_keys`].
+    /// requires [`Client::supports_task_keys`].
     ///
     /// # Errors
     /// Fails if the master cannot be reached or refuses the request.

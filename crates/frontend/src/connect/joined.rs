@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use muster_node::catalog::{self, CatalogError, addresses};
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
-use muster_proto::certificates::life_of_derived;
+use muster_proto::certificates::derived_lifetime_ms;
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{Peer, Role};
 use muster_transport::certificates::peer_at;
@@ -199,7 +199,7 @@ pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
         name: String::new(),
     };
     if host(Some(&keys)).is_some_and(|host| {
-        life_of_derived(host.role_for(&master).credentials.peer(), &master).is_none()
+        derived_lifetime_ms(host.role_for(&master).credentials.peer(), &master).is_none()
     }) {
         keys.join(LOCAL)
     } else {

@@ -228,7 +228,7 @@ impl Search<'_, '_> {
             && !(self.declared.outputs)().has_name(word);
         let path = if is_beside { given } else { word };
         match self.files.entries.find(path) {
-            LocalEntry::GoesAlong => self.push(path, word),
+            LocalEntry::Uploaded => self.push(path, word),
             LocalEntry::Large => self.warn_of_directory(path),
             LocalEntry::None => {}
         }

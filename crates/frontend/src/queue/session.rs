@@ -108,7 +108,7 @@ impl QueueSession<'_> {
         };
         let close = async {
             self.acknowledge_accepted().await?;
-            if self.client.keeps_keys() {
+            if self.client.supports_task_keys() {
                 self.client.release_keys(released).await?;
             }
             self.client.close().await;
@@ -304,7 +304,7 @@ impl QueueSession<'_> {
             task.body.output_dir = self
                 .signer
                 .as_ref()
-                .filter(|_| self.client.keeps_keys())
+                .filter(|_| self.client.supports_task_keys())
                 .and_then(|signer| self.state.map_rows.output_dir(task.number, signer));
             let earlier = match self.state.map_rows.adopted_task(task.number) {
                 Some(id) => Earlier::Continued(id),
@@ -386,7 +386,7 @@ impl QueueSession<'_> {
     /// Returns why a task is refused because of its key, if it is.
     fn check_key(&self, task: &PendingTask, keys: &mut TaskKeys) -> Option<&'static str> {
         let key = work_key(task)?;
-        if !self.client.keeps_submits() {
+        if !self.client.stores_submits() {
             return Some(
                 "the master runs an earlier release, which does not support task keys: upgrade it",
             );
@@ -416,7 +416,7 @@ impl QueueSession<'_> {
         position: &mut SubmitPosition,
         when_full: WhenFull,
     ) -> Result<(), QueueError> {
-        let templates = if self.client.keeps_keys() {
+        let templates = if self.client.supports_task_keys() {
             Templates::Several
         } else {
             Templates::One
@@ -451,7 +451,7 @@ impl QueueSession<'_> {
         legacy_keys: &mut LegacyKeys,
     ) -> Result<Vec<TaskRange>, ClientError> {
         let bodies = |tasks: &[PendingTask]| tasks.iter().map(|task| task.body.clone()).collect();
-        if !self.client.keeps_keys() {
+        if !self.client.supports_task_keys() {
             let own = || (self.client.in_own_submit(&batch[0].template), Vec::new());
             let (template, rows) = legacy_keys.rows_of(batch).unwrap_or_else(own);
             let tasks = NewTasks {

@@ -2,7 +2,7 @@
 
 use muster_proto::TaskId;
 
-use super::result_places::{ApartReason, FileTime};
+use super::result_places::{FileTime, RenameReason};
 use crate::records::deliveries::ResultSource;
 
 /// What is known of the task that a result comes from.
@@ -52,7 +52,7 @@ pub(super) enum Verdict {
     /// Overwrite the file, and tell the user.
     ReplaceAndName,
     /// Keep the file, and save the result under another name.
-    Keep(ApartReason),
+    Keep(RenameReason),
     /// Rename the file, which is an outdated result of the given task.
     MoveAside(TaskId),
 }
@@ -63,12 +63,12 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
     let (source, is_since_submit) = match file {
         ExistingFile::JustPlaced(other, source, provenance) => {
             return match source.zip(own) {
-                Some((source, own)) if source.gives_way_to(own) => Verdict::Replace,
+                Some((source, own)) if source.may_be_overwritten_by(own) => Verdict::Replace,
                 Some((source, own)) if source.is_outdated_by(own) => Verdict::MoveAside(other),
                 None if [provenance, result.provenance] == [FOREIGN_SUCCESS; 2] && other < task => {
                     Verdict::MoveAside(other)
                 }
-                Some(_) | None => Verdict::Keep(ApartReason::SameName(other)),
+                Some(_) | None => Verdict::Keep(RenameReason::SameName(other)),
             };
         }
         ExistingFile::Delivered {
@@ -82,22 +82,22 @@ pub(super) fn decide(task: TaskId, result: TaskOrigin, file: ExistingFile) -> Ve
         .zip(own)
         .is_some_and(|(source, own)| source.directory == own.directory);
     match (result.provenance, source.zip(own)) {
-        (Provenance::ForeignRetry, _) => Verdict::Keep(ApartReason::UnknownOrigin),
-        (_, Some((source, own))) if is_later(source, own) => Verdict::Keep(ApartReason::LaterRun),
+        (Provenance::ForeignRetry, _) => Verdict::Keep(RenameReason::UnknownOrigin),
+        (_, Some((source, own))) if is_later(source, own) => Verdict::Keep(RenameReason::LaterRun),
         (Provenance::OtherDirectory, _) if !is_of_same_study => {
-            Verdict::Keep(ApartReason::OtherDirectory)
+            Verdict::Keep(RenameReason::OtherDirectory)
         }
-        _ if result.is_interrupted && success.is_some() => Verdict::Keep(ApartReason::Interrupted),
+        _ if result.is_interrupted && success.is_some() => Verdict::Keep(RenameReason::Interrupted),
         (_, Some((source, own))) if is_since_submit && source.is_outdated_by(own) => {
             Verdict::MoveAside(source.task)
         }
-        (_, Some((source, own))) if source.gives_way_to(own) => Verdict::Replace,
-        _ if is_since_submit => Verdict::Keep(ApartReason::ChangedMeanwhile),
+        (_, Some((source, own))) if source.may_be_overwritten_by(own) => Verdict::Replace,
+        _ if is_since_submit => Verdict::Keep(RenameReason::ChangedMeanwhile),
         (FOREIGN_SUCCESS, _) => success.map_or(Verdict::ReplaceAndName, |source| {
             Verdict::MoveAside(source.task)
         }),
         (Provenance::Foreign { .. }, _) => success.map_or(Verdict::ReplaceAndName, |_| {
-            Verdict::Keep(ApartReason::UnknownOrigin)
+            Verdict::Keep(RenameReason::UnknownOrigin)
         }),
         (Provenance::Here | Provenance::OtherDirectory, _) => Verdict::Replace,
     }

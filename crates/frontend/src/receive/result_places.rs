@@ -108,12 +108,12 @@ pub struct RenamedResult {
     pub wanted: PathBuf,
     /// The actual path.
     pub path: PathBuf,
-    pub reason: ApartReason,
+    pub reason: RenameReason,
 }
 
 /// The reason why a result was saved under a different name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ApartReason {
+pub enum RenameReason {
     /// This other task has returned a file of the same name.
     SameName(TaskId),
     /// The user has changed the file of this name since the command began, or since the submit.
@@ -186,7 +186,7 @@ impl ResultPlaces {
     pub(crate) fn set_aside(&self, task: TaskId, dir: &Path) {
         let Placed { notes, files, .. } = &mut *self.lock();
         notes.apart.retain(|result| {
-            if result.task != task || !matches!(result.reason, ApartReason::SameName(_)) {
+            if result.task != task || !matches!(result.reason, RenameReason::SameName(_)) {
                 return true;
             }
             let names = result
@@ -317,7 +317,7 @@ impl ResultPlaces {
         }
         let is_displaced = !matches!(
             reason,
-            None | Some(ApartReason::SameName(_) | ApartReason::Interrupted)
+            None | Some(RenameReason::SameName(_) | RenameReason::Interrupted)
         );
         placed.files.entry(task).or_default().push(PlacedFile {
             path,
@@ -348,7 +348,7 @@ impl Placed {
                 task,
                 wanted: path.to_owned(),
                 path: path.with_file_name(OsStr::from_bytes(&apart)),
-                reason: ApartReason::LaterRun,
+                reason: RenameReason::LaterRun,
             }),
             Err(rustix::io::Errno::NOENT) => {}
             Err(error) => return Err(error.into()),

@@ -37,7 +37,7 @@ impl ResultSource {
     ///
     /// This is allowed if this task was unsuccessful and `next` is its retry or belongs to a later
     /// run, or if `next` is the same task after a restore.
-    pub fn gives_way_to(self, next: ResultSource) -> bool {
+    pub fn may_be_overwritten_by(self, next: ResultSource) -> bool {
         if (self.run, self.number) != (next.run, next.number) {
             return !self.has_succeeded && self.run < next.run;
         }

@@ -74,7 +74,7 @@ fn read(state: &Path, start: &RunStart) -> Result<BTreeMap<PathBuf, DoubtfulFile
                     .description
                     .as_ref()
                     .is_some_and(|submit| submit.returns_whole_directory));
-        if !is_own && !record.start.depends_on(start) && !record.has_ended_well() {
+        if !is_own && !record.start.depends_on(start) && !record.has_succeeded() {
             let (mut files, unfinished) = read_run(&mut record)?;
             // A later resume has either repeated the unfinished tasks, or found them up to date.
             if !resumed_commands.contains(&record.start.command) && doubtful.len() < UNFINISHED_MAX

@@ -26,7 +26,7 @@ use crate::records::dirs;
 
 /// Results of killed runs with the same job log.
 #[derive(Debug, Default)]
-pub struct LeftResults {
+pub struct UndeliveredResults {
     results: Vec<(Argv, Arc<RunResult>)>,
     stores: Vec<ContentStore>,
     direct_dirs: Vec<PathBuf>,
@@ -48,10 +48,10 @@ pub fn note_job_log(scratch: &Scratch, job_log: &Path) {
     }
 }
 
-impl LeftResults {
+impl UndeliveredResults {
     /// Finds the results of killed runs that wrote `job_log`.
-    pub fn find(job_log: &Path) -> LeftResults {
-        let mut left = LeftResults::default();
+    pub fn find(job_log: &Path) -> UndeliveredResults {
+        let mut left = UndeliveredResults::default();
         let Ok(job_log) = std::path::absolute(job_log) else {
             return left;
         };

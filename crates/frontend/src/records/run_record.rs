@@ -520,7 +520,7 @@ impl RunRecord {
     }
 
     /// Returns whether the record's last entry is exit status 0, without reading other entries.
-    pub fn has_ended_well(&self) -> bool {
+    pub fn has_succeeded(&self) -> bool {
         const SUCCESS: &[u8] = b"\n{\"exit\":0}\n";
         let (Ok(file), mut end) = (File::open(&self.path), [0; SUCCESS.len()]) else {
             return false;
@@ -655,13 +655,13 @@ mod tests {
         );
         first.file.unlock().unwrap();
         create().add(&[RunEntry::Exit(0)]).unwrap();
-        let has_ended_well = |number| {
+        let has_succeeded = |number| {
             RunRecord::open(state.path(), number)
                 .unwrap()
                 .unwrap()
-                .has_ended_well()
+                .has_succeeded()
         };
-        assert_eq!([2, 3].map(has_ended_well), [false, true]);
+        assert_eq!([2, 3].map(has_succeeded), [false, true]);
         assert_eq!(run_numbers(state.path()), [2, 3]);
     }
 }

@@ -16,7 +16,7 @@ use muster_proto::{TaskId, tagged};
 use super::{RunEvent, RunObserver, RunPlan};
 use crate::Client;
 use crate::describe::sandbox_path::local_path;
-use crate::records::left_results::{LeftResults, recovered_outcome};
+use crate::records::left_results::{UndeliveredResults, recovered_outcome};
 use crate::records::run_record::{KeptOutputs, PlannedTask, TaskEntry};
 use crate::records::submitted_tasks::RunPart;
 
@@ -41,7 +41,7 @@ pub(super) struct Adoption {
     pub recoverable: BTreeMap<u64, (RunPart, u64)>,
     /// The outputs of recoverable tasks that could not be written to their destinations.
     pub unplaced: BTreeMap<u64, KeptOutputs>,
-    pub left: LeftResults,
+    pub left: UndeliveredResults,
 }
 
 /// An earlier task that is reused instead of a planned task.
@@ -221,7 +221,7 @@ async fn apply_limit(
             .ranges()
             .flat_map(|range| adoption.awaited.absent_in(range)),
     );
-    for ranges in free.chunks(RANGES_MAX).filter(|_| client.keeps_submits()) {
+    for ranges in free.chunks(RANGES_MAX).filter(|_| client.stores_submits()) {
         client.cancel_waiting(ranges.to_vec()).await?;
     }
     let states = client.task_states(&adoption.with_other_limit).await?;

@@ -13,7 +13,7 @@ use crate::describe::sandbox_path::is_current_dir;
 use crate::receive::notes::ExpectedEnvironment;
 use crate::records::dirs;
 use crate::records::last_submit::LastSubmit;
-use crate::records::left_results::LeftResults;
+use crate::records::left_results::UndeliveredResults;
 use crate::records::run_index::RunIndex;
 use crate::records::run_record::RunStart;
 use crate::records::submitted_tasks::{OutputPatterns, RunPart, SubmitDescription};
@@ -111,7 +111,7 @@ impl RunPlan {
     /// creates its own scratch directory, because that deletes the directories of dead commands.
     pub fn find_left_results(&mut self) {
         if !self.adoption.recoverable.is_empty() {
-            self.adoption.left = LeftResults::find(&self.start.locate(&self.start.job_log));
+            self.adoption.left = UndeliveredResults::find(&self.start.locate(&self.start.job_log));
         }
     }
 

@@ -183,7 +183,7 @@ impl Resume {
             // An older master does not report what it has delivered, so the records decide.
             if found.state == KnownState::Open
                 || found.is_undelivered
-                || !client.keeps_submits() && found.state != KnownState::Forgotten
+                || !client.stores_submits() && found.state != KnownState::Forgotten
             {
                 self.pending
                     .extend(tasks_of(found.range).map(|task| (task, found.state)));

@@ -85,7 +85,7 @@ impl Retry<'_> {
     /// Fails if the master cannot be reached or refuses, or a record cannot be written.
     pub fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
         let is_kept = |record: &&TaskRecord| {
-            self.client.keeps_submits()
+            self.client.stores_submits()
                 && (record.state == TaskState::Failed || record.has_checkpoints)
                 && record.retried_as.is_none()
                 && !self.has_superseded_predecessor(record)

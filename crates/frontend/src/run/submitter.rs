@@ -60,7 +60,7 @@ impl Submitter {
         };
         if let Some(repeat) = plan.repeat.as_ref().filter(|repeat| repeat.is_amendment) {
             options.amends.clone_from(&repeat.tasks);
-        } else if is_shared && client.keeps_submits() {
+        } else if is_shared && client.stores_submits() {
             options.begins = join_submit(&mut plan)?;
         }
         let unrecorded = adopted.iter().filter(|open| open.place.is_none()).count() as u64;
@@ -79,7 +79,7 @@ impl Submitter {
             .transpose()?
             .map(|recorder| Arc::new(Mutex::new(recorder)));
         let (mut index, mut last) = (None, None);
-        let lists_dirs = plan.has_output_dir && !client.keeps_submits();
+        let lists_dirs = plan.has_output_dir && !client.stores_submits();
         if is_shared && policy.is_recorded && options.amends.is_empty() {
             let index = index.insert(SubmitRecorder::begin(
                 client,

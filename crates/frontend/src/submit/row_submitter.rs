@@ -80,7 +80,8 @@ impl<'a> RowSubmitter<'a> {
     fn count_grouped(&self, tasks: &UnsubmittedRows) -> usize {
         let options = &self.options;
         let has_own_fields = options.begins.is_some() || !options.amends.is_empty();
-        if has_own_fields || !self.ensemble.has_row_requests() || !self.client.keeps_keys() {
+        if has_own_fields || !self.ensemble.has_row_requests() || !self.client.supports_task_keys()
+        {
             return 0;
         }
         let template_bytes = self.template.weight();

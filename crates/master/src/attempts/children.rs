@@ -177,7 +177,7 @@ impl Attempts {
             .history
             .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
         if held.run_time > Span::ZERO {
-            self.give_slot(now, journal, key.task, out);
+            self.promote_lease_ahead(now, journal, key.task, out);
             self.leases.tasks.or_default(key.task).clock = RunClock::start(now, held.run_time);
         }
         true

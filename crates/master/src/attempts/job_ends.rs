@@ -176,7 +176,7 @@ impl CutTasks {
 impl Attempts {
     /// Handles the ended attempts that a job cut short. Returns the outcomes of the tasks that no
     /// job can finish.
-    pub fn follow_job_ends(
+    pub fn handle_job_ends(
         &mut self,
         now: Time,
         journal: &MasterJournal,

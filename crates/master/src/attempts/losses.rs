@@ -68,7 +68,7 @@ impl Attempts {
             && !self.take_back(now, state, child, task, loss)
         {
             return self.lose_attempt(now, journal, task, loss, out);
-        } else if self.leases.sched.second_child_of(attempt.key) == Some(child) {
+        } else if self.leases.sched.speculative_child_of(attempt.key) == Some(child) {
             self.leases.end_speculative_run(attempt.key);
         }
         None
@@ -87,7 +87,7 @@ impl Attempts {
     ) -> Option<Outcome> {
         let (state, leases) = (journal.state(), &mut self.leases);
         let key = state.key(task);
-        if leases.go_on_with_speculative_run(now, key, loss) {
+        if leases.continue_with_speculative_run(now, key, loss) {
             return None;
         }
         // A straggler that was told to vacate its slot is reported as evicted.
@@ -105,7 +105,7 @@ impl Attempts {
         let stage = std::mem::take(&mut live.stage);
         live.losses += u32::from(loss.is_charged());
         let attempts = live.begun_attempts();
-        let is_exhausted = live.losses >= LOSSES_PER_TASK_MAX || live.worker_ends.prove_guilt();
+        let is_exhausted = live.losses >= LOSSES_PER_TASK_MAX || live.worker_ends.is_to_blame();
         let (attempt_no, child) = leases.end_stage(state, task, stage)?;
         if loss == Loss::NotServed {
             leases.sched.exclude(child, key);
@@ -177,7 +177,7 @@ impl Attempts {
         let (key, leases) = (state.key(task), &mut self.leases);
         let timer = &mut leases.recall_timer;
         if !timer.is_returned(child, key, loss, &leases.sched) {
-            if loss == Loss::Returned && leases.sched.second_child_of(key).is_none() {
+            if loss == Loss::Returned && leases.sched.speculative_child_of(key).is_none() {
                 self.take_back_successor(now, state, task);
                 return true;
             }

@@ -273,7 +273,7 @@ impl Reserves {
                 Some(obstacle) => obstacle,
                 None if tasks > 0 => ReserveState::Held,
                 None if sched.counts().ready == 0 => ReserveState::EmptyQueue,
-                None if self.timer.is_reacting() => ReserveState::Planning,
+                None if self.timer.is_plan_pending() => ReserveState::Planning,
                 None => site.planned.obstacle.unwrap_or(ReserveState::NoTasks),
             };
             let span = site

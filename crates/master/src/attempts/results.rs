@@ -55,7 +55,7 @@ impl Leases {
             let attempt = state.attempt(*task, *attempt_no);
             if frame.master == state.master && self.tasks.is_leased(attempt, child) {
                 self.sched.mark_started(now, attempt.key);
-            } else if self.sched.second_child_of(attempt.key) == Some(child) {
+            } else if self.sched.speculative_child_of(attempt.key) == Some(child) {
                 self.sched.mark_second_started(now, attempt.key);
             }
         }

@@ -79,7 +79,7 @@ impl Leases {
     /// Ends the other run of a reported attempt. The reporting child has the lease afterwards.
     pub(super) fn end_other_run(&mut self, state: &DurableState, run: &ReportedRun) {
         let (attempt, key) = (run.attempt, run.attempt.key);
-        let Some(second) = self.sched.second_child_of(key) else {
+        let Some(second) = self.sched.speculative_child_of(key) else {
             return;
         };
         if self.tasks.is_leased(attempt, run.child) {
@@ -98,13 +98,13 @@ impl Leases {
     }
 
     /// Moves the lease of a lost run to the task's speculative run. Returns whether one exists.
-    pub(super) fn go_on_with_speculative_run(
+    pub(super) fn continue_with_speculative_run(
         &mut self,
         now: Time,
         key: TaskKey,
         loss: Loss,
     ) -> bool {
-        if self.sched.second_child_of(key).is_none() {
+        if self.sched.speculative_child_of(key).is_none() {
             return false;
         }
         self.sched.note_loss(now, key, loss);

@@ -103,7 +103,7 @@ impl Attempts {
         let mut surplus: BTreeMap<ChildId, Vec<TaskId>> = BTreeMap::new();
         for task in self.leases.ahead.take_starting() {
             if self.leases.tasks.have_reported(state, task)
-                && let Some(child) = self.give_slot(now, journal, task, out)
+                && let Some(child) = self.promote_lease_ahead(now, journal, task, out)
                 && self.leases.sched.is_oversubscribed(child)
             {
                 surplus.entry(child).or_default().push(task);
@@ -124,7 +124,7 @@ impl Attempts {
     }
 
     /// Makes a lease ahead an ordinary lease. Returns its child, if the task had such a lease.
-    pub fn give_slot(
+    pub fn promote_lease_ahead(
         &mut self,
         now: Time,
         journal: &MasterJournal,

@@ -49,7 +49,7 @@ pub(crate) struct WorkerEnds {
 
 impl WorkerEnds {
     /// Whether enough workers have died with the isolated task to give it up.
-    pub fn prove_guilt(self) -> bool {
+    pub fn is_to_blame(self) -> bool {
         u32::from(self.alone) >= ALONE_MAX + self.before.saturating_add(1).ilog2()
     }
 

@@ -54,7 +54,7 @@ impl TooLargeTasks {
         self.next_check = now + CHECK_INTERVAL;
         for (task, mut known) in std::mem::take(&mut self.tasks) {
             let key = state.key(task);
-            if sched.child_of(key).is_some() || sched.may_find_room(key) {
+            if sched.child_of(key).is_some() || sched.may_fit_another_disk(key) {
                 known.fails_at = now + LARGER_DISK_GRACE;
             }
             let is_open = state.open.contains_key(&task);

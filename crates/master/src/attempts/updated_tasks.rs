@@ -72,7 +72,7 @@ impl Leases {
         {
             let children = [child]
                 .into_iter()
-                .chain(self.sched.second_child_of(attempt.key));
+                .chain(self.sched.speculative_child_of(attempt.key));
             for link in children.filter_map(|child| self.children.link_of(child)) {
                 self.outbox.revise(link, attempt, template.policy.wall_max);
             }

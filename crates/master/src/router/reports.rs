@@ -43,7 +43,8 @@ impl Master {
             if self.attempts.leases.tasks().is_leased_ahead(attempt, child)
                 && end != AttemptEnd::Lost(Loss::Returned)
             {
-                self.attempts.give_slot(now, &self.journal, task, out);
+                self.attempts
+                    .promote_lease_ahead(now, &self.journal, task, out);
             }
             let loss = match end {
                 AttemptEnd::Ran(ran) if ran.has_overlapped() => {

@@ -34,7 +34,7 @@ impl Master {
         let pools = &self.views.pools;
         let hopeless = self
             .attempts
-            .follow_job_ends(now, &self.journal, pools, out);
+            .handle_job_ends(now, &self.journal, pools, out);
         self.account(now, hopeless, out);
         self.needs_tick |= self.attempts.leases.resume_deferred(out);
         self.write_outputs(now, out);
@@ -83,7 +83,7 @@ impl Master {
         // 7. Files are deleted when no step can add a reference any more.
         let sites = &mut leases.sites();
         self.needs_tick |= files.delete_unreferenced(now, journal, sites, out);
-        self.needs_tick |= files.bring_outputs_home(now, journal.state(), sites, out);
+        self.needs_tick |= files.move_outputs_to_master(now, journal.state(), sites, out);
 
         // 8. Views see the state at the end of the turn.
         if self.views.announces_demand {
@@ -160,7 +160,8 @@ impl Master {
                 let Attempts { leases, queues } = &mut self.attempts;
                 if leases.tasks().holder_of(task).is_some() {
                     // The task was leased ahead, so its result may already have arrived.
-                    self.attempts.give_slot(now, &self.journal, task, out);
+                    self.attempts
+                        .promote_lease_ahead(now, &self.journal, task, out);
                     outcomes.extend(self.accept_arrived(now, task, out));
                 } else if !queues.is_recovering(task) {
                     // A task from an earlier epoch is queued by the recovery instead.

@@ -117,7 +117,7 @@ impl DaemonArgs {
     ) -> Result<DaemonOptions, CommandError> {
         if let Some(parent) = self.with_parent {
             exit_with_parent(parent)?;
-            muster_store::forgo_durability();
+            muster_store::disable_syncs();
         } else {
             let is_named =
                 |dir: &&PathBuf| dir.is_dir() && dirs::default_keys().ok().as_ref() != Some(*dir);

@@ -81,7 +81,7 @@ impl EventSource {
             return Ok((name, LogLocation::Master(master)));
         }
         if master.master.is_some() || has_catalog {
-            let serves = async |client: &Client| Ok(client.keeps_submits());
+            let serves = async |client: &Client| Ok(client.stores_submits());
             match master.with_client(serves) {
                 Ok(true) => return Ok((name, LogLocation::Master(master))),
                 Ok(false) => {}

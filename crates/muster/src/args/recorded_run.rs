@@ -119,7 +119,7 @@ fn has_local_run_just_failed() -> bool {
         record.start.master.is_empty()
             && record.start.directory == current_directory()
             && !record.is_running
-            && !record.has_ended_well()
+            && !record.has_succeeded()
     })
 }
 

@@ -85,13 +85,13 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
             is_continued = record.has_checkpoints;
             Ok(())
         };
-        if args.follow && client.keeps_submits() && task <= numbering.last_used {
+        if args.follow && client.stores_submits() && task <= numbering.last_used {
             TaskFilter::of(vec![(task, task)])
                 .for_each(&client, note)
                 .await?;
         }
         // Subscribe early, because the submitter may collect the outcome before this command does.
-        let is_early = args.follow && client.keeps_submits() && task <= numbering.last_used;
+        let is_early = args.follow && client.stores_submits() && task <= numbering.last_used;
         let mut reader = Reader {
             outcomes: if is_early {
                 Some(client.follow(task).await?)

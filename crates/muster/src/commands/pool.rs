@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::thread;
 
 use clap::{Args, Subcommand};
-use muster_deploy::pool_site::{INTERVAL, PoolError, Site, ask_for_job, wait_for_removal};
+use muster_deploy::pool_site::{INTERVAL, PoolError, Site, dry_run_job, wait_for_removal};
 use muster_frontend::FileError;
 use muster_frontend::records::dirs;
 use muster_node::pools::{PoolDir, describe};
@@ -170,7 +170,7 @@ fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
 
 fn try_pool(args: &PoolArgs) -> Result<ExitCode, CommandError> {
     let (site, dir) = args.find()?;
-    let answers = ask_for_job(&site, &dir, &dir.definition()?)?;
+    let answers = dry_run_job(&site, &dir, &dir.definition()?)?;
     if answers.is_empty() {
         return print("this batch system cannot test a job without submitting it\n");
     }

@@ -118,7 +118,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let filter = TaskFilter::parse(text, master)?;
     let runtime = runtime()?;
     let client = runtime.block_on(master.connect(RECONNECT_TIMEOUT))?;
-    if args.changes() != OptionChanges::default() && !client.keeps_keys() {
+    if args.changes() != OptionChanges::default() && !client.supports_task_keys() {
         return Err(NoChanges.into());
     }
     let numbering = runtime.block_on(client.numbering())?;

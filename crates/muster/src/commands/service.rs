@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{ArgMatches, Args, Subcommand};
 use muster_deploy::cluster::daemon::Daemon;
 use muster_deploy::pool_link::connect;
-use muster_deploy::services::definition::{self, OtherHost, ServiceDefinition, Whereabouts};
+use muster_deploy::services::definition::{self, OtherHost, ServiceDefinition, ServiceLocation};
 use muster_deploy::services::own_catalog::{self, CATALOG_SERVICE};
 use muster_deploy::services::{self, Manager, converge};
 use muster_frontend::records::dirs;
@@ -238,7 +238,7 @@ fn name_of(parsed: &ArgMatches) -> Option<String> {
 
 fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let definition = definition::open(&args.name, None)?;
-    if let (Whereabouts::Elsewhere(host), false) = (definition.whereabouts()?, args.force) {
+    if let (ServiceLocation::Elsewhere(host), false) = (definition.whereabouts()?, args.force) {
         return Err(OtherHost {
             name: args.name.clone(),
             host,
@@ -261,9 +261,9 @@ fn list() -> Result<ExitCode, CommandError> {
     table.row([&"service", &"state", &"command"]);
     for definition in definition::all(None)? {
         let state = match definition.whereabouts()? {
-            Whereabouts::Process(pid) => format!("runs as process {pid}"),
-            Whereabouts::Stopped => "does not run".to_owned(),
-            Whereabouts::Elsewhere(host) => format!("belongs to {host}"),
+            ServiceLocation::Process(pid) => format!("runs as process {pid}"),
+            ServiceLocation::Stopped => "does not run".to_owned(),
+            ServiceLocation::Elsewhere(host) => format!("belongs to {host}"),
         };
         let command = format!("muster {}", shell_quote(definition.words()));
         table.row([&definition.name(), &state, &command]);

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::mem::discriminant;
 use std::path::Path;
 
-use muster_frontend::receive::result_places::{ApartReason, RenamedResult, ResultNotes};
+use muster_frontend::receive::result_places::{RenameReason, RenamedResult, ResultNotes};
 use muster_frontend::run::UnplacedResults;
 use muster_proto::TaskId;
 use muster_proto::task_set::format_ranges;
@@ -123,20 +123,20 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
 fn describe_renamed(result: &RenamedResult) -> String {
     let (task, wanted, path) = (result.task.0, shown(&result.wanted), shown(&result.path));
     let why = match result.reason {
-        ApartReason::SameName(TaskId(other)) => {
+        RenameReason::SameName(TaskId(other)) => {
             format!("tasks {other} and {task} both returned {wanted}")
         }
-        ApartReason::LaterRun => format!("{wanted} is the result of a later run"),
-        ApartReason::OtherDirectory => {
+        RenameReason::LaterRun => format!("{wanted} is the result of a later run"),
+        RenameReason::OtherDirectory => {
             format!("{wanted} exists here, and task {task} was submitted in another directory")
         }
-        ApartReason::UnknownOrigin => format!(
+        RenameReason::UnknownOrigin => format!(
             "{wanted} may be the better result, because task {task} was submitted through a library or from another computer"
         ),
-        ApartReason::Interrupted => {
+        RenameReason::Interrupted => {
             format!("{wanted} is a complete result, and task {task} was interrupted")
         }
-        ApartReason::ChangedMeanwhile => {
+        RenameReason::ChangedMeanwhile => {
             format!("{wanted} was changed here after task {task} was submitted")
         }
     };
@@ -171,7 +171,7 @@ mod tests {
                 task: TaskId(2),
                 wanted: "./run.log".into(),
                 path: "./run.log.t2".into(),
-                reason: ApartReason::SameName(TaskId(1)),
+                reason: RenameReason::SameName(TaskId(1)),
             }],
             ..ResultNotes::default()
         };

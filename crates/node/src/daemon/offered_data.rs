@@ -8,7 +8,7 @@ use muster_foreman::{DataRequest, ForemanInput, LocalRequest, WriteRequest};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{DataUnavailable, DataWritten, WriteFailure};
 use muster_proto::{Digest, RelPath};
-use muster_transfer::fetch::OwnSource;
+use muster_transfer::fetch::LocalSource;
 use muster_transport::tasks::{BoxFuture, Tasks};
 use tokio::sync::mpsc;
 
@@ -89,7 +89,7 @@ impl OfferedData {
     }
 
     /// Returns the site's data as a source of inputs.
-    pub(super) fn source(&self) -> Arc<dyn OwnSource> {
+    pub(super) fn source(&self) -> Arc<dyn LocalSource> {
         self.shared.clone()
     }
 
@@ -180,7 +180,7 @@ impl SharedData {
     }
 }
 
-impl OwnSource for SharedData {
+impl LocalSource for SharedData {
     fn import(self: Arc<Self>, file: FileRef) -> BoxFuture<'static, bool> {
         Box::pin(async move {
             match self.path_of(file.digest) {

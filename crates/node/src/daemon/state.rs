@@ -62,7 +62,7 @@ pub(super) fn load_or_issue_identity(
 ) -> Result<Credentials, DaemonError> {
     let keys = Keys::open(&common.keys_dir)?;
     let with_sources = |credentials: Credentials| {
-        let credentials = keys.look_after(&common.keys_dir, credentials);
+        let credentials = keys.configure_renewal(&common.keys_dir, credentials);
         parents
             .iter()
             .for_each(|address| credentials.add_parent(*address));

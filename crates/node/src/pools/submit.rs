@@ -316,7 +316,7 @@ pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, Comman
     let mut ran = command.map(|command| run_command(&command, &submitter.definition.environment));
     if let Some(ran) = ran
         .as_mut()
-        .filter(|ran| submitter.definition.system.is_consent(&ran.stderr))
+        .filter(|ran| submitter.definition.system.is_trial_success(&ran.stderr))
     {
         ran.code = Some(0);
     }

@@ -27,7 +27,7 @@ impl Handler for Ec2Settings {
         Some(submit(self, submission, &["--dry-run"]))
     }
 
-    fn is_consent(&self, message: &str) -> bool {
+    fn is_trial_success(&self, message: &str) -> bool {
         message.contains("DryRunOperation")
     }
 

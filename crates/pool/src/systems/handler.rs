@@ -74,7 +74,7 @@ pub trait Handler {
     }
 
     /// Returns whether this error message from a trial means that the job would be accepted.
-    fn is_consent(&self, _message: &str) -> bool {
+    fn is_trial_success(&self, _message: &str) -> bool {
         false
     }
 

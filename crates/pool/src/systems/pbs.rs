@@ -46,7 +46,7 @@ impl Handler for Pbs {
     }
 
     /// A job limit does not mean that the options are invalid.
-    fn is_consent(&self, message: &str) -> bool {
+    fn is_trial_success(&self, message: &str) -> bool {
         crate::BatchSystem::is_job_limit(message)
     }
 

@@ -121,7 +121,7 @@ class Packer:
         """Converts a definition for :meth:`muster._runner.Server.learn`. Large definitions and
         uploaded modules become files.
         """
-        told = definition.goes_along, definition.module, definition.name, definition.digest
+        told = definition.is_sent_by_value, definition.module, definition.name, definition.digest
         if len(definition.pickled) <= _WORD_BYTES_MAX and definition.module != _runner.MODULES:
             return *told, definition.pickled
         self._store(definition, files)

@@ -13,7 +13,7 @@ import warnings
 from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, Sequence
 
 from . import _files, _map_run, _options
-from ._core import MapFiles, Pattern, find_matches, goes_along
+from ._core import MapFiles, Pattern, find_matches, is_uploaded
 from ._formats import find_formats, format_values
 from ._newest_outputs import CALLS_DIR, NEWEST_DIR, NewestDir, new_call_dir
 from ._progress import track
@@ -531,7 +531,7 @@ def _inside(value: Any) -> str:
 
 def _is_file(value: Any) -> bool:
     """Whether a value is a file or directory that is sent with the task."""
-    return isinstance(value, (str, os.PathLike)) and bool(goes_along(value))
+    return isinstance(value, (str, os.PathLike)) and bool(is_uploaded(value))
 
 
 __all__ = ["Ensemble", "TaskFailed", "map", "to_pandas"]

@@ -8,7 +8,7 @@ import os
 import sys
 from typing import Iterable, Iterator, NamedTuple
 
-from ._references import goes_along, is_own_path
+from ._references import is_own_path, is_sent_by_value
 
 #: Limits on the data files per package or module. A worker that cannot access the original files
 #: writes copies before each call.
@@ -27,7 +27,7 @@ class Location(NamedTuple):
 
 def locate(name: str, parent: Location | None) -> Location | None:
     """Returns a module's location if it belongs to the script and workers should import it."""
-    if goes_along(name):
+    if is_sent_by_value(name):
         return None
     if parent is not None and name not in sys.modules:
         return _locate_in(name, parent.directories)

@@ -17,7 +17,7 @@ import cloudpickle
 
 from . import _annotations, _runner
 from ._handles import Handle, releases
-from ._references import ATOMS, CODE_TYPES, HINT_READERS, Key, References, globals_used_by, goes_along, key_of, module_of_globals
+from ._references import ATOMS, CODE_TYPES, HINT_READERS, Key, References, globals_used_by, is_sent_by_value, key_of, module_of_globals
 from ._sentinels import reduce_sentinel
 from ._unsendable import unsendable
 
@@ -101,7 +101,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             self.references.handles[value] = None
             self.references.update(value._references)
             return _runner.stored, (value._name, value._path if self._dumper.is_fork else None, releases())
-        if kind is types.ModuleType and goes_along(value.__name__) and not value.__name__.startswith("__"):
+        if kind is types.ModuleType and is_sent_by_value(value.__name__) and not value.__name__.startswith("__"):
             self.references.names.update(dict.fromkeys((value.__name__, name) for name in vars(value) if name not in _OF_IMPORT))
             return _runner.module_of, (value.__name__, True)
         if kind is object:
@@ -154,7 +154,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, type) and value is getattr(sys.modules.get(value.__module__), "_TypedDict", None):
             # Its name is that of a function. The annotations of a `TypedDict` refer to it.
             return _runner.attribute_of, (value.__module__, "_TypedDict")
-        if goes_along(str(value.__module__)):
+        if is_sent_by_value(str(value.__module__)):
             self.references.annotated.append(value)
         if isinstance(value, type) and value.__module__ not in ("builtins", "types"):
             self._dumper.classes.add(value)
@@ -199,7 +199,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         module.
         """
         module = module_of_globals(names)
-        if module is not None and (self._dumper.is_fork or goes_along(module) or module in _annotations.ANNOTATING_MODULES):
+        if module is not None and (self._dumper.is_fork or is_sent_by_value(module) or module in _annotations.ANNOTATING_MODULES):
             return _Reduced(_runner.globals_of, module)
         return None
 

@@ -343,7 +343,7 @@ class ProcessPool:
                 self._idle.append(process)
                 return self._finished(call)
             process.call = call
-        told = [(entry.goes_along, entry.module, entry.name, entry.pickled) for entry in definitions if entry is not None]
+        told = [(entry.is_sent_by_value, entry.module, entry.name, entry.pickled) for entry in definitions if entry is not None]
         request = pickle.dumps((told, call.names, call.is_many, call.function, call.args), 5)
         if not self._retries:
             call.function = call.args = b""

@@ -209,10 +209,10 @@ def _answer(request: bytes) -> bytes:
 
 def _define(definitions: list[tuple[bool, str, str, bytes]], needed: list[tuple[str, str]]) -> None:
     """Sets the script's globals. If a name cannot be set, only the calls that need it fail."""
-    for goes_along, module, name, pickled in definitions:
+    for is_sent_by_value, module, name, pickled in definitions:
         _failed.pop((module, name), None)
         try:
-            _runner.define(goes_along, module, name, pickled)
+            _runner.define(is_sent_by_value, module, name, pickled)
         except BaseException as error:
             _failed[module, name] = error
     for key in (("", ""), *needed) if _failed else ():

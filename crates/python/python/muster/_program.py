@@ -23,7 +23,7 @@ from ._annotations import is_alias
 from ._groups import assignments, groups_of
 from ._handles import Handle
 from ._pickler import Dumper
-from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, goes_along, is_method, is_own, key_of, value_of
+from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, is_method, is_own, is_sent_by_value, key_of, value_of
 from ._runner import GROUP, RELOAD
 from ._sentinels import keep_sentinel
 from ._snapshot import SMALL_BYTES_MAX, Snapshot
@@ -36,13 +36,13 @@ _NEEDS_MAX = 1_000
 class Definition:
     """The pickled value of a global, for a process that lacks it.
 
-    :param goes_along: The module is sent by value, so the process does not need to import it.
+    :param is_sent_by_value: The module is sent by value, so the process does not need to import it.
     """
 
-    __slots__ = ("goes_along", "module", "name", "pickled", "handles", "_digest")
+    __slots__ = ("is_sent_by_value", "module", "name", "pickled", "handles", "_digest")
 
-    def __init__(self, goes_along: bool, module: str, name: str, pickled: bytes) -> None:
-        self.goes_along = goes_along
+    def __init__(self, is_sent_by_value: bool, module: str, name: str, pickled: bytes) -> None:
+        self.is_sent_by_value = is_sent_by_value
         self.module = module
         self.name = name
         self.pickled = pickled
@@ -212,11 +212,11 @@ class Definitions:
         if all(known.definition is None and known.group is None for known in members):
             return None
         values = [
-            (goes_along(known.key[0]), known.key[0], *assignment)
+            (is_sent_by_value(known.key[0]), known.key[0], *assignment)
             for known in members
             for assignment in assignments(known.key, known.snapshot.value)
         ]
-        by_value = {known.key for known in members if self.dumper.is_fork or goes_along(known.key[0])}
+        by_value = {known.key for known in members if self.dumper.is_fork or is_sent_by_value(known.key[0])}
         try:
             data, references = self.dumper.dump_plainly(values, by_value & {(module, name) for _, module, name, _ in values})
         except Exception:
@@ -232,7 +232,7 @@ class Definitions:
 
     def _visit(self, key: Key, is_thorough: bool, waiting: set[Key], found: dict[Key, _Global]) -> Iterator[Key]:
         """Yields the names that must be set before this one, adds it to ``found``, and yields those that it needs later."""
-        if key[1] != RELOAD and not goes_along(key[0]):
+        if key[1] != RELOAD and not is_sent_by_value(key[0]):
             yield key[0], RELOAD
         known = self._globals.get(key)
         is_new = known is None or not known.is_current(is_thorough) or self._must_send(known, waiting)
@@ -254,7 +254,7 @@ class Definitions:
             known.attribute_names.update(present)
             deleted = sorted(known.attribute_names.difference(present)) if "." not in key[1] else []
             attributes += [(key[0], f"{key[1]}.{name}") for name in deleted]
-        if isinstance(snapshot.value, CODE_TYPES) and snapshot.mutable_parts and not goes_along(key[0]):
+        if isinstance(snapshot.value, CODE_TYPES) and snapshot.mutable_parts and not is_sent_by_value(key[0]):
             # After an import, the defaults refer to the initial values of these globals.
             names = list(vars(sys.modules[key[0]]).items())
             attributes += [(key[0], name) for name, value in names if id(value) in snapshot.mutable_parts]
@@ -273,23 +273,23 @@ class Definitions:
         module, name = key
         value = value_of(key)
         known = _Global(key, Snapshot(key, value))
-        is_along = goes_along(module)
+        is_sent = is_sent_by_value(module)
         is_same = before is not None and before.snapshot.value is value
         if before is not None and is_same:
             known.attribute_names |= before.attribute_names
         if name == RELOAD:
-            known.definition = None if before is None or is_along else Definition(False, module, name, uuid.uuid4().bytes)
+            known.definition = None if before is None or is_sent else Definition(False, module, name, uuid.uuid4().bytes)
             return known
         if value is MISSING:
             was_there = before is not None or "." in name or key in self._unused
-            known.definition = Definition(is_along, module, name, b"") if was_there else None
+            known.definition = Definition(is_sent, module, name, b"") if was_there else None
             return known
         if self._is_in_fork(known):
             return known
-        is_imported = not is_along and self._is_imported(key, value)
+        is_imported = not is_sent and self._is_imported(key, value)
         if is_same and type(value) is types.FunctionType and (is_imported or "." in name):
             # The function was changed in place, as IPython's autoreload does.
-            parts = [(is_along, module, f"{name}.{part}", getattr(value, part)) for part in ("__code__", "__defaults__")]
+            parts = [(is_sent, module, f"{name}.{part}", getattr(value, part)) for part in ("__code__", "__defaults__")]
             module, name, value = GROUP, f"{module}:{name}", parts
         elif is_imported:
             return known
@@ -297,11 +297,11 @@ class Definitions:
         try:
             data, known.references = self.dumper.dump_plainly(value, by_value)
         except Exception as error:
-            if not is_along or self.dumper.is_fork and (before is not None and before.snapshot.value is not MISSING or key in self._unused):
+            if not is_sent or self.dumper.is_fork and (before is not None and before.snapshot.value is not MISSING or key in self._unused):
                 # The process keeps its own value.
                 return known
             raise unsendable(value, error, lambda part: self.dumper.dump_plainly(part, by_value), f"the global {name}") from error
-        known.definition = Definition(is_along, module, name, data)
+        known.definition = Definition(is_sent, module, name, data)
         known.definition.handles += known.references.handles
         return known
 
@@ -324,9 +324,11 @@ class Definitions:
             return True
         if "." in key[1] and is_method(value):
             function = getattr(value, "__func__", None) or getattr(value, "fget", value)
-            return not goes_along(str(getattr(function, "__module__", None)))
+            return not is_sent_by_value(str(getattr(function, "__module__", None)))
         is_code = isinstance(value, (*CODE_TYPES, types.BuiltinFunctionType))
-        is_set_by_program = goes_along(str(value.__module__)) or key_of(value) is not None and is_own(value.__module__) if is_code else True
+        is_set_by_program = (
+            is_sent_by_value(str(value.__module__)) or key_of(value) is not None and is_own(value.__module__) if is_code else True
+        )
         return not is_set_by_program and not self.dumper.is_fork
 
     def _commit(self, known: _Global) -> None:

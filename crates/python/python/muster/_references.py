@@ -57,13 +57,13 @@ class References:
 
     def add_name(self, key: Key) -> None:
         """Records a function or class, unless it belongs to an installed package."""
-        if is_own(key[0]) or goes_along(key[0]):
+        if is_own(key[0]) or is_sent_by_value(key[0]):
             self.names[key] = None
 
     def add_code(self, function: types.FunctionType) -> None:
         """Notes that a function may run."""
         module = module_of_globals(function.__globals__)
-        if module is not None and (is_own(module) or goes_along(module)):
+        if module is not None and (is_own(module) or is_sent_by_value(module)):
             self.codes[module, function.__code__] = None
             self.reads_hints |= not HINT_READERS.isdisjoint(_used_by(function.__code__)[1])
 
@@ -101,7 +101,7 @@ class References:
                 if (
                     isinstance(value, types.ModuleType)
                     and value.__name__ not in seen
-                    and (is_own(value.__name__) or goes_along(value.__name__))
+                    and (is_own(value.__name__) or is_sent_by_value(value.__name__))
                 ):
                     seen.add(value.__name__)
                     waiting += [(value.__name__, name) for name in attributes]
@@ -158,7 +158,7 @@ def is_method(value: Any) -> bool:
     return type(value) in (types.FunctionType, staticmethod, classmethod, property)
 
 
-def goes_along(module: str) -> bool:
+def is_sent_by_value(module: str) -> bool:
     """Whether a module's functions and classes are sent by value, so that it need not be imported."""
     return module in ("__main__", "__mp_main__") or any(
         module == name or module.startswith(name + ".") for name in cloudpickle.list_registry_pickle_by_value()

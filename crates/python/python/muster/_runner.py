@@ -68,24 +68,24 @@ RELOAD = "__spec__"
 # -- the script's modules
 
 
-def module_of(name: str, goes_along: bool = False) -> types.ModuleType:
+def module_of(name: str, is_sent_by_value: bool = False) -> types.ModuleType:
     """Returns one of the script's modules, creating it if it is sent by value."""
     module = sys.modules.get(name)
     if module is not None:
         return module
-    if not goes_along:
+    if not is_sent_by_value:
         return importlib.import_module(name)
     module = sys.modules[name] = types.ModuleType(name)
     parent, _, last = name.rpartition(".")
     if parent:
         # Imports also need the parent package.
-        above = module_of(parent, goes_along=True)
+        above = module_of(parent, is_sent_by_value=True)
         above.__dict__.setdefault("__path__", [])
         setattr(above, last, module)
     return module
 
 
-def define(goes_along: bool, module: str, name: str, pickled: bytes) -> None:
+def define(is_sent_by_value: bool, module: str, name: str, pickled: bytes) -> None:
     """Sets a global or class attribute. Without a module, changes a process setting.
 
     An empty pickle deletes the name.
@@ -100,15 +100,15 @@ def define(goes_along: bool, module: str, name: str, pickled: bytes) -> None:
             importlib.invalidate_caches()
             importlib.reload(sys.modules[module])
     elif pickled:
-        setattr(*_place_of(goes_along, module, name), loads(pickled))
+        setattr(*_place_of(is_sent_by_value, module, name), loads(pickled))
     else:
         with contextlib.suppress(AttributeError):
-            delattr(*_place_of(goes_along, module, name))
+            delattr(*_place_of(is_sent_by_value, module, name))
 
 
-def _place_of(goes_along: bool, module: str, name: str) -> tuple[Any, str]:
+def _place_of(is_sent_by_value: bool, module: str, name: str) -> tuple[Any, str]:
     *path, last = name.split(".")
-    return functools.reduce(getattr, path, module_of(module, goes_along)), last
+    return functools.reduce(getattr, path, module_of(module, is_sent_by_value)), last
 
 
 def names_set_by(module: str, name: str) -> list[tuple[str, str]]:
@@ -137,7 +137,7 @@ def set_variables(variables: dict[str, str | None]) -> None:
 
 def globals_of(module: str) -> dict[str, Any]:
     """Unpickles a reference to a module's globals."""
-    return module_of(module, goes_along=module == "__main__").__dict__
+    return module_of(module, is_sent_by_value=module == "__main__").__dict__
 
 
 def attribute_of(module: str, name: str) -> Any:
@@ -404,7 +404,7 @@ class Server:
             return
         self.learnt = ""
         is_complete = True
-        for goes_along, module, name, digest, pickled in load(word):
+        for is_sent_by_value, module, name, digest, pickled in load(word):
             keys = names_set_by(module, name)
             if all(self.defined.get(key) == digest for key in keys):
                 continue
@@ -415,7 +415,7 @@ class Server:
                 if module == MODULES:
                     self.take_modules(*loads(pickled))
                 else:
-                    define(goes_along, module, name, pickled)
+                    define(is_sent_by_value, module, name, pickled)
             except ModuleNotFoundError as error:
                 if not (module + ".").startswith(f"{error.name}."):
                     raise
@@ -561,7 +561,7 @@ def main() -> None:
     # Free the name `__main__` for the script's definitions.
     this = sys.modules["muster._runner"] = sys.modules.pop("__main__")
     this.__name__ = "muster._runner"
-    module_of("__main__", goes_along=True)
+    module_of("__main__", is_sent_by_value=True)
     sys.argv[:] = [""]
     link = socket.socket(fileno=os.dup(0))
     nothing = os.open(os.devnull, os.O_RDONLY)

@@ -7,7 +7,7 @@ import sys
 from typing import Any
 
 from . import _runner
-from ._references import Key, goes_along
+from ._references import Key, is_sent_by_value
 
 
 def reduce_sentinel(value: object) -> Any:
@@ -31,7 +31,7 @@ def keep_sentinel(value: object) -> None:
 def _modules(count: int) -> tuple[dict[int, Key], list[str]]:
     """Returns the sentinels of the modules that processes import, and the names of the other modules."""
     imported: dict[int, Key] = {}
-    sent = [name for name in list(sys.modules) if goes_along(name)]
+    sent = [name for name in list(sys.modules) if is_sent_by_value(name)]
     for module in [name for name in list(sys.modules) if name not in sent]:
         for name, part in _names_of(module).items():
             if type(part) is object:

@@ -10,4 +10,4 @@ def read(name):
 
 with Executor(1) as executor:
     error = executor.submit(read, "nothing").exception()
-    print(repr(error), "FileNotFoundError" in str(error.__cause__), 'return open(name).read()' in str(error.__cause__))
+    print(repr(error), "FileNotFoundError" in str(error.__cause__), "return open(name).read()" in str(error.__cause__))

@@ -3,7 +3,7 @@ from muster import Executor
 
 def save(number):
     with open(f"table-{number}.csv", "w") as table:
-        table.write(f"{number},{number ** 2}\n")
+        table.write(f"{number},{number**2}\n")
     return number
 
 

@@ -537,7 +537,7 @@ impl Child {
             && (request.counted.is_empty()
                 || request
                     .counted
-                    .times_beside(&used.counted, &self.counted_total)
+                    .times_in_remaining(&used.counted, &self.counted_total)
                     > 0)
     }
 

@@ -36,7 +36,7 @@ impl ProjectResources {
         if self.is_uncertain && !request.is_empty() {
             0
         } else {
-            request.times_beside(&self.used, &self.total)
+            request.times_in_remaining(&self.used, &self.total)
         }
     }
 

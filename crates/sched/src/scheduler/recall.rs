@@ -40,7 +40,7 @@ impl Scheduler {
     /// waiting tasks, so that they can be redistributed, because the run time estimate was wrong.
     ///
     /// Costs O(children + unstarted tasks), and O(children with free cores) for each of their classes.
-    pub fn held_beside_free_slots(&mut self, most: usize) -> Vec<Placement> {
+    pub fn find_recall_candidates(&mut self, most: usize) -> Vec<Placement> {
         let (mut targets, mut held) = (self.open_children_with_shapes(), Vec::new());
         // The classes that would start nowhere.
         let mut unplaceable = BTreeSet::new();

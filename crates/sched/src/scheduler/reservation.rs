@@ -292,7 +292,7 @@ impl Scheduler {
     }
 
     /// Takes the prefetched tasks that newly reserved workers should return.
-    pub fn held_at_reserved(&mut self) -> Vec<Placement> {
+    pub fn take_displaced_tasks(&mut self) -> Vec<Placement> {
         std::mem::take(&mut self.reservations.to_recall)
     }
 

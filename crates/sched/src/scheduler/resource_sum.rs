@@ -149,7 +149,7 @@ impl ResourceSum {
 
     /// Returns the dominant share: the largest fraction of `total` over all resources, in units of
     /// 2^-20.
-    pub fn greatest_part(&self, total: &ResourceSum) -> u64 {
+    pub fn dominant_share(&self, total: &ResourceSum) -> u64 {
         let part = |used: u64, total: u64| match total {
             0 => 0,
             total => {

@@ -71,7 +71,7 @@ impl Share {
     /// Returns the dominant share of `total` that `sum` takes, counting only cores and contested
     /// resources.
     fn part_of(&self, sum: ResourceSum, total: &ResourceSum) -> u64 {
-        sum.restricted_to(&self.contested).greatest_part(total)
+        sum.restricted_to(&self.contested).dominant_share(total)
     }
 
     fn used_everywhere(&self) -> ResourceSum {
@@ -411,7 +411,7 @@ impl Scheduler {
 
 /// The default weight of a holder.
 const DEFAULT_WEIGHT: u32 = 1_000;
-/// All workers, in the unit of [`ResourceSum::greatest_part`].
+/// All workers, in the unit of [`ResourceSum::dominant_share`].
 const WHOLE: u64 = 1 << 20;
 /// A holder with ready tasks can be owed all workers for this many of the longest runs. Q1 measures
 /// shares over the same time.

@@ -61,7 +61,7 @@ impl Scheduler {
     }
 
     /// The child with the speculative copy of a task.
-    pub fn second_child_of(&self, key: TaskKey) -> Option<ChildId> {
+    pub fn speculative_child_of(&self, key: TaskKey) -> Option<ChildId> {
         // Fast path: usually no task has a speculative copy.
         let runs_twice = !self.run_twice.is_empty() && self.run_twice.contains(&key);
         runs_twice.then(|| self.child_of(second_key(key))).flatten()
@@ -69,7 +69,7 @@ impl Scheduler {
 
     /// Removes the speculative copy of a task. Returns the child that had it.
     pub fn end_speculative_run(&mut self, key: TaskKey) -> Option<ChildId> {
-        let child = self.second_child_of(key)?;
+        let child = self.speculative_child_of(key)?;
         self.run_twice.remove(&key);
         self.remove(second_key(key));
         Some(child)
@@ -78,7 +78,7 @@ impl Scheduler {
     /// Removes a task's original lease, leaving only the speculative copy. Returns the child that
     /// has the copy.
     pub fn end_first_run(&mut self, key: TaskKey) -> Option<ChildId> {
-        let child = self.second_child_of(key)?;
+        let child = self.speculative_child_of(key)?;
         self.run_twice.remove(&key);
         self.remove(key);
         if let Some(second) = self.tasks.find(second_key(key)) {
@@ -91,7 +91,7 @@ impl Scheduler {
     pub fn end_speculative_runs_at(&mut self, child: ChildId) {
         let run_twice: Vec<TaskKey> = self.run_twice.iter().copied().collect();
         for key in run_twice {
-            if self.second_child_of(key) == Some(child) {
+            if self.speculative_child_of(key) == Some(child) {
                 self.end_speculative_run(key);
             }
         }

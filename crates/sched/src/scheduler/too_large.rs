@@ -24,7 +24,7 @@ impl Scheduler {
 
     /// Whether any child may have enough disk space for a task, now or after its quarantine. True
     /// for a task that is neither ready nor leased.
-    pub fn may_find_room(&self, key: TaskKey) -> bool {
+    pub fn may_fit_another_disk(&self, key: TaskKey) -> bool {
         let Some(task) = self.tasks.find(key) else {
             return true;
         };

@@ -230,7 +230,7 @@ impl World {
             "a child that leaves gives back what it held"
         );
         for key in held {
-            if !self.go_on_with_speculative_run(key) {
+            if !self.continue_with_speculative_run(key) {
                 self.again(key, Some(child));
             }
         }
@@ -274,7 +274,7 @@ impl World {
         self.leased.insert(key, (class, child));
     }
 
-    fn go_on_with_speculative_run(&mut self, key: TaskKey) -> bool {
+    fn continue_with_speculative_run(&mut self, key: TaskKey) -> bool {
         let second = self.sched.end_first_run(key);
         if let (Some(second), Some((_, child))) = (second, self.leased.get_mut(&key)) {
             *child = second;
@@ -291,7 +291,10 @@ impl World {
         for second in late.speculative_runs {
             let holder = self.leased[&second.key].1;
             assert_ne!(holder, second.child, "a second run is elsewhere");
-            assert_eq!(self.sched.second_child_of(second.key), Some(second.child));
+            assert_eq!(
+                self.sched.speculative_child_of(second.key),
+                Some(second.child)
+            );
         }
         for late in late.aborted {
             assert_eq!(
@@ -314,10 +317,10 @@ impl World {
         else {
             return;
         };
-        if self.sched.second_child_of(key).is_some() {
+        if self.sched.speculative_child_of(key).is_some() {
             match self.below(2) {
                 0 => assert!(self.sched.end_speculative_run(key).is_some()),
-                _ => assert!(self.go_on_with_speculative_run(key)),
+                _ => assert!(self.continue_with_speculative_run(key)),
             }
             return;
         }

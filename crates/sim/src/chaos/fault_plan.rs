@@ -7,7 +7,7 @@
 use std::fmt;
 
 use muster_proto::Span;
-use muster_proto::limits::ELSEWHERE_BYTES_MIN;
+use muster_proto::limits::PEER_FETCH_BYTES_MIN;
 use muster_proto::rng::Rng;
 
 /// A kind of fault that is injected at one instant.
@@ -170,7 +170,7 @@ impl FaultPlan {
         // Drawn last, so that the other values of existing seeds stay the same.
         let peer_transfer_bytes_min = match links {
             Quality::Degraded if rng.permille(FAULT_USED_PERMILLE) => 0,
-            Quality::Degraded | Quality::Good => ELSEWHERE_BYTES_MIN,
+            Quality::Degraded | Quality::Good => PEER_FETCH_BYTES_MIN,
         };
         let has_small_disks = disks == Quality::Degraded && rng.permille(400);
         FaultPlan {

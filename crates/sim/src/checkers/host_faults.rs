@@ -67,7 +67,7 @@ impl HostFaultChecker {
     /// Checks an outcome, if no fault was injected since the first failure of its task.
     pub fn check(
         &self,
-        calm_since: Time,
+        fault_free_since: Time,
         facts: Facts<'_>,
         key: TaskKey,
         outcome: &Outcome,
@@ -80,7 +80,7 @@ impl HostFaultChecker {
         let has_failed = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. }
             if ran.result == Err(Failure::Exit(EXIT_NOT_FOUND)));
         if !has_failed
-            || failed.iter().any(|at| *at < calm_since)
+            || failed.iter().any(|at| *at < fault_free_since)
             || !needs_only_a_slot(sent)
             // A batch system runs a job's script once.
             || sent.template.batch_job.is_some()

@@ -56,11 +56,11 @@ impl IdleFitChecker {
         self.waiting_since.remove(&key);
     }
 
-    /// Looks for a task and a slot that have both waited too long since `calm_since`.
+    /// Looks for a task and a slot that have both waited too long since `fault_free_since`.
     pub fn check(
         &mut self,
         now: Time,
-        calm_since: Time,
+        fault_free_since: Time,
         facts: Facts<'_>,
         findings: &mut Findings<'_>,
     ) {
@@ -93,7 +93,7 @@ impl IdleFitChecker {
         let moved = (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
         let moved = BTreeSet::from_iter(moved.map(|(key, task)| kind_of(*key, task)));
         for (key, task) in waiting {
-            let since = (*self.waiting_since.entry(key).or_insert(now)).max(calm_since);
+            let since = (*self.waiting_since.entry(key).or_insert(now)).max(fault_free_since);
             let sent = &*task.description;
             let kind = kind_of(key, task);
             if now <= since + bound

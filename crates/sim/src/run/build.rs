@@ -143,7 +143,7 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
         costs: scenario.costs,
         placement: options.placement.clone(),
         peer_transfer_bytes_min: if scenario.has_peer_transfers {
-            muster_proto::limits::ELSEWHERE_BYTES_MIN
+            muster_proto::limits::PEER_FETCH_BYTES_MIN
         } else {
             u64::MAX
         },

@@ -12,11 +12,11 @@ use muster_proto::wire::WaitingTasks;
 use muster_proto::{Resources, Span, Time};
 
 use crate::actor::ActorId;
-use crate::scenario::{KeptSpec, PoolSpec};
+use crate::scenario::{OnDemandSpec, PoolSpec};
 
 /// A pool that starts workers on demand, as `muster pool` does.
 #[derive(Debug)]
-pub(super) struct KeptPool {
+pub(super) struct OnDemandPool {
     /// The process that asks for waiting tasks.
     pub reader: ActorId,
     definition: Definition,
@@ -49,8 +49,8 @@ pub(super) struct Requests {
     pub cancel: Vec<u64>,
 }
 
-impl KeptPool {
-    pub fn new(spec: &PoolSpec, kept: &KeptSpec, reader: ActorId, rng: Rng) -> KeptPool {
+impl OnDemandPool {
+    pub fn new(spec: &PoolSpec, kept: &OnDemandSpec, reader: ActorId, rng: Rng) -> OnDemandPool {
         let to_ms = |time: crate::scenario::Duration| time.0.0 / 1_000;
         let fixed = (!kept.sizes_jobs).then(|| spec.shape());
         let definition = Definition {
@@ -66,7 +66,7 @@ impl KeptPool {
             disk_bytes: Some(spec.disk.0),
             ..Definition::new(&spec.name, "sim", BatchSystem::Slurm)
         };
-        KeptPool {
+        OnDemandPool {
             reader,
             definition,
             node: spec.shape(),
@@ -101,7 +101,10 @@ impl KeptPool {
 
     /// Whether the worker of a job leaves when it is idle.
     pub fn leaves_when_idle(&self, job: u64) -> bool {
-        self.pool.jobs.get(&job).is_none_or(|job| !job.is_lasting)
+        self.pool
+            .jobs
+            .get(&job)
+            .is_none_or(|job| !job.stays_when_idle)
     }
 
     /// Decides which jobs to submit and cancel. Some requests to the batch system, and some

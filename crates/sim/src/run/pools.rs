@@ -14,7 +14,7 @@ use muster_proto::{Peer, Resources, Role, Span, Time};
 use crate::actor::{ActorId, ActorSpec};
 use crate::event_queue::EventQueue;
 use crate::role_machine::{RoleConfig, RoleMachine};
-use crate::run::kept_pool::{KeptPool, PilotState};
+use crate::run::kept_pool::{OnDemandPool, PilotState};
 use crate::run::metrics::{LossCause, RunMetrics};
 use crate::scenario::{HostTimes, PoolSpec, Scenario};
 use crate::world::{LinkChannels, World};
@@ -95,7 +95,7 @@ struct Pool {
     /// The time until which no worker starts.
     closed_until: Time,
     rng: Rng,
-    kept: Option<KeptPool>,
+    kept: Option<OnDemandPool>,
 }
 
 #[derive(Debug)]
@@ -176,7 +176,7 @@ impl Pools {
         }
         let kept = spec.kept.as_ref().zip(reader).map(|(kept, reader)| {
             self.event_queue.schedule(from, PoolEvent::Keep { pool });
-            KeptPool::new(spec, kept, reader, rng.fork(1))
+            OnDemandPool::new(spec, kept, reader, rng.fork(1))
         });
         let first_machine = self.machine_count;
         self.machine_count += machines.len() as u32;

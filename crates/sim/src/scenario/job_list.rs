@@ -255,7 +255,7 @@ fn check_submitters(jobs: &[FoundJob]) -> Result<(), InvalidJobs> {
 }
 
 /// Whether a text has a fixed format, and must therefore not be converted like a spreadsheet's table.
-pub fn is_no_table(text: &str) -> bool {
+pub fn has_fixed_format(text: &str) -> bool {
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     wfformat::is_json(text)
         || transactions::is_log(text)

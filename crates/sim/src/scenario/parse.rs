@@ -298,7 +298,7 @@ fn outages(mut keys: TableReader<'_, '_>) -> Result<OutageSpec, InvalidScenario>
 }
 
 /// Reads the options of a pool that starts workers on demand. Returns `None` without `max_workers`.
-fn kept_pool(keys: &mut TableReader<'_, '_>) -> Result<Option<KeptSpec>, InvalidScenario> {
+fn kept_pool(keys: &mut TableReader<'_, '_>) -> Result<Option<OnDemandSpec>, InvalidScenario> {
     let Some(max_workers) = keys.count("max_workers", 1..=WORKERS_MAX)? else {
         if keys.has("size_jobs") {
             return Err(keys.complain("has `size_jobs`, which needs `max_workers`"));
@@ -306,7 +306,7 @@ fn kept_pool(keys: &mut TableReader<'_, '_>) -> Result<Option<KeptSpec>, Invalid
         return Ok(None);
     };
     let hours = |hours: u64| Duration(muster_proto::Span::secs(hours * 3_600));
-    Ok(Some(KeptSpec {
+    Ok(Some(OnDemandSpec {
         max_workers,
         sizes_jobs: keys.boolean("size_jobs")?.unwrap_or(false),
         min_workers: keys.count("min_workers", 0..=max_workers)?.unwrap_or(0),

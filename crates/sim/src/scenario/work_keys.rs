@@ -32,7 +32,7 @@ pub(super) fn read(
         notes.push("the algorithm `hosts` acts like `fcfs`, because `prefer` names no host");
     }
     if has_list {
-        let usual = spec.usual_kind();
+        let usual = spec.default_kind();
         let mut list = match keys.jobs("from", &usual)? {
             Some(list) => list,
             None => keys.require("list", |keys, key| keys.inline_jobs(key, &usual))?,

@@ -38,7 +38,7 @@ impl ContentStore {
     /// # Errors
     /// Returns [`ContentError::Absent`] if the object is missing, and [`ContentError::WrongDigest`]
     /// if it is corrupt.
-    pub fn give_attributes(
+    pub fn apply_user_attributes(
         &self,
         digest: Digest,
         attributes: FileAttributes,
@@ -186,7 +186,7 @@ mod tests {
         let mut writer = store.writer(8).unwrap();
         writer.write_all(b"contents").unwrap();
         let (digest, _) = writer.finish(None).unwrap();
-        let Some(path) = store.give_attributes(digest, ATTRIBUTES).unwrap() else {
+        let Some(path) = store.apply_user_attributes(digest, ATTRIBUTES).unwrap() else {
             return muster_testkit::skip(
                 "attributes",
                 "the file system has no extended attributes",
@@ -200,9 +200,9 @@ mod tests {
             mode: 0o600,
             ..ATTRIBUTES
         };
-        assert_eq!(store.give_attributes(digest, other).unwrap(), None);
+        assert_eq!(store.apply_user_attributes(digest, other).unwrap(), None);
         assert_eq!(
-            store.give_attributes(digest, ATTRIBUTES).unwrap(),
+            store.apply_user_attributes(digest, ATTRIBUTES).unwrap(),
             Some(path.clone())
         );
 

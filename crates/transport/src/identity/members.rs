@@ -23,9 +23,9 @@ pub struct JoinedMember {
     /// When the member's certificate expires, in milliseconds since 1970.
     pub expires_ms: u64,
     /// Whether the certificate was issued before the latest key rotation.
-    pub is_of_earlier: bool,
+    pub predates_rotation: bool,
     /// Whether the certificate's issuer is no longer trusted.
-    pub is_shut_out: bool,
+    pub has_untrusted_issuer: bool,
     /// The revocation reason, if the member's key is revoked.
     pub revoked: Option<String>,
 }
@@ -72,8 +72,8 @@ impl Authority {
             peer: peer_of(leaf, &self.federation).ok()?,
             key,
             expires_ms: validity_ms(leaf).ok()?.1,
-            is_of_earlier: self.trusted.issuer_of(leaf).as_ref() != Some(&self.certificate),
-            is_shut_out: self.trusted.issuer_of(leaf).is_none(),
+            predates_rotation: self.trusted.issuer_of(leaf).as_ref() != Some(&self.certificate),
+            has_untrusted_issuer: self.trusted.issuer_of(leaf).is_none(),
             revoked: self.trusted.revocation(&[key]),
         })
     }

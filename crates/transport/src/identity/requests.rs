@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use muster_proto::certificates::{
     CERTIFICATE_LIFE_MS, CertificateRefusal, CertificateReply, CertificateRequest, RENEWABLE_MS,
-    Trust, TrustList, WORKER_LIFE_MS, WantedCertificate, life_of_derived,
+    Trust, TrustList, WORKER_LIFE_MS, WantedCertificate, derived_lifetime_ms,
 };
 use muster_proto::{Digest, Peer, Role};
 use rcgen::{KeyPair, SubjectPublicKeyInfo};
@@ -372,7 +372,7 @@ impl Authority {
             (true, _) => (holder == who).then_some(CERTIFICATE_LIFE_MS),
             // Only hosts and people may request certificates for other keys. An expired signer is
             // accepted, because it could simply renew first.
-            (false, None) => life_of_derived(&holder, &who),
+            (false, None) => derived_lifetime_ms(&holder, &who),
             (false, Some(host)) if host == *applicant => return self.check_host(applicant),
             (false, Some(_)) => None,
         };

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_proto::certificates::life_cycle::{Need, RenewalAttempts};
-use muster_proto::certificates::{CertificateRefusal, SHARED_WORKER, life_of_derived};
+use muster_proto::certificates::{CertificateRefusal, SHARED_WORKER, derived_lifetime_ms};
 use muster_proto::{Peer, Role};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -90,7 +90,8 @@ impl JoinedHost {
     /// role.
     #[must_use]
     pub fn role_for(&self, who: &Peer) -> JoinedHost {
-        let may_ask = |host: &JoinedHost| life_of_derived(host.credentials.peer(), who).is_some();
+        let may_ask =
+            |host: &JoinedHost| derived_lifetime_ms(host.credentials.peer(), who).is_some();
         let able = self.roles().into_iter().filter(may_ask);
         let best = able.min_by_key(|host| host.credentials.peer().role != who.role);
         best.unwrap_or_else(|| self.clone())
@@ -196,7 +197,7 @@ impl JoinedHost {
     }
 
     /// Lets this host renew and replace the credentials of one of its processes.
-    pub(super) fn look_after(&self, credentials: &Credentials) {
+    pub(super) fn configure_renewal(&self, credentials: &Credentials) {
         credentials.set_host(&self.dir, &self.credentials);
         let known = credentials.parents();
         for address in self.addresses().iter().rev().chain(known.iter().rev()) {
@@ -281,7 +282,7 @@ impl JoinedHost {
         }
         let issued = self.ask_for(&kept.who, parents).await?;
         issued.save(&kept.dir)?;
-        self.look_after(&issued);
+        self.configure_renewal(&issued);
         kept.credentials = Some(issued);
         Ok(())
     }
@@ -311,7 +312,7 @@ impl JoinedHost {
             site: site.to_owned(),
             name: SHARED_WORKER.to_owned(),
         };
-        life_of_derived(self.credentials.peer(), &who)?;
+        derived_lifetime_ms(self.credentials.peer(), &who)?;
         Some(self.load_kept(who, self.dir.join("workers").join(site)))
     }
 
@@ -327,7 +328,7 @@ impl JoinedHost {
         });
         credentials
             .iter()
-            .for_each(|loaded| self.look_after(loaded));
+            .for_each(|loaded| self.configure_renewal(loaded));
         Kept {
             who,
             dir,

@@ -144,7 +144,7 @@ impl HostUpkeep {
         if host.credentials.federation() != process.federation() {
             return None;
         }
-        host.look_after(process);
+        host.configure_renewal(process);
         let (role, site) = (process.peer().role, &process.peer().site);
         let is_renewed = role != Role::Worker || host.credentials.peer().role == Role::Worker;
         let is_daemon = is_renewed && !role.is_person();

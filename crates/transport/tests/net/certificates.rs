@@ -261,7 +261,10 @@ async fn old_certificates_work_until_the_rotation_finishes() {
     let authority = open(home.dir.path());
     let of_earlier = |authority: &Authority| {
         let members = authority.members().unwrap();
-        members.iter().filter(|member| member.is_of_earlier).count()
+        members
+            .iter()
+            .filter(|member| member.predates_rotation)
+            .count()
     };
     assert_eq!(of_earlier(&authority), 1);
     authority.finish_rotation().unwrap();
@@ -293,7 +296,7 @@ async fn a_member_that_has_missed_its_new_certificate_is_not_shut_out_by_the_end
     let copy = Credentials::from_pem(&foreman.to_pem()).unwrap();
     renew(&copy, &[home.address()]).await.unwrap();
     let authority = open(home.dir.path());
-    assert!(!authority.members().unwrap()[0].is_of_earlier);
+    assert!(!authority.members().unwrap()[0].predates_rotation);
     authority.finish_rotation().unwrap();
 
     let worker = derive(&foreman, &peer(Role::Worker, "nd", "w"), &[home.address()]).await;

@@ -22,7 +22,7 @@ pub struct Graph {
 pub enum GraphError {
     /// Two rules make a file.
     #[error("{file} is made by two rules: {first} and {second}")]
-    MadeTwice {
+    ConflictingInputName {
         file: String,
         first: String,
         second: String,
@@ -46,7 +46,7 @@ impl Graph {
             for output in &rule.outputs {
                 let before = makers[output.file as usize].replace(number);
                 if let Some(before) = before.filter(|before| *before != number) {
-                    return Err(GraphError::MadeTwice {
+                    return Err(GraphError::ConflictingInputName {
                         file: makeflow.name(output).to_owned(),
                         first: describe(makeflow, before),
                         second: describe(makeflow, number),

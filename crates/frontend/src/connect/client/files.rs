@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_proto::limits::{DIGESTS_PER_REQUEST_MAX, ELSEWHERE_BYTES_MIN};
+use muster_proto::limits::{DIGESTS_PER_REQUEST_MAX, PEER_FETCH_BYTES_MIN};
 use muster_proto::task::FileRef;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::BulkRequest;
@@ -132,7 +132,7 @@ impl FileTransfers {
         &self,
         sources: &[(FileRef, SourceUrl)],
     ) -> Result<(), ClientError> {
-        let is_large = |(file, _): &&(FileRef, SourceUrl)| file.bytes >= ELSEWHERE_BYTES_MIN;
+        let is_large = |(file, _): &&(FileRef, SourceUrl)| file.bytes >= PEER_FETCH_BYTES_MIN;
         for (file, url) in sources.iter().filter(is_large) {
             let request = BulkRequest::PutSourceUrl(file.digest, url.clone());
             let mut tries = TRIES_MAX;

@@ -195,7 +195,7 @@ impl<'a> OutcomeWatch<'a> {
 
     /// Finds the watched tasks whose outcomes never come.
     async fn find_taken(&mut self) -> Result<WatchedOutcomes, ClientError> {
-        if !self.client.keeps_submits() {
+        if !self.client.stores_submits() {
             self.subscribe_afresh().await?;
             return Ok(WatchedOutcomes::default());
         }

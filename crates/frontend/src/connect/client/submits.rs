@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Submits groups that fit one frame, and returns their tasks in order. That needs
-    /// [`Client::keeps_keys`].
+    /// [`Client::supports_task_keys`].
     pub(crate) async fn submit_groups(
         &self,
         mut groups: Vec<TaskGroup>,
@@ -127,7 +127,7 @@ impl Client {
 
     /// Whether the master looks up keys, takes several templates at once, and changes the options
     /// of a retry. Earlier releases do not.
-    pub fn keeps_keys(&self) -> bool {
+    pub fn supports_task_keys(&self) -> bool {
         self.identity.version() >= KEYS_VERSION
     }
 
@@ -185,7 +185,7 @@ impl Client {
     }
 
     /// Whether the master keeps submits and output directories. Earlier releases do not.
-    pub fn keeps_submits(&self) -> bool {
+    pub fn stores_submits(&self) -> bool {
         self.identity.version() > LAST_VERSION
     }
 

@@ -175,7 +175,7 @@ impl Client {
         tasks: &[TaskId],
     ) -> Result<TaskSet, ClientError> {
         let mut others = TaskSet::default();
-        if self.user.role != Role::User || self.keeps_submits() {
+        if self.user.role != Role::User || self.stores_submits() {
             return Ok(others);
         }
         let own_name = (self.user.site == PEOPLE).then_some(self.user.name.as_str());

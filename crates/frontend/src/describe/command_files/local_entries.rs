@@ -12,7 +12,7 @@ use crate::describe::sandbox_path::local_path;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalEntry {
     /// A file, or a directory up to the limit.
-    GoesAlong,
+    Uploaded,
     /// A directory above the limit.
     Large,
     /// No such file or directory, or the current directory or one of its ancestors.
@@ -49,7 +49,7 @@ impl LocalEntries {
 
     /// Returns whether `text` names a file or directory to upload.
     pub(crate) fn contains(&self, text: &str) -> bool {
-        self.find(text) == LocalEntry::GoesAlong
+        self.find(text) == LocalEntry::Uploaded
     }
 
     /// Returns whether any files may be uploaded.
@@ -64,7 +64,7 @@ impl LocalEntries {
         };
         let path = local_path(text);
         match self.missing.metadata(&path) {
-            Some(found) if found.is_file() => LocalEntry::GoesAlong,
+            Some(found) if found.is_file() => LocalEntry::Uploaded,
             Some(found) if found.is_dir() => self.find_directory(current_dir, path),
             Some(_) | None => LocalEntry::None,
         }
@@ -92,7 +92,7 @@ impl LocalEntries {
             .entry(path)
             .or_insert_with_key(|path| is_small(vec![path.clone()], 0, 0))
         {
-            LocalEntry::GoesAlong
+            LocalEntry::Uploaded
         } else {
             LocalEntry::Large
         }

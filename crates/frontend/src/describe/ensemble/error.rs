@@ -69,7 +69,7 @@ pub enum EnsembleError {
     #[error(
         "two different inputs would be called {0}; give one another name with --input-from TASK:OUTPUT=NAME"
     )]
-    MadeTwice(RelPath),
+    ConflictingInputName(RelPath),
     /// An in-place task takes another task's output as an input.
     #[error(
         "--in-place copies no files, so it cannot be used with --input-from; use --after, and let both tasks run in place"
@@ -150,7 +150,7 @@ impl Diagnostic for EnsembleError {
             EnsembleError::File { .. } => "MU0504",
 
             EnsembleError::Name { .. } => "MU0505",
-            EnsembleError::SameName { .. } | EnsembleError::MadeTwice(_) => "MU0506",
+            EnsembleError::SameName { .. } | EnsembleError::ConflictingInputName(_) => "MU0506",
             EnsembleError::SharedOutput { .. } => "MU0507",
             EnsembleError::Place { .. } => "MU0508",
         }

@@ -147,7 +147,7 @@ impl Ensemble {
             .filter(|dependency| dependency.output().is_some())
             .collect();
         if let Some(name) = find_rival(&made, sandbox_files.explicit_names()) {
-            return Err(EnsembleError::MadeTwice(name.clone()));
+            return Err(EnsembleError::ConflictingInputName(name.clone()));
         }
         for name in made.iter().chain(passed).filter_map(Dependency::input_name) {
             sandbox_files.remove(name);

@@ -79,7 +79,7 @@ impl ResumeFile {
         // different task with the same number.
         let mut from = *first;
         while from <= *last
-            && client.keeps_submits()
+            && client.stores_submits()
             && let Some(submit) = client.submit_in((from, *last)).await?
         {
             found.retain(|(task, _)| submit.runs.iter().all(|run| run.row_of(*task).is_none()));

@@ -103,7 +103,7 @@ impl Retry<'_> {
         {
             self.command.warn(warning);
         }
-        if !self.client.keeps_submits() {
+        if !self.client.stores_submits() {
             records.submitted.note_retried(self.client, &again)?;
         }
         Ok(sent)

@@ -380,7 +380,7 @@ impl PlanTimer {
     }
 
     /// Whether a plan is pending for new tasks, workers or rules.
-    pub fn is_reacting(&self) -> bool {
+    pub fn is_plan_pending(&self) -> bool {
         self.due.is_some() && (self.is_requested || self.has_grown)
     }
 

@@ -39,9 +39,9 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
                 "key": member.key.to_string(),
                 "expires_ms": member.expires_ms,
                 "revoked": member.revoked,
-                "shut_out": member.is_shut_out,
+                "shut_out": member.has_untrusted_issuer,
                 "expires_soon": is_expiring(member),
-                "needs_new_certificate": is_rotating && member.is_of_earlier,
+                "needs_new_certificate": is_rotating && member.predates_rotation,
             })
         });
         let invitations = invitations.iter().map(|(invitation, uses)| {
@@ -92,7 +92,7 @@ fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
         let left = member.expires_ms.saturating_sub(wall_ms());
         let state = match (&member.revoked, left) {
             (Some(reason), _) => format!("revoked: {}", escape_control(reason)),
-            (None, _) if member.is_shut_out => {
+            (None, _) if member.has_untrusted_issuer => {
                 "revoked by a key rotation; it needs a new invitation".to_owned()
             }
             (None, 0) if member.expires_ms + RENEWABLE_MS < wall_ms() => {
@@ -103,7 +103,7 @@ fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
                 "warning: expires in {}; it has not asked for a renewal",
                 format_minutes(left)
             ),
-            (None, left) if is_rotating && member.is_of_earlier => {
+            (None, left) if is_rotating && member.predates_rotation => {
                 format!("signed by the old key, valid for {}", format_minutes(left))
             }
             (None, left) => format!("valid for {}, then renewed", format_minutes(left)),
@@ -120,5 +120,7 @@ fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
 
 /// Whether an active member's certificate has expired or expires within a week.
 fn is_expiring(member: &JoinedMember) -> bool {
-    member.revoked.is_none() && !member.is_shut_out && member.expires_ms <= wall_ms() + WARNING_MS
+    member.revoked.is_none()
+        && !member.has_untrusted_issuer
+        && member.expires_ms <= wall_ms() + WARNING_MS
 }

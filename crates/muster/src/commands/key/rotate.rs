@@ -54,7 +54,9 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
 
 fn may_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, CommandError> {
     let mut late = authority.members()?;
-    late.retain(|member| member.is_of_earlier && !member.is_shut_out && member.revoked.is_none());
+    late.retain(|member| {
+        member.predates_rotation && !member.has_untrusted_issuer && member.revoked.is_none()
+    });
     if late.is_empty() || !authority.is_rotating() {
         return Ok(true);
     }
