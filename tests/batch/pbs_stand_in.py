@@ -70,6 +70,7 @@ def qsub(words: list[str]) -> None:
         amounts = "".join(f":{name}={chunk[name]}" for name in CHUNK_RESOURCES if name in chunk)
         record["exec_host"] = "+".join(f"{node}/0*{chunk['ncpus']}".removesuffix("*1") for node in nodes)
         record["exec_vnode"] = "+".join(f"({node}{amounts})" for node in nodes)
+    record["Resource_List.select"] = resources.get("select", f"1:ncpus={chunk['ncpus']}")
     record["Resource_List.place"] = resources.get("place", "excl" if options.get("-q") == "whole" else "free")
     (STATE / f"{id}.draft").write_text(json.dumps({"record": record, "resources": resources}))
     (STATE / f"{id}.draft").rename(STATE / f"{id}.json")
@@ -150,7 +151,9 @@ def pbsdsh(words: list[str]) -> None:
     tasks = []
     for task, node in enumerate(Path(env["PBS_NODEFILE"]).read_text().split()):
         env.update(PATH="/bin:/usr/bin", PBS_NODENUM=str(int(node[1:]) - 1), PBS_TASKNUM=f"{task + 2:08X}", PBS_NODE_STAND_IN=node)
-        tasks.append(subprocess.Popen(getopt.getopt(words, "c:n:svo")[1], cwd=env["HOME"], env=env))
+        # OpenPBS omits the node file on the job's first node.
+        own = {name: value for name, value in env.items() if (name, node) != ("PBS_NODEFILE", "n1")}
+        tasks.append(subprocess.Popen(getopt.getopt(words, "c:n:svo")[1], cwd=env["HOME"], env=own))
     for process in tasks:
         process.wait()
 

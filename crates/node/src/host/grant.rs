@@ -189,51 +189,42 @@ fn read_grid_engine(variable: Variables<'_>) -> Option<Grant> {
 fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Grant> {
     let job = variable("PBS_JOBID")?;
     let number = |name| parse_count(&variable(name)?);
-    // The file has a line for each MPI rank.
-    let (hosts, index) = (
-        read_named_file(variable, "PBS_NODEFILE"),
-        number("PBS_NODENUM").unwrap_or(0) as usize,
-    );
-    let mut seen = BTreeSet::new();
-    let own = hosts
-        .lines()
-        .filter(|host| seen.insert(*host))
-        .nth(index)
-        .unwrap_or_default();
-    let ranks = hosts.lines().filter(|host| *host == own).count() as u32;
-    // Without the server, only a lower bound is known: `NCPUS` counts the threads of one rank.
-    let least = number("NCPUS")
-        .or_else(|| number("PBS_NUM_PPN"))
-        .map_or(0, |threads| threads.max(ranks));
+    let index = number("PBS_NODENUM").unwrap_or(0) as usize;
     // Thousands of tasks that run Muster themselves must not each query the server.
     let is_task = requested.is_none() && variable("MUSTER_CORES").is_some();
-    let reported = if is_task {
-        None
-    } else {
-        query_pbs(variable, &job, index)
-    };
-    // The job script is task 1. `pbsdsh` starts a further task for each rank, numbered in hexadecimal.
-    let task = variable("PBS_TASKNUM").and_then(|task| u32::from_str_radix(&task, 16).ok());
-    let rank = reported
-        .and(task)
-        .filter(|task| *task > 1)
-        .and_then(|task| LocalRank::new(task, ranks));
-    let size = reported.unwrap_or_else(|| {
-        resources(
-            least.max(requested.unwrap_or_default().cores_milli / 1_000),
-            None,
-            None,
-        )
-    });
+    if !is_task && let Some(allocation) = query_pbs(variable, &job, index) {
+        // The job script is task 1. `pbsdsh` starts further tasks, numbered in hexadecimal.
+        let task = variable("PBS_TASKNUM").and_then(|task| u32::from_str_radix(&task, 16).ok());
+        return Some(Grant {
+            size: allocation.size,
+            rank: task
+                .filter(|task| *task > 1)
+                .and_then(|task| LocalRank::new(task, allocation.ranks)),
+            gpu_host: Some(allocation.host),
+            ..Grant::default()
+        });
+    }
+    // Without the server, only a lower bound is known. `NCPUS` counts the threads of one rank, and
+    // the node file has a line for each rank.
+    let (hosts, mut seen) = (read_named_file(variable, "PBS_NODEFILE"), BTreeSet::new());
+    let own = hosts.lines().filter(|host| seen.insert(*host)).nth(index);
+    let ranks = hosts.lines().filter(|host| Some(*host) == own).count() as u32;
+    let cores = number("NCPUS")
+        .or_else(|| number("PBS_NUM_PPN"))
+        .map_or(0, |threads| threads.max(ranks));
+    let host = own.map_or_else(crate::daemon::host_name, str::to_owned);
     Some(Grant {
-        size,
-        rank,
-        gpu_host: Some(own.to_owned()),
+        size: resources(
+            cores.max(requested.unwrap_or_default().cores_milli / 1_000),
+            None,
+            None,
+        ),
+        gpu_host: host.split('.').next().map(str::to_owned),
         ..Grant::default()
     })
 }
 
-fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Resources> {
+fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<HostAllocation> {
     // A process that `pbsdsh` has started has only the system's directories in `PATH`.
     let search_path =
         Vec::from_iter(["PATH", "PBS_O_PATH"].into_iter().filter_map(variable)).join(":");
@@ -264,7 +255,8 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Re
     if allocation.vnodes.is_empty() {
         // Torque may list a range of cores as one chunk.
         let per_node = variable("PBS_NUM_PPN").and_then(|cores| parse_count(&cores));
-        return Some(per_node.map_or(allocation.size, |cores| resources(cores, None, None)));
+        allocation.size = per_node.map_or(allocation.size, |cores| resources(cores, None, None));
+        return Some(allocation);
     }
     let nodes = run("pbsnodes", "-v", &allocation.vnodes);
     allocation.add_exclusive_nodes(&nodes);
@@ -274,7 +266,7 @@ fn query_pbs(variable: Variables<'_>, job: &str, host_index: usize) -> Option<Re
             .cores_milli
             .max(cpus::online_count() * 1_000);
     }
-    Some(allocation.size)
+    Some(allocation)
 }
 
 fn read_htcondor(variable: Variables<'_>) -> Option<Grant> {

@@ -12,6 +12,9 @@ pub struct HostAllocation {
     /// The virtual nodes that hold the chunks.
     pub vnodes: BTreeSet<String>,
     pub is_exclusive: bool,
+    pub host: String,
+    /// The MPI ranks of the chunks. `pbsdsh` starts a process for each rank.
+    pub ranks: u32,
 }
 
 impl HostAllocation {
@@ -39,11 +42,15 @@ impl HostAllocation {
         let place = attribute(record, "Resource_List.place").unwrap_or_default();
         let mut allocation = HostAllocation {
             is_exclusive: place.split(':').any(|part| part.starts_with("excl")),
+            host: own.to_owned(),
             ..HostAllocation::default()
         };
+        let mut ranks = chunk_ranks(record);
         for (host, slots) in hosts {
             let chunk = chunks.next().unwrap_or_default().trim_matches(['(', ')']);
+            let ranks = ranks.next().unwrap_or(1);
             if host == own {
+                allocation.ranks = allocation.ranks.saturating_add(ranks);
                 allocation.add_chunk(slots, chunk);
             }
         }
@@ -105,6 +112,19 @@ pub(super) fn chunk_value<'a>(chunk: &'a str, name: &str) -> Option<&'a str> {
     chunk
         .split(':')
         .find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
+}
+
+/// Returns the `mpiprocs` of each chunk of a job.
+fn chunk_ranks(record: &str) -> impl Iterator<Item = u32> {
+    let statement = attribute(record, "Resource_List.select").unwrap_or_default();
+    statement.split('+').flat_map(|chunks| {
+        let ranks = chunk_value(chunks, "mpiprocs").and_then(|ranks| ranks.parse().ok());
+        let count = chunks
+            .split(':')
+            .next()
+            .and_then(|count| count.parse().ok());
+        std::iter::repeat_n(ranks.unwrap_or(1), count.unwrap_or(1))
+    })
 }
 
 fn read_size<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> Resources {
