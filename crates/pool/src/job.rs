@@ -91,6 +91,8 @@ pub(crate) struct LiveJob {
     pub is_listed: bool,
     /// The number of connected workers without a task.
     pub idle_workers: u32,
+    /// Whether the job's workers have at most one task for every two cores.
+    pub is_half_idle: bool,
     /// Since when the job has been running without a task.
     pub idle_since_ms: Option<WallMs>,
     /// Since when the job has been idle while fitting tasks with host exclusions wait.

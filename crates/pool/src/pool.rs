@@ -447,6 +447,7 @@ impl Job {
             sum.slots = sum.slots.saturating_add(worker.slots);
             sum.tasks = sum.tasks.saturating_add(worker.tasks);
         }
+        self.live.is_half_idle = sum.tasks <= sum.slots / 2;
         let is_new = self.workers > 0 && self.connected_ms.is_none();
         let since = self.live.idle_since_ms.filter(|_| !is_new).unwrap_or(now);
         self.live.idle_since_ms = (sum.tasks == 0 && !self.is_queued()).then_some(since);

@@ -1,5 +1,6 @@
 //! Decides whether a pool can start a worker for tasks, and says why not.
 
+use muster_proto::Resources;
 use muster_proto::Span;
 use muster_proto::fit::{Misfit, TimeNeed, WorkerLimits};
 use muster_proto::served_people::OWNER;
@@ -80,8 +81,21 @@ impl Pool {
         if definition.system.hosts().is_some() || self.request_holds.len() >= HALVINGS_MAX {
             return largest;
         }
-        for other in waiting.iter().filter(|other| other.size().step() == step) {
-            if other.size().fits(&largest.size()) || !other.with_size(tasks.size()).is_like(tasks) {
+        let at_once = self.tasks_per_job(definition, tasks);
+        for other in waiting {
+            let is_of_step =
+                other.size().step() == step && other.with_size(tasks.size()).is_like(tasks);
+            // Larger tasks that fit into the job will run in it, and must not leave its cores idle.
+            let shares_job = other.count >= at_once
+                && at_once > 1
+                && definition.serves(other)
+                && Resources {
+                    memory_bytes: tasks.resources.memory_bytes,
+                    ..other.resources
+                } == tasks.resources
+                && other.resources.memory_bytes
+                    <= tasks.resources.memory_bytes.saturating_mul(at_once);
+            if other.size().fits(&largest.size()) || !(is_of_step || shares_job) {
                 continue;
             }
             let larger = tasks.with_size(largest.size().max_each(other.size()));

@@ -78,25 +78,25 @@ impl Pool {
             self.take(now, definition, job, 1, &mut [tasks.clone()])
         };
         let is_undersized = |job: &Job| {
-            let mut served = proposals
-                .iter()
-                .filter(|(tasks, _)| capacity(job, tasks) > 0)
-                .peekable();
-            served.peek().is_some()
-                && served.all(|(tasks, proposal)| {
-                    let (request, shape) = (proposal.request, proposal.request.shape);
-                    proposal.is_larger_than(job)
-                        && shape.gpus == job.shape.gpus
-                        && (shape.cores_milli == job.shape.cores_milli || tasks.resources.gpus > 0)
-                        && self
-                            .request_holds
-                            .iter()
-                            .all(|(refused, _)| *refused != request)
-                        && self
-                            .tasks_per_job(definition, tasks)
-                            .min(capacity(&Job::new(now, request, None), tasks))
-                            >= 2 * capacity(job, tasks)
-                })
+            job.live.is_half_idle
+                && proposals
+                    .iter()
+                    .filter(|(tasks, _)| capacity(job, tasks) > 0)
+                    .any(|(tasks, proposal)| {
+                        let (request, shape) = (proposal.request, proposal.request.shape);
+                        proposal.is_larger_than(job)
+                            && shape.gpus == job.shape.gpus
+                            && (shape.cores_milli == job.shape.cores_milli
+                                || tasks.resources.gpus > 0)
+                            && self
+                                .request_holds
+                                .iter()
+                                .all(|(refused, _)| *refused != request)
+                            && self
+                                .tasks_per_job(definition, tasks)
+                                .min(capacity(&Job::new(now, request, None), tasks))
+                                >= 2 * capacity(job, tasks)
+                    })
         };
         let smaller = self.working_jobs().filter(|(_, job)| {
             proposals

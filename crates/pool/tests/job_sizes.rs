@@ -86,6 +86,20 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
 }
 
 #[test]
+fn a_job_has_memory_for_the_larger_tasks_that_will_run_in_it() {
+    for (larger_mib, job_mib) in [(350, 1_400), (900, 400)] {
+        let (mut pool, mut larger) = (Pool::default(), tasks(1));
+        larger.resources.memory_bytes = larger_mib << 20;
+        pool.plan(
+            NOW,
+            &definition(BatchSystem::Slurm, "-c4"),
+            &[tasks(1), larger],
+        );
+        assert_eq!(pool.jobs[&1].shape.memory_bytes >> 20, job_mib);
+    }
+}
+
+#[test]
 fn real_pbs_records_give_the_chunk_or_the_exclusive_node() {
     let record = include_str!("../../../tests/batch/pbs-samples/qstat-f.txt");
     for (place, cores, gpus) in [("scatter", 2, 0), ("scatter:excl", 4, 2)] {
