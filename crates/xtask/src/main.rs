@@ -43,6 +43,7 @@ usage: cargo xtask test            all tests except the slow ones
        cargo xtask soak nfs        home, state and outputs on NFS 3 and 4.2 with a quota; as root
        cargo xtask soak objects    200 tasks read and write an object store, while processes are killed
        cargo xtask soak campuses   a federation grows on separate networks, and its hosts fail; as root
+       cargo xtask soak campaign [--seed N]   45 unattended minutes on three sites; as root
        cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root
        cargo xtask compare [--tasks N] [--workers N]
        cargo xtask compare --python [--tasks N] [--calls N] [--rounds N]
@@ -75,6 +76,7 @@ fn main() -> ExitCode {
         ["soak", "campuses"] => {
             soak::run_test("campuses", "far_campuses::c11_", "every result is right")
         }
+        ["soak", "campaign", options @ ..] => soak::run_campaign(options),
         ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),

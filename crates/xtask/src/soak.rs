@@ -63,6 +63,28 @@ pub fn run_folding() -> Result<ExitCode> {
     )
 }
 
+/// Runs the unattended campaign of `tests/network/unattended.py` with a release build.
+pub fn run_campaign(options: &[&str]) -> Result<ExitCode> {
+    let [seed] = numbers(options, [("--seed", 1)])?;
+    let (runner, mut steps) = (Runner::new()?, StepRunner::default());
+    let mut campaign = Command::new("unshare");
+    campaign
+        .args(["--mount", "python3", "-B", "tests/network/unattended.py"])
+        .arg(cargo::release_binary()?)
+        .arg(seed.to_string());
+    let ended = steps
+        .run(
+            "build: release",
+            &mut cargo::command(&["build", "--release"]),
+        )
+        .and_then(|()| steps.run("campaign", &mut campaign));
+    suite::finish(
+        steps,
+        &runner,
+        ended.map(|()| "every output is right".to_owned()),
+    )
+}
+
 fn run_steps(
     steps: &mut StepRunner,
     runner: &Runner,

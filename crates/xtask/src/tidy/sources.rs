@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(
             found(
                 "tests/src/a.rs",
-                &format!("// No {} here.\n", FORBIDDEN[4].0)
+                &format!("// No {} here.\n", FORBIDDEN[3].0)
             ),
             [""; 0]
         );
