@@ -35,3 +35,11 @@ jobs:
       - run: .ci/run
       - run: cargo xtask compat 145ab5c7
         if: ${{ !cancelled() }}
+
+  advisories:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          command: check advisories
