@@ -12,7 +12,7 @@ use muster_proto::wire::copies::CopyRequest;
 use muster_proto::{Peer, Role};
 use muster_transport::backoff::{BACKOFF_MAX, Backoff};
 use muster_transport::clock::Clock;
-use muster_transport::endpoint::{Carrier, DialError, Link, LinkKind, answers_by_udp};
+use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
 use muster_transport::frames::LinkSide;
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
@@ -122,11 +122,7 @@ async fn maintain_link(
             Ok(()) = target.changed() => continue,
             _ = context.shutting_down.wait_for(|is_set| *is_set) => return,
         };
-        let state = if matches!(dialled, Err(DialError::NoAnswer { .. })) {
-            link_log::SILENT
-        } else {
-            link_log::FAILED
-        };
+        let state = link_log::failure_state(dialled.as_ref().err());
         let why = match dialled {
             Ok(link) => {
                 project = (link.peer().role == Role::Master).then(|| link.peer().name.clone());

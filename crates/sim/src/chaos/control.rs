@@ -1,7 +1,6 @@
 //! Adds updates, holds and ledgers to a generated world.
 
 use muster_proto::rng::Rng;
-use muster_proto::sort::IndexSort;
 use muster_proto::task::TaskChanges;
 use muster_proto::wire::UpdateTasks;
 use muster_proto::{Span, TaskId, Time};

@@ -53,8 +53,9 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     }
     args.files.prepare()?;
     print_variants(&source)?;
+    crate::output::warn_if_unoptimised();
     match scenarios.as_slice() {
-crate::output::warn_if_unoptimised();         [Simulation { scenario, set, .. }] if args.seeds == 1 => report_run(
+        [Simulation { scenario, set, .. }] if args.seeds == 1 => report_run(
             args,
             &simulate_scenario(
                 &source.name,
@@ -97,7 +98,7 @@ fn simulate_sweep(args: &RunArgs, all: &[Simulation]) -> Result<Vec<Vec<RunRepor
     };
     let mut table = args.files.create_table("tasks.csv")?;
     let mut rows = SweepTasks::default();
-    crate::output::warn_if_unoptimised(); simulate_all(all, repeats, |report| {
+    simulate_all(all, repeats, |report| {
         if let Some((path, file)) = &mut table {
             file.write_all(rows.next_lines(report).as_bytes())
                 .map_err(|error| FileError::new(path, error))?;
