@@ -36,6 +36,14 @@ pub(super) fn leave_terminal() {
     }
 }
 
+/// Returns whether a process is a batch system's daemon, which signals all processes of a job.
+pub(super) fn is_batch_daemon(process: i32) -> bool {
+    matches!(
+        process_tree::read_proc_file(format!("/proc/{process}/comm")).trim_end(),
+        "pbs_mom" | "slurmstepd"
+    )
+}
+
 pub(super) fn is_in_job() -> bool {
     JOB_GROUPS.get().is_some()
 }

@@ -19,6 +19,8 @@ pub(super) struct RunningProgram {
     pub pid: i32,
     pub clock: Clock,
     pub started: Time,
+    /// How long the batch system has suspended the task. The time limit excludes this time.
+    suspended: Span,
     /// The longest time limit that an update has set; `None` if an update has removed the limit.
     pub extended_limit: Option<Span>,
     /// The program's exit code (`Ok`) or signal (`Err`), and the time of its exit.
@@ -82,6 +84,7 @@ impl RunningProgram {
             pid,
             clock,
             started: clock.now(),
+            suspended: Span::ZERO,
             extended_limit: Some(Span::ZERO),
             exit: None,
             grace,
@@ -211,11 +214,20 @@ impl RunningProgram {
         }
     }
 
+    /// Records a wait for events. A wait that lasts far longer than [`CHECK_INTERVAL`] means that
+    /// the supervisor was suspended together with its job.
+    pub fn note_wait(&mut self, waited_from: Time) {
+        let waited = self.clock.now().since(waited_from);
+        if waited > Span::secs(2) && crate::job_membership::is_in_job() {
+            self.suspended += waited;
+        }
+    }
+
     /// Remaining time, if it is limited.
     pub fn time_left(&self, run: &RunSpec) -> Option<Duration> {
         Some(
             self.clock
-                .until(self.started + run.wall_max?.max(self.extended_limit?)),
+                .until(self.started + self.suspended + run.wall_max?.max(self.extended_limit?)),
         )
     }
 

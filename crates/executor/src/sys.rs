@@ -467,13 +467,22 @@ pub(super) fn has_several_children() -> bool {
 
 /// Consumes a SIGTERM that this process has blocked, and returns whether there was one.
 pub(super) fn take_pending_sigterm() -> bool {
+    take_sigterm_sender().is_some()
+}
+
+/// Takes a pending SIGTERM, and returns the process ID of its sender.
+pub(super) fn take_sigterm_sender() -> Option<i32> {
     let set = signal_set(&[libc::SIGTERM]);
     let timeout = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    // SAFETY: the set is initialised, and a null pointer for the signal details is allowed.
-    unsafe { libc::sigtimedwait(&set, std::ptr::null_mut(), &timeout) == libc::SIGTERM }
+    // SAFETY: zeroes are a valid `siginfo_t`, and the kernel fills in the sender of a SIGTERM.
+    unsafe {
+        let mut details: libc::siginfo_t = std::mem::zeroed();
+        (libc::sigtimedwait(&set, &mut details, &timeout) == libc::SIGTERM)
+            .then(|| details.si_pid())
+    }
 }
 
 /// Pins this supervisor to `processors`. An empty list restores the affinity of the fork server,

@@ -52,7 +52,9 @@ impl SlotSupervisor<'_> {
             if self.space.next_check <= self.clock.now() {
                 self.measure_space();
             }
+            let waited_from = self.clock.now();
             let ready = self.wait_ready(self.poll_timeout(program, run))?;
+            program.note_wait(waited_from);
             if self.flush_at.is_some_and(|at| at <= self.clock.now()) {
                 self.flush()?;
             }
@@ -109,7 +111,7 @@ impl SlotSupervisor<'_> {
                     return Ok(LinkState::Open);
                 }
                 if !std::mem::replace(&mut stop.is_told, true) {
-                    process_tree::terminate_descendants(&filters_of(run)?)?;
+                    terminate(run, program)?;
                 }
             }
         }
@@ -238,6 +240,17 @@ impl SlotSupervisor<'_> {
         }
         Ok(())
     }
+}
+
+/// Sends SIGTERM to the task, unless the batch system has already done so. Some programs abort
+/// without a checkpoint when they get a second signal.
+fn terminate(run: &RunSpec, program: &mut RunningProgram) -> io::Result<()> {
+    let sender = sys::take_sigterm_sender();
+    program.has_outside_signal |= sender.is_some();
+    if sender.is_some_and(crate::job_membership::is_batch_daemon) {
+        return Ok(());
+    }
+    process_tree::terminate_descendants(&filters_of(run)?)
 }
 
 /// Returns the time that the processes of a task have to exit after its program.
