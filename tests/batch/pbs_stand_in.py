@@ -91,7 +91,7 @@ def start(id: str, options: dict[str, str], threads: str) -> None:
     env.update(PBS_ENVIRONMENT="PBS_BATCH", NCPUS=threads, OMP_NUM_THREADS=threads)
     env.update(PBS_NODENUM="0", PBS_TASKNUM="1", PBS_NODE_STAND_IN="n1")
     (STATE / f"{id}.env").write_text(json.dumps(env))
-    line = 'trap : TERM; "$1" "$0.SC" > "$0.OU" 2>&1; mv "$0.OU" "$2"; touch "$0.ended"'
+    line = 'trap : TERM; "$1" "$0.SC" > "$0.OU" 2>&1; mv "$0.OU" "$2"; touch "$0.ended"; pkill -KILL --session 0'
     silent: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
     words = ["sh", "-c", line, f"{STATE}/{id}", options.get("-S", "/bin/sh"), options.get("-o", f"{STATE}/{id}.output")]
     job = subprocess.Popen(words, cwd=env["HOME"], env=env, start_new_session=True, **silent)
@@ -146,7 +146,6 @@ def pbsnodes(words: list[str]) -> None:
 
 
 def pbsdsh(words: list[str]) -> None:
-    signal.signal(signal.SIGTERM, lambda *_: None)
     env = json.loads((STATE / f"{os.environ['PBS_JOBID']}.env").read_text())
     tasks = []
     for task, node in enumerate(Path(env["PBS_NODEFILE"]).read_text().split()):

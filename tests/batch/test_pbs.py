@@ -76,6 +76,24 @@ def test_the_job_and_its_options_take_precedence_over_the_environment(tmp_path, 
         assert {file.stat().st_mode & 0o777 for file in site.job_dir.rglob("environment")} == {0o600}
 
 
+def test_tasks_on_several_nodes_save_checkpoints_when_the_job_is_deleted(site):
+    site.muster(f"pool add pbs --address {site.foreman_address} -- -l select=2:ncpus=1")
+    task = f"[ -e saved ] && exit; trap 'trap \"\" TERM; sleep 2; touch saved; exit 85' TERM; echo {{}} >> {site.place}/starts; sleep 60 & wait"
+    site.muster("submit --project p --array 1-2 --checkpoint saved", task)
+    until("both tasks run", lambda: len(site.starts()) == 2)
+    site.run("qdel", site.run("qselect").strip())
+    site.wait(2)
+    assert len(site.starts()) == 2
+
+
+def test_an_in_place_task_knows_its_job_and_is_not_charged_for_a_suspension(site):
+    site.muster(f"pool add pbs --address {site.foreman_address} --max-workers 1")
+    site.muster("submit --project p --in-place --time-limit 8s", "echo $PBS_JOBID >> starts; until [ -e go ]; do sleep 0.1; done; sleep 1")
+    until("the task runs", site.starts)
+    site.run("sh", "-ec", "qsig -s suspend $0; sleep 8; touch go; qsig -s resume $0", site.starts()[0])
+    site.wait(1)
+
+
 def test_two_jobs_on_one_node_use_different_gpus(site):
     site.muster(f"pool add pbs --address {site.foreman_address} --max-workers 2")
     site.muster("submit --project p --array 1-2 --gpus 1", f"echo $CUDA_VISIBLE_DEVICES >> {site.place}/starts; sleep 300 # {{}}")

@@ -108,6 +108,10 @@ pub enum Notice {
          node; give --cores and --memory"
     )]
     NoNodeSizes,
+    #[error(
+        "muster: warning: {option} is more than the options after `--` request, so tasks may exceed their job; omit {option}"
+    )]
+    LargerThanJob { option: &'static str },
     #[error("muster: warning: cannot read the data {name} at {remote}: {error}")]
     DataUnreadable {
         name: String,

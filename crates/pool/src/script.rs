@@ -75,7 +75,7 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
             quote(installed)
         );
     }
-    script + &worker_lines(definition, &worker_command(definition, job, files))
+    script + &worker_lines(definition, files, &worker_command(definition, job, files))
 }
 
 /// Quotes a path so that only `$NAME` and `${NAME}` are expanded. An unset variable aborts the
@@ -225,9 +225,10 @@ fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
 }
 
 /// Returns the lines that run the worker, and then the epilog.
-fn worker_lines(definition: &Definition, worker: &str) -> String {
+fn worker_lines(definition: &Definition, files: &JobFiles, worker: &str) -> String {
+    let end = definition.system.script_end(definition, files);
     let mut script = String::new();
-    if definition.epilog.is_none() && definition.wrap.is_none() {
+    if definition.epilog.is_none() && definition.wrap.is_none() && end.is_none() {
         script += &format!("exec {worker}\n");
         return script;
     }
@@ -241,8 +242,8 @@ fn worker_lines(definition: &Definition, worker: &str) -> String {
     }
     // A signal interrupts `wait`.
     script += "while :; do\n  wait \"$worker\"\n  code=$?\n  kill -0 \"$worker\" 2>/dev/null || break\ndone\n";
-    if let Some(epilog) = &definition.epilog {
-        script += epilog;
+    for command in definition.epilog.iter().chain(&end) {
+        script += command;
         script.push('\n');
     }
     script + "exit \"$code\"\n"

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_pool::systems::JobSubmission;
 use muster_pool::systems::pbs_record::HostAllocation;
 use muster_pool::{BatchSystem, Definition, JobFiles, Pool, WorkerUse};
-use muster_proto::Resources;
 use muster_proto::fit::WorkerLimits;
 use muster_proto::wire::WaitingTasks;
+use muster_proto::{Resources, Span};
 
 #[test]
 fn slurm_jobs_add_only_what_the_options_leave_open() {
@@ -79,7 +79,18 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
         );
         pool.learn(NOW, &definition, &[(definition.job_name(1), limits)]);
 
-        pool.plan(NOW + 10_000, &definition, &[tasks(1)]);
+        // A task that waits at the foreman is listed separately.
+        pool.plan(
+            NOW + 10_000,
+            &definition,
+            &[
+                WaitingTasks {
+                    count: 1,
+                    ..tasks(1)
+                },
+                tasks(1),
+            ],
+        );
 
         assert_eq!(pool.retired_jobs().count(), retired);
     }
@@ -105,6 +116,7 @@ fn real_pbs_records_give_the_chunk_or_the_exclusive_node() {
     for (place, cores, gpus) in [("scatter", 2, 0), ("scatter:excl", 4, 2)] {
         let mut allocation =
             HostAllocation::parse(&record.replace("scatter", place), "12.head", 1).unwrap();
+        assert!((Span::secs(500)..=Span::secs(600)).contains(&allocation.time_left.unwrap()));
         allocation.add_exclusive_nodes(include_str!(
             "../../../tests/batch/pbs-samples/pbsnodes-a.txt"
         ));

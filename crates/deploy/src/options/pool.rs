@@ -166,6 +166,9 @@ impl PoolOptions {
             ..usual
         };
         definition.node_size = node_size(&definition);
+        if let Some(option) = definition.oversized_option() {
+            notify(&Notice::LargerThanJob { option });
+        }
         Ok(definition)
     }
 

@@ -129,7 +129,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         names.chain(numbers.into_iter().take(shown)),
     );
     let mut rows = Vec::from_iter(sums);
-    rows.sort_by(|(_, one), (_, other)| other.used.core_time.cmp(&one.used.core_time));
+    rows.sort_by_key(|(_, row)| std::cmp::Reverse(row.used.core_time));
     for (key, Sum { used, paid }) in rows {
         let hours = [
             used.core_time,

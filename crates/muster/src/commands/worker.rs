@@ -141,7 +141,7 @@ pub struct WorkerArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     parent_timeout: Option<Span>,
     /// Exit within this time, for example 4h, and accept no task that would run longer [default:
-    /// the Slurm job's remaining time]
+    /// the Slurm or PBS job's remaining time]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
     /// When to let tasks share one copy of large inputs. Unless the worker runs as root, sharing
@@ -179,11 +179,12 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         .cache
         .unwrap_or_else(|| muster_deploy::defaults::cache_bytes(&state_dir));
 
-    let ends = args.time_left().map(|left| clock.now() + left);
+    let grant = args.grant();
+    let ends = args.time_left(&grant).map(|left| clock.now() + left);
     let parent = args.parent()?;
     let identity = args.identity(&parent)?;
     let parent_state = args.start_timers(clock, ends);
-    let grant = args.grant();
+
     let gpus = Gpus::detect(&grant, args.gpus);
     let executable = env::current_exe().map_err(DaemonError::System)?;
     let mut fork_server = Command::new(executable);
@@ -239,7 +240,11 @@ impl WorkerArgs {
         match self.requested {
             Some(requested) => Grant::of_only_worker(requested),
             // A local run starts a worker for each core, and these must not all query the batch system.
-            None if self.cores.is_some() && self.memory.is_some() && self.gpus == Some(0) => {
+            None if self.daemon.is_embedded()
+                && self.cores.is_some()
+                && self.memory.is_some()
+                && self.gpus == Some(0) =>
+            {
                 Grant::default()
             }
             None => Grant::current().clone(),
@@ -300,10 +305,10 @@ impl WorkerArgs {
     }
 
     /// Returns the time until the worker starts shutting down, if it has a time limit.
-    fn time_left(&self) -> Option<Span> {
+    fn time_left(&self, grant: &Grant) -> Option<Span> {
         // An embedded federation ends with its command.
         let of_job = (!self.daemon.is_embedded())
-            .then(host::job_time_left)
+            .then(|| grant.time_left.or_else(host::job_time_left))
             .flatten();
         self.time_limit
             .into_iter()

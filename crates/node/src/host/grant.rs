@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use muster_pool::systems::pbs_record::HostAllocation;
-use muster_proto::Resources;
+use muster_proto::{Resources, Span};
 
 use super::{cpus, first_number, memory_limit_bytes, read_output, variable};
 
@@ -26,6 +26,8 @@ pub struct Grant {
     has_bound_gpus: bool,
     /// The node's name, if the batch system may count GPUs without assigning devices.
     pub(crate) gpu_host: Option<String>,
+    /// The rest of a PBS job's wall time when the grant was read.
+    pub time_left: Option<Span>,
 }
 
 /// The position of this process among the processes that share the job's part of a node.
@@ -197,6 +199,7 @@ fn read_pbs(variable: Variables<'_>, requested: Option<Resources>) -> Option<Gra
         let task = variable("PBS_TASKNUM").and_then(|task| u32::from_str_radix(&task, 16).ok());
         return Some(Grant {
             size: allocation.size,
+            time_left: allocation.time_left,
             rank: task
                 .filter(|task| *task > 1)
                 .and_then(|task| LocalRank::new(task, allocation.ranks)),

@@ -56,7 +56,7 @@ const IGNORE_JOB: [(&str, &str); 5] = [
 /// Settings for `mpirun` and `srun` that depend on the worker's batch job.
 #[derive(Debug, Default)]
 pub(super) struct Launchers {
-    is_in_job: bool,
+    pub is_in_job: bool,
     /// A directory with an `srun` wrapper that starts its step on this node, alongside other tasks'
     /// steps.
     srun_dir: Option<TempDir>,

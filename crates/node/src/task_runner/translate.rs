@@ -193,7 +193,13 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     } else if base_env.belongs_to_site() {
         // The user's own environment comes with the task.
         let has_steps = base_env.launchers.has_srun() && start.template.batch_job.is_none();
-        all.retain(|(name, _)| name == "MUSTER_SITE" || has_steps && name.starts_with("SLURM"));
+        let is_in_job = base_env.launchers.is_in_job && start.template.batch_job.is_none();
+        let is_of_job = |name: &str| {
+            is_in_job && crate::pools::is_job_variable(name) && name != "OMP_NUM_THREADS"
+        };
+        all.retain(|(name, _)| {
+            name == "MUSTER_SITE" || is_of_job(name) || has_steps && name.starts_with("SLURM")
+        });
     }
     if start.in_place.is_none() || base_env.belongs_to_site() {
         let counts = all

@@ -134,6 +134,11 @@ pub trait Handler {
         String::new()
     }
 
+    /// Returns a shell command that runs on each node after the worker and the epilog.
+    fn script_end(&self, _definition: &Definition, _files: &JobFiles) -> Option<String> {
+        None
+    }
+
     /// Returns the variable that numbers a job's nodes from 0, if a job may have several.
     fn node_variable(&self) -> Option<&'static str> {
         None

@@ -4,6 +4,21 @@ use super::JobShape;
 use crate::{BatchSystem, Definition};
 
 impl Definition {
+    /// Returns the pool's option that makes a worker offer more than the batch system's options request.
+    pub fn oversized_option(&self) -> Option<&'static str> {
+        let given = self.system.job_shape(self);
+        let gpus = given.gpus.or(self.given_chunks().map(|_| 0));
+        if given.fixes_cores
+            && given
+                .cores
+                .is_some_and(|cores| self.cores_milli > Some(cores.saturating_mul(1_000)))
+        {
+            Some("--cores")
+        } else {
+            (gpus.is_some() && self.gpus > gpus).then_some("--gpus")
+        }
+    }
+
     /// Returns the part of a job's size that the pool cannot choose.
     pub(crate) fn job_shape(&self) -> JobShape {
         let mut shape = self.system.job_shape(self);

@@ -155,16 +155,22 @@ impl Handler for Pbs {
         let directory = quote(&files.directory);
         let mut lines = format!("cd {directory} && exec >> output 2>&1 || exit 1\n");
         if definition.nodes.is_some() {
-            // With `mpiprocs`, pbsdsh starts the script several times on a node.
-            lines += &format!(
-                "[ $# -gt 0 ] || exec pbsdsh -- /bin/sh {directory}/script --node\n[ \"$1\" = --login ] || mkdir \"node.$PBS_NODENUM\" 2> /dev/null || exit 0\n"
-            );
+            lines += include_str!("pbsdsh_on_each_node.sh");
         }
         if definition.has_whole_nodes() {
             // If the node cannot query PBS, the worker must not fall back to the size of the chunk.
             lines += "unset NCPUS\n";
         }
         lines
+    }
+
+    fn script_end(&self, definition: &Definition, files: &JobFiles) -> Option<String> {
+        definition.nodes.map(|_| {
+            format!(
+                "rm -f {}/node.\"$PBS_NODENUM\"/running",
+                quote(&files.directory)
+            )
+        })
     }
 
     fn node_variable(&self) -> Option<&'static str> {

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use muster_proto::Resources;
+use muster_proto::text::quantity::parse_span;
+use muster_proto::{Resources, Span};
 
 /// The resources that a job has on one host.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -15,6 +16,8 @@ pub struct HostAllocation {
     pub host: String,
     /// The MPI ranks of the chunks. `pbsdsh` starts a process for each rank.
     pub ranks: u32,
+    /// The rest of the job's wall time, if that is limited.
+    pub time_left: Option<Span>,
 }
 
 impl HostAllocation {
@@ -40,7 +43,10 @@ impl HostAllocation {
             .filter(|(host, _)| seen.insert(*host))
             .nth(host_index)?;
         let place = attribute(record, "Resource_List.place").unwrap_or_default();
+        let time = |name| parse_span(attribute(record, name)?).ok();
         let mut allocation = HostAllocation {
+            time_left: time("Resource_List.walltime")
+                .map(|limit| limit - time("resources_used.walltime").unwrap_or_default()),
             is_exclusive: place.split(':').any(|part| part.starts_with("excl")),
             host: own.to_owned(),
             ..HostAllocation::default()
