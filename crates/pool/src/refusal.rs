@@ -112,6 +112,10 @@ impl Pool {
                 largest = larger;
             }
         }
+        if at_once > 1 && largest.size() != tasks.size() {
+            // Still larger tasks may fit into the enlarged job.
+            return self.largest_of_step(now, definition, &largest, waiting);
+        }
         largest
     }
 

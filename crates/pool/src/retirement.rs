@@ -77,6 +77,11 @@ impl Pool {
         let capacity = |job: &Job, tasks: &WaitingTasks| {
             self.take(now, definition, job, 1, &mut [tasks.clone()])
         };
+        // Replacing a job with an equal job would repeat without end.
+        let replacement = || {
+            let sized = self.largest_of_step(now, definition, proposals.first()?.0, waiting);
+            Some(self.propose(now, definition, &sized).ok()?.request.shape)
+        };
         let is_undersized = |job: &Job| {
             job.live.is_half_idle
                 && proposals
@@ -104,7 +109,7 @@ impl Pool {
                 .any(|(_, proposal)| proposal.is_larger_than(job))
         });
         smaller
-            .filter(|(_, job)| is_undersized(job))
+            .filter(|(_, job)| is_undersized(job) && replacement() != Some(job.shape))
             .map(|(number, _)| *number)
             .collect()
     }

@@ -98,14 +98,18 @@ fn a_job_is_retired_if_its_memory_leaves_granted_cores_idle() {
 
 #[test]
 fn a_job_has_memory_for_the_larger_tasks_that_will_run_in_it() {
-    for (larger_mib, job_mib) in [(350, 1_400), (900, 400)] {
-        let (mut pool, mut larger) = (Pool::default(), tasks(1));
-        larger.resources.memory_bytes = larger_mib << 20;
-        pool.plan(
-            NOW,
-            &definition(BatchSystem::Slurm, "-c4"),
-            &[tasks(1), larger],
-        );
+    for (task_mib, job_mib) in [
+        ([100, 350, 9_000], 1_400),
+        ([100, 900, 900], 400),
+        ([100, 900, 250], 3_600),
+    ] {
+        let waiting = task_mib.map(|mib| {
+            let mut kind = tasks(1);
+            kind.resources.memory_bytes = mib << 20;
+            kind
+        });
+        let mut pool = Pool::default();
+        pool.plan(NOW, &definition(BatchSystem::Slurm, "-c4"), &waiting);
         assert_eq!(pool.jobs[&1].shape.memory_bytes >> 20, job_mib);
     }
 }

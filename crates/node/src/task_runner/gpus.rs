@@ -19,7 +19,7 @@ const NO_DEVICE: [&str; 4] = ["", "-1", "NoDevFiles", "10000"];
 /// A worker's GPUs, as named in variables such as `CUDA_VISIBLE_DEVICES`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gpus {
-    /// Each variable with a name for each device.
+    /// The environment variables that select GPUs, each with its names for the devices.
     variables: Vec<(&'static str, Vec<String>)>,
     /// The variables that number the devices of a run from 0.
     relative: Vec<&'static str>,
@@ -43,7 +43,8 @@ impl Gpus {
         if let Some(host) = &grant.gpu_host
             && !is_named
         {
-            // The batch system only counts GPUs, so the workers on a node agree on the devices.
+            // The batch system only counts GPUs, so each worker claims devices that no other
+            // worker on the node has.
             let wanted = wanted.unwrap_or_else(|| Gpus::count_usable(grant));
             let present = Gpus::of(&|_| None, devices, None).count();
             return all
