@@ -137,7 +137,7 @@ def qdel(ids: list[str]) -> None:
 
 def qsig(words: list[str]) -> None:
     _, action, id = words
-    signal_job(id, {"suspend": "STOP", "resume": "CONT"}[action])
+    signal_job(id, {"suspend": "STOP", "resume": "CONT"}.get(action, action))
 
 
 def pbsnodes(words: list[str]) -> None:

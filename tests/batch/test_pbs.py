@@ -94,6 +94,21 @@ def test_an_in_place_task_knows_its_job_and_is_not_charged_for_a_suspension(site
     site.wait(1)
 
 
+@pytest.mark.parametrize("ending", ["pool remove", "qdel"])
+def test_a_pipeline_keeps_its_output_or_warns_when_the_job_ends(site, ending):
+    site.muster(f"pool add pbs --address {site.foreman_address} --max-workers 1")
+    save = 'trap "" TERM PIPE; sleep 1; echo saved; touch state; exit 85'
+    (site.place / "program").write_text(f"[ -e state ] && exit; trap '{save}' TERM; sleep 3; echo began; sleep 300 & wait")
+    site.muster("submit --project p --in-place --checkpoint state", "sh program | tee -a starts")
+    until("the task runs", site.starts)
+    if ending == "qdel":
+        site.run("qdel", site.run("qselect").strip())
+        assert "output may be missing" in site.run("sh", "-c", "muster wait --project p last 2>&1")
+    else:
+        site.muster("pool remove pbs")
+        assert site.starts() == ["began", "saved"]
+
+
 def test_two_jobs_on_one_node_use_different_gpus(site):
     site.muster(f"pool add pbs --address {site.foreman_address} --max-workers 2")
     site.muster("submit --project p --array 1-2 --gpus 1", f"echo $CUDA_VISIBLE_DEVICES >> {site.place}/starts; sleep 300 # {{}}")

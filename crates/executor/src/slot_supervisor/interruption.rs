@@ -99,6 +99,10 @@ impl SlotSupervisor<'_> {
         };
         let has_lost_output =
             program.has_filters && (program.has_outside_signal || sys::take_pending_sigterm());
+        if has_lost_output && run.in_place.is_some() {
+            // The supervisor shares the task's standard error. A full disk is reported separately.
+            let _ = io::Write::write_all(&mut io::stderr(), CUT_PIPELINE_WARNING.as_bytes());
+        }
         // An in-place run always counts as complete, because its files cannot be rolled back and
         // its streams must match them. A snapshot cannot hold files above the working directory.
         let is_whole = run.in_place.is_some()
@@ -142,3 +146,6 @@ impl SlotSupervisor<'_> {
 const SIGNAL_WAIT_MIN: Span = Span::millis(100);
 const SIGNAL_WAIT_MAX: Span = Span::secs(1);
 const SIGNAL_POLL: Duration = Duration::from_millis(10);
+
+const CUT_PIPELINE_WARNING: &str = "muster: warning: the batch system's SIGTERM also reached this \
+    task's pipeline, so output may be missing; use `>> FILE` instead of `| tee FILE`\n";

@@ -22,7 +22,12 @@ use tokio::signal::unix::{SignalKind, signal};
 pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Send>>> {
     let status = fs::read_to_string("/proc/self/status")?;
     let ignored = ignored_signals(&status);
-    let signals = ENDING_SIGNALS.map(Signal::as_raw).into_iter();
+    // PBS can only signal a whole job, so pools stop a worker with a signal that tasks ignore.
+    let from_pool = crate::host::variable("PBS_JOBID").map(|_| Signal::URG);
+    let signals = ENDING_SIGNALS
+        .into_iter()
+        .chain(from_pool)
+        .map(Signal::as_raw);
     let signals = signals.filter(|number| ignored & (1 << (number - 1)) == 0);
     let signals = signals.map(|number| Ok((number, signal(SignalKind::from_raw(number))?)));
     let mut signals: Vec<_> = signals.collect::<io::Result<_>>()?;

@@ -101,15 +101,38 @@ impl Handler for Pbs {
         Ok(printed.split("\nJob Id:").skip(1).filter_map(job).collect())
     }
 
+    /// `qdel` sends SIGTERM to all processes, which kills the `tee` of a task that is still saving.
+    /// Only the worker reacts to SIGURG, but `qsig` reaches just the first node of a job.
     fn cancel(
         &self,
-        _definition: &Definition,
+        definition: &Definition,
         jobs: &[(String, &Job)],
-        _at_once: bool,
+        at_once: bool,
     ) -> Vec<CommandLine> {
-        vec![CommandLine::new(
-            ["qdel".to_owned()].into_iter().chain(ids_of(jobs)),
-        )]
+        let (busy, others): (Vec<_>, Vec<_>) = jobs.iter().cloned().partition(|(_, job)| {
+            !at_once
+                && definition.nodes.is_none()
+                && job.connected_ms.is_some()
+                && job.live.idle_since_ms.is_none()
+        });
+        let signal = [
+            "sh",
+            "-c",
+            r#"qsig -s SIGURG "$@" || exec qdel "$@""#,
+            "qsig",
+        ];
+        let groups = [(&signal[..], busy), (&["qdel"], others)].into_iter();
+        groups
+            .filter(|(_, jobs)| !jobs.is_empty())
+            .map(|(words, jobs)| {
+                CommandLine::new(
+                    words
+                        .iter()
+                        .map(|word| (*word).to_owned())
+                        .chain(ids_of(&jobs)),
+                )
+            })
+            .collect()
     }
 
     fn job_shape(&self, definition: &Definition) -> JobShape {
