@@ -10,7 +10,6 @@ import getopt
 import json
 import os
 import re
-import signal
 import subprocess
 import sys
 from pathlib import Path
