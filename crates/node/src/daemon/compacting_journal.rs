@@ -8,9 +8,7 @@ use std::thread::{self, JoinHandle};
 
 use muster_proto::Lsn;
 use muster_proto::machine::{Record, RecordedState};
-use muster_proto::{Span, Time};
 use muster_store::{CompactedRecords, Compaction, Journal, JournalError, LockWatch};
-use muster_transport::clock::Clock;
 
 use super::DaemonError;
 use super::state::{OpenedJournal, open_journal};
@@ -76,9 +74,6 @@ pub(super) struct CompactingJournal<S> {
     running: Option<JoinHandle<Result<CompactedRecords, JournalError>>>,
     /// A file that is synced before records are dropped.
     synced_first: Option<PathBuf>,
-    clock: Clock,
-    /// When to return freed memory to the system again. `None` before the first compaction.
-    release_at: Option<Time>,
     state: PhantomData<fn() -> S>,
 }
 
@@ -89,8 +84,6 @@ impl<S: RecordedState> CompactingJournal<S> {
             compact_at: COMPACTED_BYTES_MIN,
             running: None,
             synced_first,
-            clock: Clock::start(),
-            release_at: None,
             state: PhantomData,
         }
     }
@@ -128,7 +121,6 @@ impl<S: RecordedState> CompactingJournal<S> {
 
     /// Ends a compaction whose thread has ended.
     fn finish(&mut self, thread: JoinHandle<Result<CompactedRecords, JournalError>>) {
-        self.release_at = Some(self.clock.now());
         let before = self.journal.live_bytes();
         let compacted = thread.join().unwrap_or_else(|_| {
             let panicked = std::io::Error::other("the compaction has panicked");
@@ -141,19 +133,6 @@ impl<S: RecordedState> CompactingJournal<S> {
                 tracing::debug!(before, after, "the journal is compacted");
             }
             Err(error) => self.postpone(&error),
-        }
-    }
-
-    /// Returns freed memory to the system, using at most half a percent of the time.
-    ///
-    /// A compaction leaves large holes in the heap. Short-lived allocations touch one hole after
-    /// another, so releasing the holes only once does not keep them out of memory.
-    fn release_memory(&mut self) {
-        let started = self.clock.now();
-        if self.release_at.is_some_and(|due| due <= started) {
-            muster_transport::memory::release_freed();
-            let pause = Span(self.clock.now().since(started).0 * 200);
-            self.release_at = Some(started + pause.max(Span::millis(200)));
         }
     }
 
@@ -187,7 +166,6 @@ impl<S: RecordedState> JournalBackend for CompactingJournal<S> {
         if self.running.is_none() && self.journal.live_bytes() >= self.compact_at {
             self.begin();
         }
-        self.release_memory();
         self.running.is_some()
     }
 }
