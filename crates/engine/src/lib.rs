@@ -27,6 +27,7 @@ mod place;
 mod reporter;
 mod result_file;
 pub mod sand;
+mod takeover;
 pub mod wavefront;
 
 pub use error::Unsupported;

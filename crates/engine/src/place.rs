@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::mpsc::Sender;
 
 use muster_frontend::FileError;
-use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
+use muster_frontend::connect::find_master::{MasterLocation, projects_here};
 use muster_frontend::connect::joined;
 use muster_frontend::queue::catalog_addresses;
 use muster_frontend::records::dirs;
@@ -120,7 +120,7 @@ impl Place {
         if let Some(master) = self.master() {
             let address = runtime()?.block_on(async {
                 // Fail early, because the queue would wait much longer for an unreachable master.
-                let client = master.connect(CONNECT_TIMEOUT).await?;
+                let client = crate::takeover::connect(&master).await?;
                 let address = client.address();
                 client.close().await;
                 Ok::<_, CommandError>(address)

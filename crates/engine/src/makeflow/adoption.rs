@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use muster_frontend::Client;
-use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_frontend::describe::sandbox_path::{local_path, parse_sandbox_path};
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
@@ -43,7 +42,7 @@ impl Engine<'_> {
             return self.replace_logged_tasks(&logged, &BTreeMap::new());
         };
         let adopted = runtime()?.block_on(async {
-            let client = master.connect(CONNECT_TIMEOUT).await?;
+            let client = crate::takeover::connect(&master).await?;
             let adopted = self.reconcile(&client, &logged).await;
             client.close().await;
             adopted

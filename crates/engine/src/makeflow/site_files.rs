@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_frontend::FileError;
-use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::runtime;
 use muster_proto::TaskId;
@@ -234,7 +233,7 @@ impl Engine<'_> {
             return Ok(BTreeMap::new());
         };
         runtime()?.block_on(async {
-            let client = master.connect(CONNECT_TIMEOUT).await?;
+            let client = crate::takeover::connect(&master).await?;
             let numbering = client.numbering().await?;
             let rules: BTreeMap<TaskId, u32> = unchecked
                 .filter_map(|(number, task)| Some((identify(task, &numbering)?.task, number)))
