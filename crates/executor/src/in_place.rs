@@ -52,8 +52,9 @@ impl UserDirectory {
             rustix::fs::fstat(&dir).ok()?,
             rustix::fs::fstat(&marker).ok()?,
         );
+        // Ignore the setgid bit, which the marker inherits in a group's project directory.
         let is_private = proof.st_uid == rustix::process::geteuid().as_raw()
-            && Mode::from_raw_mode(proof.st_mode) == Mode::RWXU;
+            && Mode::from_raw_mode(proof.st_mode) - Mode::SGID == Mode::RWXU;
         let is_same = found.st_ino == place.inode && found.st_dev == proof.st_dev;
         (is_private && is_same).then_some(Self { dir, marker })
     }

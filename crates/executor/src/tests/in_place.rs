@@ -108,6 +108,19 @@ fn a_worker_that_sees_another_directory_does_not_run_the_task() {
 }
 
 #[test]
+fn a_task_runs_if_its_marker_inherited_the_setgid_bit() {
+    let world = World::new("setgid");
+    let mut supervisor = world.supervisor(0);
+    let place = place(&world);
+    rustix::fs::chmod(&place.marker, 0o2700.into()).expect("the mode is set");
+
+    let finished = supervisor.run(&in_place(sh("echo ran"), &place));
+
+    assert_eq!(text(&finished.stdout), "ran\n");
+    world.close();
+}
+
+#[test]
 fn two_attempts_at_a_task_never_run_at_once() {
     let world = World::new("claims");
     let [mut one, mut other] = [world.supervisor(0), world.supervisor(1)];
