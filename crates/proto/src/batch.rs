@@ -6,7 +6,7 @@ use crate::limits::{BATCH_MAX, BODY_BYTES_MAX};
 ///
 /// An item heavier than the limit gets a batch of its own. Linear in the number of items.
 pub fn cut<T>(items: impl IntoIterator<Item = T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    cut_after(BATCH_MAX, items, weight)
+    cut_after(BATCH_MAX, items, weight).collect()
 }
 
 /// Like [`cut`], but into smaller batches, for the frames that every task passes through.
@@ -17,33 +17,39 @@ pub fn cut_small<T>(
     items: impl IntoIterator<Item = T>,
     weight: impl Fn(&T) -> usize,
 ) -> Vec<Vec<T>> {
-    cut_after(SMALL_BATCH_MAX, items, weight)
+    cut_after(SMALL_BATCH_MAX, items, weight).collect()
+}
+
+/// Like [`cut`], but builds each batch only when the caller asks for it.
+pub fn cut_lazily<T>(
+    items: impl IntoIterator<Item = T>,
+    weight: impl Fn(&T) -> usize,
+) -> impl Iterator<Item = Vec<T>> {
+    cut_after(BATCH_MAX, items, weight)
 }
 
 fn cut_after<T>(
-    most: usize,
+    items_max: usize,
     items: impl IntoIterator<Item = T>,
     weight: impl Fn(&T) -> usize,
-) -> Vec<Vec<T>> {
-    let mut batches: Vec<Vec<T>> = Vec::new();
-    let mut bytes = 0;
+) -> impl Iterator<Item = Vec<T>> {
     let mut items = items.into_iter();
-    while let Some(item) = items.next() {
-        let more = weight(&item);
-        match batches.last_mut() {
-            Some(batch) if batch.len() < most && bytes + more <= BODY_BYTES_MAX => {
-                batch.push(item);
-                bytes += more;
+    let mut next_first = items.next();
+    std::iter::from_fn(move || {
+        let first = next_first.take()?;
+        let mut bytes = weight(&first);
+        let mut batch = Vec::with_capacity(items.size_hint().0.min(items_max - 1) + 1);
+        batch.push(first);
+        for item in items.by_ref() {
+            bytes += weight(&item);
+            if batch.len() == items_max || bytes > BODY_BYTES_MAX {
+                next_first = Some(item);
+                break;
             }
-            Some(_) | None => {
-                let mut batch = Vec::with_capacity(items.size_hint().0.min(most - 1) + 1);
-                batch.push(item);
-                batches.push(batch);
-                bytes = more;
-            }
+            batch.push(item);
         }
-    }
-    batches
+        Some(batch)
+    })
 }
 
 /// With 128 or 4 096 items, `muster bench dispatch --null` is about a tenth slower.

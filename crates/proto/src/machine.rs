@@ -247,6 +247,23 @@ pub trait RecordedState: Default + 'static {
 
     /// Returns records that give the same state and are as few and as short as possible.
     fn to_records(&self) -> Vec<Self::Record>;
+
+    /// Passes the records of `to_records` to `visit`. A large state overrides this method to build
+    /// one record at a time.
+    fn visit_records(&self, visit: impl FnMut(Self::Record)) {
+        self.to_records().into_iter().for_each(visit);
+    }
+
+    /// Returns the encoded records of `to_records`.
+    fn to_encoded_records(&self) -> Vec<Vec<u8>> {
+        let mut encoded = Vec::new();
+        self.visit_records(|record| {
+            let mut bytes = Vec::new();
+            record.encode(&mut bytes);
+            encoded.push(bytes);
+        });
+        encoded
+    }
 }
 
 /// Why bytes are not a record of a state machine's journal.

@@ -187,11 +187,11 @@ impl RoleMachine {
 
 /// Returns `state` after a round trip through a compacted journal.
 fn compacted<S: RecordedState>(state: &S) -> S {
-    fold(&encode_state(state))
+    fold(&state.to_encoded_records())
 }
 
 fn compact_records<S: RecordedState>(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    encode_state(&fold::<S>(records))
+    fold::<S>(records).to_encoded_records()
 }
 
 /// Replays `records` and returns the resulting state.
@@ -199,15 +199,6 @@ pub(crate) fn fold<S: RecordedState>(records: &[Vec<u8>]) -> S {
     let mut state = S::default();
     decode_records(records).for_each(|record| state.apply(&record));
     state
-}
-
-fn encode_state<S: RecordedState>(state: &S) -> Vec<Vec<u8>> {
-    let encode = |record: &S::Record| {
-        let mut bytes = Vec::new();
-        record.encode(&mut bytes);
-        bytes
-    };
-    state.to_records().iter().map(encode).collect()
 }
 
 fn describe_difference(replayed: &impl std::fmt::Debug, live: &impl std::fmt::Debug) -> String {

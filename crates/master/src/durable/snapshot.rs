@@ -5,7 +5,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use muster_proto::batch::cut;
+use muster_proto::batch::{cut, cut_lazily};
+use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::machine::RecordedState;
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Outcome, ReturnedFile};
@@ -95,6 +96,17 @@ impl RecordedState for DurableState {
     }
 
     fn to_records(&self) -> Vec<MasterEvent> {
+        self.snapshot_records().collect()
+    }
+
+    fn visit_records(&self, visit: impl FnMut(MasterEvent)) {
+        self.snapshot_records().for_each(visit);
+    }
+}
+
+impl DurableState {
+    /// Returns the records of the whole state, in the order in which they must be applied.
+    fn snapshot_records(&self) -> impl Iterator<Item = MasterEvent> {
         let mut parts = vec![StatePart::Counters(Counters {
             master: self.master,
             epoch: self.epoch,
@@ -114,19 +126,7 @@ impl RecordedState for DurableState {
         let templates = templates.map(|(id, shared)| (*id, Arc::clone(&shared.template)));
         let batches = cut(templates, |(_, template)| template.weight() + ITEM_BYTES);
         parts.extend(batches.into_iter().map(StatePart::Templates));
-        let task_weight = |(_, task): &(TaskId, OpenTask)| task.body.weight() + ITEM_BYTES;
-        let open = self.open.iter().map(|(task, open)| (task, open.clone()));
-        let batches = cut(open, task_weight).into_iter();
-        parts.extend(batches.map(StatePart::Open));
-        let failed = self.failed.iter().map(|(task, open)| (task, open.clone()));
-        let batches = cut(failed, task_weight).into_iter();
-        parts.extend(batches.map(StatePart::Failed));
-        let batches = cut(
-            self.undelivered.values().map(Cow::into_owned),
-            Outcome::weight,
-        )
-        .into_iter();
-        parts.extend(batches.map(StatePart::Undelivered));
+        let first_parts = std::mem::take(&mut parts).into_iter();
         let batches = cut(self.failed.retried(), |_| ITEM_BYTES).into_iter();
         parts.extend(batches.map(StatePart::Retried));
         let sessions = self.sessions.iter().map(|(id, session)| (*id, *session));
@@ -146,8 +146,9 @@ impl RecordedState for DurableState {
         let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
         let ended = cut(self.ended_sessions.iter().copied(), |_| ITEM_BYTES).into_iter();
         let lessees = self.lessees.iter().cloned().map(MasterEvent::Leased);
-        let parts = parts.into_iter().map(MasterEvent::Restored);
+        let parts = first_parts.chain(self.task_parts()).chain(parts);
         parts
+            .map(MasterEvent::Restored)
             .chain(self.control_records().chain(submitters))
             .chain(ended.map(MasterEvent::SessionsEnded))
             .chain(self.data_records().chain(self.pack_records()))
@@ -164,11 +165,30 @@ impl RecordedState for DurableState {
                     .map(MasterEvent::SiteLinked),
             )
             .chain(lessees.chain(self.reserves.to_records()))
-            .collect()
     }
-}
 
-impl DurableState {
+    /// Returns the tasks and outcomes. They are most of the state, so only one batch of them is
+    /// copied at a time.
+    fn task_parts(&self) -> impl Iterator<Item = StatePart> {
+        let task_weight = |(_, task): &(TaskId, OpenTask)| task.body.weight() + ITEM_BYTES;
+        let open = self.open.iter().map(|(task, open)| (task, open.clone()));
+        let failed = self.failed.iter().map(|(task, open)| (task, open.clone()));
+        let outcomes = self.undelivered.values().map(Cow::into_owned);
+        // An outcome with packed streams is stored encoded, and is several times larger when it is
+        // decoded. Put at most 512 of them into a batch.
+        let outcome_weight = |outcome: &Outcome| {
+            if self.packed_streams.contains_key(&outcome.task) {
+                outcome.weight().max(BODY_BYTES_MAX / 512)
+            } else {
+                outcome.weight()
+            }
+        };
+        cut_lazily(open, task_weight)
+            .map(StatePart::Open)
+            .chain(cut_lazily(failed, task_weight).map(StatePart::Failed))
+            .chain(cut_lazily(outcomes, outcome_weight).map(StatePart::Undelivered))
+    }
+
     /// Returns the records of failure counts, holds and the ledger.
     fn control_records(&self) -> impl Iterator<Item = MasterEvent> {
         let failures = self

@@ -195,15 +195,9 @@ fn compact<S: RecordedState>(
         // unchanged.
         return Err(std::io::Error::other(error).into());
     }
-    let encode = |record: S::Record| {
-        let mut bytes = Vec::new();
-        record.encode(&mut bytes);
-        bytes
-    };
     // Free this second copy of the state before waiting for the disk.
-    let records = state.to_records();
+    let records = state.to_encoded_records();
     drop(state);
-    let records = records.into_iter().map(encode).collect();
     if let Some(file) = synced_first {
         // The file's entries for these records were written while the records were read.
         File::open(file)?.sync_data()?;

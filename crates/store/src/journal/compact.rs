@@ -261,4 +261,4 @@ fn write_generation(
 }
 
 /// The size of the write buffer.
-const BUFFER_BYTES: usize = 1 << 20;
+const BUFFER_BYTES: usize = 256 << 10;
