@@ -298,11 +298,7 @@ impl Case {
 
     fn draw_difference(&mut self, rng: &mut Rng) {
         let (command, words) = *rng.pick(&DIFFERENT);
-        self.for_muster = if words.contains("is an argument") {
-            command.split(' ').map(str::to_owned).collect()
-        } else {
-            vec![command.to_owned()]
-        };
+        self.for_muster = vec![command.to_owned()];
         self.for_parallel.clone_from(&self.for_muster);
         self.difference = Some(words);
     }
