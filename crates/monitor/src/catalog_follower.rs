@@ -1,4 +1,5 @@
-//! Polls the catalog for the lists on the federation page.
+//! Polls the catalog for the projects, sites and replicas that the dashboard's federation page
+//! shows.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use muster_transport::identity::Credentials;
 
 use crate::poll::Poll;
 
-/// A connection to the catalog, and its last answers.
+/// A catalog client that caches the latest replies.
 #[derive(Debug)]
 pub struct CatalogFollower {
     client: CatalogClient,
@@ -40,8 +41,8 @@ impl CatalogFollower {
     /// Polls the catalog whenever a reader requests fresh data.
     pub(crate) async fn run(&self) -> Infallible {
         let lists = self.lists.serve(async || {
-            let trouble = self.ask_lists().await.err().map(|error| error.to_string());
-            self.view.borrow_mut().trouble = trouble;
+            let error_message = self.ask_lists().await.err().map(|error| error.to_string());
+            self.view.borrow_mut().trouble = error_message;
         });
         tokio::select! {
             never = lists => never,
@@ -54,7 +55,8 @@ impl CatalogFollower {
         self.view.borrow()
     }
 
-    /// Brings the lists up to date. A slow answer is not waited for; it shows next time.
+    /// Refreshes the cached lists, waiting at most `READER_TIMEOUT`. A slower reply appears in the
+    /// next refresh.
     pub(crate) async fn refresh(&self) {
         tokio::join!(
             self.lists.refresh(LISTS_AGE_MAX, READER_TIMEOUT),
@@ -66,9 +68,9 @@ impl CatalogFollower {
         let (projects, foremen) =
             tokio::try_join!(self.list(KeyKind::Project), self.list(KeyKind::Foreman))?;
         let mut sites: BTreeMap<String, SiteActivity> = BTreeMap::new();
-        for named in foremen {
+        for entry in foremen {
             if let (Value::Foreman(foreman), Some((name, _))) =
-                (named.item.value, named.key.name.split_once('/'))
+                (entry.item.value, entry.key.name.split_once('/'))
             {
                 let site = sites.entry(name.to_owned()).or_default();
                 name.clone_into(&mut site.site);
@@ -77,10 +79,10 @@ impl CatalogFollower {
             }
         }
         let view = &mut *self.view.borrow_mut();
-        view.projects = projects.into_iter().map(|named| named.key.name).collect();
-        let before = std::mem::replace(&mut view.sites, sites).into_keys();
+        view.projects = projects.into_iter().map(|entry| entry.key.name).collect();
+        let previous_sites = std::mem::replace(&mut view.sites, sites).into_keys();
         view.gone_sites
-            .extend(before.take(GONE_SITES_MAX.saturating_sub(view.gone_sites.len())));
+            .extend(previous_sites.take(GONE_SITES_MAX.saturating_sub(view.gone_sites.len())));
         view.gone_sites
             .retain(|site| !view.sites.contains_key(site));
         Ok(())
@@ -96,8 +98,8 @@ impl CatalogFollower {
                 .for_each(|(_, role)| *role = None);
             return;
         };
-        let roles = members.iter().filter_map(|named| {
-            let Value::Member(member) = &named.item.value else {
+        let roles = members.iter().filter_map(|entry| {
+            let Value::Member(member) = &entry.item.value else {
                 return None;
             };
             Some(async { (member.peer.name.clone(), self.role_of(member).await) })
@@ -108,11 +110,11 @@ impl CatalogFollower {
     }
 
     async fn role_of(&self, member: &Member) -> Option<&'static str> {
-        let own =
+        let replica_client =
             CatalogClient::of_replica(member.addresses.clone(), Arc::clone(&self.credentials));
-        let status = own.status(ANSWER_TIMEOUT).await;
-        own.close().await;
-        // Another replica may have taken over the address.
+        let status = replica_client.status(ANSWER_TIMEOUT).await;
+        replica_client.close().await;
+        // Check the node ID, because another replica may have taken over the address.
         Some(
             status
                 .ok()

@@ -1,4 +1,4 @@
-//! Shares one request among all readers that want a recent answer.
+//! On-demand polling: all readers that need fresh data share a single request.
 
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -39,24 +39,24 @@ impl Poll {
     /// Requests a poll unless the last answer is newer than `age_max`. Returns whether a poll was
     /// requested.
     pub fn request(&self, age_max: Duration) -> bool {
-        let is_old = self.age().is_none_or(|age| age >= age_max);
-        if is_old && !self.is_wanted.replace(true) {
+        let is_stale = self.age().is_none_or(|age| age >= age_max);
+        if is_stale && !self.is_wanted.replace(true) {
             self.wanted.notify_one();
         }
-        is_old
+        is_stale
     }
 
     /// Like `request`, but waits for the answer. Returns whether a recent answer is available.
-    pub async fn refresh(&self, age_max: Duration, patience: Duration) -> bool {
+    pub async fn refresh(&self, age_max: Duration, wait_max: Duration) -> bool {
         let answered = self.answered.notified();
-        !self.request(age_max) || timeout(patience, answered).await.is_ok()
+        !self.request(age_max) || timeout(wait_max, answered).await.is_ok()
     }
 
-    /// Calls `ask` whenever a reader wants it.
-    pub async fn serve(&self, mut ask: impl AsyncFnMut()) -> Infallible {
+    /// Runs the polling loop, which calls `fetch` whenever a reader has requested a poll.
+    pub async fn serve(&self, mut fetch: impl AsyncFnMut()) -> Infallible {
         loop {
             self.wanted.notified().await;
-            ask().await;
+            fetch().await;
             self.answered_at.set(Some(self.clock.now()));
             self.is_wanted.set(false);
             self.answered.notify_waiters();

@@ -55,7 +55,7 @@ impl ProjectFollower {
         });
         let statuses = self.status.serve(async || {
             let Some(client) = self.client() else { return };
-            // An error shows with the next overview.
+            // Ignore errors here, because the next overview request reports them.
             if let Ok(status) = client.status().await {
                 self.project.borrow_mut().set_status(status);
             }
@@ -81,13 +81,13 @@ impl ProjectFollower {
     /// Refreshes the overview, or records that the master does not answer. The full status is
     /// refreshed less often, in the background.
     pub(crate) async fn refresh(&self) {
-        let is_silent = self.project().trouble.is_some();
-        let patience = if is_silent {
+        let is_unresponsive = self.project().trouble.is_some();
+        let wait_max = if is_unresponsive {
             SILENT_TIMEOUT
         } else {
             ANSWER_TIMEOUT
         };
-        if !self.overview.refresh(OVERVIEW_AGE_MAX, patience).await {
+        if !self.overview.refresh(OVERVIEW_AGE_MAX, wait_max).await {
             let trouble = &mut self.project.borrow_mut().trouble;
             trouble.get_or_insert_with(|| "no answer within 2 s".to_owned());
         } else if self.project().trouble.is_none() {
@@ -97,16 +97,16 @@ impl ProjectFollower {
                 .status
                 .age()
                 .is_some_and(|age| age < interval + ANSWER_TIMEOUT);
-            let patience = if is_recent {
+            let wait_max = if is_recent {
                 Duration::ZERO
             } else {
                 FIRST_STATUS_TIMEOUT
             };
-            self.status.refresh(interval, patience).await;
+            self.status.refresh(interval, wait_max).await;
         }
     }
 
-    /// Brings the full status up to date too, for views of links and caches.
+    /// Like `refresh`, but also waits for the full status, which the link and cache views need.
     pub(crate) async fn refresh_status(&self) {
         self.refresh().await;
         let age_max = self.project().status_interval().min(STATUS_AGE_MAX);
@@ -115,7 +115,7 @@ impl ProjectFollower {
         }
     }
 
-    /// Returns the time between two requests for all workers, which grows with their number.
+    /// Returns the polling interval for the worker list. It grows with the number of workers.
     pub(crate) fn workers_interval(&self) -> Duration {
         let project = self.project();
         let workers = project
@@ -129,7 +129,7 @@ impl ProjectFollower {
     /// Sends any other request to the master. Returns `None` on an error or timeout.
     pub(crate) async fn ask<T>(
         &self,
-        ask: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
+        request: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
     ) -> Option<T> {
         let client = self.client().filter(|_| self.project().trouble.is_none())?;
         timeout(DETAILS_TIMEOUT, ask(&client)).await.ok()?.ok()
@@ -168,7 +168,8 @@ impl ProjectFollower {
         Ok(self.ask_commands(&client).await?)
     }
 
-    /// Whether an overview follows the last one so closely that nothing of the history is missed.
+    /// Returns whether `overview` comes from the same master process as the previous overview, and
+    /// soon enough to leave no gap in the load history.
     fn continues(&self, overview: &Overview) -> bool {
         let last = &self.project().overview;
         let process = |overview: &Overview| (overview.status.master, overview.status.epoch);
@@ -180,8 +181,8 @@ impl ProjectFollower {
             self.project().phases().failed,
             self.project().overview.at_ms,
         );
-        let (grouped, grouped_ms) = self.grouped.get();
-        if failed != grouped && at_ms.abs_diff(grouped_ms) >= FAILURES_INTERVAL_MS {
+        let (previous_failed, previous_ms) = self.grouped.get();
+        if failed != previous_failed && at_ms.abs_diff(previous_ms) >= FAILURES_INTERVAL_MS {
             let failures = client.failures().await?.unwrap_or_default();
             self.project.borrow_mut().failures = failures;
             self.grouped.set((failed, at_ms));
@@ -189,27 +190,27 @@ impl ProjectFollower {
         Ok(())
     }
 
-    /// Asks what the first task of each new submit runs.
+    /// Fetches the command line of each new submit's first task.
     async fn ask_commands(&self, client: &Client) -> Result<(), ClientError> {
-        let new: Vec<TaskId> = {
+        let new_tasks: Vec<TaskId> = {
             let project = &mut *self.project.borrow_mut();
             let submits = project.overview.submits.iter();
-            let firsts: Vec<TaskId> = submits
+            let first_tasks: Vec<TaskId> = submits
                 .filter_map(|submit| Some(submit.ranges.first()?.0))
                 .collect();
-            project.commands.retain(|first, _| firsts.contains(first));
-            firsts
+            project.commands.retain(|first, _| first_tasks.contains(first));
+            first_tasks
                 .into_iter()
                 .filter(|first| !project.commands.contains_key(first))
                 .collect()
         };
-        let lists = join_all(new.iter().map(|first| client.list_tasks(*first, *first))).await;
-        for (first, list) in new.iter().zip(lists) {
+        let lists = join_all(new_tasks.iter().map(|first| client.list_tasks(*first, *first))).await;
+        for (first, list) in new_tasks.iter().zip(lists) {
             let command = list?.into_iter().flatten().next().map(|record| {
-                // The default category is the name of the program.
+                // Show the category only if it differs from the default, the program's name.
                 let program = record.command.first().map_or("", String::as_str);
-                let is_named = !program.ends_with(&record.category);
-                let category = is_named.then(|| format!("@{}:", record.category));
+                let has_custom_category = !program.ends_with(&record.category);
+                let category = has_custom_category.then(|| format!("@{}:", record.category));
                 Vec::from_iter(category.into_iter().chain(record.command)).join(" ")
             });
             self.project
@@ -221,10 +222,10 @@ impl ProjectFollower {
     }
 }
 
-/// The time between two updates of a view. With the delays of a worker and of two foremen, a change
-/// shows within two seconds.
+/// Interval between view updates. It is short enough that a change appears within two seconds,
+/// including the reporting delays of a worker and two foremen.
 pub(crate) const UPDATE_INTERVAL: Duration = Duration::from_millis(900);
-/// Readers share an overview of up to this age.
+/// Maximum age of a cached overview.
 const OVERVIEW_AGE_MAX: Duration = Duration::from_millis(200);
 const STATUS_AGE_MAX: Duration = Duration::from_secs(10);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -232,6 +233,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const SILENT_TIMEOUT: Duration = Duration::from_millis(200);
 const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(50);
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a longer time without an overview, the history is asked for again.
+/// If two overviews are further apart than this, the load history is fetched again.
 const GAP_MAX_MS: u64 = 5_000;
 const FAILURES_INTERVAL_MS: u64 = 800;

@@ -18,11 +18,11 @@ pub(crate) struct FoundTasks {
     pub records: Vec<TaskRecord>,
     /// The task at which the next page starts.
     pub next: Option<u64>,
-    /// Sentences about what may be missing.
+    /// Warnings that the results may be incomplete.
     pub notes: Vec<String>,
 }
 
-/// What is shown of one task.
+/// The data for a task's detail page.
 #[derive(Debug, Default)]
 pub(crate) struct TaskDetails {
     pub record: Option<TaskRecord>,
@@ -36,11 +36,11 @@ pub(crate) async fn find_tasks(
     choice: &TaskChoice,
     within: &TaskSet,
 ) -> Result<FoundTasks, ClientError> {
-    let has_open = !matches!(
+    let includes_unfinished = !matches!(
         choice.kind,
         TaskKind::In(Phase::Done | Phase::Failed | Phase::Cancelled)
     );
-    let places = if has_open {
+    let locations = if includes_unfinished {
         TaskPlaces::ask(client).await?
     } else {
         TaskPlaces::default()
@@ -55,7 +55,7 @@ pub(crate) async fn find_tasks(
         None => None,
     };
     let mut found = FoundTasks {
-        notes: places.notes().iter().map(ToString::to_string).collect(),
+        notes: locations.notes().iter().map(ToString::to_string).collect(),
         ..FoundTasks::default()
     };
     let last = within
@@ -80,11 +80,11 @@ pub(crate) async fn find_tasks(
             return Ok(found);
         };
         for mut record in records {
-            places.complete(&mut record);
-            let is_alike = pattern
+            locations.complete(&mut record);
+            let matches_pattern = pattern
                 .as_ref()
                 .is_none_or(|pattern| *pattern == record.failure_pattern());
-            if is_alike && within.contains(record.task) && choice.includes(&record) {
+            if matches_pattern && within.contains(record.task) && choice.includes(&record) {
                 if found.records.len() == TASKS_MAX {
                     found.next = Some(record.task.0);
                     return Ok(found);
@@ -110,7 +110,8 @@ async fn list(
     }
 }
 
-/// Returns the record of a task with its worker, the end of its output while it runs, and its history.
+/// Fetches a task's record and history. For a running task, also fetches its worker and the tail of
+/// its output.
 pub(crate) async fn describe_task(
     client: &Client,
     task: TaskId,
@@ -133,8 +134,8 @@ pub(crate) async fn describe_task(
             tail(client, task, OutputSource::Stdout),
             tail(client, task, OutputSource::Stderr),
         );
-        let (places, stdout, stderr) = tokio::try_join!(TaskPlaces::ask(client), tails.0, tails.1)?;
-        places.complete(record);
+        let (locations, stdout, stderr) = tokio::try_join!(TaskPlaces::ask(client), tails.0, tails.1)?;
+        locations.complete(record);
         details.output = LiveOutput { stdout, stderr };
     }
     Ok(details)
@@ -167,10 +168,10 @@ async fn tail(client: &Client, task: TaskId, source: OutputSource) -> Result<Str
         .unwrap_or_else(|_| Ok(String::new()))
 }
 
-/// Tasks on a page.
+/// Maximum number of tasks on a page.
 const TASKS_MAX: usize = 100;
 /// The maximum number of list requests per page.
 const LISTS_MAX: usize = 20;
-/// Bytes of each stream that are shown.
+/// Number of bytes shown from the end of each output stream.
 const TAIL_BYTES: u64 = 4 << 10;
 const TAIL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Shows a running project in a terminal of 80 columns, as `top` shows a host.
+//! The event loop of `muster top`, which shows a running project in an 80-column terminal.
 
 mod player;
 mod screen;
@@ -52,9 +52,9 @@ async fn with_terminal(
     show: impl AsyncFnOnce(&mut ratatui::DefaultTerminal) -> io::Result<()>,
 ) -> Result<(), SystemError> {
     let mut terminal = ratatui::try_init().map_err(SystemError)?;
-    let shown = show(&mut terminal).await;
+    let result = show(&mut terminal).await;
     ratatui::restore();
-    shown.map_err(SystemError)
+    result.map_err(SystemError)
 }
 
 async fn show(
@@ -69,10 +69,11 @@ async fn show(
         .clone_from(&follower.project().name);
     let mut pause = Duration::ZERO;
     loop {
-        // Keys are handled while the master is asked.
-        let paused = sleep(pause);
+        // Run the update as a separate future, so that keys are handled while it waits for the
+        // master.
+        let delay = sleep(pause);
         let mut update = pin!(async {
-            paused.await;
+            delay.await;
             update(&view, follower).await
         });
         pause = loop {
@@ -94,7 +95,7 @@ async fn show(
     }
 }
 
-/// Asks for what the present page shows. Returns the time until the next update.
+/// Fetches the data for the current page. Returns the time until the next update.
 async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
     let page = view.borrow().page;
     if page == Page::Site {
@@ -129,7 +130,7 @@ async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
     follower.workers_interval()
 }
 
-/// Returns the latest tasks that have failed, as many as a screen shows.
+/// Returns the most recent failed tasks, at most `FAILED_MAX`.
 async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
     let (numbering, mut failed) = (client.numbering().await?, Vec::new());
     let mut last = numbering.last_task();
@@ -144,7 +145,7 @@ async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
         last = numbering.last_up_to(TaskId(first.0 - 1));
     }
     if failed.is_empty() {
-        // None of the latest tasks has failed.
+        // No recent task has failed, so search from the first task instead.
         let records = client
             .list_phase((TaskId(1), TaskId(u64::MAX)), Phase::Failed)
             .await?;
@@ -184,9 +185,9 @@ fn read_keys() -> mpsc::Receiver<KeyCode> {
 }
 
 const KEYS_WAITING_MAX: usize = 16;
-/// Failed tasks that are shown.
+/// Maximum number of failed tasks shown.
 const FAILED_MAX: usize = 100;
-/// Tasks that are looked at in one list: fewer than a master sends at once.
+/// Size of the task range in one list request. It is below the master's limit for one reply.
 const TASKS_PER_LIST: u64 = 200;
 /// The maximum number of list requests per search.
 const LISTS_MAX: usize = 10;

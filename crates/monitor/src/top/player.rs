@@ -36,7 +36,8 @@ impl Player {
         })
     }
 
-    /// Plays the log until the user leaves: in real time, or faster if that would take more than a minute.
+    /// Plays the log until the user quits. Playback is in real time, or faster if that would take
+    /// more than a minute.
     pub async fn show(
         &self,
         terminal: &mut ratatui::DefaultTerminal,
@@ -83,19 +84,19 @@ impl Player {
     }
 
     /// Returns a line for each event of a task.
-    fn history_of(&self, wanted: TaskId) -> io::Result<Vec<String>> {
+    fn history_of(&self, task_id: TaskId) -> io::Result<Vec<String>> {
         let lines = read_events(&self.path)?.filter_map(|event| {
-            let after = seconds(event.at_ms()?.saturating_sub(self.begin_ms) as f64 / 1e3);
-            let what = match event {
+            let elapsed = seconds(event.at_ms()?.saturating_sub(self.begin_ms) as f64 / 1e3);
+            let description = match event {
                 Event::TasksStarted {
                     site, name, ids, ..
                 } => ids
-                    .contains(&wanted)
+                    .contains(&task_id)
                     .then(|| format!("handed to {site}/{name}")),
                 Event::AttemptRepeated { task, cause, .. } => {
-                    (task == wanted).then(|| format!("repeated: {cause}"))
+                    (task == task_id).then(|| format!("repeated: {cause}"))
                 }
-                Event::TaskEnded(record) => (record.task == wanted).then(|| {
+                Event::TaskEnded(record) => (record.task == task_id).then(|| {
                     format!(
                         "{}: {}",
                         record.state.as_str(),
@@ -111,7 +112,7 @@ impl Player {
                 | Event::CoreTimeUsed { .. }
                 | Event::Other => None,
             };
-            Some(format!("after {after}: {}", what?))
+            Some(format!("after {elapsed}: {}", description?))
         });
         Ok(lines.collect())
     }
@@ -126,5 +127,5 @@ fn read_events(path: &Path) -> io::Result<impl Iterator<Item = Event> + use<>> {
 
 /// The time between two frames.
 const FRAME_MS: u64 = 200;
-/// The time in which a long log is played.
+/// Longer logs are sped up so that playback takes at most this long.
 const PLAY_MS: u64 = 60_000;

@@ -18,12 +18,11 @@ use ratatui::widgets::{Paragraph, Row, Sparkline, Table, Wrap};
 use super::view::{Page, View, name_of};
 
 impl View {
-    /// Draws the screen.
     pub fn draw(&mut self, frame: &mut Frame<'_>) {
-        let head = head_lines(&self.project, frame.area().width.into());
-        let rows = [Length(height_of(&head)), Length(3), Min(3), Length(1)];
-        let [top, trend, body, foot] = Layout::vertical(rows).areas(frame.area());
-        frame.render_widget(Paragraph::new(head), top);
+        let header = head_lines(&self.project, frame.area().width.into());
+        let rows = [Length(height_of(&header)), Length(3), Min(3), Length(1)];
+        let [top, trend, body, footer] = Layout::vertical(rows).areas(frame.area());
+        frame.render_widget(Paragraph::new(header), top);
         let steps = Steps::of(&self.project, None, trend.width.into());
         let running = steps.map(|steps| steps.all_running(self.project.history.samples()));
         let running = running
@@ -62,7 +61,7 @@ impl View {
             self.keys.to_owned()
         };
         let reversed = Style::new().add_modifier(Modifier::REVERSED);
-        frame.render_widget(Paragraph::new(keys).style(reversed), foot);
+        frame.render_widget(Paragraph::new(keys).style(reversed), footer);
     }
 
     fn draw_overview(&mut self, frame: &mut Frame<'_>, area: Rect) {
@@ -203,7 +202,7 @@ impl View {
 
     fn draw_failed(&mut self, frame: &mut Frame<'_>, area: Rect) {
         let rows = self.failed_tasks().map(|record| {
-            let why = record
+            let failure = record
                 .failure
                 .as_ref()
                 .map(describe_failure)
@@ -213,7 +212,7 @@ impl View {
                 place_of(record),
                 record
                     .retried_as
-                    .map_or(why, |retry| format!("retried as {retry}")),
+                    .map_or(failure, |retry| format!("retried as {retry}")),
                 record.shown_command().join(" "),
                 record.error_message(),
             ]
@@ -243,10 +242,10 @@ impl View {
         let streams =
             [&task.output.stdout, &task.output.stderr].map(|text| Vec::from_iter(text.lines()));
         let parts = 1 + streams.iter().filter(|lines| !lines.is_empty()).count();
-        let room = height.saturating_sub(2) / parts;
-        lines.extend_from_slice(&task.history[task.history.len().saturating_sub(room)..]);
+        let lines_per_part = height.saturating_sub(2) / parts;
+        lines.extend_from_slice(&task.history[task.history.len().saturating_sub(lines_per_part)..]);
         for (name, stream) in ["stdout", "stderr"].iter().zip(streams) {
-            let last = &stream[stream.len().saturating_sub(room)..];
+            let last = &stream[stream.len().saturating_sub(lines_per_part)..];
             lines.extend(last.iter().map(|line| format!("{name}| {line}")));
         }
         lines
@@ -259,18 +258,18 @@ impl View {
         columns: [(&'static str, Constraint); N],
         rows: Vec<[String; N]>,
     ) {
-        let head = Row::new(columns.map(|(name, _)| name));
+        let header = Row::new(columns.map(|(name, _)| name));
         let rows = rows
             .into_iter()
             .map(|cells| Row::new(cells.map(|cell| escape_control(&cell))));
         let table = Table::new(rows, columns.map(|(_, width)| width))
-            .header(head.style(Style::new().add_modifier(Modifier::UNDERLINED)))
+            .header(header.style(Style::new().add_modifier(Modifier::UNDERLINED)))
             .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));
         frame.render_stateful_widget(table, area, &mut self.row);
     }
 }
 
-/// Returns the name, the rate, the counts and the notes of a project.
+/// Returns the header lines: the project's name, progress, task counts and warnings.
 fn head_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
     let bold = |text: &str| {
         Line::styled(
@@ -323,9 +322,9 @@ fn head_lines(project: &LiveProject, width: usize) -> Vec<Line<'static>> {
 }
 
 fn submit_line(project: &LiveProject, submit: &SubmitProgress) -> String {
-    let all = tables::tasks_of(submit);
-    let ended = all.saturating_sub(submit.open);
-    let bar = "#".repeat((share(ended as f64, all as f64) * BAR_LETTERS as f64) as usize);
+    let total = tables::tasks_of(submit);
+    let ended = total.saturating_sub(submit.open);
+    let bar = "#".repeat((share(ended as f64, total as f64) * BAR_LETTERS as f64) as usize);
     let command = submit
         .ranges
         .first()
@@ -335,12 +334,12 @@ fn submit_line(project: &LiveProject, submit: &SubmitProgress) -> String {
         command.map_or("", String::as_str),
     );
     format!(
-        "[{bar:BAR_LETTERS$}] {ended}/{all}, {end}; {}: {command}",
+        "[{bar:BAR_LETTERS$}] {ended}/{total}, {end}; {}: {command}",
         submit.person
     )
 }
 
-/// Returns the end of what a task wrote.
+/// Returns a title followed by the tail of the task's stderr.
 fn last_lines(task: &TaskRecord) -> Vec<String> {
     let title = format!("the last lines of {}:", task.task);
     [title]
@@ -349,7 +348,7 @@ fn last_lines(task: &TaskRecord) -> Vec<String> {
         .collect()
 }
 
-/// Breaks a text between words, so that the remedy at its end stays visible.
+/// Wraps `text` at word boundaries, so that the advice at the end of a warning is not cut off.
 fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ') {
@@ -387,7 +386,7 @@ const HELP: [&str; 11] = [
     "Esc        back",
     "q, Ctrl-C  leave",
 ];
-/// How many notes, and how many reasons for waiting, fit on the screen.
+/// Maximum number of warnings on the screen.
 const NOTES_SHOWN: usize = 4;
 const REASONS_SHOWN: usize = 3;
 const BAR_LETTERS: usize = 16;

@@ -16,13 +16,12 @@ use crate::task_search::TaskDetails;
 #[derive(Debug)]
 pub(super) struct View {
     pub project: LiveProject,
-    /// What is shown below the counts.
     pub page: Page,
-    /// The workers at all sites; none if the master or the log does not list them.
+    /// The workers at all sites, or `None` if the master or the replayed log does not list them.
     pub workers: Option<WorkerPage>,
     /// The latest failed tasks.
     pub failed: Vec<TaskRecord>,
-    /// The chosen task.
+    /// Details of the selected task.
     pub task: TaskDetails,
     sort: Sort,
     /// Rows that do not contain this text are left out.
@@ -31,14 +30,14 @@ pub(super) struct View {
     pub is_typing: bool,
     /// The key hints in the footer.
     pub keys: &'static str,
-    /// The site and the worker that were chosen last.
+    /// The most recently selected site and worker.
     pub chosen: WorkerKey,
     pub row: TableState,
-    /// The pages that Esc returns to, with their chosen rows.
+    /// The pages that Esc returns to, each with its selected row.
     earlier: Vec<(Page, Option<usize>)>,
 }
 
-/// What is shown below the counts.
+/// The page shown below the header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Page {
     /// Submits, why tasks wait, and sites.
@@ -70,7 +69,7 @@ enum Sort {
 }
 
 impl View {
-    /// Shows the overview of a project.
+    /// Creates a view that starts on the overview page.
     pub fn new(project: LiveProject) -> View {
         View {
             project,
@@ -108,32 +107,31 @@ impl View {
         true
     }
 
-    /// Handles a key.
     pub fn press(&mut self, key: KeyCode) {
         if self.is_typing {
             return self.type_filter(key);
         }
-        let is = |letters: &str| matches!(key, KeyCode::Char(letter) if letters.contains(letter));
-        if let Some((_, page)) = PAGE_KEYS.iter().find(|(letters, _)| is(letters)) {
+        let is_one_of = |letters: &str| matches!(key, KeyCode::Char(letter) if letters.contains(letter));
+        if let Some((_, page)) = PAGE_KEYS.iter().find(|(letters, _)| is_one_of(letters)) {
             self.switch_to(*page);
-        } else if is("s") {
+        } else if is_one_of("s") {
             self.sort = match self.sort {
                 Sort::Size => Sort::Used,
                 Sort::Used => Sort::Name,
                 Sort::Name => Sort::Size,
             };
-        } else if is("l") && self.page == Page::Failed {
+        } else if is_one_of("l") && self.page == Page::Failed {
             let record = self
                 .failed_tasks()
                 .nth(self.row.selected().unwrap_or(0))
                 .cloned();
             self.task.record = record;
             self.open(Page::Log);
-        } else if is("/") {
+        } else if is_one_of("/") {
             self.is_typing = true;
-        } else if key == KeyCode::Down || is("j") {
+        } else if key == KeyCode::Down || is_one_of("j") {
             self.row.select_next();
-        } else if key == KeyCode::Up || is("k") {
+        } else if key == KeyCode::Up || is_one_of("k") {
             self.row.select_previous();
         } else if key == KeyCode::PageDown {
             self.row.scroll_down_by(PAGE_ROWS);
@@ -147,7 +145,7 @@ impl View {
         }
     }
 
-    /// Records the selected row's subject, and returns the page with its details.
+    /// Remembers the site or worker in the selected row, and returns the row's detail page.
     fn choose_row(&mut self) -> Option<Page> {
         let row = self.row.selected().unwrap_or(0);
         Some(match self.page {
@@ -191,8 +189,8 @@ impl View {
 
     /// The failed tasks that pass the filter.
     pub fn failed_tasks(&self) -> impl Iterator<Item = &TaskRecord> {
-        let passes = |record: &&TaskRecord| place_of(record).contains(&self.filter);
-        self.failed.iter().filter(passes)
+        let matches_filter = |record: &&TaskRecord| place_of(record).contains(&self.filter);
+        self.failed.iter().filter(matches_filter)
     }
 
     /// The workers that pass the filter, in the chosen order.
@@ -209,7 +207,7 @@ impl View {
         workers
     }
 
-    /// The chosen worker, while it is connected.
+    /// Returns the selected worker, or `None` if it has disconnected.
     pub fn worker(&self) -> Option<&WorkerInfo> {
         let workers = &self.workers.as_ref()?.workers;
         workers.iter().find(|worker| worker.key == self.chosen)
@@ -227,8 +225,8 @@ impl View {
 
     /// The links of the master that pass the filter, in the chosen order.
     pub fn links(&self) -> Vec<&LinkStatus> {
-        let passes = |link: &&LinkStatus| link.is_below && name_of(link).contains(&self.filter);
-        let mut links: Vec<&LinkStatus> = self.project.status.links.iter().filter(passes).collect();
+        let matches_filter = |link: &&LinkStatus| link.is_below && name_of(link).contains(&self.filter);
+        let mut links: Vec<&LinkStatus> = self.project.status.links.iter().filter(matches_filter).collect();
         match self.sort {
             Sort::Size => links.sort_by_key(|link| (Reverse(link.slots), &link.peer)),
             Sort::Used => links.sort_by_key(|link| (Reverse(link.leased), &link.peer)),
@@ -242,7 +240,7 @@ pub(super) fn name_of(link: &LinkStatus) -> String {
     format!("{}/{}", link.peer.site, link.peer.name)
 }
 
-/// The letters that show a page.
+/// The keys that switch to each page.
 const PAGE_KEYS: [(&str, Page); 5] = [
     ("o", Page::Overview),
     ("w", Page::Workers),
@@ -250,7 +248,7 @@ const PAGE_KEYS: [(&str, Page); 5] = [
     ("f", Page::Failed),
     ("?h", Page::Help),
 ];
-/// Rows that a page key moves by.
+/// Number of rows that Page Up and Page Down scroll.
 const PAGE_ROWS: u16 = 10;
 
 #[cfg(test)]
@@ -293,15 +291,15 @@ mod tests {
         (status.tasks.waiting, status.failed) = (12, 3);
         let mut view = View::new(LiveProject::default());
         view.project.add(0, status);
-        let shown = screen(&mut view);
+        let text = screen(&mut view);
         assert!(
-            shown.contains("10 queued") && shown.contains("3 failed") && shown.contains("5.00 MB"),
-            "{shown}"
+            text.contains("10 queued") && text.contains("3 failed") && text.contains("5.00 MB"),
+            "{text}"
         );
-        assert!(shown.contains("campus/c: no answer for 2 s"));
-        assert!(!shown.contains('\u{1b}'));
-        let places = ["campus/a", "campus/b"].map(|name| shown.find(name));
-        assert!(places[0] < places[1], "the largest is first");
+        assert!(text.contains("campus/c: no answer for 2 s"));
+        assert!(!text.contains('\u{1b}'));
+        let positions = ["campus/a", "campus/b"].map(|name| text.find(name));
+        assert!(positions[0] < positions[1], "the largest is first");
         view.press(KeyCode::Char('?'));
         assert!(screen(&mut view).contains("Ctrl-C"));
         assert!(!view.is_end(KeyCode::Esc), "back to the workers");
@@ -311,10 +309,10 @@ mod tests {
         }
         view.press(KeyCode::Backspace);
         view.press(KeyCode::Enter);
-        let shown = screen(&mut view);
+        let text = screen(&mut view);
         assert!(
-            !shown.contains("campus/a") && shown.contains("campus/b"),
-            "{shown}"
+            !text.contains("campus/a") && text.contains("campus/b"),
+            "{text}"
         );
         assert!(!view.is_end(KeyCode::Esc), "all are shown again");
         assert!(view.is_end(KeyCode::Esc));
@@ -343,9 +341,9 @@ mod tests {
         view.workers = Some(WorkerPage::of([worker]));
 
         view.press(KeyCode::Char('w'));
-        let shown = screen(&mut view);
-        for words in ["campus/muster-gpu-00beef-1", "4711", "5 of 8", "10.0 min"] {
-            assert!(shown.contains(words), "{words} in {shown}");
+        let text = screen(&mut view);
+        for expected in ["campus/muster-gpu-00beef-1", "4711", "5 of 8", "10.0 min"] {
+            assert!(text.contains(expected), "{expected} in {text}");
         }
         view.press(KeyCode::Enter);
         assert!(screen(&mut view).contains("40.0 s"));

@@ -40,21 +40,21 @@ impl Access {
             Some(token) => token,
             None => random_token().map_err(SystemError)?,
         };
-        let letters = project.chars().map(|letter| {
-            if letter.is_ascii_alphanumeric() {
-                letter
+        let sanitized_name = project.chars().map(|character| {
+            if character.is_ascii_alphanumeric() {
+                character
             } else {
                 '-'
             }
         });
         Ok(Access {
             token,
-            cookie: format!("muster-{}", letters.collect::<String>()),
+            cookie: format!("muster-{}", sanitized_name.collect::<String>()),
             address,
         })
     }
 
-    /// The link that a user opens first.
+    /// Returns the login URL, which contains the token.
     pub fn link(&self) -> String {
         format!("http://{}/?token={}", self.address, self.token)
     }
@@ -67,7 +67,7 @@ impl Access {
         )
     }
 
-    /// Whether the query of a link has the token.
+    /// Returns whether a URL's query string contains the correct token.
     pub fn is_in_query(&self, query: Option<&str>) -> bool {
         let mut parts = query.unwrap_or_default().split('&');
         parts.any(|part| {
@@ -144,8 +144,8 @@ fn random_token() -> io::Result<String> {
 /// # Errors
 /// Fails if the token is too short or cannot be used in a URL.
 pub fn parse_token(text: &str) -> Result<String, String> {
-    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    if is_plain && text.len() >= TOKEN_MIN {
+    let is_alphanumeric = text.bytes().all(|byte| byte.is_ascii_alphanumeric());
+    if is_alphanumeric && text.len() >= TOKEN_MIN {
         Ok(text.to_owned())
     } else {
         Err(format!(
@@ -176,8 +176,8 @@ mod tests {
     #[test]
     fn only_requests_with_the_token_to_the_servers_own_name_are_answered() {
         let cookie = ("cookie", "a=b; muster-p-1=0123456789abcdef");
-        let here = ("host", "127.0.0.1:80");
-        assert_eq!(check("127.0.0.1:80", &[here, cookie]), Ok(()));
+        let local_host = ("host", "127.0.0.1:80");
+        assert_eq!(check("127.0.0.1:80", &[local_host, cookie]), Ok(()));
         assert_eq!(
             check(
                 "127.0.0.1:80",
@@ -188,11 +188,11 @@ mod tests {
             ),
             Ok(())
         );
-        assert_eq!(check("127.0.0.1:80", &[here]), Err(AccessRefusal::NoToken));
+        assert_eq!(check("127.0.0.1:80", &[local_host]), Err(AccessRefusal::NoToken));
         assert_eq!(
             check(
                 "127.0.0.1:80",
-                &[here, ("cookie", "muster-p-1=0123456789abcdee")]
+                &[local_host, ("cookie", "muster-p-1=0123456789abcdee")]
             ),
             Err(AccessRefusal::NoToken)
         );
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(
             check(
                 "127.0.0.1:80",
-                &[here, cookie, ("origin", "http://evil.example")]
+                &[local_host, cookie, ("origin", "http://evil.example")]
             ),
             Err(AccessRefusal::Alien)
         );

@@ -1,4 +1,4 @@
-//! The body of a response: a whole page, or events as they come.
+//! An HTTP response body: either a complete page or a stream of server-sent events.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -7,12 +7,11 @@ use std::task::{Context, Poll};
 use hyper::body::{Body, Bytes, Frame};
 use tokio::sync::mpsc;
 
-/// The body of a response.
 #[derive(Debug)]
 pub enum PageBody {
     /// A complete body, or `None` once it has been sent.
     Whole(Option<Bytes>),
-    /// Events, until the sender is dropped.
+    /// A stream of events, which ends when the sender is dropped.
     Events(mpsc::Receiver<Bytes>),
 }
 

@@ -27,7 +27,7 @@ use super::body::PageBody;
 pub struct Server {
     views: ServedProjects,
     access: Access,
-    /// Open connections.
+    /// Number of open connections.
     readers: Cell<usize>,
 }
 
@@ -51,7 +51,7 @@ impl Server {
     pub async fn serve(self: Rc<Self>, listener: TcpListener) {
         loop {
             let Ok((stream, _)) = listener.accept().await else {
-                // Perhaps too many files are open; the next connection may succeed.
+                // Retry after a pause, because the error may be temporary (too many open files).
                 sleep(ACCEPT_RETRY).await;
                 continue;
             };
@@ -65,7 +65,7 @@ impl Server {
                 let connection = hyper::server::conn::http1::Builder::new()
                     .max_buf_size(REQUEST_BYTES_MAX)
                     .serve_connection(TokioIo::new(stream), service);
-                // Browsers that disconnect are ignored.
+                // Ignore connection errors, because browsers may disconnect at any time.
                 connection.await.ok();
                 server.readers.set(server.readers.get() - 1);
             });
@@ -85,12 +85,12 @@ impl Server {
         let refusal = self.access.check(request.headers()).err();
         if self.access.is_in_query(query) && refusal != Some(AccessRefusal::Alien) {
             // Redirect, so that the token stays out of browser history and other servers' logs.
-            let moved = response
+            let redirect = response
                 .status(StatusCode::SEE_OTHER)
                 .header(LOCATION, path)
                 .header(SET_COOKIE, self.access.cookie())
                 .body(PageBody::Whole(None));
-            return Ok(moved.expect("the headers are valid"));
+            return Ok(redirect.expect("the headers are valid"));
         }
         let accept = request
             .headers()
@@ -148,19 +148,20 @@ impl Server {
         }
     }
 
-    /// Sends the sections of a page whenever they have changed. A browser that reads too slowly is dropped; it connects again.
+    /// Sends a page's sections whenever they change. A browser that reads too slowly is
+    /// disconnected, and then reconnects by itself.
     async fn send_events(self: Rc<Self>, address: String, events: mpsc::Sender<Bytes>) {
         let (path, query) = address.split_once('?').unwrap_or((&address, ""));
-        let mut before = String::new();
+        let mut last_sent = String::new();
         while let Some(page) = self.views.page(path, query).await {
             let sections = page.sections.as_str();
-            if sections != before {
+            if sections != last_sent {
                 let lines = sections.lines().map(|line| format!("data: {line}\n"));
                 let event = lines.collect::<String>() + "\n";
                 if events.try_send(event.into()).is_err() {
                     return;
                 }
-                sections.clone_into(&mut before);
+                sections.clone_into(&mut last_sent);
             }
             tokio::select! {
                 () = sleep(page.interval) => {}
@@ -178,16 +179,16 @@ fn whole(kind: &'static str, text: String) -> Reply {
     }
 }
 
-fn text(status: StatusCode, why: &'static str) -> Reply {
+fn text(status: StatusCode, message: &'static str) -> Reply {
     Reply {
         status,
         kind: "text/plain; charset=utf-8",
-        body: PageBody::Whole(Some(why.into())),
+        body: PageBody::Whole(Some(message.into())),
     }
 }
 
 const SCRIPT: &str = include_str!("live.js");
-/// Pages load their own style, script and events, and nothing else.
+/// Allows pages to load only this server's styles, script and events.
 const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 /// The maximum number of concurrent connections.
 const READERS_MAX: usize = 100;

@@ -27,11 +27,11 @@ pub struct ServedProjects {
     /// The project served at `/`. If there is none, `/` shows the federation.
     home: Option<Rc<ProjectFollower>>,
     catalog: Option<(Rc<CatalogFollower>, MasterLocation)>,
-    /// The other projects of the catalog, each with the task that follows it.
+    /// The catalog's other projects, each with a handle to the Tokio task that polls it.
     others: RefCell<BTreeMap<String, (Rc<ProjectFollower>, AbortHandle)>>,
 }
 
-/// What a page shows at one moment.
+/// A rendered page.
 #[derive(Debug)]
 pub(super) struct Page {
     pub title: String,
@@ -60,7 +60,7 @@ impl ServedProjects {
         }
     }
 
-    /// Returns the metrics at a path; none if there is no such project.
+    /// Renders the metrics at `path`. Returns `None` if there is no such project.
     pub(super) async fn metrics(&self, path: &str, format: MetricsFormat) -> Option<String> {
         let catalog = self.catalog.as_ref().filter(|_| path == "/metrics");
         let follower = match self.project_at(path).await {
@@ -84,7 +84,7 @@ impl ServedProjects {
         ))
     }
 
-    /// Returns what a page shows; none if there is no such page.
+    /// Renders the page at `path`. Returns `None` if there is no such page.
     pub(super) async fn page(&self, path: &str, query: &str) -> Option<Page> {
         if path == "/federation" || path == "/" && self.home.is_none() {
             return Some(self.federation().await);
@@ -125,7 +125,7 @@ impl ServedProjects {
         })
     }
 
-    /// Returns the project of a path, and the name of its page.
+    /// Resolves a URL path to a project and a page name.
     async fn project_at<'a>(&self, path: &'a str) -> Option<(Rc<ProjectFollower>, &'a str)> {
         let Some(rest) = path.strip_prefix("/p/") else {
             return Some((self.home.clone()?, path.strip_prefix('/')?));
@@ -151,11 +151,11 @@ impl ServedProjects {
         catalog.refresh().await;
         let listed = &catalog.view().projects;
         self.others.borrow_mut().retain(|name, (follower, task)| {
-            let stays = listed.contains(name) || follower.project().phases().open() > 0;
-            if !stays {
+            let keep = listed.contains(name) || follower.project().phases().open() > 0;
+            if !keep {
                 task.abort();
             }
-            stays
+            keep
         });
         for name in listed {
             if self.follower_of(name).is_none() && self.others.borrow().len() < PROJECTS_MAX {
@@ -187,20 +187,21 @@ impl ServedProjects {
         let catalog = self.catalog.as_ref().map(|(catalog, _)| catalog.view());
         let mut distinct: Vec<&LiveProject> = Vec::new();
         for project in &projects {
-            // A master that was given by its address is in the catalog too, by its name.
+            // Remove duplicates, because a master that the user specified by address also appears
+            // in the catalog under its name.
             let master = project.overview.status.master;
             distinct.retain(|other| other.overview.status.master != master || master.0 == 0);
             distinct.push(project);
         }
-        let is_cut = catalog
+        let is_truncated = catalog
             .as_ref()
             .is_some_and(|view| view.projects.len() > PROJECTS_MAX);
-        let cut = is_cut.then(|| pages::alert(&format!("Only {PROJECTS_MAX} projects are shown.")));
+        let truncation_alert = is_truncated.then(|| pages::alert(&format!("Only {PROJECTS_MAX} projects are shown.")));
         let page = pages::federation(&Federation::new(catalog.as_deref(), distinct));
         Page {
             title: "Federation".to_owned(),
             navigation: pages::federation_navigation(self.home.is_some()),
-            sections: all(cut.into_iter().chain([page])),
+            sections: all(truncation_alert.into_iter().chain([page])),
             interval: UPDATE_INTERVAL,
         }
     }
