@@ -1,4 +1,4 @@
-//! A small disk for tests: a tmpfs, which only root may mount.
+//! A small tmpfs for testing full disks. Mounting it requires root.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -17,19 +17,19 @@ impl SmallDisk {
     /// Mounts a file system of `mebibytes`, or records a skip and returns `None` if it cannot.
     ///
     /// # Panics
-    /// Panics if `at` cannot be created.
-    pub fn mount_or_skip(at: PathBuf, mebibytes: u32) -> Option<SmallDisk> {
+    /// Panics if `mount_point` cannot be created.
+    pub fn mount_or_skip(mount_point: PathBuf, mebibytes: u32) -> Option<SmallDisk> {
         if !require_root("mounting a disk") {
             return None;
         }
-        fs::create_dir_all(&at).expect("a directory");
+        fs::create_dir_all(&mount_point).expect("a directory");
         let size = format!("mode=700,size={mebibytes}m");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, "none"])
-            .arg(&at)
+            .arg(&mount_point)
             .status();
         if mounted.is_ok_and(|status| status.success()) {
-            return Some(SmallDisk { at });
+            return Some(SmallDisk { at: mount_point });
         }
         skip("mounting a disk", "mounts are refused");
         None
@@ -41,12 +41,12 @@ impl SmallDisk {
     /// Panics if the filler file cannot be created.
     pub fn fill(&self) {
         let mut file = File::create(self.at.join("filler")).expect("a file");
-        let piece = vec![1; 64 << 10];
-        while file.write_all(&piece).is_ok() {}
+        let chunk = vec![1; 64 << 10];
+        while file.write_all(&chunk).is_ok() {}
         while file.write_all(&[1]).is_ok() {}
     }
 
-    /// Frees what [`fill`](Self::fill) has taken.
+    /// Frees the space that [`fill`](Self::fill) used.
     ///
     /// # Panics
     /// Panics if the disk was not filled.

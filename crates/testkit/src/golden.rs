@@ -1,7 +1,6 @@
-//! Golden files: bytes and texts of released versions, which must stay as they are.
+//! Golden file checks, which ensure that formats from released versions do not change.
 //!
-//! With `MUSTER_GOLDEN=write` in the environment a missing file is written. An existing one is
-//! never changed.
+//! Set `MUSTER_GOLDEN=write` to create missing files. Existing files are never changed.
 
 use std::fmt::Debug;
 use std::fs;
@@ -13,18 +12,18 @@ use muster_proto::machine::{InvalidRecord, Record};
 ///
 /// # Panics
 /// Panics if the text differs from the file, or the file is missing.
-pub fn assert_golden(path: &Path, found: &str, advice: &str) {
+pub fn assert_golden(path: &Path, actual: &str, advice: &str) {
     let may_write = std::env::var("MUSTER_GOLDEN").is_ok_and(|value| value == "write");
     if may_write && !path.exists() {
-        fs::write(path, found).expect("the golden file is written");
+        fs::write(path, actual).expect("the golden file is written");
     }
     let path = path.display();
-    let wanted = fs::read_to_string(path.to_string())
+    let expected = fs::read_to_string(path.to_string())
         .unwrap_or_else(|_| panic!("{path} is missing; MUSTER_GOLDEN=write makes it"));
-    assert_eq!(found, wanted, "{path} differs: {advice}");
+    assert_eq!(actual, expected, "{path} differs: {advice}");
 }
 
-/// Compares bytes with a golden file of hexadecimal digits below `directory`, the root of a crate.
+/// Compares `bytes` with `tests/golden/NAME.hex` in the crate at `directory`.
 ///
 /// # Panics
 /// Panics if the bytes differ from the file, or the file is missing.
@@ -42,11 +41,11 @@ pub fn assert_golden_bytes(directory: &str, name: &str, bytes: &[u8]) {
 /// Panics if the file is missing or contains anything but hexadecimal digits.
 pub fn read_hex(path: &Path) -> Vec<u8> {
     let text = fs::read_to_string(path).expect("a golden file");
-    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal digits");
+    let byte = |offset| u8::from_str_radix(&text[offset..offset + 2], 16).expect("hexadecimal digits");
     (0..text.trim_end().len()).step_by(2).map(byte).collect()
 }
 
-/// Returns the bytes of a record.
+/// Encodes a journal record.
 pub fn encode(record: &impl Record) -> Vec<u8> {
     let mut bytes = Vec::new();
     record.encode(&mut bytes);
@@ -56,8 +55,8 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
 /// Checks that records match their golden bytes and round-trip, and that truncated, extended and
 /// newer records are rejected. `newest` is the newest schema of their journal.
 ///
-/// If a record's name ends in an older schema than the current encoding uses, the older golden file
-/// must also decode to that record.
+/// Each name ends in a schema number, as in `name.2`. If the record now encodes with a newer
+/// schema, its old golden file must still decode to the same record.
 ///
 /// # Panics
 /// Panics if any record fails a check.
@@ -70,8 +69,8 @@ where
         if name.ends_with(&format!(".{}", bytes[1])) {
             assert_golden_bytes(directory, name, &bytes);
         } else {
-            let earlier = read_hex(&Path::new(directory).join(format!("tests/golden/{name}.hex")));
-            assert_eq!(R::decode(&earlier).as_ref(), Ok(&record), "{name}");
+            let old_bytes = read_hex(&Path::new(directory).join(format!("tests/golden/{name}.hex")));
+            assert_eq!(R::decode(&old_bytes).as_ref(), Ok(&record), "{name}");
             assert_golden_bytes(directory, &format!("{name}-as-{}", bytes[1]), &bytes);
         }
         assert_eq!(R::decode(&bytes), Ok(record), "{name}");
@@ -88,10 +87,10 @@ where
         }
         let (kind, schema) = (bytes[0], newest + 1);
         let newer = [&[kind, schema], &bytes[2..]].concat();
-        let refusal = Err(InvalidRecord::Newer { kind, schema });
-        assert_eq!(R::decode(&newer), refusal, "{name}");
+        let expected_error = Err(InvalidRecord::Newer { kind, schema });
+        assert_eq!(R::decode(&newer), expected_error, "{name}");
     }
     let (kind, schema) = (200, 1);
-    let refusal = Err(InvalidRecord::Newer { kind, schema });
-    assert_eq!(R::decode(&[kind, schema]), refusal);
+    let expected_error = Err(InvalidRecord::Newer { kind, schema });
+    assert_eq!(R::decode(&[kind, schema]), expected_error);
 }

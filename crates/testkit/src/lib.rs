@@ -1,10 +1,12 @@
-//! Helpers for tests: skips, golden files, sample values, small disks, reserved ports, and a
-//! directory tree that must not change.
+//! Test helpers: skips, golden files, sample values, small disks, reserved ports, and
+//! `ProtectedTree`.
 //!
-//! The tree is outside all directories that a test uses. It has secrets, programs, symbolic links,
-//! pipes, hard links, and directories with names that Muster removes elsewhere.
-//! `crates/testkit/hostile-cases.md` lists the cases, and [`assert_listed`] compares the tables of
-//! the tests with that page.
+//! Security tests create a `ProtectedTree` outside Muster's directories, run a hostile case, and
+//! check that the tree is unchanged. It contains secrets, programs, symbolic links, pipes, hard
+//! links, and directories named like those that Muster cleans up.
+//!
+//! `crates/testkit/hostile-cases.md` lists the hostile cases, and [`assert_listed`] checks that the
+//! tests match that list.
 
 mod disk;
 pub mod golden;
@@ -73,7 +75,8 @@ impl ProtectedTree {
             fs::write(&path, contents).expect("a file");
             fs::set_permissions(path, Permissions::from_mode(mode)).expect("its mode");
         };
-        // Named like the directories of a slot and of a store.
+        // Reuse the names of a worker's slot and store directories, so that a stray clean-up would
+        // hit them.
         for name in [
             "",
             "inner/deep",
@@ -105,7 +108,7 @@ impl ProtectedTree {
         symlink("nowhere", root.join("store-gone")).expect("a link");
         let pipe = root.join("pipe");
         rustix::fs::mkfifoat(CWD, pipe, Mode::RUSR | Mode::WUSR).expect("a pipe");
-        // Some file systems do not support extended attributes.
+        // Ignore errors, because some file systems do not support extended attributes.
         let _ = rustix::fs::setxattr(
             root.join("precious"),
             ATTRIBUTE,
@@ -131,16 +134,16 @@ impl ProtectedTree {
     /// # Panics
     /// Panics if the tree has changed. The message names the change and the `case`.
     pub fn assert_untouched(&self, case: &str) {
-        let now = self.look();
+        let current = self.look();
         for (path, leaf) in &self.before {
             assert_eq!(
-                now.get(path),
+                current.get(path),
                 Some(leaf),
                 "{case}: {} of the protected tree",
                 path.display()
             );
         }
-        let new: Vec<_> = now
+        let new: Vec<_> = current
             .keys()
             .filter(|path| !self.before.contains_key(*path))
             .collect();
@@ -165,15 +168,15 @@ impl ProtectedTree {
     /// Returns all paths, including the root.
     fn names(&self) -> Vec<PathBuf> {
         let mut names = vec![self.root.clone()];
-        let mut looked = 0;
-        while looked < names.len() {
-            let is_dir = fs::symlink_metadata(&names[looked]).is_ok_and(|found| found.is_dir());
+        let mut next_index = 0;
+        while next_index < names.len() {
+            let is_dir = fs::symlink_metadata(&names[next_index]).is_ok_and(|metadata| metadata.is_dir());
             if is_dir {
-                let entries = fs::read_dir(&names[looked]).expect("a directory");
+                let entries = fs::read_dir(&names[next_index]).expect("a directory");
                 let paths = entries.map(|entry| entry.expect("an entry").path());
                 names.extend(paths.collect::<Vec<_>>());
             }
-            looked += 1;
+            next_index += 1;
         }
         names
     }
@@ -185,10 +188,10 @@ impl ProtectedTree {
 }
 
 fn leaf(path: &Path) -> Leaf {
-    let found = fs::symlink_metadata(path).expect("its metadata");
-    let contents = if found.is_file() {
+    let metadata = fs::symlink_metadata(path).expect("its metadata");
+    let contents = if metadata.is_file() {
         fs::read(path).expect("its contents")
-    } else if found.is_symlink() {
+    } else if metadata.is_symlink() {
         let target = fs::read_link(path).expect("its target");
         target.into_os_string().into_encoded_bytes()
     } else {
@@ -197,13 +200,13 @@ fn leaf(path: &Path) -> Leaf {
     let mut attribute = [0; 64];
     let length = rustix::fs::lgetxattr(path, ATTRIBUTE, &mut attribute);
     Leaf {
-        mode: found.mode(),
-        owner: (found.uid(), found.gid()),
-        inode: found.ino(),
-        names: found.nlink(),
-        bytes: found.size(),
-        mtime: (found.mtime(), found.mtime_nsec()),
-        device: found.rdev(),
+        mode: metadata.mode(),
+        owner: (metadata.uid(), metadata.gid()),
+        inode: metadata.ino(),
+        names: metadata.nlink(),
+        bytes: metadata.size(),
+        mtime: (metadata.mtime(), metadata.mtime_nsec()),
+        device: metadata.rdev(),
         contents,
         attribute: length.ok().map(|length| attribute[..length].to_vec()),
     }
@@ -212,7 +215,7 @@ fn leaf(path: &Path) -> Leaf {
 /// The extended attribute that is set on the file `precious`.
 const ATTRIBUTE: &str = "user.muster.test";
 
-/// The page that lists every case.
+/// The document that lists every hostile case.
 const PAGE: &str = include_str!("../hostile-cases.md");
 
 /// Checks that `hostile-cases.md` lists exactly the cases `names` for `area`, in the same order.
@@ -259,7 +262,7 @@ mod tests {
     #[test]
     fn every_change_is_found() {
         type Touch = fn(&Path);
-        let touches: [(&str, Touch); 8] = [
+        let mutations: [(&str, Touch); 8] = [
             ("a write of the same length", |root| {
                 fs::write(root.join("box/kept"), "tpek").expect("written")
             }),
@@ -289,16 +292,16 @@ mod tests {
                 fs::rename(root.join("copy"), root.join("precious")).expect("renamed");
             }),
         ];
-        for (what, touch) in touches {
+        for (case, mutate) in mutations {
             let base =
                 std::env::temp_dir().join(format!("muster-protected-{}", std::process::id()));
             fs::create_dir(&base).expect("a directory");
             let protected = ProtectedTree::create(&base.join("protected"));
-            protected.assert_untouched(what);
-            touch(protected.path());
-            let judged = std::panic::catch_unwind(|| protected.assert_untouched(what));
+            protected.assert_untouched(case);
+            mutate(protected.path());
+            let result = std::panic::catch_unwind(|| protected.assert_untouched(case));
             fs::remove_dir_all(&base).expect("removed");
-            assert!(judged.is_err(), "{what} is told");
+            assert!(result.is_err(), "{case} is told");
         }
     }
 }

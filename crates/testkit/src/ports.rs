@@ -21,7 +21,8 @@ const PORTS: Range<u16> = 20_000..32_768;
 /// Panics if all ports are in use.
 pub fn reserve_port() -> u16 {
     let mut candidates = Vec::from_iter(PORTS);
-    // Each process starts elsewhere, so that a port is not reused as soon as its test has ended.
+    // Start at a different port in each process, so that a port is not reused as soon as its test
+    // has ended.
     let first = process::id() as usize * 16 % candidates.len();
     candidates.rotate_left(first);
     let reserved = candidates
@@ -40,7 +41,7 @@ fn try_reserve(port: u16) -> std::io::Result<()> {
     let lock = UnixDatagram::bind_addr(&name)?;
     UdpSocket::bind(("127.0.0.1", port))?;
     TcpListener::bind(("127.0.0.1", port))?;
-    // The kernel releases the lock when the process exits.
+    // Leak the socket, so that the reservation lasts until the process exits.
     mem::forget(lock);
     Ok(())
 }

@@ -10,13 +10,13 @@ use tempfile::TempDir;
 /// # Panics
 /// Panics if the executable has not been built.
 pub fn built_program() -> PathBuf {
-    if let Some(named) = env::var_os("MUSTER_BIN") {
-        return named.into();
+    if let Some(path) = env::var_os("MUSTER_BIN") {
+        return path.into();
     }
     // Cargo adds its output directories to this variable for all tests, including doc tests.
-    let outputs = env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
+    let library_path = env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
     let mut programs =
-        env::split_paths(&outputs).flat_map(|dir| [dir.join("muster"), dir.join("../muster")]);
+        env::split_paths(&library_path).flat_map(|dir| [dir.join("muster"), dir.join("../muster")]);
     let found = programs.find(|program| program.is_file());
     found.expect("the program is built: run cargo build first")
 }

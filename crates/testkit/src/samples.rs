@@ -15,15 +15,15 @@ use muster_proto::{
     TaskKey,
 };
 
-/// The master of the samples.
+/// The master ID used in all samples.
 pub const MASTER: MasterId = MasterId(77);
-/// Outputs from this number on stay at their site.
+/// Sample outputs with this number or higher stay at their site.
 const SITE_OUTPUTS_FROM: u8 = 100;
 
-/// An attempt at a task of a master that is known from the context.
+/// Identifies an attempt when the master is implied.
 pub type TaskAttempt = (TaskId, AttemptNo);
 
-/// Returns a node at the site `campus`.
+/// Returns a peer at the site `campus`.
 pub fn peer(role: Role, name: &str) -> Peer {
     Peer {
         role,
@@ -32,7 +32,6 @@ pub fn peer(role: Role, name: &str) -> Peer {
     }
 }
 
-/// Returns the number of an attempt.
 pub fn attempt_no(epoch: u32, n: u32) -> AttemptNo {
     AttemptNo {
         epoch: Epoch(epoch),
@@ -45,7 +44,7 @@ pub fn first(task: u64) -> TaskAttempt {
     (TaskId(task), attempt_no(1, 1))
 }
 
-/// Returns the global name of an attempt at a task of [`MASTER`].
+/// Returns the full ID for an attempt that belongs to [`MASTER`].
 pub fn attempt((task, attempt_no): TaskAttempt) -> AttemptId {
     let master = MASTER;
     AttemptId {
@@ -65,7 +64,7 @@ pub fn file(n: u8) -> FileRef {
     FileRef { digest, bytes: 10 }
 }
 
-/// Returns a template of one core without files.
+/// Returns a task template that requests one core and has no files.
 ///
 /// # Panics
 /// Does not panic in practice, because the sample command is valid.
@@ -82,7 +81,7 @@ pub fn template() -> Template {
     }
 }
 
-/// Returns an input file of a template.
+/// Returns the input file `in{n}`.
 pub fn input(n: u8) -> InputFile {
     InputFile {
         name: path("in", n),
@@ -115,7 +114,6 @@ pub fn ran(result: Result<(), Failure>, files: &[u8]) -> Arc<RunResult> {
     })
 }
 
-/// Returns the report of an attempt.
 pub fn report((task, attempt_no): TaskAttempt, end: AttemptEnd) -> AttemptReport {
     AttemptReport {
         task,
@@ -124,7 +122,7 @@ pub fn report((task, attempt_no): TaskAttempt, end: AttemptEnd) -> AttemptReport
     }
 }
 
-/// Returns a frame with the report of an attempt at a task of [`MASTER`].
+/// Returns a `Reports` frame for one attempt that belongs to [`MASTER`].
 pub fn reports(attempt: TaskAttempt, end: AttemptEnd) -> Reports {
     Reports {
         master: MASTER,
@@ -132,7 +130,7 @@ pub fn reports(attempt: TaskAttempt, end: AttemptEnd) -> Reports {
     }
 }
 
-/// Returns a frame that offers one worker of `cores`.
+/// Returns an `Offer` frame for one worker with `cores` cores.
 pub fn offer(cores: u32) -> Offer {
     Offer {
         host: "node".to_owned(),
@@ -150,7 +148,7 @@ pub fn offer(cores: u32) -> Offer {
     }
 }
 
-/// Returns a success with every measurement.
+/// Returns a successful result that also has IO, disk and CPU level measurements.
 pub fn ran_with_measurements() -> Arc<RunResult> {
     let mut ran = ran(Ok(()), &[]);
     let used = &mut Arc::make_mut(&mut ran).measured;
@@ -159,7 +157,7 @@ pub fn ran_with_measurements() -> Arc<RunResult> {
     ran
 }
 
-/// Returns a whole inventory of attempts at tasks of [`MASTER`], of one core each.
+/// Returns a single-frame inventory of the one-core attempts in `held`, which belong to [`MASTER`].
 pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
     let held = held.iter().map(|held| HeldAttempt {
         basis: muster_proto::task::Basis::default(),
@@ -179,7 +177,7 @@ fn path(kind: &str, n: u8) -> RelPath {
     RelPath::new(&format!("{kind}{n}")).expect("a good path")
 }
 
-/// The attempts that frames name.
+/// The attempts mentioned in a sequence of frames, grouped by what the frames say about them.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct FrameSummary {
     /// Assigned attempts.
@@ -190,13 +188,13 @@ pub struct FrameSummary {
     pub cancelled: Vec<TaskAttempt>,
     /// Attempts that an inventory lists.
     pub held: Vec<TaskAttempt>,
-    /// Attempts that are reported as run.
+    /// Attempts reported as finished.
     pub ran: Vec<TaskAttempt>,
     /// Attempts that are reported as lost, and the reason.
     pub lost: Vec<(TaskAttempt, Loss)>,
 }
 
-/// Returns the attempts that frames name.
+/// Collects the attempts that `frames` mention.
 #[expect(
     clippy::wildcard_enum_match_arm,
     reason = "the others name no attempts"
@@ -232,7 +230,7 @@ pub fn summarize(frames: &[Frame]) -> FrameSummary {
     summary
 }
 
-/// Returns a row of a ledger.
+/// Returns a sample row of resource usage.
 pub fn usage_row() -> UsageRow {
     UsageRow {
         account: UsageAccount {

@@ -1,7 +1,8 @@
 //! Skips checks whose prerequisites are missing. Rust tests must not skip checks in any other way.
 //!
-//! Each function takes the name of the `case` that depends on it: a row of a table, or a few words
-//! for the whole test. Call them on the test's own thread, which has the name of the test.
+//! Each function takes a `case`, which names what would be skipped: one row of a table-driven test,
+//! or the whole test. Call the functions on the test's own thread, because they take the test's
+//! name from the thread's name.
 //!
 //! ```no_run
 //! if !muster_testkit::require_root("mounting a disk") {
@@ -68,7 +69,7 @@ fn record(event: &str, case: &str, reason: &str) {
     let test = thread.name().expect("the thread of a test has its name");
     let fields = [event, test, case, reason].map(|field| field.trim().replace(['\t', '\n'], " "));
     let log = OpenOptions::new().append(true).open(log);
-    // One write, so that the lines of concurrent tests do not mix.
+    // Use a single write, so that lines from concurrent tests do not interleave.
     log.and_then(|mut log| log.write_all((fields.join("\t") + "\n").as_bytes()))
         .expect("the skip log is writable");
 }
