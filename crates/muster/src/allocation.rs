@@ -1,4 +1,5 @@
-//! The nodes of the batch job in which a command runs, and how to start a program on each.
+//! Detects the batch job that this command runs in, and builds the commands that start a program on
+//! each of the job's nodes.
 
 pub mod node_plan;
 
@@ -19,13 +20,13 @@ pub enum Allocation {
     Pbs {
         nodes: usize,
     },
-    /// A job of Grid Engine. Its script runs on the first host.
+    /// A Grid Engine job. The job script runs on the first host.
     GridEngine {
         hosts: Vec<HostSlots>,
     },
 }
 
-/// A host of a parallel environment of Grid Engine.
+/// A host in a Grid Engine parallel environment.
 #[derive(Debug, PartialEq, Eq)]
 pub struct HostSlots {
     name: String,
@@ -35,17 +36,17 @@ pub struct HostSlots {
 impl Allocation {
     /// Detects the Slurm, PBS or Grid Engine job in which this process runs, if any.
     pub fn of_this_job() -> Option<Allocation> {
-        let file = |name| fs::read_to_string(env::var_os(name)?).ok();
+        let read_file_from_env = |name| fs::read_to_string(env::var_os(name)?).ok();
         if variable("SLURM_JOB_ID").is_some() {
             let nodes = variable("SLURM_JOB_NUM_NODES").or_else(|| variable("SLURM_NNODES"));
             let nodes = nodes.and_then(|count| count.parse().ok()).unwrap_or(1);
             Some(Allocation::Slurm { nodes })
         } else if variable("PBS_JOBID").is_some() {
-            let hosts = read_hosts(&file("PBS_NODEFILE").unwrap_or_default());
+            let hosts = read_hosts(&read_file_from_env("PBS_NODEFILE").unwrap_or_default());
             Some(Allocation::Pbs { nodes: hosts.len() })
         } else {
             variable("JOB_ID").and(variable("NSLOTS").or_else(|| variable("PE_HOSTFILE")))?;
-            let hosts = read_hosts(&file("PE_HOSTFILE").unwrap_or_default());
+            let hosts = read_hosts(&read_file_from_env("PE_HOSTFILE").unwrap_or_default());
             Some(Allocation::GridEngine { hosts })
         }
     }
@@ -57,20 +58,20 @@ impl Allocation {
         }
     }
 
-    /// Whether the job has a node other than this host. Even a one-node job can, because the shell
-    /// of `salloc` runs on a login node.
+    /// Returns whether the job has a node other than this host. This can be true for a one-node
+    /// job, because `salloc` starts its shell on a login node.
     pub fn has_other_hosts(&self) -> bool {
-        let is_outside =
+        let is_on_login_node =
             matches!(self, Allocation::Slurm { .. }) && variable("SLURMD_NODENAME").is_none();
-        self.nodes() > 1 || is_outside
+        self.nodes() > 1 || is_on_login_node
     }
 
     /// Returns a warning if the command uses only one of the job's nodes. A multi-node Slurm step
     /// needs no warning, because it runs the command on every node.
     pub fn warn_of_idle_nodes(&self) -> Option<String> {
-        let is_on_each = variable("SLURM_STEP_NUM_NODES").is_some_and(|nodes| nodes != "1")
+        let runs_on_every_node = variable("SLURM_STEP_NUM_NODES").is_some_and(|nodes| nodes != "1")
             && variable("SLURM_STEP_ID").is_some_and(|step| step.parse::<i32>().is_ok());
-        (self.nodes() > 1 && !is_on_each).then(|| {
+        (self.nodes() > 1 && !runs_on_every_node).then(|| {
             format!(
                 "this batch job has {} nodes, and tasks run only on {}; add --all-nodes to use all",
                 self.nodes(),
@@ -79,31 +80,32 @@ impl Allocation {
         })
     }
 
-    /// Returns the commands that run `words` at least once on each node. For Grid Engine, they add
-    /// the options `--node` and `--slots`.
-    pub fn launchers(&self, program: &str, words: &[&str]) -> Vec<Command> {
+    /// Returns the commands that run `program` with `args` at least once on each node. For Grid
+    /// Engine, they add the options `--node` and `--slots`.
+    pub fn launchers(&self, program: &str, args: &[&str]) -> Vec<Command> {
         match self {
             Allocation::Slurm { nodes } => {
                 let mut shell = Command::new("/bin/sh");
                 shell
                     .args(["-c", SRUN_ON_EACH_NODE])
                     .arg(real_program("srun", None).unwrap_or("srun".into()));
-                shell.arg(nodes.to_string()).arg(program).args(words);
+                shell.arg(nodes.to_string()).arg(program).args(args);
                 vec![shell]
             }
             Allocation::Pbs { .. } => {
                 let mut pbsdsh = Command::new("pbsdsh");
-                pbsdsh.args(["--", program]).args(words);
+                pbsdsh.args(["--", program]).args(args);
                 vec![pbsdsh]
             }
             Allocation::GridEngine { hosts } => {
                 let launcher = |(node, host): (usize, &HostSlots)| {
-                    // A parallel environment may allow no further task on the first host.
+                    // Bypass `qrsh` on the first host, because the parallel environment may not
+                    // allow another task there.
                     let mut command = Command::new(if node == 0 { program } else { "qrsh" });
                     if node > 0 {
                         command.args(["-inherit", "-nostdin", &host.name, program]);
                     }
-                    command.args(words);
+                    command.args(args);
                     command.args([format!("--node={node}"), format!("--slots={}", host.slots)]);
                     command
                 };
@@ -117,9 +119,9 @@ impl Allocation {
 fn read_hosts(text: &str) -> Vec<HostSlots> {
     let mut hosts: Vec<HostSlots> = Vec::new();
     for line in text.lines() {
-        let mut words = line.split_whitespace();
-        let Some(name) = words.next() else { continue };
-        let slots = words
+        let mut fields = line.split_whitespace();
+        let Some(name) = fields.next() else { continue };
+        let slots = fields
             .next()
             .and_then(|count| count.parse().ok())
             .unwrap_or(1);

@@ -1,4 +1,4 @@
-//! Three examples for each command, which its help and its manual page show.
+//! Three usage examples per command, shown in `--help` and in the manual pages.
 
 use clap::Command;
 
@@ -461,29 +461,29 @@ mod tests {
 
     use super::*;
 
-    /// Returns the visible commands that do something, such as `sim run`.
-    fn commands(above: &str, command: &Command) -> Vec<String> {
-        let below = command
+    /// Returns the paths of all visible, runnable subcommands, such as `sim run`.
+    fn commands(prefix: &str, command: &Command) -> Vec<String> {
+        let subcommands = command
             .get_subcommands()
             .filter(|command| !command.is_hide_set());
-        let below = below.flat_map(|command| {
-            let path = format!("{above}{}", command.get_name());
+        let subcommands = subcommands.flat_map(|command| {
+            let path = format!("{prefix}{}", command.get_name());
             let mut all = commands(&format!("{path} "), command);
             all.extend((!command.is_subcommand_required_set()).then_some(path));
             all
         });
-        below.collect()
+        subcommands.collect()
     }
 
     /// Parses a command line up to the first shell operator.
     fn parse(line: &str) -> Result<clap::ArgMatches, clap::Error> {
         let end = line.find([';', '|', '>', '&']).unwrap_or(line.len());
-        let words = line[..end].split_whitespace();
-        let words = words.map(|word| word.trim_matches('\''));
-        add_examples(Muster::command()).try_get_matches_from(words)
+        let args = line[..end].split_whitespace();
+        let args = args.map(|word| word.trim_matches('\''));
+        add_examples(Muster::command()).try_get_matches_from(args)
     }
 
-    /// Returns all documents below a directory.
+    /// Returns all Markdown files below a directory.
     fn documents(directory: &Path) -> Vec<PathBuf> {
         let entries = fs::read_dir(directory).expect("a directory");
         let paths = entries.map(|entry| entry.expect("an entry").path());
@@ -495,7 +495,7 @@ mod tests {
             }
         });
         found
-            .filter(|path| path.extension().is_some_and(|ending| ending == "md"))
+            .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
             .collect()
     }
 
@@ -510,7 +510,8 @@ mod tests {
             let spans = text
                 .lines()
                 .flat_map(|line| line.split('`').skip(1).step_by(2));
-            // `muster COMMAND` stands for any command. Arguments may be left out in a sentence.
+            // Skip placeholders such as `muster COMMAND`. Only unknown commands and options are
+            // errors, because prose may omit required arguments.
             let is_command = |span: &&str| {
                 let word = span
                     .strip_prefix("muster ")
@@ -541,10 +542,10 @@ mod tests {
         for (path, examples) in examples() {
             assert_eq!(examples.len(), 3, "{path}");
             for example in examples {
-                let Some(at) = example.find("muster ") else {
+                let Some(start) = example.find("muster ") else {
                     panic!("{example:?} runs something else")
                 };
-                let parsed = parse(&example[at..]);
+                let parsed = parse(&example[start..]);
                 let shows_version = parsed
                     .as_ref()
                     .is_err_and(|error| error.kind() == ErrorKind::DisplayVersion);

@@ -1,11 +1,12 @@
-//! Arranges the help: commands in groups, and a short help for commands with many options.
+//! Customizes clap's help: groups the commands by purpose, and shortens `-h` for commands with many
+//! options.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use clap::Command;
 
-/// Lists the commands by group, in place of clap's one list.
+/// Replaces clap's flat list of commands with a grouped list.
 pub fn group_commands(command: Command) -> Command {
     let style = *command.get_styles().get_header();
     let mut list = String::new();
@@ -24,8 +25,8 @@ pub fn group_commands(command: Command) -> Command {
     ))
 }
 
-/// If `arguments` ask for it by `-h`, reduces the help of `run` and `submit` to one screen.
-/// Only the help changes; all options are still accepted.
+/// Reduces the help for `run` and `submit` to one screen if `arguments` contain `-h`. All options
+/// are still accepted.
 pub fn shorten(command: Command, arguments: &[OsString]) -> Command {
     let flag = arguments
         .iter()
@@ -53,10 +54,10 @@ fn keep_common_options(command: Command) -> Command {
             .zip(COMMON_OPTIONS)
             .filter(|(_, (long, _))| name == "run" || *long != "keep-order");
         match common.find(|(_, (long, _))| arg.get_long() == Some(long)) {
-            Some((place, (_, help))) => arg
+            Some((order, (_, help))) => arg
                 .help(help)
                 .help_heading(None)
-                .display_order(place)
+                .display_order(order)
                 .hide_default_value(takes_value)
                 .hide_env(true),
             None => arg.hide_short_help(true),
@@ -65,7 +66,7 @@ fn keep_common_options(command: Command) -> Command {
     command.help_template(template).after_help(examples)
 }
 
-/// The options of the short help, each with a text that fits 80 columns.
+/// The options shown by `-h`, each with a description that fits in 80 columns.
 const COMMON_OPTIONS: [(&str, &str); 15] = [
     ("in-place", "Run in this directory (needs a shared disk)"),
     ("input", "Upload this file; . for the whole directory"),
@@ -212,17 +213,17 @@ mod tests {
     fn each_command_is_in_one_group() {
         let mut command = command_line();
         command.build();
-        let shown = command
+        let visible = command
             .get_subcommands()
             .filter(|subcommand| !subcommand.is_hide_set());
-        let mut shown: Vec<&str> = shown.map(Command::get_name).collect();
+        let mut visible: Vec<&str> = visible.map(Command::get_name).collect();
         let grouped = GROUPS.iter().flat_map(|(_, commands)| *commands);
         let mut grouped: Vec<&str> = grouped.map(|(name, _)| *name).collect();
 
-        shown.sort_unstable();
+        visible.sort_unstable();
         grouped.sort_unstable();
 
-        assert_eq!(grouped, shown);
+        assert_eq!(grouped, visible);
     }
 
     #[test]
@@ -241,19 +242,19 @@ mod tests {
 
     #[test]
     fn a_task_may_have_the_flag_of_the_short_help() {
-        let words = ["muster", "run", "--tag", "--", "du", "-h"].map(OsString::from);
+        let args = ["muster", "run", "--tag", "--", "du", "-h"].map(OsString::from);
 
-        let parsed = shorten(command_line(), &words).try_get_matches_from(&words);
+        let parsed = shorten(command_line(), &args).try_get_matches_from(&args);
 
         let parsed = parsed.expect("hidden options are accepted");
         assert_eq!(parsed.subcommand_name(), Some("run"));
     }
 
-    /// Returns the help as a terminal of 80 columns shows it.
-    fn help_of(words: &[&str]) -> String {
-        let words: Vec<OsString> = ["muster"].iter().chain(words).map(Into::into).collect();
-        let command = shorten(command_line().term_width(80), &words);
-        let help = command.try_get_matches_from(words);
+    /// Renders the help for an 80-column terminal.
+    fn help_of(args: &[&str]) -> String {
+        let args: Vec<OsString> = ["muster"].iter().chain(args).map(Into::into).collect();
+        let command = shorten(command_line().term_width(80), &args);
+        let help = command.try_get_matches_from(args);
         help.expect_err("the help").to_string()
     }
 }

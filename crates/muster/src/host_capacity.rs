@@ -1,4 +1,4 @@
-//! Plans the workers of an embedded federation by the resources of this host.
+//! Works out how many local workers fit on this host, for commands that start their own workers.
 
 use std::path::PathBuf;
 
@@ -35,18 +35,18 @@ impl HostCapacity {
     /// Returns the per-resource maximum over all tasks of the ensemble.
     ///
     /// # Errors
-    /// Fails if a row requests more than this host has.
+    /// Fails if a task requests more than this host has.
     pub fn largest_request(&self, ensemble: &Ensemble) -> Result<Resources, HostTooSmall> {
         let mut largest = *ensemble.resources();
-        for (at, request) in (0..).map_while(|at| Some((at, ensemble.request_of(at)?))) {
-            let own = request.resources;
-            self.plan(&own, 1, None).map_err(|error| HostTooSmall {
-                task: format!("row {}", ensemble.number_of(at)),
+        for (row, request) in (0..).map_while(|row| Some((row, ensemble.request_of(row)?))) {
+            let resources = request.resources;
+            self.plan(&resources, 1, None).map_err(|error| HostTooSmall {
+                task: format!("row {}", ensemble.number_of(row)),
                 ..error
             })?;
-            largest.cores_milli = largest.cores_milli.max(own.cores_milli);
-            largest.memory_bytes = largest.memory_bytes.max(own.memory_bytes);
-            largest.gpus = largest.gpus.max(own.gpus);
+            largest.cores_milli = largest.cores_milli.max(resources.cores_milli);
+            largest.memory_bytes = largest.memory_bytes.max(resources.memory_bytes);
+            largest.gpus = largest.gpus.max(resources.gpus);
         }
         Ok(largest)
     }
@@ -72,7 +72,8 @@ impl HostCapacity {
         }
     }
 
-    /// Plans workers that each fit at least one task: `workers`, or as many as fit on the host.
+    /// Plans workers that are each large enough for `task`. Their number is `workers`, or by
+    /// default as many as fit on the host.
     ///
     /// # Errors
     /// Fails if the host is too small for one task.
@@ -83,7 +84,7 @@ impl HostCapacity {
         workers: Option<u32>,
     ) -> Result<FederationPlan, HostTooSmall> {
         let cores = task.cores_milli.div_ceil(1_000).max(1);
-        let impossible = |needs: String, has: String| {
+        let too_small = |needs: String, has: String| {
             Err(HostTooSmall {
                 task: "a task".to_owned(),
                 needs,
@@ -91,28 +92,29 @@ impl HostCapacity {
             })
         };
         if cores > self.cores {
-            return impossible(
+            return too_small(
                 format!("{cores} cores"),
                 counted(self.cores, "core", "cores"),
             );
         }
         if task.memory_bytes > self.memory_bytes {
             let mib = |bytes: u64| format!("{} MiB of memory", bytes >> 20);
-            return impossible(mib(task.memory_bytes), mib(self.memory_bytes));
+            return too_small(mib(task.memory_bytes), mib(self.memory_bytes));
         }
         if task.gpus > self.gpus {
-            return impossible(counted(task.gpus, "GPU", "GPUs"), self.gpus.to_string());
+            return too_small(counted(task.gpus, "GPU", "GPUs"), self.gpus.to_string());
         }
-        let by_memory = self
+        let limit_by_memory = self
             .memory_bytes
             .checked_div(task.memory_bytes)
             .unwrap_or(u64::MAX);
-        let fitting = (self.cores / cores).min(u32::try_from(by_memory).unwrap_or(u32::MAX));
-        // The first worker has all GPUs, so it runs as many tasks as fit on the host.
+        let workers_that_fit = (self.cores / cores).min(u32::try_from(limit_by_memory).unwrap_or(u32::MAX));
+        // For GPU tasks, plan a single large worker, because only the first worker gets the host's
+        // GPUs.
         let (sites, workers, cores) = if task.gpus > 0 {
-            (sites.min(1), 1, cores * workers.unwrap_or(fitting).max(1))
+            (sites.min(1), 1, cores * workers.unwrap_or(workers_that_fit).max(1))
         } else {
-            (sites, workers.unwrap_or(fitting.max(sites)), cores)
+            (sites, workers.unwrap_or(workers_that_fit.max(sites)), cores)
         };
         Ok(FederationPlan {
             sites,
@@ -189,7 +191,7 @@ mod tests {
             ),
             (1, 8)
         );
-        for impossible in [
+        for oversized in [
             task(9_000, 0),
             task(1_000, 17 << 30),
             Resources {
@@ -197,7 +199,7 @@ mod tests {
                 ..task(1_000, 0)
             },
         ] {
-            let error = capacity.plan(&impossible, 1, None).expect_err("no room");
+            let error = capacity.plan(&oversized, 1, None).expect_err("no room");
             assert_eq!(error.exit_code(), ExitCode::Unsatisfiable);
         }
     }

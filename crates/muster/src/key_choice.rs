@@ -1,4 +1,7 @@
-//! Chooses between the account's keys and the keys of its sites, so that no command needs `--keys`.
+//! Chooses the key directory for a command, so that users need not pass `--keys`.
+//!
+//! Besides its own keys, an account can have separate *site keys* for each site that it hosts,
+//! which may belong to other federations.
 
 use std::path::PathBuf;
 
@@ -7,7 +10,8 @@ use muster_frontend::records::site_keys::SiteKeys;
 use muster_frontend::records::{dirs, site_keys};
 use muster_proto::Role;
 
-/// Selects the keys of the site that a command is about, if it is about a site of this account.
+/// Switches this process to a site's keys if the command line refers to a site that this account
+/// hosts.
 pub fn select(matches: &ArgMatches) {
     if let Some(site) = choose(matches) {
         site.select();
@@ -15,8 +19,8 @@ pub fn select(matches: &ArgMatches) {
 }
 
 fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
-    let (command, outer) = matches.subcommand()?;
-    let (subcommand, args) = outer.subcommand().unwrap_or(("", outer));
+    let (command, command_args) = matches.subcommand()?;
+    let (subcommand, args) = command_args.subcommand().unwrap_or(("", command_args));
     let value = |id| {
         args.try_get_raw(id)
             .ok()??
@@ -35,7 +39,7 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
     if given_keys.is_some() || value("identity").is_some() {
         return None;
     }
-    let with_standby = |project| {
+    let site_hosting_standby = |project| {
         site_keys::for_project(Some(project)).filter(|site| {
             site.has_role(Role::Master)
                 && site.has_project(project)
@@ -43,7 +47,8 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
         })
     };
     match (command, subcommand) {
-        // With a site's keys, these commands refuse, instead of creating a new federation.
+        // If the account has only site keys, select them, so that these commands fail instead of
+        // creating a new federation.
         ("key", "invite" | "list" | "revoke" | "rotate") | ("site", "add" | "remove")
             if !site_keys::account_has_keys() =>
         {
@@ -51,11 +56,11 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
         }
         ("key" | "join" | "site" | "service" | "sim" | "bench" | "__site", _) => None,
         ("up" | "down", _) => match value("name") {
-            Some(name) => SiteKeys::find(name).or_else(|| with_standby(name)),
+            Some(name) => SiteKeys::find(name).or_else(|| site_hosting_standby(name)),
             None => site_keys::for_project(None),
         },
         ("master", "") if args.get_flag("standby") => site_keys::for_project(value("project")),
-        ("master", "") => with_standby(value("project")?),
+        ("master", "") => site_hosting_standby(value("project")?),
         ("foreman", _) | ("catalog", "start") => SiteKeys::find(value("site")?),
         ("worker" | "pool" | "drain" | "undrain", _)
             if value("site").and_then(SiteKeys::find).is_some() =>
@@ -67,7 +72,7 @@ fn choose(matches: &ArgMatches) -> Option<SiteKeys> {
     }
 }
 
-/// Returns whether a command may start a master of the account's own, unless it has `--on`.
+/// Returns whether `command` starts its own master when `--on` is not given.
 fn runs_locally(command: &str) -> bool {
     matches!(
         command,

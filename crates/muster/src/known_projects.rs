@@ -16,7 +16,7 @@ use crate::args::MasterAddressArgs;
 
 /// Returns the projects that the catalog lists, or that this host runs or has joined.
 pub fn known_projects(args: &MasterAddressArgs) -> Result<BTreeSet<String>, CommandError> {
-    let mut listed = BTreeMap::new();
+    let mut registered = BTreeMap::new();
     if let Some(replicas) = args.catalog.replicas_or_joined(args.keys.as_deref()) {
         let credentials = Arc::new(user_credentials(args.keys.clone())?);
         let answer = runtime()?.block_on(async {
@@ -33,25 +33,27 @@ pub fn known_projects(args: &MasterAddressArgs) -> Result<BTreeSet<String>, Comm
         });
         match answer {
             Ok((items, _)) => {
-                listed.extend(items.into_iter().map(|item| (item.key.name, Vec::new())))
+                registered.extend(items.into_iter().map(|item| (item.key.name, Vec::new())))
             }
             Err(_) => eprintln!(
                 " warning: the catalog does not answer, so projects on other hosts may be missing"
             ),
         }
     }
-    Ok(master_addresses(args, listed)?.into_keys().collect())
+    Ok(master_addresses(args, registered)?.into_keys().collect())
 }
 
-/// Returns the addresses of all masters that the options, the catalog, this host or its token name.
+/// Returns the master addresses for each project. `--master` overrides everything; otherwise this
+/// combines `registered` (from the catalog) with this host's projects, and falls back to the
+/// addresses saved by `muster join`.
 pub fn master_addresses(
     args: &MasterAddressArgs,
-    listed: BTreeMap<String, Vec<String>>,
+    registered: BTreeMap<String, Vec<String>>,
 ) -> Result<BTreeMap<String, Vec<String>>, CommandError> {
     if let Some(address) = &args.master {
         return Ok(BTreeMap::from([(address.clone(), vec![address.clone()])]));
     }
-    let mut projects = listed;
+    let mut projects = registered;
     for name in find_master::projects_here()? {
         if let Ok(Some(address)) = find_master::find_on_this_host(&name) {
             projects
@@ -67,7 +69,7 @@ pub fn master_addresses(
             projects.extend(name.map(|name| (name, vec![address])));
         }
     }
-    projects.retain(|name, _| args.project.as_ref().is_none_or(|wanted| wanted == name));
+    projects.retain(|name, _| args.project.as_ref().is_none_or(|requested| requested == name));
     Ok(projects)
 }
 

@@ -9,7 +9,7 @@ use muster_transport::clock::Clock;
 use muster_transport::runtime::log_queue::LogWriter;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Writes log lines to standard error.
+/// A log writer for standard error that suppresses repeated lines.
 #[derive(Debug)]
 pub struct RepeatFilter {
     clock: Clock,
@@ -20,7 +20,7 @@ pub struct RepeatFilter {
 #[derive(Debug)]
 pub struct LineWriter<'a>(&'a RepeatFilter);
 
-/// The lines of the last minute, without their times.
+/// Recently written lines, keyed by their text without the timestamp.
 #[derive(Debug, Default)]
 struct RecentLines(BTreeMap<String, RecentLine>);
 
@@ -97,7 +97,7 @@ impl RecentLines {
     }
 }
 
-/// Returns a line of text or JSON without the time at its start.
+/// Strips the leading timestamp from a text or JSON log line.
 fn without_time(line: &str) -> &str {
     let end = if line.starts_with('{') {
         line.find(",\"level\"")

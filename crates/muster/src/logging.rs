@@ -26,12 +26,13 @@ pub fn init(format: LogFormat) {
         LogFormat::Command => "warn,quinn_udp=error",
         LogFormat::Daemon | LogFormat::DaemonJson => "info,quinn_udp=error",
     };
-    let wanted = env::var("MUSTER_LOG").ok();
-    let filter = wanted.and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());
+    let directives = env::var("MUSTER_LOG").ok();
+    let filter = directives.and_then(|text| EnvFilter::try_new(with_present_names(&text)).ok());
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|| EnvFilter::new(level)))
         .with_ansi(false)
-        // Otherwise, logging to a closed pipe would abort the async task that wrote the line.
+        // Ignore write errors, so that logging to a closed pipe does not abort the async task that
+        // logged.
         .log_internal_errors(false);
     // Fails only if logging is already set up.
     let _initialized = match format {
@@ -52,21 +53,21 @@ pub fn init(format: LogFormat) {
 /// For each log directive that names a module of an earlier release, adds directives for the crates
 /// that now contain the module, so that users' settings keep working.
 fn with_present_names(directives: &str) -> String {
-    let mut all = Vec::new();
+    let mut expanded = Vec::new();
     for directive in directives.split(',') {
-        all.push(directive.to_owned());
-        for (former, present) in FORMER_MODULES {
+        expanded.push(directive.to_owned());
+        for (former, current_names) in FORMER_MODULES {
             if let Some(rest) = directive.trim().strip_prefix(former)
                 && !rest.starts_with(|c: char| c.is_alphanumeric() || c == '_' || c == ':')
             {
-                all.extend(present.iter().map(|name| format!("{name}{rest}")));
+                expanded.extend(current_names.iter().map(|name| format!("{name}{rest}")));
             }
         }
     }
-    all.join(",")
+    expanded.join(",")
 }
 
-/// Modules of earlier releases, and where their log lines come from today.
+/// Maps module paths from earlier releases to the current log targets.
 const FORMER_MODULES: [(&str, &[&str]); 16] = [
     ("muster_client", &["muster_frontend"]),
     (

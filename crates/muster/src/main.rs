@@ -135,7 +135,7 @@ impl Command {
     fn run(&self) -> Result<ExitCode, CommandError> {
         match self {
             Command::Run(args) => run::run(args),
-            // Passes on the program's exit status, which can have any value.
+            // Exit directly, because `ExitCode` cannot represent an arbitrary program's status.
             Command::Exec(args) => std::process::exit(exec::exec(args).into()),
             Command::Demo(args) => demo::demo(args),
             Command::Submit(args) => submit::submit(args),
@@ -155,7 +155,7 @@ impl Command {
             Command::Disk(args) => commands::disk::disk(args),
             Command::Runs(args) => commands::runs::runs(args),
             Command::Retry(args) => retry::retry(args, run::replay, submit::submit),
-            // Passes on the shell's exit status, which can have any value.
+            // Exit directly, as for `exec`.
             Command::Shell(args) => shell::shell(args).map(|code| std::process::exit(code)),
             Command::Drain(args) => drain::drain(args),
             Command::Undrain(args) => drain::undrain(args),
@@ -266,7 +266,7 @@ impl Command {
     }
 }
 
-/// Returns the commands and options with their examples.
+/// Builds the clap parser, including the grouped help and the examples.
 fn command_line() -> clap::Command {
     help::group_commands(examples::add_examples(Muster::command()))
 }
@@ -281,10 +281,10 @@ fn parse_arguments() -> Result<Muster, clap::Error> {
 }
 
 fn main() -> process::ExitCode {
-    // The fork server must start before any thread does.
+    // Handle a worker's fork server first, because it must start before any thread does.
     if env::args_os()
         .nth(1)
-        .is_some_and(|word| word == worker::FORK_SERVER)
+        .is_some_and(|argument| argument == worker::FORK_SERVER)
     {
         muster_executor::run_fork_server();
     }
@@ -304,27 +304,28 @@ fn main() -> process::ExitCode {
                 error.insert(ContextKind::Suggested, advice);
             }
         }
-        // Nothing is left to do if the terminal is gone.
+        // Ignore a write error, because there is nowhere else to report it.
         error.print().ok();
-        let is_exec = env::args_os().nth(1).is_some_and(|word| word == "exec");
+        let is_exec = env::args_os().nth(1).is_some_and(|argument| argument == "exec");
         process::exit(if is_exec && error.use_stderr() {
             exec::OWN_FAILURE.into()
         } else {
             error.exit_code()
         })
     });
-    // Simulations allocate on all cores.
+    // Limit the allocator's arenas, except in simulations, which allocate on all cores.
     if !matches!(muster.command, Command::Sim(_)) {
-        // A master runs for weeks, and each arena keeps some of the memory that a compaction has freed.
+        // Give a master only one arena. It runs for weeks, and each arena retains some of the
+        // memory that journal compaction frees.
         let is_master = matches!(muster.command, Command::Master(_));
         muster_transport::memory::limit_arenas(if is_master { 1 } else { 8 });
     }
     logging::init(muster.command.log_format());
     muster_deploy::notice::set_listener(output::print_notice);
     muster_deploy::tunnel::use_port_forward();
-    let ended = muster.command.run();
+    let result = muster.command.run();
     muster_transport::runtime::log_queue::flush();
-    let exit = ended.unwrap_or_else(|error| {
+    let exit = result.unwrap_or_else(|error| {
         output::print_error(&*error);
         error.exit_code()
     });

@@ -12,10 +12,10 @@ struct OldName {
     options: &'static [(&'static str, &'static str)],
 }
 
-const fn old(name: &'static str, words: &'static [&'static str]) -> OldName {
+const fn old(name: &'static str, args: &'static [&'static str]) -> OldName {
     OldName {
         name,
-        words,
+        words: args,
         options: &[],
     }
 }
@@ -65,30 +65,30 @@ pub fn names() -> Vec<&'static str> {
 }
 
 /// Translates `argv` into Muster's syntax if it invokes an emulated program.
-pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
-    let name = words.first().and_then(|path| Path::new(path).file_name());
-    let known = NAMES
+pub fn arguments(mut args: Vec<OsString>) -> Vec<OsString> {
+    let name = args.first().and_then(|path| Path::new(path).file_name());
+    let program = NAMES
         .iter()
-        .find(|known| name == Some(OsStr::new(known.name)));
-    if let Some(known) = known {
-        let rest = words.split_off(1);
-        words.extend(known.words.iter().map(OsString::from));
-        words.extend(
+        .find(|program| name == Some(OsStr::new(program.name)));
+    if let Some(program) = program {
+        let rest = args.split_off(1);
+        args.extend(program.words.iter().map(OsString::from));
+        args.extend(
             rest.into_iter()
-                .map(|word| rename_option(word, known.options)),
+                .map(|arg| rename_option(arg, program.options)),
         );
     }
-    if words.get(1).is_some_and(|command| command == "makeflow") {
-        let rest = words.split_off(2);
-        words.extend(makeflow::expand_arguments(rest));
+    if args.get(1).is_some_and(|command| command == "makeflow") {
+        let rest = args.split_off(2);
+        args.extend(makeflow::expand_arguments(rest));
     }
-    words
+    args
 }
 
 /// Translates an option to its Muster name, keeping any attached value.
-fn rename_option(word: OsString, options: &[(&str, &str)]) -> OsString {
-    let Some(text) = word.to_str() else {
-        return word;
+fn rename_option(arg: OsString, options: &[(&str, &str)]) -> OsString {
+    let Some(text) = arg.to_str() else {
+        return arg;
     };
     for (old, new) in options {
         match text.strip_prefix(old) {
@@ -98,5 +98,5 @@ fn rename_option(word: OsString, options: &[(&str, &str)]) -> OsString {
             Some(_) | None => {}
         }
     }
-    word
+    arg
 }

@@ -1,4 +1,5 @@
-//! What commands write to the terminal. Standard output is data, standard error is for people.
+//! Terminal output shared by the commands. Data goes to standard output, and messages go to
+//! standard error.
 
 mod catalog_item;
 mod confirm;

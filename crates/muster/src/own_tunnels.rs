@@ -2,7 +2,8 @@
 
 use muster_proto::wire::StatusReply;
 
-/// Adds the problems of this account's tunnels, which a master on another host does not know.
+/// Adds a note for each problem with this account's ssh tunnels, because a master on another host
+/// cannot see them.
 pub fn with_own_tunnels(mut status: StatusReply) -> StatusReply {
     for note in muster_deploy::tunnel::notes().into_iter().map(Into::into) {
         if !status.notes.contains(&note) {

@@ -1,8 +1,8 @@
-//! Waits for tasks and finds the exit code for them, for `wait`, `submit --wait` and `retry`.
+//! Waits for tasks and computes the exit code, for `wait`, `submit --wait` and `retry`.
 //!
-//! `selection` finds the tasks, and a `Run` delivers their results. `other_tasks` looks up the
-//! outcomes of tasks whose results were not delivered to this command. The exit status is 0 only if
-//! every task is known to have succeeded (M12).
+//! `selection` finds the tasks, and a `Run` downloads their results. `other_tasks` looks up the
+//! outcomes of tasks whose results this command does not receive. The exit status is 0 only if
+//! every selected task is known to have succeeded (guarantee M12).
 
 mod other_tasks;
 mod selection;
@@ -31,7 +31,7 @@ use crate::runtime::Interrupt;
 
 pub use selection::{People, WaitSelection, note_results_of_others};
 
-/// A run at a running master, with its printer.
+/// Receives results from a running master, and prints them.
 pub struct Waiter<'a> {
     pub run: Run<'a>,
     pub printer: RunPrinter,
@@ -39,7 +39,7 @@ pub struct Waiter<'a> {
     args: &'a ReceiveArgs,
     scratch: Option<Scratch>,
     is_quiet: bool,
-    /// The failures that `--max-fails` tolerates.
+    /// Number of failures that `--max-fails` tolerates.
     tolerated: u64,
 }
 
@@ -52,10 +52,10 @@ struct FailureRecorder<'a> {
 
 impl RunObserver for FailureRecorder<'_> {
     fn observe(&mut self, event: RunEvent<'_>) -> Result<(), CommandError> {
-        let before = self.printer.exit_code();
+        let previous_exit = self.printer.exit_code();
         self.printer.observe(event)?;
         let exit = self.printer.exit_code();
-        if let Some(master) = self.all_of.filter(|_| exit != before) {
+        if let Some(master) = self.all_of.filter(|_| exit != previous_exit) {
             LastWait {
                 exit,
                 is_complete: false,
@@ -70,7 +70,7 @@ impl<'a> Waiter<'a> {
     /// Starts a run that collects the results of `people`. With `None`, the run only submits.
     ///
     /// # Errors
-    /// The master cannot be reached, or the state directory is unusable.
+    /// Fails if the master is unreachable, or the state directory is unusable.
     pub async fn begin(
         client: &'a Client,
         args: &'a ReceiveArgs,
@@ -108,10 +108,10 @@ impl<'a> Waiter<'a> {
         })
     }
 
-    /// Prepares to print the tasks of a plan as the options of `muster submit` ask.
+    /// Applies the output options and `--max-fails` of `muster submit` for the tasks in `plan`.
     ///
     /// # Errors
-    /// The master cannot be reached.
+    /// Fails if the master is unreachable.
     pub async fn expect_submit(
         &mut self,
         args: &SubmitArgs,
@@ -139,10 +139,10 @@ impl<'a> Waiter<'a> {
         Ok(())
     }
 
-    /// Receives the outcomes of a selection with their outputs, until the timeout or an interrupt.
+    /// Receives the selected tasks' outcomes and outputs. Stops early on a timeout or Ctrl-C.
     ///
     /// # Errors
-    /// The selection is wrong, or the master is gone for good.
+    /// Fails if the selection is invalid, or the master stays unreachable.
     pub async fn receive(
         mut self,
         selection: impl Future<Output = Result<WaitSelection, CommandError>>,
@@ -162,7 +162,8 @@ impl<'a> Waiter<'a> {
             let is_selected =
                 |task| selection.awaited.contains(task) || self.run.has_received(task);
             if selection.all_of.is_some() {
-                // Results that an earlier command has fetched do not decide this command's exit status.
+                // Also warn about possibly corrupt results that an earlier command fetched, but do
+                // not let them affect the exit status.
                 report_overlaps(client, exit, |task| !is_selected(task), print_note).await;
             }
             Ok(report_overlaps(client, exit, is_selected, print_note).await)
@@ -198,25 +199,26 @@ impl<'a> Waiter<'a> {
         exit
     }
 
-    /// Takes the results that the master still has or will have.
+    /// Downloads results until no selected task is pending. For `all`, this includes tasks
+    /// submitted in the meantime.
     async fn take_results(&mut self, selection: &WaitSelection) -> Result<(), CommandError> {
         self.printer.watched = selection.watched.clone();
         let mut observer = FailureRecorder {
             printer: &mut self.printer,
             all_of: selection.all_of.is_some().then_some(selection.master),
         };
-        let (run, mut known) = (&mut self.run, selection.last_known);
-        let mut look_for_new = interval_at(Instant::now() + NEW_TASKS_INTERVAL, NEW_TASKS_INTERVAL);
-        look_for_new.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (run, mut last_known) = (&mut self.run, selection.last_known);
+        let mut new_tasks_tick = interval_at(Instant::now() + NEW_TASKS_INTERVAL, NEW_TASKS_INTERVAL);
+        new_tasks_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         run.wait_for(&selection.watched).await?;
         loop {
             while !run.is_complete() {
                 tokio::select! {
                     arrival = run.next() => run.handle(arrival?, &mut observer).await?,
-                    _ = look_for_new.tick() => break,
+                    _ = new_tasks_tick.tick() => break,
                 }
             }
-            run.wait_for(&selection.later_tasks(self.client, &mut known).await?)
+            run.wait_for(&selection.later_tasks(self.client, &mut last_known).await?)
                 .await?;
             if run.is_complete() {
                 selection::note_left_results(self.client, &run.left);
@@ -241,26 +243,26 @@ async fn complete(
         waiter.run.received(),
         waiter.printer.exit_code(),
     );
-    let others = selection
+    let not_received = selection
         .awaited
         .ranges()
         .flat_map(|range| received.absent_in(range));
     exit = worse(
         exit,
-        other_tasks::await_ends(client, &others.collect(), waiter.args).await?,
+        other_tasks::await_ends(client, &not_received.collect(), waiter.args).await?,
     );
     exit = worse(exit, selection.report_missing());
-    let Some((name, before)) = last_wait else {
+    let Some((name, previous_wait)) = last_wait else {
         return Ok(exit);
     };
     // `all` excludes results that an earlier wait collected. Repeating the command must not turn
     // that wait's failures into a success.
     let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
-    if before.exit != ExitCode::Success && !(before.is_complete && has_new_tasks) {
+    if previous_wait.exit != ExitCode::Success && !(previous_wait.is_complete && has_new_tasks) {
         eprintln!(
             " an earlier wait received tasks that failed or were cancelled: `muster status --tasks all` lists them"
         );
-        exit = worse(exit, before.exit);
+        exit = worse(exit, previous_wait.exit);
     }
     let numbering = client.numbering().await?;
     let losses = SubmitHistory::read(name, &numbering)?.take_unreported_losses();
@@ -284,7 +286,7 @@ async fn complete(
     Ok(exit)
 }
 
-/// Returns the worse of two exit codes: failed, cancelled, success.
+/// Returns the worse exit code. Failed is worse than cancelled, which is worse than success.
 fn worse(one: ExitCode, other: ExitCode) -> ExitCode {
     match (one, other) {
         (ExitCode::Failed, _) | (_, ExitCode::Failed) => ExitCode::Failed,

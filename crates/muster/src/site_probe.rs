@@ -15,8 +15,8 @@ pub fn probe_site(
     inputs: &[String],
     master: &MasterAddressArgs,
 ) -> Result<Result<String, String>, CommandError> {
-    let failed = |source| FileError::new("muster submit", source);
-    let mut submit = Command::new(env::current_exe().map_err(failed)?);
+    let to_file_error = |source| FileError::new("muster submit", source);
+    let mut submit = Command::new(env::current_exe().map_err(to_file_error)?);
     submit.arg("submit").args(master.location().words()?);
     submit.args([
         "--algorithm",
@@ -28,22 +28,22 @@ pub fn probe_site(
         TIMEOUT,
     ]);
     submit.args(inputs.iter().map(|input| format!("--input={input}")));
-    let ran = submit
+    let output = submit
         .args(["--json", "--", "true"])
         .output()
-        .map_err(failed)?;
-    let text = String::from_utf8_lossy(&ran.stdout);
+        .map_err(to_file_error)?;
+    let text = String::from_utf8_lossy(&output.stdout);
     let outcome = text
         .lines()
         .last()
         .and_then(|line| serde_json::from_str(line).ok());
     let outcome: serde_json::Value = outcome.unwrap_or_default();
-    let word = |name: &str| outcome[name].as_str().unwrap_or_default().to_owned();
-    Ok(match (ran.status.success(), word("site") == site) {
-        (true, true) => Ok(word("worker")),
+    let field = |name: &str| outcome[name].as_str().unwrap_or_default().to_owned();
+    Ok(match (output.status.success(), field("site") == site) {
+        (true, true) => Ok(field("worker")),
         (true, false) => Err("the site has no free worker".to_owned()),
         (false, _) => {
-            let text = String::from_utf8_lossy(&ran.stderr);
+            let text = String::from_utf8_lossy(&output.stderr);
             Err(match text.lines().last() {
                 Some(line) => line.trim_start_matches("muster: ").to_owned(),
                 None => "no worker there has run the task in time".to_owned(),

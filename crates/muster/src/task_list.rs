@@ -1,4 +1,5 @@
-//! Lists tasks of a master, for `muster status --tasks` and for commands that need their states.
+//! Filters and lists a master's tasks, for `muster status --tasks` and for commands that select
+//! tasks by state or category.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -22,7 +23,7 @@ use serde_json::json;
 use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last};
 use crate::output::{shell_quote, stdout_error};
 
-/// The way in which a list is printed.
+/// Output format for a task list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListFormat {
     Table,
@@ -34,11 +35,11 @@ pub enum ListFormat {
 pub struct TaskFilter {
     ranges: Vec<TaskRange>,
     property: Option<Property>,
-    /// The last submit, if that is what is selected.
+    /// The submit that `last` or `here` refers to, if one of them was used.
     last: Option<LastSubmit>,
 }
 
-/// A common property of the selected tasks.
+/// The state, phase or category that a task must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Property {
     State(TaskState),
@@ -68,10 +69,10 @@ impl Property {
 }
 
 impl TaskFilter {
-    /// Parses a state, a category after `@`, or a selection of tasks at a master.
+    /// Parses a state, a phase, an `@category` or a `TaskSelector`.
     ///
     /// # Errors
-    /// The text is none of them, or there was no last submit.
+    /// Fails if the text is none of these, or if `last` or `here` matches no submit.
     pub fn parse(text: &str, master: &MasterAddressArgs) -> Result<TaskFilter, CommandError> {
         let name = &master.name()?;
         let property = Property::parse(text);
@@ -87,7 +88,7 @@ impl TaskFilter {
         })
     }
 
-    /// Whether `text` selects tasks.
+    /// Returns whether `text` is a syntactically valid filter.
     pub fn selects(text: &str) -> bool {
         Property::parse(text).is_some() || TaskSelector::parse(text).is_ok()
     }
@@ -137,7 +138,8 @@ impl TaskFilter {
         }
     }
 
-    /// Returns the ranges of the selected tasks. The master is only asked if their numbers are not enough.
+    /// Returns the selected tasks as ranges. Fetches task records only if the filter has a
+    /// `Property`.
     ///
     /// # Errors
     /// See [`TaskFilter::for_each`].
@@ -158,25 +160,25 @@ impl TaskFilter {
     /// Calls `visit` with the record of each task, in order.
     ///
     /// # Errors
-    /// The master cannot be reached or lists no tasks, or `visit` fails.
+    /// Fails if the master is unreachable or too old to list tasks, or if `visit` fails.
     pub async fn for_each(
         &self,
         client: &Client,
         visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let places = if matches!(self.property, Some(Property::Phase(_))) {
+        let locations = if matches!(self.property, Some(Property::Phase(_))) {
             ask_places(client).await?
         } else {
             TaskPlaces::default()
         };
-        self.for_each_at(client, &places, visit).await
+        self.for_each_at(client, &locations, visit).await
     }
 
     /// Like `for_each`, but completes the records with the given worker reports.
     async fn for_each_at(
         &self,
         client: &Client,
-        places: &TaskPlaces,
+        locations: &TaskPlaces,
         mut visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         self.check_last(client).await?;
@@ -189,7 +191,7 @@ impl TaskFilter {
                     client.list_tasks(first, *last).await?
                 };
                 let mut page = page.ok_or(NotListed("tasks"))?;
-                page.iter_mut().for_each(|record| places.complete(record));
+                page.iter_mut().for_each(|record| locations.complete(record));
                 next = page.last().map(|record| TaskId(record.task.0 + 1));
                 let is_wanted = |record: &&TaskRecord| self.holds(record);
                 page.iter().filter(is_wanted).try_for_each(&mut visit)?;
@@ -198,7 +200,7 @@ impl TaskFilter {
         Ok(())
     }
 
-    /// Checks that the numbers of `last` name the tasks that were submitted.
+    /// Checks that the master has not lost or reused the task numbers in `self.last`.
     async fn check_last(&self, client: &Client) -> Result<(), CommandError> {
         if self.last.is_some() {
             self.check_last_in(&client.numbering().await?)?;
@@ -219,14 +221,14 @@ impl TaskFilter {
 
 /// Asks the workers for their tasks, and warns if some have not answered.
 async fn ask_places(client: &Client) -> Result<TaskPlaces, CommandError> {
-    let places = TaskPlaces::ask(client).await?;
-    for note in places.notes() {
+    let locations = TaskPlaces::ask(client).await?;
+    for note in locations.notes() {
         eprintln!(
             " warning: the phases of some tasks are unknown: {}",
             escape_control(&note.to_string())
         );
     }
-    Ok(places)
+    Ok(locations)
 }
 
 /// The master runs an earlier release, which cannot list the named items (tasks or workers).
@@ -291,7 +293,7 @@ pub fn print_tasks(
     }
 }
 
-/// Returns the queues that no present worker can serve, by their first tasks.
+/// Returns the queues that no connected worker can serve, keyed by their first task.
 async fn blocked_queues(client: &Client) -> Result<BTreeMap<TaskId, WaitingQueue>, CommandError> {
     let queues = client.overview().await?.unwrap_or_default().queues;
     let blocked = queues.into_iter().filter(|queue| queue.is_blocked);
@@ -300,7 +302,7 @@ async fn blocked_queues(client: &Client) -> Result<BTreeMap<TaskId, WaitingQueue
         .collect())
 }
 
-/// Returns why a task failed, or nothing.
+/// Describes why a task failed. Returns an empty string if it did not.
 fn cause(record: &TaskRecord) -> String {
     record
         .failure
@@ -334,8 +336,8 @@ fn table_line(record: &TaskRecord, blocked: Option<&WaitingQueue>) -> String {
     if let Some((_, wait)) = blocked.and_then(|queue| queue.reason.wait()) {
         command += &format!("  # {}", escape_control(&wait.to_string()));
     }
-    if let Some(new) = record.retried_as {
-        command += &format!("  # runs again as {new}");
+    if let Some(retry) = record.retried_as {
+        command += &format!("  # runs again as {retry}");
     }
     table_row(cells, &command)
 }

@@ -6,8 +6,8 @@ pub fn advice(command: &str, option: &str) -> Option<&'static str> {
         return Some("options of the batch system follow `--`, as in `muster up lab -- -p long`");
     }
     let name = option.split('=').next().unwrap_or(option);
-    let known = ADVICE.iter().find(|(names, _)| names.contains(&name));
-    known.map(|(_, advice)| *advice)
+    let entry = ADVICE.iter().find(|(names, _)| names.contains(&name));
+    entry.map(|(_, advice)| *advice)
 }
 
 const ADVICE: [(&[&str], &str); 11] = [

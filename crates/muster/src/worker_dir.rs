@@ -1,4 +1,4 @@
-//! Chooses the directory of a worker without `--state-dir`, which holds its cache and its sandboxes.
+//! Chooses where a worker keeps its cache and sandboxes when `--state-dir` is not given.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -16,11 +16,11 @@ use muster_store::{DirLock, FileError, claim_private};
 /// worker is killed, the next worker on the host removes them.
 pub struct JobDir {
     scratch: Scratch,
-    /// Dropped after `scratch`.
+    /// Declared last, so that `scratch` is removed first.
     _parent: SharedParent,
 }
 
-/// The directory of a host's jobs. The last worker removes it.
+/// The parent of all `JobDir`s on a host. The last worker to exit removes it.
 struct SharedParent(PathBuf);
 
 impl JobDir {
@@ -79,22 +79,24 @@ impl JobDir {
 
 impl Drop for SharedParent {
     fn drop(&mut self) {
-        // This fails while other workers have directories there.
+        // Ignore the error that occurs while other workers still have directories there.
         fs::remove_dir(&self.0).ok();
     }
 }
 
-/// Locks the first state directory of this user and host that no running worker uses. Its cache is used again.
+/// Locks the first of this user's worker directories that is not in use, so that its cache is
+/// reused.
 ///
-/// Hosts may share a home directory without sharing its locks, so the host's name is a part of the path.
+/// The path includes the host name, because hosts may share a home directory in which locks do not
+/// work across hosts.
 pub fn lock_unused_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
     let workers = dirs::data()?.join("workers");
     let host = daemon::host_name();
     for n in 1..=WORKERS_PER_HOST_MAX {
         let dir = workers.join(format!("{host}-{n}"));
         migrate_legacy_dir(&workers.join(n.to_string()), &dir);
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-        made.map_err(|source| FileError::new(&dir, source))?;
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        created.map_err(|source| FileError::new(&dir, source))?;
         if let Ok(lock) = DirLock::acquire(&dir) {
             return Ok((dir, lock));
         }
@@ -103,17 +105,17 @@ pub fn lock_unused_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
 }
 
 /// Migrates an unused state directory from an earlier release, whose paths had no host name.
-fn migrate_legacy_dir(former: &Path, dir: &Path) {
-    if former.exists()
+fn migrate_legacy_dir(legacy: &Path, dir: &Path) {
+    if legacy.exists()
         && !dir.exists()
-        && let Ok(_lock) = DirLock::acquire(former)
+        && let Ok(_lock) = DirLock::acquire(legacy)
     {
         // If the rename fails, the worker starts with an empty cache.
-        fs::rename(former, dir).ok();
+        fs::rename(legacy, dir).ok();
     }
 }
 
-/// Running workers hold every state directory.
+/// All default state directories are in use.
 #[derive(Debug, thiserror::Error)]
 #[error("too many workers of yours run on this host; give this worker a --state-dir")]
 struct TooManyWorkers;
@@ -124,7 +126,7 @@ impl Diagnostic for TooManyWorkers {
     }
 }
 
-/// Workers of one user on one host that may run without `--state-dir`.
+/// Maximum number of workers per user and host that can run without `--state-dir`.
 const WORKERS_PER_HOST_MAX: u32 = 1_024;
 
 #[cfg(test)]
@@ -134,14 +136,14 @@ mod tests {
     #[test]
     fn the_directory_of_an_earlier_release_is_taken_over_once_it_is_free() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (former, new) = (dir.path().join("1"), dir.path().join("node7-1"));
-        fs::create_dir(&former).expect("a directory");
-        fs::write(former.join("cached"), "a file").expect("a disk");
-        let used = DirLock::acquire(&former).expect("nobody has it");
-        migrate_legacy_dir(&former, &new);
+        let (legacy, new) = (dir.path().join("1"), dir.path().join("node7-1"));
+        fs::create_dir(&legacy).expect("a directory");
+        fs::write(legacy.join("cached"), "a file").expect("a disk");
+        let lock = DirLock::acquire(&legacy).expect("nobody has it");
+        migrate_legacy_dir(&legacy, &new);
         assert!(!new.exists());
-        drop(used);
-        migrate_legacy_dir(&former, &new);
-        assert!(new.join("cached").exists() && !former.exists());
+        drop(lock);
+        migrate_legacy_dir(&legacy, &new);
+        assert!(new.join("cached").exists() && !legacy.exists());
     }
 }

@@ -1,7 +1,7 @@
 //! Tests that an unoptimised build prints a warning only where speed matters.
 //!
-//! Because this package has an integration test, `cargo test --workspace` also builds the `muster`
-//! executable, which the tests of the libraries need.
+//! This integration test also makes `cargo test --workspace` build the `muster` executable, which
+//! the library crates' tests need.
 
 use std::process::Command;
 

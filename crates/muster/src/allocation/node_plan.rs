@@ -20,7 +20,7 @@ use crate::host_capacity::HostCapacity;
 /// What each node needs to start its worker.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct NodePlan {
-    /// The addresses of the foreman, with commas between them.
+    /// The foreman's addresses, separated by commas.
     pub parent: String,
     /// The foreman's site.
     pub site: String,
@@ -31,7 +31,7 @@ pub struct NodePlan {
 }
 
 impl NodePlan {
-    /// A plan with the environment of this process.
+    /// Creates a plan with this process's environment.
     pub fn new(parent: String, site: String) -> NodePlan {
         let is_common = |name: &OsString| name.to_str().is_none_or(is_same_on_all_nodes);
         let environment = env::vars_os().filter(|(name, _)| is_common(name)).collect();
@@ -46,13 +46,13 @@ impl NodePlan {
 
 /// Whether an environment variable has the same value on every node of the job.
 pub fn is_same_on_all_nodes(name: &str) -> bool {
-    // Slurm gives each node all its variables; the other systems do not.
+    // Slurm needs no entries here, because it sets all its variables on each node itself.
     const OF_WHOLE_JOB: &str =
         "PBS_O_ PBS_JOBID PBS_JOBNAME PBS_ARRAY SGE_O_ SGE_TASK_ JOB_ID JOB_NAME";
-    !is_job_variable(name) || OF_WHOLE_JOB.split(' ').any(|start| name.starts_with(start))
+    !is_job_variable(name) || OF_WHOLE_JOB.split(' ').any(|prefix| name.starts_with(prefix))
 }
 
-/// The directory of a plan.
+/// The shared directory that holds the plan, the keys and one file per node.
 #[derive(Debug)]
 pub struct PlanDir(pub PathBuf);
 
@@ -99,7 +99,7 @@ impl PlanDir {
         }
     }
 
-    /// Returns what the nodes have recorded so far.
+    /// Returns the capacities that the nodes have recorded so far.
     pub fn capacities(&self) -> Vec<HostCapacity> {
         let entries = fs::read_dir(self.0.join(NODES))
             .into_iter()
@@ -109,8 +109,8 @@ impl PlanDir {
         entries.filter_map(|entry| read(entry.path())).collect()
     }
 
-    /// Tells the nodes to stop their workers, by truncating the plan. NFS shows a changed file at
-    /// the next `open`, but a new file only much later.
+    /// Tells the nodes to stop their workers. It truncates the plan instead of creating a stop
+    /// file, because NFS shows a change at the next `open`, but a new file only much later.
     pub fn stop(&self) {
         // If this fails, the workers still exit once they lose their foreman.
         File::create(self.0.join(PLAN)).ok();

@@ -62,7 +62,7 @@ impl AfterArgs {
         selections.iter().all(|text| text.is_none()) && self.input_from.is_empty()
     }
 
-    /// Returns the outputs that the tasks wait for.
+    /// Returns the dependencies that `--input-from` creates.
     pub fn outputs(&self) -> impl Iterator<Item = TaskDependency> {
         self.input_from.iter().map(|(task, kind)| {
             TaskDependency::Common(Dependency {
@@ -73,10 +73,10 @@ impl AfterArgs {
         })
     }
 
-    /// Returns what the tasks wait for.
+    /// Resolves all dependency options against the master's tasks.
     ///
     /// # Errors
-    /// A selection is wrong, or names tasks that do not exist.
+    /// Fails if a selection is invalid or names tasks that do not exist.
     pub fn dependencies(
         &self,
         master: &MasterAddressArgs,
@@ -87,21 +87,21 @@ impl AfterArgs {
             (&self.after_end, DependencyKind::Ended),
             (&self.after_failure, DependencyKind::Failed),
         ];
-        let mut found = Vec::new();
+        let mut dependencies = Vec::new();
         if self.is_empty() {
-            return Ok(found);
+            return Ok(dependencies);
         }
         let numbering = master.with_client(async |client| Ok(client.numbering().await?))?;
         // Keeps the user's order, because `--after-each` pairs tasks by position.
         let ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
-            let named = TaskSelector::parse_at(text, master)?.ranges(name)?;
+            let selected_ranges = TaskSelector::parse_at(text, master)?.ranges(name)?;
             let existing = existing_tasks(text, name, &numbering)?;
-            let mut ends = named.iter().map(|(_, last)| *last);
-            // `all` means the tasks that exist now.
+            let mut ends = selected_ranges.iter().map(|(_, last)| *last);
+            // Skip the open-ended range of `all`, which means the tasks that exist now.
             if let Some(task) = ends.find(|last| last.0 != u64::MAX && !existing.contains(*last)) {
                 return Err(BadSelector::Unknown { task }.into());
             }
-            Ok(named
+            Ok(selected_ranges
                 .into_iter()
                 .flat_map(|range| existing.present_in(range))
                 .collect())
@@ -109,28 +109,28 @@ impl AfterArgs {
         for (text, kind) in common {
             for (first, last) in text.as_deref().map_or(Ok(Vec::new()), ranges_of)? {
                 let kind = kind.clone();
-                found.push(TaskDependency::Common(Dependency { first, last, kind }));
+                dependencies.push(TaskDependency::Common(Dependency { first, last, kind }));
             }
         }
         if let Some(text) = &self.after_each {
-            found.push(TaskDependency::Each(ranges_of(text)?));
+            dependencies.push(TaskDependency::Each(ranges_of(text)?));
         }
         let producers = Vec::from_iter(self.input_from.iter().map(|(task, _)| TaskId(*task)));
         check_single_tasks(&producers, name, &numbering)?;
-        found.extend(self.outputs());
-        let needed = found.iter().flat_map(TaskDependency::successes).collect();
-        master.with_client(async |client| warn_of_failed_predecessors(client, &needed).await)?;
-        Ok(found)
+        dependencies.extend(self.outputs());
+        let predecessors = dependencies.iter().flat_map(TaskDependency::successes).collect();
+        master.with_client(async |client| warn_of_failed_predecessors(client, &predecessors).await)?;
+        Ok(dependencies)
     }
 }
 
-/// Warns of predecessors that cannot succeed any more. This happens, for example, when a user corrects
-/// a step and `here` now selects the failed version of that step.
+/// Warns of predecessors that can no longer succeed. This happens, for example, when a user
+/// corrects a step, but the selector `here` still matches the step's failed version.
 async fn warn_of_failed_predecessors(
     client: &Client,
-    needed: &TaskSet,
+    predecessors: &TaskSet,
 ) -> Result<(), CommandError> {
-    let states = client.task_states(needed).await?.into_iter();
+    let states = client.task_states(predecessors).await?.into_iter();
     let failed =
         states.filter(|found| matches!(found.state, KnownState::Failed | KnownState::Cancelled));
     let Some((first, last)) = failed
@@ -139,10 +139,11 @@ async fn warn_of_failed_predecessors(
     else {
         return Ok(());
     };
-    // A dependency follows the retry of its task. The first page of records is enough for a warning.
+    // Ignore retried tasks, because their dependents wait for the retry instead. The first page of
+    // records is enough for a warning.
     let mut records = client.list_tasks(first, last).await?.unwrap_or_default();
     records.retain(|record| {
-        needed.contains(record.task)
+        predecessors.contains(record.task)
             && record.retried_as.is_none()
             && matches!(record.state, TaskState::Failed | TaskState::Cancelled)
     });

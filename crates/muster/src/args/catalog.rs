@@ -30,19 +30,19 @@ pub struct CatalogAddressArgs {
 impl CatalogAddressArgs {
     /// Returns the addresses, if there are any. An empty `MUSTER_CATALOG` counts as none.
     pub fn replicas(&self) -> Option<Vec<String>> {
-        let named = self.catalog.iter().filter(|address| !address.is_empty());
-        let named: Vec<String> = named.cloned().collect();
-        (!named.is_empty()).then_some(named)
+        let addresses = self.catalog.iter().filter(|address| !address.is_empty());
+        let addresses: Vec<String> = addresses.cloned().collect();
+        (!addresses.is_empty()).then_some(addresses)
     }
 
-    /// Returns the replicas given as options, or else the replicas from the token with which the
-    /// host of `keys` joined.
+    /// Returns the addresses from `--catalog`, or else the addresses that `muster join` saved with
+    /// `keys`.
     pub fn replicas_or_joined(&self, keys: Option<&Path>) -> Option<Vec<String>> {
         self.replicas().or_else(|| joined::catalog(keys))
     }
 }
 
-/// The way in which a command connects to the catalog.
+/// Options for connecting to the catalog.
 #[derive(Args, Debug)]
 pub struct CatalogClientArgs {
     #[command(flatten)]
@@ -83,7 +83,7 @@ impl CatalogClientArgs {
     }
 }
 
-/// The way in which a command reads from the catalog.
+/// Options for reading from the catalog.
 #[derive(Args, Debug)]
 pub struct CatalogReadArgs {
     /// Accept an outdated answer from any replica, even if most replicas are unreachable
@@ -100,7 +100,7 @@ impl CatalogReadArgs {
     /// Lists all items of one kind.
     ///
     /// # Errors
-    /// The catalog does not answer.
+    /// Fails if the catalog does not answer.
     pub fn list(&self, kind: KeyKind) -> Result<Vec<NamedItem>, CommandError> {
         let filter = Filter {
             kind,
@@ -111,7 +111,7 @@ impl CatalogReadArgs {
         })
     }
 
-    /// Returns how old an answer may be.
+    /// Returns the read consistency that `--stale` selects.
     pub fn freshness(&self) -> Freshness {
         if self.stale {
             Freshness::Stale
@@ -121,7 +121,7 @@ impl CatalogReadArgs {
     }
 }
 
-/// No option and no variable gives the addresses of the catalog.
+/// Neither `--catalog` nor `MUSTER_CATALOG` is set.
 #[derive(Debug, thiserror::Error)]
 #[error("the catalog's address is unknown: pass --catalog ADDR:PORT, or set MUSTER_CATALOG")]
 pub struct NoCatalog;

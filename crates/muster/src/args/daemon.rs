@@ -15,7 +15,7 @@ use muster_transport::keys::JoinedHost;
 use super::catalog::CatalogAddressArgs;
 use crate::args::values::parse_size;
 
-/// Options of every standing process.
+/// Options common to all daemons.
 #[derive(Args, Debug)]
 pub struct DaemonArgs {
     /// Address and port to listen on; port 0 reuses the previous port, or picks a free port
@@ -43,7 +43,8 @@ pub struct DaemonArgs {
 }
 
 impl DaemonArgs {
-    /// Tells whether the process belongs to an embedded federation.
+    /// Returns whether the process belongs to an embedded federation, that is, to the temporary
+    /// daemons that a command starts for its own use.
     pub fn is_embedded(&self) -> bool {
         self.with_parent.is_some()
     }
@@ -51,7 +52,7 @@ impl DaemonArgs {
     /// Returns the daemon's options. `listen` is the default address.
     ///
     /// # Errors
-    /// There is no directory for keys, or the system refuses to bind the process to its parent.
+    /// Fails if the key directory is unknown, or the parent-death signal cannot be set.
     pub fn options(
         &self,
         state_dir: PathBuf,
@@ -85,21 +86,22 @@ impl DaemonArgs {
         })
     }
 
-    /// Returns the directory of the keys.
+    /// Returns the key directory.
     ///
     /// # Errors
-    /// There is no home directory.
+    /// Fails if `--keys` is not given and there is no home directory.
     pub fn keys_dir(&self) -> Result<PathBuf, CommandError> {
         // An empty `MUSTER_KEYS` is treated as unset.
-        let given = self.keys.clone();
-        let given = given.filter(|keys| !keys.as_os_str().is_empty());
-        Ok(given.map_or_else(dirs::keys, Ok)?)
+        let explicit_dir = self.keys.clone();
+        let explicit_dir = explicit_dir.filter(|keys| !keys.as_os_str().is_empty());
+        Ok(explicit_dir.map_or_else(dirs::keys, Ok)?)
     }
 
-    /// Returns the masters and foremen by which this host has joined a federation; none if it has not.
+    /// Returns the addresses of the masters and foremen that `muster join` saved. The list is empty
+    /// if this host has not joined a federation.
     ///
     /// # Errors
-    /// There is no directory for keys, or they cannot be read.
+    /// Fails if the key directory is unknown or unreadable.
     pub fn addresses_of_join(&self) -> Result<Vec<String>, CommandError> {
         let joined = JoinedHost::open(&self.keys_dir()?)?;
         Ok(joined.map_or_else(Vec::new, |joined| joined.parents()))
@@ -108,7 +110,7 @@ impl DaemonArgs {
     /// Like `options`, but with an explicit key directory.
     ///
     /// # Errors
-    /// The system refuses to bind the process to its parent.
+    /// Fails if the parent-death signal cannot be set.
     pub fn options_with_keys(
         &self,
         keys_dir: PathBuf,
@@ -119,13 +121,13 @@ impl DaemonArgs {
             exit_with_parent(parent)?;
             muster_store::disable_syncs();
         } else {
-            let is_named =
+            let is_custom_dir =
                 |dir: &&PathBuf| dir.is_dir() && dirs::default_keys().ok().as_ref() != Some(*dir);
-            let named = self
+            let hidden_dirs = self
                 .state_dir
                 .iter()
-                .chain([&keys_dir].into_iter().filter(is_named));
-            named.for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
+                .chain([&keys_dir].into_iter().filter(is_custom_dir));
+            hidden_dirs.for_each(|dir| muster_deploy::task_protection::register_hidden_dir(dir));
         }
         Ok(DaemonOptions {
             state_dir,
@@ -145,7 +147,7 @@ impl DaemonArgs {
     }
 }
 
-/// The way in which files reach a master, foreman or worker.
+/// File transfer options for a master, foreman or worker.
 #[derive(Args, Clone, Debug)]
 pub struct LinkArgs {
     /// Limit file transfers on each network link to this many bytes per second in each direction.
@@ -174,12 +176,12 @@ impl LinkArgs {
 }
 
 fn parse_rate(text: &str) -> Result<LinkRate, String> {
-    let least = LinkRate::MIN / 1024;
+    let minimum_kib = LinkRate::MIN / 1024;
     let bytes = parse_size(text).map_err(|error| error.to_string())?;
-    LinkRate::new(bytes).ok_or_else(|| format!("the minimum is {least}K per second"))
+    LinkRate::new(bytes).ok_or_else(|| format!("the minimum is {minimum_kib}K per second"))
 }
 
-/// The way in which a master or foreman registers with the catalog.
+/// Options for registering a master or foreman with the catalog.
 #[derive(Args, Debug)]
 pub struct DiscoveryArgs {
     #[command(flatten)]
@@ -191,12 +193,12 @@ pub struct DiscoveryArgs {
 }
 
 impl DiscoveryArgs {
-    /// Whether an option or a variable names the catalog.
+    /// Returns whether `--catalog` or `MUSTER_CATALOG` is set.
     pub fn is_given(&self) -> bool {
         self.catalog.replicas().is_some()
     }
 
-    /// Returns the options of discovery for a daemon that knows no catalog yet.
+    /// Returns the discovery settings for a daemon that has no catalog address yet.
     pub fn without_catalog(&self) -> Discovery {
         Discovery {
             catalog: Vec::new(),
@@ -204,7 +206,7 @@ impl DiscoveryArgs {
         }
     }
 
-    /// Returns the options of discovery, if there is a catalog.
+    /// Returns the discovery settings, or `None` if no catalog address is known.
     pub fn discovery(&self, keys: &Path) -> Option<Discovery> {
         self.catalog
             .replicas_or_joined(Some(keys))
@@ -218,11 +220,11 @@ impl DiscoveryArgs {
 /// Makes the system kill this process when its parent exits. Exits at once if the parent is not `parent`.
 ///
 /// # Errors
-/// The system refuses.
+/// Fails if the parent-death signal cannot be set.
 pub fn exit_with_parent(parent: Option<u32>) -> Result<(), DaemonError> {
-    let requested =
+    let result =
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL));
-    requested.map_err(|errno| DaemonError::System(errno.into()))?;
+    result.map_err(|errno| DaemonError::System(errno.into()))?;
     let actual = rustix::process::getppid().map(|pid| pid.as_raw_nonzero().get().unsigned_abs());
     if parent.is_some_and(|expected| actual != Some(expected)) {
         std::process::exit(0);

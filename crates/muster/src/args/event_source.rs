@@ -17,7 +17,7 @@ use tempfile::NamedTempFile;
 use super::MasterAddressArgs;
 use crate::task_list::TaskFilter;
 
-/// Where the events of a project are.
+/// Options that select an event log.
 #[derive(Args, Clone, Debug)]
 pub struct EventSource {
     /// A project name, a master's state directory, or `last` for the latest `muster run` on this
@@ -29,12 +29,12 @@ pub struct EventSource {
 }
 
 impl EventSource {
-    /// The events of a running master.
+    /// Selects the event log of a running master.
     pub fn of(master: MasterAddressArgs) -> EventSource {
         EventSource { of: None, master }
     }
 
-    /// The events of a project, of `last`, or in a directory or file.
+    /// Selects an event log by project name, by path, or with `last`.
     pub fn named(name: String, master: MasterAddressArgs) -> EventSource {
         EventSource {
             of: Some(name),
@@ -42,16 +42,16 @@ impl EventSource {
         }
     }
 
-    /// Returns the name of the project or run, and where its events are.
+    /// Returns the name of the project or run, and the location of its event log.
     ///
-    /// A file on this host may be a stale copy, so a master that an address or a catalog names is
-    /// asked first.
+    /// If the master's address or a catalog is known, the master is tried first, because a log on
+    /// this host may be a stale copy.
     ///
     /// # Errors
-    /// Nothing was named, and this host has several projects.
+    /// Fails if no project was given and this host has several.
     pub fn find(&self) -> Result<(String, LogLocation), CommandError> {
         let state = dirs::state()?;
-        let last = || {
+        let last_run = || {
             (
                 "last run".to_owned(),
                 LogLocation::File(state.join(LAST_RUN)),
@@ -59,20 +59,20 @@ impl EventSource {
         };
         let mut master = self.master.clone();
         let name = match self.of.as_deref() {
-            Some("last") => return Ok(last()),
-            // A directory without a log may just happen to be named like a project.
+            Some("last") => return Ok(last_run()),
+            // Ignore a directory that contains no log, because it may just share a project's name.
             Some(path) if Path::new(path).exists() && !log_in(Path::new(path)).is_dir() => {
                 return Ok((path.to_owned(), LogLocation::File(log_in(Path::new(path)))));
             }
             Some(project) => master.project.insert(project.to_owned()).clone(),
             None => match master.name() {
                 Ok(name) => name,
-                Err(_) if state.join(LAST_RUN).exists() => return Ok(last()),
+                Err(_) if state.join(LAST_RUN).exists() => return Ok(last_run()),
                 Err(error) => return Err(error),
             },
         };
-        let usual = || state.join("masters").join(&name);
-        let log = log_in(&state_dir_here(&name).unwrap_or_else(usual));
+        let default_dir = || state.join("masters").join(&name);
+        let log = log_in(&state_dir_here(&name).unwrap_or_else(default_dir));
         let has_catalog = master
             .catalog
             .replicas_or_joined(master.keys.as_deref())
@@ -81,8 +81,8 @@ impl EventSource {
             return Ok((name, LogLocation::Master(master)));
         }
         if master.master.is_some() || has_catalog {
-            let serves = async |client: &Client| Ok(client.stores_submits());
-            match master.with_client(serves) {
+            let serves_events = async |client: &Client| Ok(client.stores_submits());
+            match master.with_client(serves_events) {
                 Ok(true) => return Ok((name, LogLocation::Master(master))),
                 Ok(false) => {}
                 Err(_) => {
@@ -107,10 +107,10 @@ impl EventSource {
         }
     }
 
-    /// Reads the history of the project. A master that sends no events is asked for its tasks.
+    /// Reads the project's history. Falls back to the task list if the master serves no event log.
     ///
     /// # Errors
-    /// There is neither a log nor a master.
+    /// Fails if neither a log nor a master is available.
     pub fn history(&self) -> Result<(String, History), CommandError> {
         let (name, master) = match self.find()? {
             (name, LogLocation::File(path)) => return Ok((name, read_history(&path)?)),
@@ -134,17 +134,16 @@ impl EventSource {
     }
 }
 
-/// Where an event log is.
 #[derive(Debug)]
 pub enum LogLocation {
     File(PathBuf),
     Master(MasterAddressArgs),
 }
 
-/// A file with an event log.
+/// An event log that can be read on this host.
 #[derive(Debug)]
 pub enum LogFile {
-    /// The log itself.
+    /// The original log file.
     Own(PathBuf),
     /// A downloaded copy, which is deleted on drop.
     Copy(NamedTempFile),
@@ -159,19 +158,19 @@ impl LogFile {
     }
 }
 
-/// Copies the event log of a master as it is now; none if the master sends none.
+/// Downloads a snapshot of the master's event log. Returns `None` if the master serves no log.
 async fn download(client: &Client) -> Result<Option<NamedTempFile>, CommandError> {
-    let failed = |source| FileError::new(std::env::temp_dir(), source);
-    let mut copy = NamedTempFile::new().map_err(failed)?;
+    let to_file_error = |source| FileError::new(std::env::temp_dir(), source);
+    let mut copy = NamedTempFile::new().map_err(to_file_error)?;
     let mut position = LogPosition::default();
     loop {
         let Some(lines) = client.events(position).await? else {
             return Ok(None);
         };
         if lines.is_restart {
-            copy = NamedTempFile::new().map_err(failed)?;
+            copy = NamedTempFile::new().map_err(to_file_error)?;
         }
-        copy.write_all(lines.text.as_bytes()).map_err(failed)?;
+        copy.write_all(lines.text.as_bytes()).map_err(to_file_error)?;
         if lines.is_last {
             return Ok(Some(copy));
         }
@@ -188,7 +187,8 @@ pub fn read_history(path: &Path) -> Result<History, FileError> {
     read.map_err(|source| FileError::new(path, source))
 }
 
-/// Returns the log in a state directory, or in a directory that `run --keep` has printed, or `path` itself.
+/// Finds the log in a state directory or a directory printed by `run --keep`. Falls back to `path`
+/// itself.
 fn log_in(path: &Path) -> PathBuf {
     let inner = ["events.jsonl", "federation/master/events.jsonl"];
     let mut inner = inner.iter().map(|inner| path.join(inner));
@@ -213,5 +213,5 @@ impl Diagnostic for NoEvents {
     }
 }
 
-/// The events of the last `muster run`, in the state directory.
+/// Name of the file in the state directory that holds the last `muster run`'s events.
 pub const LAST_RUN: &str = "last-run.jsonl";

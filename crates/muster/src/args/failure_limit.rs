@@ -1,4 +1,4 @@
-//! The value of `--max-fails`: a number or a percentage.
+//! Parses `--max-fails` and `--halt`, which stop a run when too many tasks have failed.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -13,7 +13,7 @@ pub enum FailureLimit {
 }
 
 impl FailureLimit {
-    /// Returns the number of failures among `total` tasks that is tolerated.
+    /// Returns how many of `total` tasks may fail.
     pub fn of(self, total: u64) -> u64 {
         match self {
             FailureLimit::Count(count) => count,
@@ -25,17 +25,17 @@ impl FailureLimit {
 /// Parses a number or a percentage.
 ///
 /// # Errors
-/// A message for the command line.
+/// Returns a usage message if `text` is neither.
 pub fn parse_failure_limit(text: &str) -> Result<FailureLimit, String> {
-    let wrong = || "expected a number such as 0 or 10, or a percentage such as 5%".to_owned();
+    let syntax_error = || "expected a number such as 0 or 10, or a percentage such as 5%".to_owned();
     match text.strip_suffix('%') {
-        None => text.parse().map(FailureLimit::Count).map_err(|_| wrong()),
+        None => text.parse().map(FailureLimit::Count).map_err(|_| syntax_error()),
         Some(part) => {
             let percent = part
                 .parse()
                 .ok()
                 .filter(|part| (0.0..=100.0).contains(part));
-            percent.map(FailureLimit::Percent).ok_or_else(wrong)
+            percent.map(FailureLimit::Percent).ok_or_else(syntax_error)
         }
     }
 }
@@ -48,7 +48,7 @@ pub struct HaltCondition {
 }
 
 impl HaltCondition {
-    /// Returns the condition of `--max-fails`.
+    /// Creates a condition that stops running tasks at the limit, as `--max-fails` does.
     pub fn now(limit: FailureLimit) -> HaltCondition {
         HaltCondition {
             limit,
@@ -67,7 +67,7 @@ impl HaltCondition {
     }
 }
 
-/// The treatment of running tasks when too many have failed.
+/// What happens to running tasks when the failure limit is exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AtFailureLimit {
     /// Running tasks are told to exit.
@@ -79,9 +79,9 @@ pub enum AtFailureLimit {
 /// Parses GNU parallel's halt condition: `now,fail=1` or `soon,fail=10%`.
 ///
 /// # Errors
-/// A message for the command line.
+/// Returns a usage message if `text` has neither form.
 pub fn parse_halt(text: &str) -> Result<HaltCondition, String> {
-    let wrong = || {
+    let syntax_error = || {
         "expected now,fail=N or now,fail=P%, which tells running tasks to exit, or soon,fail=N, \
          which lets them finish"
             .to_owned()
@@ -89,13 +89,13 @@ pub fn parse_halt(text: &str) -> Result<HaltCondition, String> {
     let (running_tasks, condition) = match text.split_once(',') {
         Some(("now", condition)) => (AtFailureLimit::Stopped, condition),
         Some(("soon", condition)) => (AtFailureLimit::Kept, condition),
-        Some(_) | None => return Err(wrong()),
+        Some(_) | None => return Err(syntax_error()),
     };
     let limit = match condition.strip_prefix("fail=").map(parse_failure_limit) {
-        // `--max-fails` counts the failures that are tolerated.
+        // Subtract one, because `fail=N` halts at the Nth failure, so it tolerates N - 1.
         Some(Ok(FailureLimit::Count(count @ 1..))) => FailureLimit::Count(count - 1),
         Some(Ok(limit @ FailureLimit::Percent(_))) => limit,
-        Some(_) | None => return Err(wrong()),
+        Some(_) | None => return Err(syntax_error()),
     };
     Ok(HaltCondition {
         limit,
@@ -116,15 +116,15 @@ mod tests {
             ("soon,fail=1", AtFailureLimit::Kept),
         ] {
             let limit = FailureLimit::Count(0);
-            let wanted = HaltCondition {
+            let expected = HaltCondition {
                 limit,
                 running_tasks,
             };
-            assert_eq!(parse_halt(text), Ok(wanted));
+            assert_eq!(parse_halt(text), Ok(expected));
         }
         assert!(parse_halt("soon,done=1").is_err() && parse_halt("now,fail=0").is_err());
-        for wrong in ["", "-1", "%", "101%", "x%", "NaN%"] {
-            assert!(parse_failure_limit(wrong).is_err(), "{wrong:?}");
+        for invalid in ["", "-1", "%", "101%", "x%", "NaN%"] {
+            assert!(parse_failure_limit(invalid).is_err(), "{invalid:?}");
         }
     }
 }

@@ -1,11 +1,11 @@
-//! Finds the journal that an argument names.
+//! Locates a master's state directory and journal.
 
 use std::path::{Path, PathBuf};
 
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::CommandError;
 
-/// Returns the state directory that a project's master has without `--state-dir`.
+/// Returns the state directory that a project's master uses if `--state-dir` is not given.
 pub fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
     Ok(dirs::state()?.join("masters").join(project))
 }

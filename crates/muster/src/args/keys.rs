@@ -1,4 +1,4 @@
-//! The option that names the directory of the federation's keys.
+//! The `--keys` option, which sets the directory that holds the federation's keys.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,7 @@ use muster_frontend::records::dirs;
 use muster_proto::diagnostic::CommandError;
 use muster_transport::identity::Authority;
 
-/// Where the keys are.
+/// The `--keys` option.
 #[derive(Args, Debug)]
 pub struct KeysArgs {
     /// Directory of the federation's keys
@@ -16,13 +16,13 @@ pub struct KeysArgs {
 }
 
 impl KeysArgs {
-    /// Returns the directory.
+    /// Returns the key directory. An empty value selects the default.
     ///
     /// # Errors
-    /// There is no home directory.
+    /// Fails if `--keys` is not given and there is no home directory.
     pub fn dir(&self) -> Result<PathBuf, CommandError> {
-        let given = self.keys.clone();
-        Ok(given
+        let explicit_dir = self.keys.clone();
+        Ok(explicit_dir
             .filter(|keys| !keys.as_os_str().is_empty())
             .map_or_else(dirs::keys, Ok)?)
     }

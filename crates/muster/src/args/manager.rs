@@ -62,11 +62,12 @@ pub struct ManagerListenArgs {
     pub priority: i32,
 }
 
-/// Set for each option, because `next_help_heading` would also cover the options of the command.
+/// The `--help` heading. It is set on each option, because `next_help_heading` would also apply to
+/// the enclosing command's options.
 const HEADING: &str = "Workers that connect to this command";
 
 impl ManagerListenArgs {
-    /// Returns how the command's own master listens.
+    /// Returns the listen options for the master that this command starts.
     pub fn listen_options(&self) -> ListenOptions {
         ListenOptions {
             port: self.port,
@@ -76,7 +77,7 @@ impl ManagerListenArgs {
         }
     }
 
-    /// Returns how jobs are scheduled.
+    /// Returns the scheduling policy for the jobs.
     pub fn policy(&self) -> Result<Policy, Unsupported> {
         let algorithm = match &self.schedule {
             None => Algorithm::FirstCome,

@@ -1,4 +1,4 @@
-//! Options that name a running master.
+//! Options that select a running master, and helpers that connect to it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ pub struct MasterAddressArgs {
 }
 
 impl MasterAddressArgs {
-    /// Returns the options of a command that may also ask the master of a running `muster run`.
+    /// Returns a copy of the options that can also select the master of an active `muster run`.
     #[must_use]
     pub fn with_runs(&self) -> MasterAddressArgs {
         MasterAddressArgs {
@@ -61,7 +61,7 @@ impl MasterAddressArgs {
     /// Returns the master's name in files and JSON: the project, or else the address as given.
     ///
     /// # Errors
-    /// No project was given, and this host has none or several.
+    /// Fails if no project was given, and this host has none or several.
     pub fn name(&self) -> Result<String, CommandError> {
         self.location().name()
     }
@@ -69,12 +69,12 @@ impl MasterAddressArgs {
     /// Connects to the master. The connection survives interruptions of up to `reconnect_timeout`.
     ///
     /// # Errors
-    /// The master is not found, cannot be reached, or refuses.
+    /// Fails if the master is not found, is unreachable, or rejects the connection.
     pub async fn connect(&self, reconnect_timeout: Duration) -> Result<Client, CommandError> {
         self.location().connect(reconnect_timeout).await
     }
 
-    /// Runs `action` with the address at which the master answers, and with the user's certificate.
+    /// Connects, and runs `action` with the master's address and the user's credentials.
     ///
     /// # Errors
     /// Returns the errors of [`MasterAddressArgs::connect`] and of `action`.

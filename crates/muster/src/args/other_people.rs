@@ -1,4 +1,5 @@
-//! Asks an owner before `all` selects the tasks of other people.
+//! Asks the project's owner for confirmation before the selector `all` affects other people's
+//! tasks.
 
 use muster_frontend::{Client, TaskRange};
 use muster_proto::Role;
@@ -10,7 +11,8 @@ use muster_transport::runtime::spawn_blocking;
 use super::describe_tasks;
 use crate::output::confirm;
 
-/// Tells an owner which open tasks among `all` belong to other people. Returns the confirmed tasks.
+/// Asks `question` if the user is the owner and `all` includes other people's unfinished tasks.
+/// Returns `all`, or only the user's own unfinished tasks if the user declines.
 pub async fn confirm_others(
     client: &Client,
     all: Vec<TaskRange>,
@@ -23,27 +25,27 @@ pub async fn confirm_others(
     let issued = all.iter().flat_map(|range| numbering.issued_in(*range));
     let issued: TaskSet = issued.map(|issued| issued.range()).collect();
     let states = client.durable_states(&issued).await?.unwrap_or_default();
-    let open = states
+    let unfinished = states
         .iter()
         .filter(|tasks| tasks.state == KnownState::Open);
-    let [own, others] = [true, false].map(|is_own| {
+    let [own_tasks, other_tasks] = [true, false].map(|is_own| {
         Vec::from_iter(
-            open.clone()
+            unfinished.clone()
                 .filter(|tasks| tasks.is_own == is_own)
                 .map(|tasks| tasks.range),
         )
     });
-    if others.is_empty() {
+    if other_tasks.is_empty() {
         return Ok(all);
     }
     eprintln!(
         " `all` includes tasks of other people: {}",
-        describe_tasks(&others)
+        describe_tasks(&other_tasks)
     );
     let answer = spawn_blocking(move || confirm(question)).await;
     Ok(if matches!(answer, Ok(None | Some(true))) {
         all
     } else {
-        own
+        own_tasks
     })
 }

@@ -1,4 +1,4 @@
-//! Options of workflow commands that say where their jobs run.
+//! Options that select where a workflow command, such as `muster makeflow`, runs its jobs.
 
 use clap::Args;
 use muster_engine::{Place, Unsupported, Workers};
@@ -43,7 +43,7 @@ pub struct PlaceArgs {
     pub local_cores: Option<usize>,
 }
 
-/// Options for debugging, without a meaning here.
+/// Debug options that are accepted for compatibility and ignored.
 #[derive(Args, Clone, Debug)]
 pub struct DebugArgs {
     /// Accepted for compatibility and ignored.
@@ -61,12 +61,12 @@ impl PlaceArgs {
     /// Returns where jobs run.
     ///
     /// # Errors
-    /// The batch system or the schedule is not supported.
+    /// Fails if the batch system or the scheduling algorithm is not supported.
     pub fn place(&self) -> Result<Place, Unsupported> {
         let workers = match self.batch_type.as_str() {
             "local" => Workers::None,
             "wq" | "work_queue" => Workers::External,
-            // TaskVine's workers speak another protocol.
+            // Use local workers, because Muster does not speak the TaskVine protocol.
             "vine" => Workers::Local,
             "slurm" | "sge" | "uge" | "pbs" | "condor" => Workers::Batch {
                 system: self.batch_type.clone(),

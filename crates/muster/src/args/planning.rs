@@ -1,4 +1,7 @@
-//! The options of `run` and `submit` that choose which tasks run, or only show them.
+//! The `--resume*` and `--dry-run` options of `run` and `submit`.
+//!
+//! A resume consults the records that this computer keeps of earlier runs, and skips the tasks that
+//! need not run again.
 
 use std::sync::Arc;
 
@@ -42,20 +45,20 @@ pub struct PlanningArgs {
     pub replay: Option<Replay>,
 }
 
-/// A recorded command that runs again, for its unfinished tasks only.
+/// A recorded command that `muster retry --run` repeats, limited to its unfinished tasks.
 #[derive(Debug)]
 pub struct Replay {
     pub run: UnfinishedRun,
-    /// The options of `muster retry` that override those of the command.
+    /// Options given to `muster retry` that override the original command's options.
     pub changes: OptionChanges,
-    /// The latest retries of the tasks that the run waited for.
+    /// The run's dependencies, updated to each predecessor's latest retry.
     pub dependencies: Vec<TaskDependency>,
     /// The predecessors whose results a later run has delivered.
     pub replaced: TaskSet,
 }
 
 impl PlanningArgs {
-    /// Returns which earlier outcomes let a task be skipped.
+    /// Returns the resume mode, which determines the tasks to skip.
     pub fn resumed(&self) -> Resumed {
         match (self.resume_failed, self.resume) {
             _ if self.replay.is_some() => Resumed::Succeeded,
@@ -71,7 +74,8 @@ impl PlanningArgs {
         self.dry_run && self.resumed() == Resumed::Nothing
     }
 
-    /// Applies the options of `muster retry --run`, such as `--memory`, and the tasks of a recorded map.
+    /// For `muster retry --run`, applies overrides such as `--memory` to `spec`. If the run was a
+    /// library's `map` call, first rebuilds `spec` from the recorded call.
     pub fn override_options(&self, spec: &mut EnsembleSpec) {
         if let Some(Replay { changes, run, .. }) = &self.replay {
             if let Some(map) = &run.map {
@@ -92,7 +96,7 @@ impl PlanningArgs {
     /// they would now select other tasks.
     ///
     /// # Errors
-    /// A selection is wrong, or the master cannot be reached.
+    /// Fails if a selection is invalid, or the master is unreachable.
     pub fn dependencies(
         &self,
         after: &AfterArgs,
@@ -109,7 +113,7 @@ impl PlanningArgs {
     /// their predecessors or by unsuccessful earlier tasks.
     ///
     /// # Errors
-    /// The master cannot be reached, or another command is working on some of the tasks.
+    /// Fails if the master is unreachable, or another command is working on some of the tasks.
     pub fn complete(
         &self,
         plan: &mut RunPlan,
@@ -123,18 +127,19 @@ impl PlanningArgs {
                 .skip_predecessors(replay.replaced.clone());
         }
         print_warnings(warn_of_failed_outputs(&plan.start, &plan.ensemble));
-        let kept = match self.resumed() {
+        let kept_tasks = match self.resumed() {
             Resumed::Nothing => KeptTasks::default(),
             Resumed::Ended | Resumed::Succeeded | Resumed::Unchanged => {
                 self.resume(plan, master)?.decide(plan, logged)?
             }
         };
-        print_warnings(kept.save_overwritten(self.dry_run)?);
+        print_warnings(kept_tasks.save_overwritten(self.dry_run)?);
         if !self.dry_run {
-            kept.unnamed.mark_reported()?;
+            kept_tasks.unnamed.mark_reported()?;
         }
-        // Any file of the directory may be the cause, such as the log of `tee`.
-        if let Some(path) = kept
+        // Name the changed file, because it can be any file in the directory, even a log that `tee`
+        // writes.
+        if let Some(path) = kept_tasks
             .changed_input
             .as_ref()
             .filter(|_| self.resume_changed && plan.ensemble.returns_whole_directory())
@@ -145,7 +150,7 @@ impl PlanningArgs {
             );
         }
         if plan.ensemble.task_count() == 0 {
-            return Ok(kept);
+            return Ok(kept_tasks);
         }
         plan.ensemble_mut().find_saved_files()?;
         if !after.is_empty() {
@@ -154,7 +159,7 @@ impl PlanningArgs {
                 plan.ensemble_mut().find_passed_files(client, &mut records)
             })?;
         }
-        Ok(kept)
+        Ok(kept_tasks)
     }
 
     fn resume(
@@ -164,21 +169,22 @@ impl PlanningArgs {
     ) -> Result<Resume, CommandError> {
         let mut resume = Resume::read(plan, self.resumed())?;
         if !plan.start.master.is_empty() {
-            // `last` and `here` need the master's numbers of the skipped tasks. But a `muster run`
-            // that has nothing to do also succeeds while the project is down.
+            // Always try the master, because the selectors `last` and `here` need its IDs for the
+            // skipped tasks. But ignore a failure if a `muster run` has nothing to do, so that it
+            // succeeds while the project is down.
             let is_optional = !resume.needs_master(plan) && !plan.start.job_log.is_empty();
-            let ask = async |client: &Client| {
+            let query_master = async |client: &Client| {
                 if plan.ensemble.has_destinations() && !self.dry_run {
                     resume.store_kept_outputs(client).await?;
                 }
                 resume.ask(client, plan).await
             };
-            match master.with_client(ask) {
+            match master.with_client(query_master) {
                 Err(_) if is_optional => {}
                 Err(error) if self.dry_run => print_warnings([format!(
                     "only the records of this computer are used: {error}"
                 )]),
-                asked => asked?,
+                result => result?,
             }
         }
         for name in resume.other_masters(plan) {
@@ -189,7 +195,7 @@ impl PlanningArgs {
                 ..master.clone()
             };
             match other.with_client(async |client| Ok(resume.check_other_master(client).await)) {
-                Ok(checked) => checked?,
+                Ok(check_result) => check_result?,
                 Err(_) => print_warnings([format!(
                     "some of these tasks were submitted to {name}, which does not answer; they may run there too"
                 )]),
@@ -201,7 +207,7 @@ impl PlanningArgs {
     /// Prints the tasks of a dry run. Contacts the master only for inputs that are stored at sites.
     ///
     /// # Errors
-    /// An input cannot be read.
+    /// Fails if an input cannot be read.
     pub fn print_tasks(
         &self,
         mut plan: RunPlan,

@@ -1,4 +1,4 @@
-//! Options of commands that receive the outcomes of tasks.
+//! Options for commands that wait for tasks and download their outputs.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use muster_proto::Span;
 
 use crate::args::values::parse_span;
 
-/// The way in which outcomes are received.
+/// Options for receiving task outcomes.
 #[derive(Args, Debug)]
 pub struct ReceiveArgs {
     /// Directory to download outputs to [default: the --output-dir of `muster submit`; each task's

@@ -1,4 +1,5 @@
-//! The option that names a recorded run, for commands that show a task after its delivery.
+//! The `--run` option, which looks up a task in this computer's record of an earlier `muster run`
+//! or `muster submit` instead of at a master.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use muster_proto::diagnostic::{CommandError, Diagnostic};
 use super::MasterAddressArgs;
 use super::task_selector::current_directory;
 
-/// A run of this computer.
+/// Selects a run recorded on this computer.
 #[derive(Clone, Copy, Debug)]
 pub enum RunName {
     Number(u64),
@@ -42,7 +43,7 @@ impl RunName {
     /// Opens the run's record without loading its tasks.
     ///
     /// # Errors
-    /// There is no record, or it cannot be read.
+    /// Fails if the record is missing or unreadable.
     pub fn open(self, state: &Path) -> Result<RunRecord, CommandError> {
         let number = self.number(state);
         Ok(RunRecord::open(state, number)?.ok_or(NotRecorded::Run(number))?)
@@ -70,7 +71,7 @@ impl RecordedRunArgs {
     /// master, the last run is selected by default, provided that it was a local run.
     ///
     /// # Errors
-    /// The record cannot be read, or lacks the task.
+    /// Fails if the record is unreadable or lacks the task.
     pub fn find(
         &self,
         text: &str,
@@ -92,15 +93,16 @@ impl RecordedRunArgs {
                 Ok(_) | Err(_) => return Ok(None),
             },
         };
-        let end = find_task(&mut run, text)?.ok_or_else(|| NotRecorded::Task {
+        let entry = find_task(&mut run, text)?.ok_or_else(|| NotRecorded::Task {
             run: run.number,
             task: text.to_owned(),
         })?;
-        Ok(Some((run.number, end)))
+        Ok(Some((run.number, entry)))
     }
 }
 
-/// Whether a run used an embedded federation. Old records show this only in their tasks.
+/// Returns whether a run was local, that is, started its own master. For old records, this requires
+/// reading their tasks.
 fn is_local(run: &RunRecord) -> Result<bool, CommandError> {
     Ok(run.start.master.is_empty()
         && (run.start.has_fingerprints
@@ -123,20 +125,21 @@ fn has_local_run_just_failed() -> bool {
     })
 }
 
-/// Finds task `2` by its position in the run's arguments, and `t2` by the name that a local run's
-/// failure report printed. The two differ after a resume or with `--shuf`.
+/// Looks up a task in a run. A plain number such as `2` is a position in the run's arguments,
+/// whereas `t2` is the task ID from a local run's failure report. The two differ after a resume or
+/// with `--shuf`.
 fn find_task(run: &mut RunRecord, text: &str) -> Result<Option<TaskEntry>, CommandError> {
     let Ok(number) = text.strip_prefix('t').unwrap_or(text).parse::<u64>() else {
         return Ok(None);
     };
-    let ends = run.read_ends(&|end| end.number == number || end.task.0 == number)?;
-    let by_position = ends.iter().rfind(|end| end.number == number);
+    let entries = run.read_ends(&|entry| entry.number == number || entry.task.0 == number)?;
+    let by_position = entries.iter().rfind(|entry| entry.number == number);
     let is_local = is_local(run)?;
-    let reported = ends.iter().rfind(|end| is_local && end.task.0 == number);
+    let by_id = entries.iter().rfind(|entry| is_local && entry.task.0 == number);
     if text.starts_with('t') {
-        return Ok(reported.or(by_position).cloned());
+        return Ok(by_id.or(by_position).cloned());
     }
-    if reported.is_some_and(|end| end.number != number) {
+    if by_id.is_some_and(|entry| entry.number != number) {
         eprintln!(
             " note: {number} is a position in the run's arguments; write t{number} for the task that the run reported as t{number}"
         );
@@ -144,7 +147,7 @@ fn find_task(run: &mut RunRecord, text: &str) -> Result<Option<TaskEntry>, Comma
     Ok(by_position.cloned())
 }
 
-/// The records of this computer lack a run or a task.
+/// A run or task is missing from this computer's records.
 #[derive(Debug, thiserror::Error)]
 enum NotRecorded {
     #[error("run {0} has no record on this computer; `muster runs` lists the recorded runs")]

@@ -5,7 +5,7 @@ use muster_frontend::describe::task_options::values::{parse_name, parse_time};
 use muster_node::daemon::SiteGrace;
 use muster_proto::Span;
 
-/// The grace times of sites.
+/// The `--site-grace` option.
 #[derive(Args, Clone, Debug)]
 pub struct SiteGraceArgs {
     /// How long to wait for a disconnected site before running its tasks elsewhere. Applies to all
@@ -16,7 +16,7 @@ pub struct SiteGraceArgs {
 }
 
 impl SiteGraceArgs {
-    /// Returns the times that are set.
+    /// Returns the configured grace times. A later value overrides an earlier one.
     pub fn grace(&self) -> SiteGrace {
         let mut grace = SiteGrace::default();
         for (site, time) in &self.site_grace {

@@ -1,4 +1,4 @@
-//! The options of `muster submit`, which `muster retry` parses again.
+//! The options of `muster submit`. `muster retry` also uses them to parse a recorded command line.
 
 use clap::Args;
 use muster_frontend::describe::ensemble::{EnsembleSpec, TaskDependency};
@@ -50,8 +50,8 @@ pub struct SubmitArgs {
 }
 
 impl SubmitArgs {
-    /// Returns the ensemble that the options describe. The output directory goes into
-    /// `filled_texts`, because it may contain placeholders.
+    /// Returns the ensemble (the set of tasks) that the options describe. The output directory may
+    /// contain placeholders, so it is added to `filled_texts`, which are expanded for each task.
     pub fn spec(&self, in_place: Option<InPlace>) -> EnsembleSpec {
         let output_dir = os_text::encode(self.receive.output_dir().as_os_str().as_encoded_bytes());
         let mut spec = EnsembleSpec {
@@ -65,7 +65,7 @@ impl SubmitArgs {
     /// Plans the tasks of `spec` for the master `name`.
     ///
     /// # Errors
-    /// The description is invalid.
+    /// Fails if `spec` is invalid.
     pub fn plan(&self, spec: &EnsembleSpec, name: &str) -> Result<RunPlan, CommandError> {
         let mut plan = RunPlan::new(
             spec,
@@ -79,11 +79,11 @@ impl SubmitArgs {
         Ok(plan)
     }
 
-    /// Resolves the options to their current environment variables and predecessors at the master
-    /// `name`.
+    /// Returns the tasks' environment variables and their predecessors, as resolved now at the
+    /// master `name`.
     ///
     /// # Errors
-    /// A selection of predecessors is wrong, or the master cannot be reached.
+    /// Fails if a selection of predecessors is invalid, or the master is unreachable.
     pub fn context(
         &self,
         spec: &EnsembleSpec,

@@ -1,4 +1,7 @@
-//! Parses selections of tasks, such as `1-10` or `last`.
+//! Parses task selectors such as `1-10` or `last`, and checks that the selected tasks exist.
+//!
+//! A task is *lost* if it was submitted, but the master no longer knows it because it was restored
+//! from an older backup or its project was recreated.
 
 use muster_frontend::TaskRange;
 use muster_frontend::records::last_submit::{LastSubmit, LastWait, SubmitProgress};
@@ -21,7 +24,7 @@ pub enum TaskSelector {
     All,
     /// The tasks of this user's last submit to the master.
     Last,
-    /// The tasks of the newest run or submit of this directory at the master.
+    /// The tasks of the newest run or submit started from the current directory.
     Here,
     /// Ranges of task ids.
     Ranges(Vec<TaskRange>),
@@ -31,9 +34,9 @@ impl TaskSelector {
     /// Parses `5`, `t5`, `1-10`, `1-10:2`, several of these with commas, `all`, `last` or `here`.
     ///
     /// # Errors
-    /// The text is none of these, or selects more ranges than a frame holds.
+    /// Fails if the text has none of these forms, or selects more than `RANGES_MAX` ranges.
     pub fn parse(text: &str) -> Result<TaskSelector, BadSelector> {
-        let wrong = || BadSelector::Syntax {
+        let syntax_error = || BadSelector::Syntax {
             text: text.to_owned(),
         };
         match text {
@@ -47,16 +50,16 @@ impl TaskSelector {
             let (range, step) = part.split_once(':').unwrap_or((part, "1"));
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             let (first, last) = (
-                parse_task(first).ok_or_else(wrong)?,
-                parse_task(last).ok_or_else(wrong)?,
+                parse_task(first).ok_or_else(syntax_error)?,
+                parse_task(last).ok_or_else(syntax_error)?,
             );
             let step: u64 = step
                 .parse()
                 .ok()
                 .filter(|step| *step > 0)
-                .ok_or_else(wrong)?;
+                .ok_or_else(syntax_error)?;
             if first > last {
-                return Err(wrong());
+                return Err(syntax_error());
             }
             if step == 1 {
                 ranges.push((first, last));
@@ -76,43 +79,45 @@ impl TaskSelector {
         Ok(TaskSelector::Ranges(ranges))
     }
 
-    /// Parses a selection at a master, which is asked if the last submit has not ended.
+    /// Like `parse`, but also resolves `last` and `here`. If the selected submit is incomplete,
+    /// asks the master which of its tasks arrived.
     ///
     /// # Errors
-    /// As [`TaskSelector::parse`]; or there was no last submit, or the master has no task of it.
+    /// Fails like [`TaskSelector::parse`], if there is no matching submit, or if the master has
+    /// none of the submit's tasks.
     pub fn parse_at(text: &str, master: &MasterAddressArgs) -> Result<TaskSelector, CommandError> {
         let selector = TaskSelector::parse(text)?;
         let name = master.name()?;
-        let Some(mut chosen) = selector.command(&name)? else {
+        let Some(mut submit) = selector.command(&name)? else {
             return Ok(selector);
         };
-        if chosen.progress == SubmitProgress::Begun {
+        if submit.progress == SubmitProgress::Begun {
             master.with_client(async |client| {
                 client.numbering().await?;
-                chosen.complete(client).await?;
-                if chosen.ranges.is_empty() {
+                submit.complete(client).await?;
+                if submit.ranges.is_empty() {
                     return Err(BadSelector::EmptyLast.into());
                 }
-                chosen.write(client)
+                submit.write(client)
             })?;
         }
-        let is_elsewhere = !chosen.directory.is_empty() && chosen.directory != current_directory();
+        let is_from_other_directory = !submit.directory.is_empty() && submit.directory != current_directory();
         if selector == TaskSelector::Last
-            && (is_elsewhere
+            && (is_from_other_directory
                 || LastSubmit::all(&name)?
                     .first()
                     .is_some_and(|newest| newest.is_run))
         {
-            let [command, directory] = [&chosen.command, &chosen.directory]
+            let [command, directory] = [&submit.command, &submit.directory]
                 .map(|text| escape_control(&muster_proto::os_text::display(text)));
-            let what = if command.is_empty() {
+            let origin = if command.is_empty() {
                 String::new()
             } else {
                 format!(" of `{command}` in {directory}")
             };
             eprintln!(
-                " `last` is {}{what}; `here` selects the newest run or submit of this directory",
-                describe_tasks(&chosen.ranges)
+                " `last` is {}{origin}; `here` selects the newest run or submit of this directory",
+                describe_tasks(&submit.ranges)
             );
         }
         Ok(selector)
@@ -121,19 +126,19 @@ impl TaskSelector {
     /// Returns the command that `last` or `here` selects at the master `name`.
     ///
     /// # Errors
-    /// There was none, or a record cannot be read.
+    /// Fails if no command matches, or a record is unreadable.
     pub fn command(&self, name: &str) -> Result<Option<LastSubmit>, CommandError> {
         let (word, origin, directory) = match self {
             TaskSelector::All | TaskSelector::Ranges(_) => return Ok(None),
             TaskSelector::Last => ("last", "host", None),
             TaskSelector::Here => ("here", "directory", Some(current_directory())),
         };
-        let is_meant = |command: &LastSubmit| {
+        let is_match = |command: &LastSubmit| {
             directory
                 .as_ref()
                 .map_or(!command.is_run, |directory| command.directory == *directory)
         };
-        let found = LastSubmit::all(name)?.into_iter().find(is_meant);
+        let found = LastSubmit::all(name)?.into_iter().find(is_match);
         Ok(Some(found.ok_or_else(|| BadSelector::NoLast {
             name: name.to_owned(),
             word,
@@ -144,7 +149,7 @@ impl TaskSelector {
     /// Returns the selected ranges at the master `name`.
     ///
     /// # Errors
-    /// The last submit is selected, and there was none.
+    /// Fails if `last` or `here` matches no command.
     pub fn ranges(&self, name: &str) -> Result<Vec<TaskRange>, CommandError> {
         match self {
             TaskSelector::All => Ok(vec![(TaskId(1), TaskId(u64::MAX))]),
@@ -172,11 +177,11 @@ pub fn check_last(last: &LastSubmit, numbering: &Numbering) -> Result<(), BadSel
     last.is_in(numbering).then_some(()).ok_or_else(lost)
 }
 
-/// Returns the tasks that `text` selects at the master `name`, for a command that relies on them.
+/// Returns the tasks that `text` selects at the master `name`, after checking that they exist.
 /// Ranges skip the numbers that were never issued.
 ///
 /// # Errors
-/// The text selects no task, a single number names none, or a selected task is lost.
+/// Fails if the selection is empty, an individually listed task does not exist, or a task is lost.
 pub fn existing_tasks(
     text: &str,
     name: &str,
@@ -200,8 +205,8 @@ pub fn existing_tasks(
         let last = numbering.last_up_to(task).unwrap_or_default();
         return Err(BadSelector::Skipped { task, last }.into());
     }
-    let mut single = text.split(',').filter_map(parse_task);
-    let missing = single.find(|task| !numbering.is_issued(*task));
+    let mut single_tasks = text.split(',').filter_map(parse_task);
+    let missing = single_tasks.find(|task| !numbering.is_issued(*task));
     let first = selected.ranges().next().map(|(first, _)| first);
     match missing.or(first.filter(|_| existing.is_empty())) {
         Some(task) => Err(BadSelector::Unknown { task }.into()),
@@ -245,19 +250,19 @@ fn check_not_lost(
     name: &str,
     numbering: &Numbering,
 ) -> Result<(), CommandError> {
-    let submitted = SubmitHistory::read(name, numbering)?;
-    let lost = submitted.lost();
+    let history = SubmitHistory::read(name, numbering)?;
+    let lost = history.lost();
     let lost: TaskSet = selected
         .ranges()
         .flat_map(|range| lost.present_in(range))
         .collect();
     if !lost.is_empty() {
-        submitted.note_lost(&lost);
-        // `wait all` repeats this failure until there are new tasks.
-        let before = LastWait::read(numbering.master, name);
+        history.note_lost(&lost);
+        // Record the failure, so that `wait all` keeps reporting it until there are new tasks.
+        let last_wait = LastWait::read(numbering.master, name);
         LastWait {
             exit: ExitCode::Failed,
-            ..before
+            ..last_wait
         }
         .write(numbering.master);
         return Err(BadSelector::Lost {
@@ -317,7 +322,7 @@ pub enum BadSelector {
     /// The text is not a selector.
     #[error("{text:?} selects no tasks: write 5, 1-10, 1-10:2, 1,3, all, here or last")]
     Syntax { text: String },
-    /// The text selects more separate tasks and ranges than a frame holds.
+    /// The selection has more ranges than fit in one protocol frame.
     #[error(
         "a selection may have at most {RANGES_MAX} separate numbers and ranges, and each number \
          of a range such as 1-10:2 counts; select fewer tasks at a time"
@@ -345,10 +350,10 @@ pub enum BadSelector {
     /// The selected category has no tasks.
     #[error("no task of the category {name:?} is known")]
     NoCategory { name: String },
-    /// Tasks in an embedded federation cannot depend on another master's tasks.
+    /// Dependencies were given for a local run, which cannot depend on another master's tasks.
     #[error("dependencies need a running master: specify its project with --on")]
     NoMaster,
-    /// The last submit has not ended, and the master has no task of it.
+    /// The last submit is incomplete, and the master has none of its tasks.
     #[error(
         "the master has no task of the last submit: the submit has just begun or was interrupted, \
          or the master has lost its tasks"
@@ -397,8 +402,8 @@ impl Diagnostic for BadSelector {
 /// Parses the id of a task, with or without its `t`.
 fn parse_task(text: &str) -> Option<TaskId> {
     let digits = text.strip_prefix('t').unwrap_or(text);
-    let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-    let number = plain.then(|| digits.parse().ok()).flatten()?;
+    let is_numeric = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+    let number = is_numeric.then(|| digits.parse().ok()).flatten()?;
     (number > 0).then_some(TaskId(number))
 }
 
@@ -436,7 +441,7 @@ mod tests {
 
     #[test]
     fn invalid_selectors_are_rejected() {
-        for wrong in [
+        for invalid in [
             "",
             "0",
             "-1",
@@ -449,7 +454,7 @@ mod tests {
             "1-1000000:2",
             "99999999999999999999",
         ] {
-            assert!(TaskSelector::parse(wrong).is_err(), "{wrong:?}");
+            assert!(TaskSelector::parse(invalid).is_err(), "{invalid:?}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! Options that describe the tasks of an ensemble.
+//! Options that describe an ensemble: the tasks that one `run` or `submit` command creates.
 
 #[cfg(test)]
 mod parity;
@@ -305,7 +305,7 @@ pub struct TaskArgs {
     shell: Option<Shell>,
 }
 
-/// This directory cannot be marked for workers.
+/// The marker file by which workers recognise an `--in-place` directory cannot be written.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "tasks cannot run in place here: workers recognise this file system by a marker file, which \
@@ -320,11 +320,11 @@ impl Diagnostic for NoMarker {
 }
 
 impl TaskArgs {
-    /// Whether the rows may come from a file.
+    /// Returns whether the tasks' arguments may come from a file.
     pub fn has_table(&self) -> bool {
         self.each_line.is_some()
             || self.from_csv.is_some()
-            || self.command.iter().any(|word| word.starts_with("::::"))
+            || self.command.iter().any(|arg| arg.starts_with("::::"))
     }
 
     /// Returns how many tasks of the array may run at once.
@@ -332,10 +332,10 @@ impl TaskArgs {
         split_limit(self.array.as_deref()?).1
     }
 
-    /// Marks this directory for workers, if tasks run in it.
+    /// With `--in-place`, creates the marker file by which workers recognise this directory.
     ///
     /// # Errors
-    /// No marker can be made.
+    /// Fails if the marker cannot be written.
     pub fn mark_directory(
         &self,
         lifetime: MarkerLifetime,
@@ -398,8 +398,8 @@ impl TaskArgs {
                 self.time_limit.as_ref().and_then(RowValue::text),
             ),
         ];
-        let given = |(option, text): (RowOption, Option<&str>)| Some((option, text?.to_owned()));
-        texts.into_iter().filter_map(given).collect()
+        let keep_if_set = |(option, text): (RowOption, Option<&str>)| Some((option, text?.to_owned()));
+        texts.into_iter().filter_map(keep_if_set).collect()
     }
 
     /// Returns whether `--input .` is given.
@@ -526,17 +526,17 @@ mod tests {
         ];
         for line in lines {
             let mut options = TaskOptions::default();
-            let mut words = vec!["muster".to_owned()];
+            let mut args = vec!["muster".to_owned()];
             for option in line.split_whitespace() {
                 let (name, value) = match option.split_once('=') {
                     Some((name, text)) => (name, OptionValue::Text(text.to_owned())),
                     None => (option, OptionValue::Flag(true)),
                 };
                 options.set(name, &value).unwrap();
-                words.push(format!("--{option}"));
+                args.push(format!("--{option}"));
             }
-            words.push("true".to_owned());
-            assert_eq!(Line::parse_from(words).tasks.options(), options);
+            args.push("true".to_owned());
+            assert_eq!(Line::parse_from(args).tasks.options(), options);
         }
     }
 

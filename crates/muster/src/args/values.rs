@@ -8,7 +8,8 @@ pub use muster_proto::text::quantity::{
     parse_bytes as parse_size, parse_cores, parse_memory, parse_span,
 };
 
-/// Parses a text that names files, programs or their arguments, which may be any bytes. See [`os_text`].
+/// Returns a parser for file names and command arguments, which need not be valid UTF-8. See
+/// [`os_text`].
 pub fn os_text_parser() -> impl TypedValueParser<Value = String> {
     OsStringValueParser::new().map(|text| os_text::encode(text.as_encoded_bytes()).into_owned())
 }

@@ -1,4 +1,5 @@
-//! `muster allpairs`: compares each file of one set with each of another.
+//! `muster allpairs`: compares every file in one set with every file in another. The pairs are
+//! divided into rectangular blocks.
 
 use std::path::PathBuf;
 
@@ -57,10 +58,11 @@ pub struct AllPairsArgs {
     height: Option<usize>,
     #[command(flatten)]
     place: PlaceArgs,
-    /// Name members as the sets do, with their directories.
+    /// Print file names as the set files list them, including directories.
     #[arg(long, hide = true)]
     whole_names: bool,
-    /// Compute the pairs of this file only, and write them as the caller reads them.
+    /// Compute only the block that this file describes, and print the results for the parent
+    /// command.
     #[arg(long, hide = true)]
     block: Option<PathBuf>,
     /// Options that are accepted for compatibility and ignored.
@@ -74,7 +76,7 @@ pub struct AllPairsArgs {
     _ignored: Vec<String>,
 }
 
-/// Compares all pairs.
+/// Compares all pairs, or only one block if `--block` is given.
 pub fn allpairs(args: &AllPairsArgs) -> Result<ExitCode, CommandError> {
     let options = AllPairsOptions {
         sets: [args.set_a.clone(), args.set_b.clone()],

@@ -22,12 +22,12 @@ pub struct CancelArgs {
     master: MasterAddressArgs,
 }
 
-/// Cancels tasks and prints their number.
+/// Cancels the selected tasks and prints how many were cancelled.
 pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
     let (name, text) = (master.name()?, args.selector.join(","));
     let tasks = TaskFilter::parse(&text, &master)?;
-    let (count, is_limited) = master.with_client(async |client| {
+    let (count, is_submitter) = master.with_client(async |client| {
         check_not_reissued(&text, &name, &client.numbering().await?)?;
         if tasks.is_by_state()
             && let Some(reserve) =
@@ -50,7 +50,7 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         }
         Ok((count, client.user().role == Role::Submitter))
     })?;
-    if count == 0 && is_limited {
+    if count == 0 && is_submitter {
         eprintln!(
             "muster: nothing was cancelled: a submitter can cancel only their own tasks, and none \
              of yours in this selection is waiting or running"
@@ -59,7 +59,8 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     print(&format!("{count}\n"))
 }
 
-/// Tasks that look queued to the master may have finished in the reserve of this site.
+/// Tasks cannot be selected by state while this site is disconnected. The site may already have
+/// finished tasks from its reserve (waiting tasks that it may start without the master).
 #[derive(Debug, thiserror::Error)]
 #[error(
     "nothing was cancelled, because the site {0} is not connected and may have finished some of these tasks. Try again when `muster status` shows it connected, or select tasks by number or with `all`, which discards such results"

@@ -56,7 +56,6 @@ impl Catalog {
     }
 }
 
-/// Runs the command.
 pub fn run(command: &Catalog) -> Result<ExitCode, CommandError> {
     match command {
         Catalog::Start(args) => start::start(args).map(|()| ExitCode::Success),

@@ -30,7 +30,7 @@ pub struct ManArgs {
     markdown: bool,
 }
 
-/// Prints the script that completes `command`.
+/// Prints the shell completion script for `command`.
 pub fn completions(args: &CompletionsArgs, mut command: Command) -> Result<ExitCode, CommandError> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "muster", &mut script);
@@ -39,14 +39,14 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) -> Result<ExitC
 
 /// Writes the manual pages of `command` and its subcommands.
 pub fn man(args: &ManArgs, command: Command) -> Result<ExitCode, CommandError> {
-    let failed = |source: io::Error| FileError::new(&args.dir, source);
-    fs::create_dir_all(&args.dir).map_err(failed)?;
+    let to_file_error = |source: io::Error| FileError::new(&args.dir, source);
+    fs::create_dir_all(&args.dir).map_err(to_file_error)?;
     if args.markdown {
         for (name, page) in markdown::pages(command) {
-            fs::write(args.dir.join(name), page).map_err(failed)?;
+            fs::write(args.dir.join(name), page).map_err(to_file_error)?;
         }
     } else {
-        clap_mangen::generate_to(command, &args.dir).map_err(failed)?;
+        clap_mangen::generate_to(command, &args.dir).map_err(to_file_error)?;
     }
     Ok(ExitCode::Success)
 }

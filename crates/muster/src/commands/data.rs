@@ -29,7 +29,6 @@ pub struct PushArgs {
     master: MasterAddressArgs,
 }
 
-/// Runs a subcommand.
 pub fn run(command: &DataCommand) -> Result<ExitCode, CommandError> {
     match command {
         DataCommand::Push(args) => push(args),
@@ -39,12 +38,12 @@ pub fn run(command: &DataCommand) -> Result<ExitCode, CommandError> {
 fn push(args: &PushArgs) -> Result<ExitCode, CommandError> {
     let mut code = ExitCode::Success;
     for site in &args.to {
-        let arrived = probe_site(site, &args.files, &args.master)?;
+        let result = probe_site(site, &args.files, &args.master)?;
         let files = args.files.join(" ");
-        match arrived {
+        match result {
             Ok(_) => drop(print(&format!("{files}: at {site}\n"))?),
-            Err(why) => {
-                eprintln!("muster: {files}: not at {site}: {why}");
+            Err(error) => {
+                eprintln!("muster: {files}: not at {site}: {error}");
                 code = ExitCode::Failed;
             }
         }

@@ -1,4 +1,5 @@
-//! `muster demo`: runs an example ensemble on an embedded federation. The ensemble is in `examples/replica-exchange`.
+//! `muster demo`: starts a temporary master, foremen and workers on this host, and runs the example
+//! in `examples/replica-exchange` on them.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -105,7 +106,7 @@ fn print_introduction(args: &DemoArgs, exchange: &Exchange) {
     );
 }
 
-/// Prints the results and writes the page.
+/// Prints the results and writes the HTML report.
 fn report(
     args: &DemoArgs,
     exchange: &Exchange,

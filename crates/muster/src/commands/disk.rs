@@ -1,4 +1,4 @@
-//! `muster disk`: shows what Muster occupies on this host, and deletes what can be fetched again.
+//! `muster disk`: shows Muster's disk usage on this host, and optionally deletes cached files.
 
 mod clean;
 mod places;
@@ -36,7 +36,7 @@ pub struct DiskArgs {
 pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
     let places = places::find()?;
     let mut sizes = measure(&places);
-    let (before, mut exit) = (sizes.iter().sum::<u64>(), ExitCode::Success);
+    let (total_before, mut exit) = (sizes.iter().sum::<u64>(), ExitCode::Success);
     if args.clean {
         for error in clean::clean(&places) {
             eprintln!("muster: {}", escape_control(&error.to_string()));
@@ -45,7 +45,7 @@ pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
         sizes = measure(&places);
     }
     let total: u64 = sizes.iter().sum();
-    let freed = args.clean.then(|| before.saturating_sub(total));
+    let freed = args.clean.then(|| total_before.saturating_sub(total));
     let mut rows = Vec::from_iter(places.iter().zip(sizes).filter(|(_, bytes)| *bytes > 0));
     rows.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let text = if args.json {
@@ -60,7 +60,7 @@ pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
 /// once, and files that disappear during the scan are ignored.
 fn measure(places: &[DiskPlace]) -> Vec<u64> {
     let roots: BTreeSet<&Path> = places.iter().map(|place| &*place.path).collect();
-    let mut linked = HashSet::new();
+    let mut seen_inodes = HashSet::new();
     let bytes_of = |place: &DiskPlace| {
         let entries = WalkDir::new(&place.path)
             .into_iter()
@@ -69,7 +69,7 @@ fn measure(places: &[DiskPlace]) -> Vec<u64> {
             .filter_map(|entry| entry.ok()?.metadata().ok())
             .filter(|metadata| metadata.is_file());
         files
-            .filter(|file| file.nlink() == 1 || linked.insert((file.dev(), file.ino())))
+            .filter(|file| file.nlink() == 1 || seen_inodes.insert((file.dev(), file.ino())))
             .map(|file| file.blocks() * BLOCK_BYTES)
             .sum()
     };
@@ -106,8 +106,8 @@ fn to_json(rows: &[(&DiskPlace, u64)], total: u64, freed: Option<u64>) -> String
         })
     };
     let places = Vec::from_iter(rows.iter().map(row));
-    let shown = json!({ "schema": "muster.disk/1", "places": places, "bytes": total, "freed_bytes": freed });
-    format!("{shown}\n")
+    let document = json!({ "schema": "muster.disk/1", "places": places, "bytes": total, "freed_bytes": freed });
+    format!("{document}\n")
 }
 
 fn free_bytes(path: &Path) -> Option<u64> {

@@ -1,4 +1,7 @@
 //! `muster down`: stops what `muster up` has started.
+//!
+//! It also keeps a standby master from taking over, and withdraws the sites' reserves (waiting
+//! tasks that a site may start while the master is away).
 
 use clap::Args;
 use muster_deploy::cluster::batch_system::PoolChoice;
@@ -58,7 +61,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     if kind == SiteKind::OfProject && master.installed.is_none() && !master.state_dir.exists() {
         return Err(DownError::Unknown(name).into());
     }
-    let restore = restoring_commands(&site, kind, &master, &foreman)?;
+    let restart_command = restoring_commands(&site, kind, &master, &foreman)?;
     // Contact the standby first, so that nothing has changed if this step fails.
     let other_master = hold_back_standby(&master)?;
     if other_master != OtherMaster::KeepsRunning {
@@ -72,11 +75,12 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
             "pool {pool} is removed; it has no jobs any more\n"
         ))?;
     }
-    // After the pools are gone, so that no master refills the reserve.
+    // Drop the reserve only after the pools are gone, so that no master refills it.
     reserves::drop_at_site(&site)?;
     foreman.uninstall()?;
     if other_master == OtherMaster::HeldBack {
-        // The first request lapses if the jobs take long to end.
+        // Repeat `hold_back_standby`'s request, which may have expired while the pools' jobs were
+        // ending.
         primary::request(&primary::of_project(&name), &CopyRequest::PrepareStop)?;
     }
     master.uninstall()?;
@@ -87,10 +91,10 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
     }
     if other_master == OtherMaster::KeepsRunning {
         return print(&format!(
-            "{name} is down on this host only, because its master on another host is in charge; `{restore}` starts it here again\n"
+            "{name} is down on this host only, because its master on another host is in charge; `{restart_command}` starts it here again\n"
         ));
     }
-    let kept = StoppedMaster::read(&master.state_dir).map_or_else(String::new, |queue| {
+    let queue_summary = StoppedMaster::read(&master.state_dir).map_or_else(String::new, |queue| {
         format!(
             " with {} and {} to fetch",
             counted(queue.open_tasks, "waiting task"),
@@ -98,7 +102,7 @@ pub fn down(args: &DownArgs) -> Result<ExitCode, CommandError> {
         )
     });
     print(&format!(
-        "{name} is down{kept}; `{restore}` starts it again\n"
+        "{name} is down{queue_summary}; `{restart_command}` starts it again\n"
     ))
 }
 
@@ -120,7 +124,8 @@ fn hold_back_standby(master: &Daemon) -> Result<OtherMaster, CommandError> {
         return Ok(OtherMaster::None);
     }
     let _waiting = Waiting::for_event("the standby to be told that the project stops");
-    // The master may have crashed, or may run a release that does not support the request.
+    // (Re)start the master first, because it may have crashed or may run a release without
+    // `PrepareStop`.
     master.start_if_installed(Manager::lasting())?;
     let location = primary::of_project(&master.name);
     if wait_for("the primary master to answer", Span::secs(20), || {
@@ -157,7 +162,7 @@ fn restoring_commands(
 ) -> Result<String, CommandError> {
     let install =
         |daemon: &Daemon| format!("muster service install {}", shell_quote(daemon.words()));
-    let (mut commands, mut up) = (Vec::new(), vec![site.name.clone()]);
+    let (mut commands, mut up_args) = (Vec::new(), vec![site.name.clone()]);
     if master.installed.is_some()
         && master.words() != on_any_port(&["master", "--project", &site.name])
     {
@@ -166,21 +171,21 @@ fn restoring_commands(
     if has_own_options(foreman, kind) {
         commands.push(install(foreman));
     } else {
-        up.extend(OfferedDataArgs::words_among(foreman.words()));
+        up_args.extend(OfferedDataArgs::words_among(foreman.words()));
     }
-    let main = kind
+    let main_pool = kind
         .main_pool(site, PoolChoice::Auto)?
         .filter(|pool| PoolChoice::can_name(&pool.system));
-    if let Some(pool) = &main {
-        up.push(format!("--pool={}", pool.system.name()));
-        up.extend(pool_words(pool, kind.overlay()));
+    if let Some(pool) = &main_pool {
+        up_args.push(format!("--pool={}", pool.system.name()));
+        up_args.extend(pool_words(pool, kind.overlay()));
     } else if foreman.installed.is_some() {
-        up.push("--pool=none".to_owned());
+        up_args.push("--pool=none".to_owned());
     }
-    commands.push(format!("muster up {}", shell_quote(&up)));
+    commands.push(format!("muster up {}", shell_quote(&up_args)));
     for dir in PoolDir::all(&site.pools()) {
         let pool = dir.definition()?;
-        if Some(&pool) != main.as_ref() {
+        if Some(&pool) != main_pool.as_ref() {
             commands.push(format!(
                 "muster pool add {}",
                 shell_quote(&pool_add_words(&site.name, &pool))
@@ -190,10 +195,10 @@ fn restoring_commands(
     Ok(commands.join(" && "))
 }
 
-/// Stops the catalog that a second `muster up` started, once nothing else can need it.
+/// Stops the catalog that `muster up` started for a second project, once nothing else can need it.
 fn remove_unused_catalog() -> Result<(), CommandError> {
     let catalog = Daemon::catalog()?;
-    if let [only] = &services::definition::of_current_keys()?[..]
+    if let [only_service] = &services::definition::of_current_keys()?[..]
         && catalog.words() == on_any_port(&["catalog", "start"])
         && joined::host(None).is_none()
         && (KeysArgs { keys: None })
@@ -202,14 +207,15 @@ fn remove_unused_catalog() -> Result<(), CommandError> {
             .iter()
             .all(|member| member.revoked.is_some())
     {
-        let address = only.last_address().unwrap_or_default();
+        let address = only_service.last_address().unwrap_or_default();
         catalog.uninstall()?;
         own_catalog::forget(&address)?;
     }
     Ok(())
 }
 
-/// Tells the account's other projects that the site was stopped on purpose, unless it has their files.
+/// Tells this user's other projects that the site was stopped on purpose. Skips projects whose
+/// files the site still holds.
 fn sign_off(site: &Site) -> Result<(), CommandError> {
     let spool = read_spool(&site.state_dir).unwrap_or_default();
     for project in services::projects()? {
@@ -225,7 +231,8 @@ fn sign_off(site: &Site) -> Result<(), CommandError> {
                 client.forget_site(site.name.clone()).await?;
                 Ok::<_, CommandError>(client.status().await?)
             };
-            // A project that does not answer lists the site as lost, with the remedy.
+            // Ignore errors. An unreachable project later lists the site as lost and tells the user
+            // what to do.
             crate::runtime::runtime()?.block_on(forget).ok();
         }
     }
@@ -245,7 +252,8 @@ fn note_results_of_others(site: &Site) {
     }
 }
 
-/// Returns the project whose master is a service, or else the site for which this account has joined.
+/// Returns the default name to stop: the only project whose master runs as a service, or else the
+/// site that this user joined as a foreman.
 fn only_project() -> Result<Option<String>, CommandError> {
     let mut projects = services::projects()?;
     if projects.len() > 1 {
@@ -253,8 +261,8 @@ fn only_project() -> Result<Option<String>, CommandError> {
     }
     let site = account::roles()
         .into_iter()
-        .find(|own| own.role == Role::Foreman)
-        .map(|own| own.site);
+        .find(|membership| membership.role == Role::Foreman)
+        .map(|membership| membership.site);
     let site =
         site.filter(|site| services::definition::open(&services::foreman_name(site), None).is_ok());
     let is_standby =
@@ -265,7 +273,7 @@ fn only_project() -> Result<Option<String>, CommandError> {
         .or(site))
 }
 
-/// The project to stop is not found.
+/// Why the project cannot be stopped.
 #[derive(Debug, thiserror::Error)]
 enum DownError {
     #[error("there is no project {0} on this host; `muster service list` shows what is up")]

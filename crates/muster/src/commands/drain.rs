@@ -1,4 +1,4 @@
-//! `muster drain` and `muster undrain`: keep tasks away from hosts and sites for a time.
+//! `muster drain` and `muster undrain`: stop and resume starting tasks on hosts, workers and sites.
 
 mod date;
 mod place;
@@ -50,7 +50,7 @@ pub struct UndrainArgs {
     place: PlaceArgs,
 }
 
-/// Adds drains, and prints all.
+/// Adds a drain for each name, and prints all drains.
 pub fn drain(args: &DrainArgs) -> Result<ExitCode, CommandError> {
     let begins_ms = args.from.unwrap_or_else(wall_ms);
     let ends_ms = args
@@ -71,7 +71,7 @@ pub fn undrain(args: &UndrainArgs) -> Result<ExitCode, CommandError> {
 }
 
 fn change(
-    place: &PlaceArgs,
+    target: &PlaceArgs,
     change: DrainChange,
     names: &[String],
     begins_ms: u64,
@@ -82,14 +82,14 @@ fn change(
         begins_ms,
         ends_ms,
     });
-    let Some(changed) = place.change(change, windows.collect())? else {
+    let Some(result) = target.change(change, windows.collect())? else {
         eprintln!(
             "muster: the master runs an earlier release, which cannot drain hosts: upgrade it"
         );
         return Ok(ExitCode::Failed);
     };
     if change == DrainChange::Add && !names.is_empty() {
-        let known = changed.known_names.as_ref();
+        let known = result.known_names.as_ref();
         for name in names
             .iter()
             .filter(|name| known.is_some_and(|known| !known.contains(*name)))
@@ -99,9 +99,9 @@ fn change(
                 escape_control(name)
             );
         }
-        eprintln!("{}", changed.reach);
+        eprintln!("{}", result.reach);
     }
-    for (name, site) in &changed.drained_by_sites {
+    for (name, site) in &result.drained_by_sites {
         if names.is_empty() || change == DrainChange::Remove && names.contains(name) {
             let name = escape_control(name);
             eprintln!(
@@ -110,7 +110,7 @@ fn change(
             );
         }
     }
-    print(&table(&changed.windows, wall_ms()))
+    print(&table(&result.windows, wall_ms()))
 }
 
 fn table(windows: &[DrainWindow], now_ms: u64) -> String {

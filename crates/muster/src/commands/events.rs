@@ -31,7 +31,7 @@ pub struct EventsArgs {
     _is_json: bool,
 }
 
-/// Prints events.
+/// Prints the events from a local log file or from the master.
 pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
     match args.source.find()? {
         (_, LogLocation::File(path)) => print_file(args, &path),
@@ -42,9 +42,9 @@ pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
                 CONNECT_TIMEOUT
             };
             let client = master.connect(timeout).await?;
-            let printed = print_served(args, &client, name).await;
+            let result = print_served(args, &client, name).await;
             client.close().await;
-            printed
+            result
         }),
     }
 }
@@ -89,7 +89,7 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
     let mut out = BufWriter::new(io::stdout().lock());
     let (mut line, mut last_line) = (Vec::new(), Vec::new());
     let runtime = runtime()?;
-    let mut is_replaced = false;
+    let mut is_rotated = false;
     loop {
         let read = reader.read_until(b'\n', &mut line);
         let read = read.map_err(|source| FileError::new(path, source))?;
@@ -106,8 +106,9 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
             if !args.follow {
                 return Ok(ExitCode::Success);
             }
-            // The old file is read to its end once more before the new one.
-            if is_replaced {
+            // Switch to a rotated log only now, after a final read of the old file, so that no
+            // events are missed.
+            if is_rotated {
                 reader =
                     open_after(path, &last_line).map_err(|source| FileError::new(path, source))?;
                 line.clear();
@@ -115,7 +116,7 @@ fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> 
             runtime.block_on(async { sleep(FOLLOW_INTERVAL).await });
             let inodes = [path.metadata(), reader.get_ref().metadata()]
                 .map(|file| file.map(|file| file.ino()));
-            is_replaced = matches!(inodes, [Ok(named), Ok(open)] if named != open);
+            is_rotated = matches!(inodes, [Ok(named), Ok(open)] if named != open);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! `muster exec`: runs one command on a federation as if it ran here, with its own streams and exit code.
+//! `muster exec`: runs one command on a worker as if it ran locally, forwarding its standard
+//! streams and exit code.
 
 mod streams;
 
@@ -84,7 +85,7 @@ pub struct ExecArgs {
     keys: Option<PathBuf>,
 }
 
-/// The exit code of Muster's own failures, as with `timeout`, `env` and `nohup`.
+/// The exit code when Muster itself fails, as in `timeout`, `env` and `nohup`.
 pub const OWN_FAILURE: u8 = 125;
 
 /// Runs the command and returns its exit code.
@@ -107,12 +108,12 @@ impl ExecArgs {
         let runtime = runtime()?;
         let code = runtime.block_on(async {
             let streams = if self.is_remote() {
-                let shared = in_place.as_ref().map(|place| place.marker.clone());
-                StreamPaths::spool(scratch.path(), shared)?
+                let shared_marker = in_place.as_ref().map(|place| place.marker.clone());
+                StreamPaths::spool(scratch.path(), shared_marker)?
             } else {
                 StreamPaths::of_this_process(scratch.path())?
             };
-            let passed = if self.is_remote() && in_place.is_some() {
+            let passed_variables = if self.is_remote() && in_place.is_some() {
                 PassedVariables::All
             } else {
                 PassedVariables::None
@@ -136,7 +137,7 @@ impl ExecArgs {
                         wall_max: self.time_limit,
                         ..Policy::default()
                     },
-                    environment: select_variables(&self.environment, passed),
+                    environment: select_variables(&self.environment, passed_variables),
                     gpu_share_milli: self.gpus.share_milli,
                     streams: streams.paths.clone(),
                     in_place,
@@ -224,12 +225,12 @@ async fn run_task(
     printer.notes = RunNotes::new(Syntax::CommandLine, plan.ensemble.related_files());
     run.submit(plan, &mut printer).await?;
     run.complete_submit(&mut printer).await?;
-    let (mut is_interrupted, mut ended) = (false, None);
+    let (mut is_interrupted, mut final_outcome) = (false, None);
     while !run.is_complete() {
         tokio::select! {
             arrival = run.next() => {
                 if let Ok(Arrival::Ended(arrived)) = &arrival {
-                    ended = arrived.outcomes.first().cloned();
+                    final_outcome = arrived.outcomes.first().cloned();
                 }
                 run.handle(arrival?, &mut printer).await?;
             }
@@ -242,7 +243,7 @@ async fn run_task(
         }
     }
     printer.summarize(&run.report(), false);
-    Ok(match (ended, run.taken.pop_first()) {
+    Ok(match (final_outcome, run.taken.pop_first()) {
         (_, Some((task, _))) => return Err(ClientError::ResultTaken { task }.into()),
         (None, None) => OWN_FAILURE,
         (Some(outcome), None) if outcome.is_done() => {

@@ -1,4 +1,5 @@
-//! `muster explain`: shows the history of a task, where a file is, or the page about an error.
+//! `muster explain`: shows a task's history, a file's locations, or the documentation for an error
+//! code.
 
 use std::fs;
 use std::path::Path;
@@ -24,7 +25,7 @@ use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::run_record::TaskEntry;
 use muster_proto::{Span, os_text};
 
-/// The pages about errors, by code.
+/// The documentation pages for error codes, one file per code.
 static ERROR_PAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/errors");
 
 /// Explain a task (its history and why it is waiting), a file (where it is and which tasks need it)
@@ -48,7 +49,6 @@ enum Subject {
     Error(&'static str),
 }
 
-/// Prints the history of a task, the states of several, the places of a file, or the page about an error.
 pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
     let text = match parse_subject(&args.subject)? {
@@ -59,22 +59,23 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
             format!("{digest}\n{}", to_text(&lines))
         }
         Subject::Tasks => {
-            if let Some((run, end)) = args.run.find(&args.subject, &master)? {
-                let outcome = end.failure.as_deref().unwrap_or("done");
+            if let Some((run, entry)) = args.run.find(&args.subject, &master)? {
+                let outcome = entry.failure.as_deref().unwrap_or("done");
                 let outcome = format!(
                     "{outcome} at {} after {}",
-                    end.worker,
-                    Span::millis(end.wall_ms)
+                    entry.worker,
+                    Span::millis(entry.wall_ms)
                 );
                 return print(&to_text(&[
-                    muster_frontend::records::run_record::with_shell(&end.command, end.is_in_bash),
-                    describe_delivery(run, &end),
+                    muster_frontend::records::run_record::with_shell(&entry.command, entry.is_in_bash),
+                    describe_delivery(run, &entry),
                     outcome,
                 ]));
             }
             let tasks = TaskFilter::parse(&args.subject, &master)?;
             master.with_client(async |client| {
-                // First, because the master cannot describe tasks while its disk is stalled.
+                // Print problems first, because the task query gets no answer while the master's
+                // disk is stalled.
                 let status = with_own_tunnels(client.status().await?);
                 for problem in status.problems() {
                     print(&to_text(&[format!("note: {problem}")]))?;
@@ -86,28 +87,28 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
     print(&text)
 }
 
-/// Returns the history of one task, or a line for each of several.
+/// Returns the full history for a single task, or one line per task for several.
 async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, CommandError> {
     if let [(first, last)] = ranges
         && first == last
     {
         let history = client.explain(ExplainSubject::Task(*first)).await?;
-        // The history from an older master does not include the command line.
+        // Fetch the record too, because an older master's history lacks the command line.
         let record = client.list_tasks(*first, *first).await?.unwrap_or_default();
         let record = record.first();
         let command = record.map(|record| shell_quote(&record.shown_command()));
         let mut lines: Vec<String> = command.into_iter().chain(history).collect();
         if let Some(record) = record.filter(|record| record.ended_ms.is_some()) {
-            let again = record.retried_as;
-            let again = again.map_or_else(String::new, |new| format!("; runs again as {new}"));
+            let retry = record.retried_as;
+            let retry = retry.map_or_else(String::new, |new_task| format!("; runs again as {new_task}"));
             // Keep the task's current state as the last line.
             let last = lines.len().saturating_sub(1);
-            lines.insert(last, format!("{}{again}", describe_end(record)));
+            lines.insert(last, format!("{}{retry}", describe_end(record)));
         }
-        if let Some((run, end)) =
+        if let Some((run, entry)) =
             RecordedTasks::open(client.master_id())?.find_end(client, *first)?
         {
-            lines.insert(lines.len().saturating_sub(1), describe_delivery(run, &end));
+            lines.insert(lines.len().saturating_sub(1), describe_delivery(run, &entry));
         }
         return Ok(to_text(&lines));
     }
@@ -142,12 +143,12 @@ async fn explain_records(client: &Client, ranges: &[TaskRange]) -> Result<String
     TaskFilter::of(ranges.to_vec())
         .for_each(client, add)
         .await?;
-    let (mut text, mut asked) = (String::new(), 0);
+    let (mut text, mut histories_fetched) = (String::new(), 0);
     for record in &records {
         let task = record.task;
         let state = match record.state {
-            TaskState::Waiting | TaskState::Running if asked < EXPLAINED_MAX => {
-                asked += 1;
+            TaskState::Waiting | TaskState::Running if histories_fetched < EXPLAINED_MAX => {
+                histories_fetched += 1;
                 let history = client.explain(ExplainSubject::Task(task)).await?;
                 history.last().cloned().unwrap_or_default()
             }
@@ -164,8 +165,8 @@ async fn explain_records(client: &Client, ranges: &[TaskRange]) -> Result<String
 }
 
 /// Describes when and where a task's results were downloaded.
-fn describe_delivery(run: u64, end: &TaskEntry) -> String {
-    let files = match &end.delivered[..] {
+fn describe_delivery(run: u64, entry: &TaskEntry) -> String {
+    let files = match &entry.delivered[..] {
         [] => String::new(),
         [(path, _)] => format!(" to {}", os_text::display(path)),
         [(path, _), others @ ..] => {
@@ -174,12 +175,12 @@ fn describe_delivery(run: u64, end: &TaskEntry) -> String {
     };
     format!(
         "is task {} of run {run}, delivered {}{files}",
-        end.number,
-        local_time(end.delivered_ms)
+        entry.number,
+        local_time(entry.delivered_ms)
     )
 }
 
-/// Says how and where a task ended.
+/// Describes how and where a task ended.
 fn describe_end(record: &TaskRecord) -> String {
     let cause = match &record.failure {
         Some(failure) => describe_failure(failure),
@@ -196,8 +197,8 @@ fn to_text<T: AsRef<str>>(lines: &[T]) -> String {
     lines.map(|line| format!("{line}\n")).collect()
 }
 
-/// Parses a selection of tasks, a digest, the code of an error, or a path. A number is a task, even if a file has that
-/// name; `./17` is the file.
+/// Parses a task selector, a digest, an error code or a path. A number means a task even if a file
+/// has that name; `./17` selects the file.
 fn parse_subject(text: &str) -> Result<Subject, CommandError> {
     if TaskFilter::selects(text) {
         return Ok(Subject::Tasks);
@@ -214,7 +215,7 @@ fn parse_subject(text: &str) -> Result<Subject, CommandError> {
     };
     let path = Path::new(text);
     match fs::metadata(path) {
-        Ok(found) if found.is_file() => {}
+        Ok(metadata) if metadata.is_file() => {}
         Ok(_) | Err(_) => return Err(unknown().into()),
     }
     let digest = dirs::digests().hash(path);
@@ -222,7 +223,7 @@ fn parse_subject(text: &str) -> Result<Subject, CommandError> {
     Ok(Subject::File(digest))
 }
 
-/// A text names nothing that can be explained.
+/// The argument is not a task selector, file, digest or error code.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{text:?} is neither a task nor a file nor an error: write 17, 1-10 or last, a path, a digest of 64 digits, or a code such as MU0504"

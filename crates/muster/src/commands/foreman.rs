@@ -73,7 +73,8 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     if args.projects.is_some() && discovery.is_none() && parents.is_empty() {
         return Err(NoCatalog.into());
     }
-    // The masters named in the invitation token may not be registered in a catalog.
+    // Also dial the masters from the invitation token, because they may not be registered in a
+    // catalog.
     if parents.is_empty() && !args.discovery.is_given() && args.projects.is_none() {
         parents = args.daemon.addresses_of_join()?;
     }
@@ -81,7 +82,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         let option = "--parent ADDR:PORT";
         return Err(NoParent { option }.into());
     }
-    // A parent may announce a catalog later.
+    // Enable discovery even without a catalog, because a parent may announce a catalog later.
     let discovery = discovery
         .or_else(|| (!args.daemon.is_embedded()).then(|| args.discovery.without_catalog()));
     let state_dir = match &args.daemon.state_dir {
@@ -91,11 +92,11 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     let rules = RulesWatch::open(state_dir.clone(), args.weight.clone())?;
     let listen = any_address(FOREMAN_PORT);
     let options = args.daemon.options_with_scratch(state_dir, listen)?;
-    let place = options
+    let cache_dir = options
         .scratch_dir
         .clone()
         .unwrap_or_else(|| options.state_dir.join(daemon::STORE_DIR));
-    let cache_bytes_max = args.cache.unwrap_or_else(|| cache_bytes(&place));
+    let cache_bytes_max = args.cache.unwrap_or_else(|| cache_bytes(&cache_dir));
     let parents = parents.iter().map(|text| given_address(text));
     let projects = match &args.projects {
         Some(projects) => Some(projects.clone()),

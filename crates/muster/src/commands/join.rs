@@ -1,4 +1,4 @@
-//! `muster join`: joins a federation by an invitation.
+//! `muster join`: joins a federation with an invitation token.
 
 use std::fs;
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
@@ -44,10 +44,10 @@ pub struct JoinArgs {
     replace: bool,
     #[command(flatten)]
     keys: KeysArgs,
-    /// Leave the token unused, and print nothing, if the account has this role.
+    /// Do nothing, and leave the token unused, if this account already has the role.
     #[arg(long, hide = true, value_name = "SITE/ROLE")]
     unless_joined: Option<String>,
-    /// A token that others can see.
+    /// Always rejected, because other users can see a token in the arguments.
     #[arg(hide = true, value_name = "TOKEN")]
     visible_token: Option<String>,
 }
@@ -75,7 +75,7 @@ impl Diagnostic for CannotJoin {
     }
 }
 
-/// Joins, and says what to do next.
+/// Joins the federation, and prints the command to run next.
 pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
     if args.visible_token.is_some() {
         return Err(CannotJoin::Visible.into());
@@ -95,17 +95,17 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
     {
         return Ok(ExitCode::Success);
     }
-    let earlier = joined_by(&dir, &token).filter(|_| !args.replace);
+    let previous_join = joined_by(&dir, &token).filter(|_| !args.replace);
     let joined = join_through(&dir, ssh, &token.addresses, || {
-        let joined = match (earlier, &args.name) {
+        let joined = match (previous_join, &args.name) {
             (Some(joined), _) => Ok(joined),
             (None, Some(name)) => join_as(&dir, &token, name, args.replace),
             (None, None) => join_with_free_name(&dir, &token, args.replace),
         };
         Ok(joined.map_err(|error| match error {
-            JoinError::Identity(IdentityError::Unreachable(why)) if ssh.is_none() => {
+            JoinError::Identity(IdentityError::Unreachable(reason)) if ssh.is_none() => {
                 IdentityError::Unreachable(format!(
-                    "{why} (if you can reach that host only by ssh, add --ssh USER@HOST)"
+                    "{reason} (if you can reach that host only by ssh, add --ssh USER@HOST)"
                 ))
                 .into()
             }
@@ -124,7 +124,7 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
 
 fn next_step(joined: &JoinedHost, dir: &Path) -> String {
     let peer = joined.credentials.peer();
-    let project = || match &joined::projects(Some(dir))[..] {
+    let project_option = || match &joined::projects(Some(dir))[..] {
         [only] => format!("--project {only}"),
         [] => joined
             .parents()
@@ -143,9 +143,9 @@ fn next_step(joined: &JoinedHost, dir: &Path) -> String {
             site_option(&peer.site)
         ),
         Role::User | Role::Submitter => {
-            format!("Submit tasks:  muster submit {} PROGRAM", project())
+            format!("Submit tasks:  muster submit {} PROGRAM", project_option())
         }
-        Role::Observer => format!("Look at the tasks:  muster status {}", project()),
+        Role::Observer => format!("Look at the tasks:  muster status {}", project_option()),
     }
 }
 
@@ -178,16 +178,16 @@ fn read_token(file: Option<&Path>) -> Result<String, CommandError> {
 
 /// Reads a line from the terminal with echo disabled. Terminals limit a line to 4 095 characters.
 fn read_hidden() -> io::Result<String> {
-    let shown = tcgetattr(io::stdin())?;
-    let mut hidden = shown.clone();
-    hidden.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(io::stdin(), OptionalActions::Flush, &hidden)?;
+    let original_settings = tcgetattr(io::stdin())?;
+    let mut no_echo_settings = original_settings.clone();
+    no_echo_settings.local_modes.remove(LocalModes::ECHO);
+    tcsetattr(io::stdin(), OptionalActions::Flush, &no_echo_settings)?;
     let mut text = String::new();
     let read = io::stdin().lock().read_line(&mut text);
-    tcsetattr(io::stdin(), OptionalActions::Now, &shown)?;
+    tcsetattr(io::stdin(), OptionalActions::Now, &original_settings)?;
     eprintln!();
     read.map(|_| text)
 }
 
-/// A token has about 200 characters.
+/// Maximum bytes read from standard input. A real token has about 200 characters.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;

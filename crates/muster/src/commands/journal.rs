@@ -33,7 +33,6 @@ pub enum JournalArgs {
     },
 }
 
-/// Runs the command.
 pub fn run(command: &JournalArgs) -> Result<ExitCode, CommandError> {
     match command {
         JournalArgs::Verify { path } => verify(&journal_dir(path)),
@@ -103,8 +102,8 @@ impl Owner {
             master::MasterEvent::decode(first),
             catalog::CatalogRecord::decode(first),
         ) {
-            // The `Created` record of a replica that did not found its catalog also decodes as
-            // `Opened` with epoch 0. No master uses that epoch.
+            // Check the epoch, because the `Created` record of a replica that joined an existing
+            // catalog also decodes as `Opened` with epoch 0, which no master uses.
             (Ok(master::MasterEvent::Opened(opened)), _) if opened.epoch.0 > 0 => Owner::Master,
             (Ok(master::MasterEvent::Restored(_)), _) => Owner::Master,
             (_, Ok(catalog::CatalogRecord::Created(..))) => Owner::Catalog,
@@ -155,7 +154,7 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
         master::MasterEvent::SubmittedBy(first, last, name) => {
             event_json("submitted_by", &(first, last, name))
         }
-        master::MasterEvent::Received(task, made) => event_json("received", &(task, made)),
+        master::MasterEvent::Received(task, inputs) => event_json("received", &(task, inputs)),
         master::MasterEvent::Checkpointed(task, saved) => {
             event_json("checkpointed", &(task, saved))
         }
@@ -205,18 +204,19 @@ fn of_catalog(event: &catalog::CatalogRecord) -> Result<Value, InvalidRecord> {
     }
 }
 
-fn event_json<T: Serialize>(what: &str, payload: &T) -> Result<Value, InvalidRecord> {
+fn event_json<T: Serialize>(event_name: &str, payload: &T) -> Result<Value, InvalidRecord> {
     let mut value = serde_json::to_value(payload).map_err(|_| InvalidRecord::Malformed)?;
     make_readable(&mut value);
-    Ok(json!({ what: value }))
+    Ok(json!({ event_name: value }))
 }
 
-/// Replaces byte arrays by text: digests in hexadecimal, streams as text, command lines as lists of words.
+/// Rewrites binary fields for display: digests become hexadecimal, output streams become text, and
+/// command lines become argument lists.
 fn make_readable(value: &mut Value) {
-    let mut left = vec![value];
-    while let Some(value) = left.pop() {
+    let mut pending = vec![value];
+    while let Some(value) = pending.pop() {
         match value {
-            Value::Array(values) => left.extend(values),
+            Value::Array(values) => pending.extend(values),
             Value::Object(fields) => {
                 for (name, value) in fields {
                     match (name.as_str(), bytes(value)) {
@@ -229,12 +229,12 @@ fn make_readable(value: &mut Value) {
                         }
                         ("tail", Some(bytes)) => *value = String::from_utf8_lossy(&bytes).into(),
                         ("words" | "Exec", _) => {
-                            let words = value
+                            let args = value
                                 .as_str()
                                 .map(|text| text.split('\0').collect::<Vec<_>>());
-                            *value = json!(words);
+                            *value = json!(args);
                         }
-                        _ => left.push(value),
+                        _ => pending.push(value),
                     }
                 }
             }

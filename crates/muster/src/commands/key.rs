@@ -63,7 +63,6 @@ pub struct InviteArgs {
     json: bool,
 }
 
-/// Runs a subcommand.
 pub fn run(command: &KeyCommand) -> Result<ExitCode, CommandError> {
     match command {
         KeyCommand::Invite(args) => invite(args),
@@ -81,8 +80,8 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
         keys: args.keys.keys.clone(),
         ..MasterLocation::default()
     };
-    let (replicas, others) = token_addresses(&location, &args.addresses)?;
-    let addresses = [&replicas[..], &others].concat();
+    let (replicas, other_addresses) = token_addresses(&location, &args.addresses)?;
+    let addresses = [&replicas[..], &other_addresses].concat();
     if addresses.is_empty() {
         eprintln!(
             "muster: no master of yours runs on this host, so the invited host would have no \
@@ -101,7 +100,7 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
         expires_ms: wall_ms() + args.valid.0 / 1_000,
     };
     let authority = args.keys.authority()?;
-    let token = authority.invite(&invitation, args.uses, &replicas, &others)?;
+    let token = authority.invite(&invitation, args.uses, &replicas, &other_addresses)?;
     if args.json {
         let json = json!({
             "schema": "muster.invitation/1",
@@ -138,7 +137,7 @@ fn described(invitation: &Invitation) -> String {
     }
 }
 
-/// Reads a role. For people, [`Role::User`] is called `owner`.
+/// Parses a role name. On the command line, [`Role::User`] is called `owner`.
 fn parse_role(text: &str) -> Result<Role, String> {
     match text {
         "owner" => Ok(Role::User),
@@ -148,5 +147,5 @@ fn parse_role(text: &str) -> Result<Role, String> {
     }
 }
 
-/// Digits of a key that are shown.
+/// Number of leading digits shown for a key.
 const KEY_DIGITS: usize = 16;

@@ -38,9 +38,9 @@ pub fn links(args: &LinksArgs) -> Result<ExitCode, CommandError> {
     for name in &names {
         let link = directory.join(name);
         match fs::read_link(&link) {
-            Ok(before) if before == program => continue,
+            Ok(old_target) if old_target == program => continue,
             // Replace a link to an earlier installation of Muster.
-            Ok(before) if before.file_name() == program.file_name() => {
+            Ok(old_target) if old_target.file_name() == program.file_name() => {
                 fs::remove_file(&link).map_err(|source| FileError::new(&link, source))?;
             }
             Ok(_) | Err(_) if fs::symlink_metadata(&link).is_ok() => {

@@ -72,7 +72,7 @@ pub fn local_cluster(args: &LocalClusterArgs) -> Result<(), CommandError> {
         }
         tokio::select! {
             () = children.stop() => {}
-            // A second signal ends the wait; the children die with this process.
+            // Stop waiting on a signal. The children are killed when this process exits.
             () = interrupt.received() => {}
         }
         Ok(())
@@ -86,7 +86,7 @@ async fn read_command() -> bool {
         let mut text = String::new();
         // A read error is treated as EOF.
         let _read = std::io::stdin().lock().take(16).read_line(&mut text);
-        // The receiver is gone if a signal came first.
+        // Ignore a send error, which means that a signal arrived first.
         sender.send(text.trim() == "kill").ok();
     });
     receiver.await.unwrap_or(false)

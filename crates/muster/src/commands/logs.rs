@@ -1,4 +1,7 @@
-//! `muster logs`: prints what a task writes, while it runs and after it has ended.
+//! `muster logs`: prints a task's output.
+//!
+//! The output comes from the worker while the task runs, then from the master, and after delivery
+//! from this computer's record of the run.
 
 use std::error::Error;
 use std::fs::File;
@@ -53,7 +56,6 @@ pub struct LogsArgs {
     follow: bool,
 }
 
-/// Prints the stream or file.
 pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
     let source = match &args.file {
@@ -61,8 +63,8 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         None if args.stderr => OutputSource::Stderr,
         None => OutputSource::Stdout,
     };
-    if let Some((run, end)) = args.run.find(&args.task, &master)? {
-        return print_recorded(TaskId(end.number), &source, run, &end, 0)
+    if let Some((run, entry)) = args.run.find(&args.task, &master)? {
+        return print_recorded(TaskId(entry.number), &source, run, &entry, 0)
             .map(|()| ExitCode::Success);
     }
     let name = master.name()?;
@@ -76,29 +78,29 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     runtime()?.block_on(async {
         let client = master.connect(RECONNECT_TIMEOUT).await?;
         let numbering = client.numbering().await?;
-        // The reader reports a number that was never used.
+        // Skip this check for a number that was never issued, because `Reader` reports that case.
         if task <= numbering.last_used {
             existing_tasks(&args.task, &name, &numbering)?;
         }
-        let mut is_continued = false;
-        let note = |record: &TaskRecord| {
-            is_continued = record.has_checkpoints;
+        let mut has_checkpoints = false;
+        let check_record = |record: &TaskRecord| {
+            has_checkpoints = record.has_checkpoints;
             Ok(())
         };
         if args.follow && client.stores_submits() && task <= numbering.last_used {
             TaskFilter::of(vec![(task, task)])
-                .for_each(&client, note)
+                .for_each(&client, check_record)
                 .await?;
         }
         // Subscribe early, because the submitter may collect the outcome before this command does.
-        let is_early = args.follow && client.stores_submits() && task <= numbering.last_used;
+        let subscribes_early = args.follow && client.stores_submits() && task <= numbering.last_used;
         let mut reader = Reader {
-            outcomes: if is_early {
+            outcomes: if subscribes_early {
                 Some(client.follow(task).await?)
             } else {
                 None
             },
-            is_continued,
+            is_continued: has_checkpoints,
             client: &client,
             task,
             source,
@@ -107,7 +109,7 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
             is_shorter: false,
         };
         match reader.read(args.follow).await {
-            // A reader that has closed the pipe is no error.
+            // A closed pipe, as in `muster logs | head`, is not an error.
             Err(error) if is_broken_pipe(&error) => {}
             read => read?,
         }
@@ -116,17 +118,17 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Prints what the record of a run has of a task's stream, from byte `from` on. The standard error
-/// of a failed task follows its standard output.
+/// Prints a task's stream from this computer's record of a run, starting at offset `from`. For a
+/// failed task, standard error is printed after standard output.
 fn print_recorded(
     task: TaskId,
     source: &OutputSource,
     run: u64,
-    end: &TaskEntry,
+    entry: &TaskEntry,
     from: u64,
 ) -> Result<(), CommandError> {
-    let no_output = |why: String| CommandError::from(NoOutput { task, why });
-    let delivered = local_time(end.delivered_ms);
+    let no_output = |reason: String| CommandError::from(NoOutput { task, why: reason });
+    let delivered = local_time(entry.delivered_ms);
     let stream = match source {
         OutputSource::Stdout => 0,
         OutputSource::Stderr => 1,
@@ -136,30 +138,30 @@ fn print_recorded(
             )));
         }
     };
-    let Some(place) = &end.streams else {
+    let Some(location) = &entry.streams else {
         return Ok(());
     };
-    let Some(kept) = place.read(&dirs::state()?) else {
+    let Some(saved) = location.read(&dirs::state()?) else {
         return Err(no_output(format!(
             "its output was delivered on {delivered}, and the copy in the record of run {run} \
              was removed to free space for later tasks"
         )));
     };
-    let errors = Some(&kept[1]).filter(|_| stream == 0 && end.failure.is_some());
-    let (kept, written) = (&kept[stream], place.written[stream]);
-    let start = written - kept.len() as u64;
+    let stderr = Some(&saved[1]).filter(|_| stream == 0 && entry.failure.is_some());
+    let (saved, written) = (&saved[stream], location.written[stream]);
+    let start = written - saved.len() as u64;
     if start > from {
         eprintln!(
             "muster: {task} wrote {written} bytes; the record of run {run} has only the last {} \
              bytes",
-            kept.len()
+            saved.len()
         );
     }
     print(
-        kept.get(from.saturating_sub(start) as usize..)
+        saved.get(from.saturating_sub(start) as usize..)
             .unwrap_or_default(),
     )?;
-    errors.map_or(Ok(()), |bytes| {
+    stderr.map_or(Ok(()), |bytes| {
         Ok(io::stderr().write_all(bytes).map_err(stdout_error)?)
     })
 }
@@ -183,7 +185,8 @@ struct Reader<'a> {
     from: u64,
     /// Whether the last read found fewer bytes than were printed.
     is_shorter: bool,
-    /// Whether each attempt begins with the output of its checkpoint, which is printed already.
+    /// Whether the task resumes from checkpoints. If so, each attempt begins with output that was
+    /// already printed.
     is_continued: bool,
 }
 
@@ -198,10 +201,10 @@ enum Progress {
 impl Reader<'_> {
     async fn read(&mut self, follow: bool) -> Result<(), CommandError> {
         loop {
-            let seen = self
+            let response = self
                 .client
                 .read_output(self.task, self.source.clone(), self.from);
-            match seen.await? {
+            match response.await? {
                 Ok(chunk) => match self.print(&chunk).map_err(stdout_error)? {
                     Progress::Partial => continue,
                     Progress::CaughtUp if !follow => return Ok(()),
@@ -234,7 +237,8 @@ impl Reader<'_> {
             return Ok(Progress::Partial);
         }
         if chunk.at < self.from {
-            // The file was truncated, or removed because the task has ended; the next read tells.
+            // Either the file was truncated, or it was removed because the task has ended. Start
+            // over only if the next read is short too.
             if std::mem::replace(&mut self.is_shorter, true) && !self.is_continued {
                 self.from = 0;
             }
@@ -253,23 +257,23 @@ impl Reader<'_> {
 
     /// Records the current attempt. Returns true if output restarts from the beginning.
     fn switch_attempt(&mut self, attempt_no: AttemptNo) -> bool {
-        let is_another = self
+        let is_new_attempt = self
             .attempt_no
             .replace(attempt_no)
             .is_some_and(|last| last != attempt_no && !self.is_continued);
-        if is_another {
+        if is_new_attempt {
             self.from = 0;
             eprintln!("muster: {} runs again, attempt {attempt_no}", self.task);
         }
-        is_another
+        is_new_attempt
     }
 
-    /// Prints the rest from the task's outcome, which stays undelivered.
+    /// Prints the remaining output of a finished task, without marking its outcome as delivered.
     async fn print_rest(&mut self) -> Result<(), CommandError> {
         let Some(outcome) = self.outcome().await? else {
             let records = RecordedTasks::open(self.client.master_id())?;
             return match records.find_end(self.client, self.task)? {
-                Some((run, end)) => print_recorded(self.task, &self.source, run, &end, self.from),
+                Some((run, entry)) => print_recorded(self.task, &self.source, run, &entry, self.from),
                 None => Err(self.no_output(
                     "its result was delivered to a library client or another computer, or discarded",
                 )),
@@ -282,13 +286,13 @@ impl Reader<'_> {
             ));
         };
         self.switch_attempt(*attempt_no);
-        let Some(written) = self.complete_output(ran) else {
+        let Some(output) = self.complete_output(ran) else {
             return Err(self.no_output(&format!(
                 "it has ended without returning the {}; only files that --output names are kept",
                 self.source_name()
             )));
         };
-        self.print_complete(written, self.from, io::stdout())
+        self.print_complete(output, self.from, io::stdout())
             .await?;
         if ran.result.is_err() && self.source == OutputSource::Stdout {
             self.print_complete(CompleteOutput::of(&ran.stderr), 0, io::stderr())
@@ -331,9 +335,9 @@ impl Reader<'_> {
         let file = match output {
             CompleteOutput::File(file) => file,
             CompleteOutput::Inline(bytes) => {
-                let new = bytes.get(from as usize..).unwrap_or_default();
+                let unprinted = bytes.get(from as usize..).unwrap_or_default();
                 return Ok(out
-                    .write_all(new)
+                    .write_all(unprinted)
                     .and_then(|()| out.flush())
                     .map_err(stdout_error)?);
             }
@@ -365,10 +369,10 @@ impl Reader<'_> {
         }
     }
 
-    fn no_output(&self, why: &str) -> CommandError {
+    fn no_output(&self, reason: &str) -> CommandError {
         NoOutput {
             task: self.task,
-            why: why.to_owned(),
+            why: reason.to_owned(),
         }
         .into()
     }
@@ -388,14 +392,14 @@ impl Diagnostic for NoOutput {
     }
 }
 
-/// Tells whether the reader of standard output has gone.
+/// Returns whether `error` was caused by writing to a closed pipe.
 fn is_broken_pipe(error: &CommandError) -> bool {
     let error: &(dyn Error + 'static) = &**error;
     let file = error.downcast_ref::<FileError>();
     file.is_some_and(|error| error.source.kind() == io::ErrorKind::BrokenPipe)
 }
 
-/// The place where the complete output of an ended task is.
+/// Where a finished task's complete output is stored.
 enum CompleteOutput<'a> {
     /// In the task's outcome.
     Inline(&'a [u8]),

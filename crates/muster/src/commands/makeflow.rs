@@ -23,10 +23,10 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     if let Some(directory) = &args.change_directory {
         std::env::set_current_dir(directory).map_err(|source| FileError::new(directory, source))?;
     }
-    let Some(what) = args.clean else {
+    let Some(clean_scope) = args.clean else {
         return run(&options, &TerminalReporter::default());
     };
-    let count = clean(&options, what.into())?;
+    let count = clean(&options, clean_scope.into())?;
     eprintln!("muster: removed {files}", files = counted(count, "file"));
     Ok(ExitCode::Success)
 }

@@ -1,4 +1,4 @@
-//! `muster master`: runs the master of a project. Its subcommands make and use copies of the state.
+//! `muster master`: runs a project's master. The subcommands manage backups and the standby.
 
 mod backup;
 mod standby;
@@ -105,7 +105,8 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
     let projects = dirs::state()?.join("projects");
     let state_dir = args.daemon.state_dir.clone();
     let state_dir = state_dir.map_or_else(|| default_state_dir(project), Ok)?;
-    // The master of an embedded federation is not registered: it serves one command only.
+    // Do not register an embedded master in this host's project list, because it serves only the
+    // command that started it.
     let register = if args.daemon.is_embedded() {
         None
     } else {
@@ -149,7 +150,8 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         }),
         open_max: QueueSize {
             tasks: args.max_open_tasks,
-            // A compaction of the journal holds two more copies of the tasks.
+            // Default to a quarter of the memory, because journal compaction holds two more copies
+            // of the tasks.
             bytes: args
                 .max_open_memory
                 .unwrap_or_else(|| muster_node::host::memory_bytes() / 4),
@@ -175,7 +177,7 @@ fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), Co
     // The parent-death signal fires when the spawning thread exits, so this thread must wait.
     spawn_thread(move || {
         for _ in 0..WEB_TRIES {
-            // The master has to listen first.
+            // Give the master time to start listening.
             thread::sleep(WEB_WAIT);
             match web.status() {
                 Ok(status) if status.code() == Some(ExitCode::Unreachable as i32) => {}
@@ -187,8 +189,8 @@ fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), Co
     Ok(())
 }
 
-/// The cache of outputs of an embedded federation, whose state may be on a small disk.
+/// Output cache size for an embedded master. It is small because the state may be on a small disk.
 const EMBEDDED_CACHE_BYTES: u64 = 64 << 20;
-/// How often `muster web` is started while the master is unreachable.
+/// Maximum number of attempts to start `muster web` while the master is unreachable.
 const WEB_TRIES: u32 = 10;
 const WEB_WAIT: Duration = Duration::from_millis(500);

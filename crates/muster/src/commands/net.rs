@@ -66,12 +66,12 @@ enum Verdict {
     Failed,
 }
 
-/// The steps so far.
+/// The results of the checks so far, in order.
 #[derive(Debug, Default)]
 struct Steps(Vec<Step>);
 
 impl Steps {
-    /// Adds a step for each problem of a project.
+    /// Adds a step for each problem in the project's status.
     fn add_problems(&mut self, project: &str, status: &muster_proto::wire::StatusReply) {
         for problem in status.problems() {
             let (subject, text) = (
@@ -110,7 +110,6 @@ impl Steps {
     }
 }
 
-/// Runs a subcommand.
 pub fn run(command: &NetCommand) -> Result<ExitCode, CommandError> {
     match command {
         NetCommand::Check(args) => check(args),
@@ -129,7 +128,8 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
                 .master
                 .with_client(async |client| Ok(client.status().await?))
         {
-            // Without `--all`, only the connection to the master determines the exit status.
+            // Report project problems as warnings, because without `--all` only the connection
+            // determines the exit status.
             status
                 .problems()
                 .for_each(|problem| steps.warn("project", problem.to_string()));
@@ -166,7 +166,7 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Adds steps up to the first that fails.
+/// Checks the connection to one daemon, stopping at the first step that fails.
 async fn check_steps(args: &CheckArgs, steps: &mut Steps) -> Result<(), CommandError> {
     let address = match &args.address {
         Some(text) => match resolve_address(text) {
@@ -178,11 +178,11 @@ async fn check_steps(args: &CheckArgs, steps: &mut Steps) -> Result<(), CommandE
         },
         None => args.master.location().address().await?,
     };
-    let named = args.address.as_deref().unwrap_or("the master");
+    let target = args.address.as_deref().unwrap_or("the master");
     steps.add(
         "name",
         true,
-        format!("{named} is {}", route::describe(address)),
+        format!("{target} is {}", route::describe(address)),
     );
     let keys = args.master.keys.clone().map_or_else(dirs::keys, Ok)?;
     if route::is_tunnelled(address) {
@@ -207,7 +207,7 @@ async fn check_path(
     steps: &mut Steps,
 ) -> Result<(), CommandError> {
     match own_address(address) {
-        Ok(own) => steps.add("route", true, format!("packets leave from {}", own.ip())),
+        Ok(source) => steps.add("route", true, format!("packets leave from {}", source.ip())),
         Err(error) => {
             steps.add(
                 "route",
@@ -243,17 +243,17 @@ async fn check_path(
             return Ok(());
         }
     };
-    let wait = clock.now().since(muster_proto::Time(0));
-    let answered = format!("{address} answered within {wait}");
+    let elapsed = clock.now().since(muster_proto::Time(0));
+    let success_text = format!("{address} answered within {elapsed}");
     match link.carrier() {
-        Carrier::Udp => steps.add("UDP", true, answered),
+        Carrier::Udp => steps.add("UDP", true, success_text),
         Carrier::Tcp => {
             let text = format!(
                 "no UDP reply arrives, so TCP is used. {}",
                 request_for(address)
             );
             steps.warn("UDP", text);
-            steps.add("TCP", true, answered);
+            steps.add("TCP", true, success_text);
         }
     }
     steps.add(
@@ -296,19 +296,19 @@ async fn check_clock(keys: &Path, address: SocketAddr, steps: &mut Steps) {
             _ if ahead_ms > 0 => format!("this host is {seconds} s ahead of the authority"),
             _ => format!("this host is {seconds} s behind the authority"),
         };
-        // Certificates tolerate a clock skew of one day.
+        // Fail at one hour of skew, well before the one day that certificates tolerate.
         steps.add("clock", seconds < 3_600, text);
     }
 }
 
-/// The address from which packets to `remote` leave. Sends nothing.
+/// Returns the local address that packets to `remote` would use, without sending any.
 fn own_address(remote: SocketAddr) -> std::io::Result<SocketAddr> {
-    let any = if remote.is_ipv4() {
+    let bind_address = if remote.is_ipv4() {
         "0.0.0.0:0"
     } else {
         "[::]:0"
     };
-    let socket = UdpSocket::bind(any)?;
+    let socket = UdpSocket::bind(bind_address)?;
     socket.connect(remote)?;
     socket.local_addr()
 }
@@ -319,15 +319,15 @@ async fn is_refused(remote: SocketAddr) -> bool {
     if matches!(tcp, Ok(Ok(_))) {
         return false;
     }
-    let any = if remote.is_ipv4() {
+    let bind_address = if remote.is_ipv4() {
         "0.0.0.0:0"
     } else {
         "[::]:0"
     };
     let answer = async {
-        let socket = tokio::net::UdpSocket::bind(any).await?;
+        let socket = tokio::net::UdpSocket::bind(bind_address).await?;
         socket.connect(remote).await?;
-        // QUIC ignores packets as short as this one.
+        // Probe with a single byte, which a QUIC server ignores.
         socket.send(&[0]).await?;
         socket.recv(&mut [0]).await
     };
@@ -374,7 +374,7 @@ fn request_for(address: SocketAddr) -> String {
 
 /// Checks the protocol version, and measures round-trip time, loss and packet size.
 async fn measure(link: &Link, steps: &mut Steps) {
-    let (mut sending, mut frames) = match exchange_hello(link, LinkSide::Dialer).await {
+    let (mut send_stream, mut frames) = match exchange_hello(link, LinkSide::Dialer).await {
         Ok(streams) => streams,
         Err(error) => {
             let advice = match error {
@@ -396,7 +396,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
     Frame::from(Status {}).encode(&mut request);
     for _ in 0..REQUESTS {
         let answer = async {
-            sending.write_all(&request).await.ok()?;
+            send_stream.write_all(&request).await.ok()?;
             frames.next(link.peer().role).await.ok()
         };
         if timeout(CONNECT_TIMEOUT, answer)
@@ -409,9 +409,9 @@ async fn measure(link: &Link, steps: &mut Steps) {
         }
         tokio::time::sleep(PAUSE).await;
     }
-    let measured = link.statistics();
-    let (sent, lost) = (measured.sent_packets, measured.lost_packets);
-    let millis = measured.rtt.as_secs_f64() * 1e3;
+    let statistics = link.statistics();
+    let (sent, lost) = (statistics.sent_packets, statistics.lost_packets);
+    let millis = statistics.rtt.as_secs_f64() * 1e3;
     steps.add("round trip", true, format!("{millis:.1} ms"));
     // QUIC retransmits lost packets, but becomes slow well above 10% loss.
     let is_usable = lost * 10 <= sent;
@@ -419,7 +419,7 @@ async fn measure(link: &Link, steps: &mut Steps) {
     steps.add(
         "packet size",
         true,
-        format!("{} bytes pass", measured.packet_bytes),
+        format!("{} bytes pass", statistics.packet_bytes),
     );
 }
 

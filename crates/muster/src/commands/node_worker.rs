@@ -1,4 +1,5 @@
-//! `muster __node-worker`: runs the worker of `muster run --all-nodes` on one node of a batch job.
+//! `muster __node-worker`: runs a worker for `muster run --all-nodes` on one node of a batch job.
+//! It reads its instructions (the plan) from a directory that all nodes share.
 
 use std::env;
 use std::path::PathBuf;
@@ -30,19 +31,20 @@ pub struct NodeWorkerArgs {
     slots: Option<u32>,
 }
 
-/// Runs a worker until it exits, or the command tells it to.
+/// Runs a worker until it exits, a signal arrives, or `muster run` stops the plan.
 pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
     let dir = PlanDir(args.dir.clone());
     if dir.0.exists() && dir.is_stopped() {
         return Ok(ExitCode::Success);
     }
     let plan = dir.read()?;
-    let of_job = |name: &str| env::var(name).ok()?.parse().ok();
+    let parse_variable = |name: &str| env::var(name).ok()?.parse().ok();
     let node = args
         .node
-        .or_else(|| NODE_NUMBERS.into_iter().find_map(of_job));
+        .or_else(|| NODE_NUMBERS.into_iter().find_map(parse_variable));
     let name = format!("{}-{}", host_name(), node.unwrap_or_else(std::process::id));
-    // With `mpiprocs`, pbsdsh starts several processes on a node.
+    // Only the first process on a node starts a worker, because with `mpiprocs`, `pbsdsh` starts
+    // several processes per node.
     if !dir.claim(&name, || {
         HostCapacity::of(&Grant::of_only_worker(Resources::default())).with_cores_max(args.slots)
     })? {
@@ -52,12 +54,12 @@ pub fn node_worker(args: &NodeWorkerArgs) -> Result<ExitCode, CommandError> {
         let mut interrupt = Interrupt::listen()?;
         let mut worker = start_worker(args, plan, &name).map_err(DaemonError::System)?;
         loop {
-            let is_over = tokio::select! {
+            let should_stop = tokio::select! {
                 () = sleep(INTERVAL) => dir.is_stopped(),
                 () = interrupt.received() => true,
             };
-            if is_over {
-                // This fails only if the worker has ended.
+            if should_stop {
+                // Ignore an error, which means that the worker has already exited.
                 kill_process(Pid::from_child(&worker), Signal::TERM).ok();
                 worker.wait().map_err(DaemonError::System)?;
                 return Ok(ExitCode::Success);
@@ -84,13 +86,13 @@ fn start_worker(args: &NodeWorkerArgs, plan: NodePlan, name: &str) -> std::io::R
     worker.arg("--keys").arg(PlanDir(args.dir.clone()).keys());
     worker.envs(plan.environment).env_remove("MUSTER_CATALOG");
     if let Some(slots) = args.slots {
-        // The inherited `NSLOTS` is the total over all hosts of the job.
+        // Override `NSLOTS`, because the inherited value is the total over all the job's hosts.
         worker.env("NSLOTS", slots.to_string());
     }
     worker.stdin(Stdio::null()).spawn()
 }
 
-/// The variables with the number of a node within its job.
+/// Environment variables that hold this node's index within the batch job.
 const NODE_NUMBERS: [&str; 3] = ["SLURM_NODEID", "SLURM_PROCID", "PBS_NODENUM"];
 /// Polling interval for the plan, which is on a file server.
 const INTERVAL: Duration = Duration::from_millis(500);

@@ -39,7 +39,7 @@ pub enum PoolCommand {
     Log(log::LogArgs),
 }
 
-/// The site whose foreman keeps a pool.
+/// Options that select the site whose foreman manages a pool.
 #[derive(Args, Clone, Debug)]
 pub struct SiteArgs {
     /// Site of the foreman that manages the pool; optional if this host has only one site
@@ -50,7 +50,7 @@ pub struct SiteArgs {
     state_dir: Option<PathBuf>,
 }
 
-/// A pool.
+/// Options that select a pool.
 #[derive(Args, Debug)]
 pub struct PoolArgs {
     /// Name of the pool
@@ -70,7 +70,6 @@ pub struct RemoveArgs {
     keep_jobs: bool,
 }
 
-/// Runs a command.
 pub fn run(command: &PoolCommand) -> Result<ExitCode, CommandError> {
     match command {
         PoolCommand::Add(args) => add::add(args),
@@ -92,8 +91,8 @@ impl SiteArgs {
     fn sites(&self) -> Result<Vec<Site>, CommandError> {
         let foremen = dirs::state()?.join("foremen");
         if let Some(name) = &self.site {
-            let own = self.state_dir.clone();
-            let state_dir = own.unwrap_or_else(|| foremen.join(name));
+            let explicit_dir = self.state_dir.clone();
+            let state_dir = explicit_dir.unwrap_or_else(|| foremen.join(name));
             let name = name.clone();
             return Ok(vec![Site { name, state_dir }]);
         }
@@ -115,8 +114,8 @@ impl PoolArgs {
             let dir = PoolDir::new(&site.pools(), &self.name);
             (site, dir)
         });
-        let mut found: Vec<(Site, PoolDir)> = pools.filter(|(_, dir)| dir.exists()).collect();
-        match (found.pop(), found.is_empty()) {
+        let mut matching: Vec<(Site, PoolDir)> = pools.filter(|(_, dir)| dir.exists()).collect();
+        match (matching.pop(), matching.is_empty()) {
             (Some(pool), true) => Ok(pool),
             (Some(_), false) => Err(PoolError::Ambiguous(self.name.clone()).into()),
             (None, _) => Err(PoolError::Unknown(self.name.clone()).into()),
@@ -135,11 +134,11 @@ impl PoolArgs {
 
 /// Prints a note if no foreman is running the site's pools.
 fn note_missing_foreman(site: &Site) {
-    // A foreman that has just started needs a moment to take the lock.
-    let is_free = || site.lock().is_some();
-    let is_missing = is_free() && {
+    // Check twice, because a foreman that has just started needs a moment to take the site's lock.
+    let is_unlocked = || site.lock().is_some();
+    let is_missing = is_unlocked() && {
         thread::sleep(2 * INTERVAL);
-        is_free()
+        is_unlocked()
     };
     if is_missing {
         let name = &site.name;
@@ -174,7 +173,7 @@ fn try_pool(args: &PoolArgs) -> Result<ExitCode, CommandError> {
     if answers.is_empty() {
         return print("this batch system cannot test a job without submitting it\n");
     }
-    let is_refused = answers.iter().any(|ran| ran.code != Some(0));
+    let is_refused = answers.iter().any(|output| output.code != Some(0));
     let answers: Vec<String> = answers.iter().map(describe).collect();
     print(&answers.concat())?;
     Ok(if is_refused {

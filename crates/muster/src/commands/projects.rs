@@ -22,20 +22,19 @@ pub struct ProjectsArgs {
     read: CatalogReadArgs,
 }
 
-/// Prints the projects.
 pub fn projects(args: &ProjectsArgs) -> Result<ExitCode, CommandError> {
     let mut items = args.read.list(KeyKind::Project)?;
     if let Some(names) = &args.names {
-        items.retain(|named| names.matches(&named.key.name));
+        items.retain(|entry| names.matches(&entry.key.name));
     }
     if args.read.json {
         let projects: Vec<Json> = items
             .iter()
-            .map(|named| {
+            .map(|entry| {
                 let mut project = Map::new();
-                project.insert("project".to_owned(), json!(named.key.name));
-                project.insert("owner".to_owned(), json!(named.item.owner.to_string()));
-                project.extend(item_json(&named.item.value));
+                project.insert("project".to_owned(), json!(entry.key.name));
+                project.insert("owner".to_owned(), json!(entry.item.owner.to_string()));
+                project.extend(item_json(&entry.item.value));
                 Json::Object(project)
             })
             .collect();
@@ -46,11 +45,11 @@ pub fn projects(args: &ProjectsArgs) -> Result<ExitCode, CommandError> {
     table.row([
         &"project", &"address", &"waiting", &"running", &"done", &"slots", &"wanted", &"release",
     ]);
-    for named in &items {
-        if let Value::Project(project) = &named.item.value {
+    for entry in &items {
+        if let Value::Project(project) = &entry.item.value {
             let address = project.addresses.first().map_or("", String::as_str);
             table.row([
-                &named.key.name,
+                &entry.key.name,
                 &address,
                 &project.waiting,
                 &project.running,

@@ -47,7 +47,7 @@ pub struct TimelineArgs {
     output: PathBuf,
 }
 
-/// Writes a report.
+/// Writes the requested report files, or prints the tables if no file was requested.
 pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
     let (name, history) = args.source.history()?;
     for note in history.notes() {
@@ -88,19 +88,19 @@ pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
     if args.output.is_some() || args.csv.is_some() || args.svg.is_some() {
         return Ok(ExitCode::Success);
     }
-    let full = tables.iter().filter(|(_, table)| !table.rows.is_empty());
-    let text: Vec<String> = full.map(|(_, table)| Table::plain(table)).collect();
+    let non_empty = tables.iter().filter(|(_, table)| !table.rows.is_empty());
+    let text: Vec<String> = non_empty.map(|(_, table)| Table::plain(table)).collect();
     print(&escape_lines(&text.join("\n")))
 }
 
-/// Writes a timeline.
+/// Converts the event log to a trace file.
 pub fn timeline(args: &TimelineArgs) -> Result<ExitCode, CommandError> {
     let mut timeline = Timeline::default();
     let log = args.source.log()?;
-    let failed = |source| FileError::new(log.path(), source);
-    let file = fs::File::open(log.path()).map_err(failed)?;
+    let to_file_error = |source| FileError::new(log.path(), source);
+    let file = fs::File::open(log.path()).map_err(to_file_error)?;
     for line in BufReader::new(file).lines() {
-        timeline.add_line(&line.map_err(failed)?);
+        timeline.add_line(&line.map_err(to_file_error)?);
     }
     write(&args.output, &timeline.to_json())?;
     Ok(ExitCode::Success)

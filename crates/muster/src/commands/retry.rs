@@ -91,7 +91,7 @@ pub struct RetryArgs {
 
 const OPTIONS: &str = "Options that override the tasks' settings";
 
-/// Runs a recorded `muster run` again.
+/// The entry point that reruns a recorded `muster run`.
 type RunCommand<Run> = fn(Run, Replay) -> Result<ExitCode, CommandError>;
 type SubmitCommand = fn(&SubmitArgs) -> Result<ExitCode, CommandError>;
 
@@ -123,7 +123,7 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     }
     let numbering = runtime.block_on(client.numbering())?;
     let (mut submits, mut submitted_again) = legacy::submits(&name, &numbering);
-    let (unplaced, placed) = runtime.block_on(place_kept_results(&client, &filter))?;
+    let (undownloaded, download_exit) = runtime.block_on(place_kept_results(&client, &filter))?;
     let mut records = RecordedTasks::open(numbering.master)?;
     submitted_again.extend(records.submitted.retried(&client));
     let selection = RetrySelection::find(
@@ -135,9 +135,9 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
         &mut records,
     );
     let mut selection = runtime.block_on(selection)?;
-    selection.tasks.retain(|task, _| !unplaced.contains(*task));
+    selection.tasks.retain(|task, _| !undownloaded.contains(*task));
     let count = selection.tasks.len() as u64;
-    if count == 0 && unplaced.is_empty() {
+    if count == 0 && undownloaded.is_empty() {
         eprintln!(" no tasks to retry");
     }
     runtime.block_on(client.check_room(QueueSize::of(count, 0)))?;
@@ -146,8 +146,8 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     submits.extend(RememberedSubmit::of_runs(&client, &mut records, &selected)?);
     if args.run.is_none() {
         print_commands(&submits, &selected);
-        let is_left = |task| !selected.contains(task);
-        runtime.block_on(report_overlaps(&client, placed, is_left, print_note));
+        let is_unselected = |task| !selected.contains(task);
+        runtime.block_on(report_overlaps(&client, download_exit, is_unselected, print_note));
     }
     let command = RecordedCommands::new::<Run>(master, &name);
     let retry = Retry {
@@ -174,16 +174,17 @@ fn retry_tasks<Run: Args + Into<SubmitArgs>>(
     let is_complete = report(&retry, selection.tasks, &retried)? && !selection.has_gaps;
     runtime.block_on(client.close());
     Ok(if is_complete {
-        placed
+        download_exit
     } else {
         ExitCode::Failed
     })
 }
 
-/// Keeps a submit that read its arguments from a pipe from reading this command's standard input.
+/// Redirects standard input to `/dev/null`. Otherwise, replaying a submit that read its arguments
+/// from a pipe would consume this command's input.
 fn discard_stdin() -> Result<(), SystemError> {
-    let nothing = File::open("/dev/null").map_err(SystemError)?;
-    rustix::stdio::dup2_stdin(nothing).map_err(|error| SystemError(error.into()))
+    let dev_null = File::open("/dev/null").map_err(SystemError)?;
+    rustix::stdio::dup2_stdin(dev_null).map_err(|error| SystemError(error.into()))
 }
 
 /// Downloads the outputs of selected successful tasks that an earlier command could not write.
@@ -197,19 +198,19 @@ async fn place_kept_results(
         Some(_) | None => filter.ranges(client).await?,
     };
     let index = SubmittedTasks::read(client.master_id())?;
-    let unplaced = index.unplaced(client, &scope.into_iter().collect());
+    let undownloaded = index.unplaced(client, &scope.into_iter().collect());
     let states = client
         .task_states(
-            &unplaced
+            &undownloaded
                 .iter()
                 .flat_map(|(tasks, _)| tasks.ranges())
                 .collect(),
         )
         .await?;
-    let kept = states
+    let undelivered = states
         .iter()
-        .filter(|found| found.is_undelivered && found.state == KnownState::Done);
-    let tasks = Vec::from_iter(kept.map(|found| found.range));
+        .filter(|entry| entry.is_undelivered && entry.state == KnownState::Done);
+    let tasks = Vec::from_iter(undelivered.map(|entry| entry.range));
     if tasks.is_empty() {
         return Ok((TaskSet::default(), ExitCode::Success));
     }
@@ -223,8 +224,8 @@ async fn place_kept_results(
         json: false,
     };
     let mut waiter = Waiter::begin(client, &args, Some(People::Caller)).await?;
-    // The tasks' streams were already printed, and standard output is reserved for new task
-    // numbers.
+    // Hide the tasks' output, because it was already printed and standard output is reserved for
+    // the new task numbers.
     waiter.printer = RunPrinter::new(PrintStyle::Wait, StreamFormat::Hidden, client.durability());
     let exit = waiter
         .receive(async { Ok(WaitSelection::submitted(client.master_id(), tasks.clone())) })
@@ -259,8 +260,8 @@ fn print_commands(submits: &[RememberedSubmit], tasks: &TaskSet) {
 }
 
 /// Prints a line such as `run 3, in /data/study: muster run gzip ::: a b`.
-fn print_command(subject: &str, directory: &str, words: &[String]) {
-    let mut arguments = describe_command(words);
+fn print_command(subject: &str, directory: &str, args: &[String]) {
+    let mut arguments = describe_command(args);
     if let Some((end, _)) = arguments.char_indices().nth(ARGUMENT_CHARS_MAX) {
         arguments.replace_range(end.., "...");
     }
@@ -272,7 +273,7 @@ fn print_command(subject: &str, directory: &str, words: &[String]) {
     );
 }
 
-/// A glob can expand to thousands of arguments, so only the beginning is printed.
+/// Maximum length of a printed command line. A glob can expand to thousands of arguments.
 const ARGUMENT_CHARS_MAX: usize = 300;
 
 impl RetryArgs {
@@ -294,20 +295,20 @@ impl RetryArgs {
     /// Tasks that failed only because of a predecessor keep their options unless the user names
     /// them.
     fn changed_tasks(&self, selection: &RetrySelection) -> TaskSet {
-        let is_meant = |record: &&TaskRecord| {
+        let gets_changes = |record: &&TaskRecord| {
             self.changes() != OptionChanges::default()
                 && !selection.followers.contains(record.task)
                 && (selection.is_by_number || prevented_by(record).is_none())
         };
-        let changed = selection.tasks.values().filter(is_meant);
-        let fresh = changed.clone().filter(|record| {
+        let changed = selection.tasks.values().filter(gets_changes);
+        let without_checkpoint = changed.clone().filter(|record| {
             self.continues && !record.has_checkpoints && record.retried_as.is_none()
         });
-        let fresh = to_ranges(fresh.map(|record| record.task));
-        if !fresh.is_empty() {
+        let without_checkpoint = to_ranges(without_checkpoint.map(|record| record.task));
+        if !without_checkpoint.is_empty() {
             eprintln!(
                 " {}: the master has no checkpoint to continue from",
-                describe_tasks(&fresh)
+                describe_tasks(&without_checkpoint)
             );
         }
         changed.map(|record| (record.task, record.task)).collect()
@@ -321,26 +322,27 @@ fn report(
     mut tasks: Records,
     retried: &NewNumbers,
 ) -> Result<bool, CommandError> {
-    let (mut before, mut new) = (BTreeSet::new(), BTreeSet::new());
-    let mut already = Vec::new();
-    for (task, again) in retried {
+    let (mut old_ids, mut new_ids) = (BTreeSet::new(), BTreeSet::new());
+    let mut already_retried = Vec::new();
+    for (task, retry_id) in retried {
         let record = tasks.remove(task);
-        if record.and_then(|record| record.retried_as) == Some(*again) {
-            already.push((*task, *again));
+        if record.and_then(|record| record.retried_as) == Some(*retry_id) {
+            already_retried.push((*task, *retry_id));
             continue;
         }
-        // A task may have failed at once, before its predecessor was submitted again.
-        if !new.remove(task) {
-            before.insert(*task);
+        // Collapse chains of retries. A new task may itself have been retried, if it failed before
+        // its predecessor was resubmitted.
+        if !new_ids.remove(task) {
+            old_ids.insert(*task);
         }
-        new.insert(*again);
+        new_ids.insert(*retry_id);
     }
-    if !already.is_empty() {
-        let (earlier, again): (Vec<_>, BTreeSet<_>) = already.into_iter().unzip();
+    if !already_retried.is_empty() {
+        let (earlier, retry_id): (Vec<_>, BTreeSet<_>) = already_retried.into_iter().unzip();
         eprintln!(
             " {}: already retried as {}",
             describe_tasks(&to_ranges(earlier)),
-            describe_tasks(&to_ranges(again))
+            describe_tasks(&to_ranges(retry_id))
         );
     }
     let partial = tasks.values().filter(|record| record.is_partial);
@@ -363,19 +365,19 @@ fn report(
         };
         eprintln!(" the master no longer keeps {task}: submit it again, as {command}{inputs}");
     }
-    if !new.is_empty() {
-        let (before, new) = (to_ranges(before), to_ranges(new));
+    if !new_ids.is_empty() {
+        let (old_ids, new_ids) = (to_ranges(old_ids), to_ranges(new_ids));
         LastSubmit {
-            ranges: new.clone(),
+            ranges: new_ids.clone(),
             ..LastSubmit::of(&retry.start, retry.name)
         }
         .write(retry.client)?;
         eprintln!(
             " retrying {} as {}",
-            describe_tasks(&before),
-            describe_tasks(&new)
+            describe_tasks(&old_ids),
+            describe_tasks(&new_ids)
         );
-        print(&format!("{}\n", format_ranges(&new)))?;
+        print(&format!("{}\n", format_ranges(&new_ids)))?;
     }
     Ok(tasks.is_empty())
 }

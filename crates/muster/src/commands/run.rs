@@ -1,4 +1,7 @@
-//! `muster run`: runs an ensemble on an embedded federation, or at a running master.
+//! `muster run`: runs one task per argument, and waits for the results.
+//!
+//! By default, it starts an embedded federation: a temporary master, foremen and workers on this
+//! host. With `--on` or `--master`, it uses a running master instead.
 
 mod all_nodes;
 mod backend;
@@ -128,9 +131,10 @@ pub struct RunArgs {
     keep: bool,
 }
 
-/// Runs the ensemble.
+/// Plans the tasks, drops the tasks that a resume skips, and runs the rest.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
-    // Tasks at a running master outlive this command, and `retry` may repeat them.
+    // With a running master, keep the `--in-place` directory marker after this command exits,
+    // because the tasks outlive it and may be retried.
     let lifetime = if args.is_embedded() {
         MarkerLifetime::Command
     } else {
@@ -157,10 +161,10 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     }
     let dependencies = planning.dependencies(&args.after, &master, &plan.start.master)?;
     plan.ensemble_mut().wait_for(dependencies)?;
-    let logged = job_log.read(&plan.ensemble, planning.resumed())?;
-    let kept = planning.complete(&mut plan, &master, &args.after, &logged)?;
+    let logged_outcomes = job_log.read(&plan.ensemble, planning.resumed())?;
+    let kept_tasks = planning.complete(&mut plan, &master, &args.after, &logged_outcomes)?;
     if planning.dry_run {
-        report_kept(&kept, ExitCode::Success);
+        report_kept(&kept_tasks, ExitCode::Success);
         return planning.print_tasks(plan, &spec, &master);
     }
     if plan.ensemble.task_count() == 0 {
@@ -171,9 +175,9 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
             })?;
         }
         if !args.quiet {
-            report_nothing_to_run(&kept);
+            report_nothing_to_run(&kept_tasks);
         }
-        return Ok(report_kept(&kept, ExitCode::Success));
+        return Ok(report_kept(&kept_tasks, ExitCode::Success));
     }
     if !args.quiet
         && let Some(notice) = plan.sandbox_notice(&spec)
@@ -184,10 +188,10 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         plan.ensemble_mut().shuffle();
     }
     let (runtime, hint) = (runtime()?, hint_at_expanded_input(&spec, &plan.ensemble));
-    let exit = runtime.block_on(execute(args, plan, &job_log, &kept));
+    let exit = runtime.block_on(execute(args, plan, &job_log, &kept_tasks));
     print_warnings(hint.filter(|_| matches!(exit, Ok(ExitCode::Failed))));
     pipe.check();
-    // Does not wait for a file that is still being hashed.
+    // Shut down without waiting for a thread that may still be hashing a file.
     runtime.shutdown_background();
     exit.inspect(|exit| run_on_done(args.on_done.as_deref(), *exit))
 }
@@ -203,7 +207,7 @@ async fn execute(
     args: &RunArgs,
     mut plan: RunPlan,
     job_log: &JobLogPath,
-    kept: &KeptTasks,
+    kept_tasks: &KeptTasks,
 ) -> Result<ExitCode, CommandError> {
     let (clock, mut interrupt) = (Clock::start(), Interrupt::listen()?);
     let log = job_log.open(args.planning.resumed())?;
@@ -234,8 +238,8 @@ async fn execute(
         connected_at: None,
     };
     let start = plan.start.clone();
-    let end = tokio::select! {
-        end = supervisor.supervise(plan, &mut interrupt) => end,
+    let completion = tokio::select! {
+        completion = supervisor.supervise(plan, &mut interrupt) => completion,
         error = backend.failure() => Err(error),
     };
     let (run, printer) = supervisor.into_parts();
@@ -244,9 +248,9 @@ async fn execute(
         eprintln!(" logs and journals: {}", scratch.path().display());
     }
     printer.summarize(&run.report(), args.quiet);
-    let mut exit = end.as_ref().ok().map(|end| {
-        summary::print_summary(args, *end, &printer, kept);
-        report_kept(kept, end.exit_code(&printer))
+    let mut exit = completion.as_ref().ok().map(|completion| {
+        summary::print_summary(args, *completion, &printer, kept_tasks);
+        report_kept(kept_tasks, completion.exit_code(&printer))
     });
     if let Some(code @ (ExitCode::Success | ExitCode::Failed)) = exit
         && args.tasks.in_place
@@ -254,22 +258,22 @@ async fn execute(
         exit = Some(report_overlaps(client, code, |task| run.has_received(task), print_note).await);
     }
     let number = run.number();
-    let mut recorded = run.finish(exit).await;
-    if matches!(end, Ok(Completion::Interrupted)) && !args.quiet {
-        recorded = recorded.and_then(|()| summary::print_continuation(args, number, &start));
+    let mut record_result = run.finish(exit).await;
+    if matches!(completion, Ok(Completion::Interrupted)) && !args.quiet {
+        record_result = record_result.and_then(|()| summary::print_continuation(args, number, &start));
     }
     tokio::select! {
-        () = backend.stop(&end) => {}
-        // The children die with this process.
+        () = backend.stop(&completion) => {}
+        // Exit at once on Ctrl-C. The child processes are killed when this process exits.
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     }
-    end.and(recorded)?;
+    completion.and(record_result)?;
     args.write_report(events.as_deref())?;
     Ok(exit.unwrap_or(ExitCode::Failed))
 }
 
 impl From<RunArgs> for SubmitArgs {
-    /// Returns a submit whose tasks have the same commands and files.
+    /// Converts the options to a `muster submit` with the same commands and files.
     fn from(run: RunArgs) -> SubmitArgs {
         SubmitArgs {
             shows_progress: false,
@@ -359,12 +363,13 @@ impl RunArgs {
         if master_use == MasterUse::Shared {
             return None;
         }
-        // The master answers this request only after it has written all earlier events.
+        // This request flushes the log, because the master replies only after writing all earlier
+        // events.
         client.list_tasks(TaskId(1), TaskId(1)).await.ok()?;
         let events = scratch.path().join("federation/master/events.jsonl");
-        let kept = dirs::state().ok()?.join(LAST_RUN);
-        fs::copy(events, &kept).ok()?;
-        Some(kept)
+        let saved_path = dirs::state().ok()?.join(LAST_RUN);
+        fs::copy(events, &saved_path).ok()?;
+        Some(saved_path)
     }
 
     fn write_report(&self, events: Option<&Path>) -> Result<(), CommandError> {
@@ -409,7 +414,7 @@ impl RunArgs {
         let result_files = self
             .results
             .as_deref()
-            .map(|place| ResultFiles::new(place, &plan.ensemble));
+            .map(|path| ResultFiles::new(path, &plan.ensemble));
         RunOutput {
             printer,
             job_log,

@@ -1,4 +1,5 @@
-//! `muster runs`: lists the recorded runs, or shows one.
+//! `muster runs`: lists this computer's records of `muster run` and `muster submit` commands, or
+//! shows one run's tasks.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,7 +39,6 @@ struct RunSummary<'a> {
     failed: u64,
 }
 
-/// Prints the runs, or one of them.
 pub fn runs(args: &RunsArgs) -> Result<ExitCode, CommandError> {
     let state = dirs::state()?;
     match args.run {
@@ -114,14 +114,14 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
         .map(|(number, task)| (*number, (&task.command, Some(*task))));
     let mut table = TextTable::new([Right, Left, Right, Right, Left]);
     table.row([&"task", &"outcome", &"seconds", &"MB", &"command"]);
-    for (number, (command, end)) in BTreeMap::from_iter(planned.chain(ended)) {
-        let outcome = end.map_or("not delivered", |task| {
+    for (number, (command, entry)) in BTreeMap::from_iter(planned.chain(ended)) {
+        let outcome = entry.map_or("not delivered", |task| {
             task.failure.as_deref().unwrap_or("ok")
         });
-        let seconds = end
+        let seconds = entry
             .map(|task| format!("{:.1}", task.wall_ms as f64 / 1e3))
             .unwrap_or_default();
-        let memory = end
+        let memory = entry
             .map(|task| format!("{:.0}", task.memory_bytes as f64 / 1e6))
             .unwrap_or_default();
         table.row([
@@ -131,7 +131,7 @@ fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandEr
             &memory,
             &shown(&with_shell(
                 command,
-                end.map_or(prefers_bash, |end| end.is_in_bash),
+                entry.map_or(prefers_bash, |entry| entry.is_in_bash),
             )),
         ]);
     }
@@ -173,8 +173,8 @@ fn shown(text: &str) -> String {
 impl RunSummary<'_> {
     fn of(run: &RecordedRun) -> RunSummary<'_> {
         let ends = BTreeMap::from_iter(run.ended.values().map(|task| (task.number, task)));
-        let count = |is_meant: fn(&TaskEntry) -> bool| {
-            ends.values().filter(|task| is_meant(task)).count() as u64
+        let count = |predicate: fn(&TaskEntry) -> bool| {
+            ends.values().filter(|task| predicate(task)).count() as u64
         };
         RunSummary {
             run,
@@ -213,5 +213,5 @@ impl RunSummary<'_> {
     }
 }
 
-/// Characters of a command line in the list of runs.
+/// Maximum length of a command line in the list of runs.
 const COMMAND_CHARS_MAX: usize = 80;

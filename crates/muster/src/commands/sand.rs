@@ -43,7 +43,6 @@ pub struct CompressArgs {
     second_name: bool,
 }
 
-/// Runs a subcommand.
 pub fn run(command: &SandCommand) -> Result<ExitCode, CommandError> {
     match command {
         SandCommand::Compress(args) => compress(args),

@@ -84,7 +84,8 @@ pub struct StartArgs {
 }
 
 impl Service {
-    /// Runs a command. `command_line` has all commands of this program.
+    /// Runs the subcommand. `command_line` is the full `muster` parser, which `install` uses to
+    /// validate the service's arguments.
     pub fn run(&self, command_line: clap::Command) -> Result<ExitCode, CommandError> {
         match self {
             Service::Install(args) => install(args, command_line),
@@ -97,8 +98,8 @@ impl Service {
 }
 
 fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, CommandError> {
-    let words = ["muster".to_owned()].into_iter().chain(args.words.clone());
-    let parsed = command_line.try_get_matches_from(words);
+    let argv = ["muster".to_owned()].into_iter().chain(args.words.clone());
+    let parsed = command_line.try_get_matches_from(argv);
     let parsed = parsed.unwrap_or_else(|error| error.exit());
     crate::key_choice::select(&parsed);
     let mut name = name_of(&parsed).ok_or(NoDaemon)?;
@@ -111,7 +112,8 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
         daemon.service_name().clone_into(&mut name);
     }
     let manager = Manager::find();
-    // `muster up` installs services without a manager too, and their options can be changed.
+    // Without systemd or cron, reject only new services. `muster up` installs services even then,
+    // and the user must be able to change their options.
     if manager == Manager::None && definition::open(&name, None).is_err() {
         return Err(NoManager.into());
     }
@@ -142,7 +144,7 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     }
     match parsed.subcommand_name() {
         Some("web") => text += &format!("{address}\n"),
-        Some("catalog") if !args.words.iter().any(|word| word.starts_with("--keys")) => {
+        Some("catalog") if !args.words.iter().any(|argument| argument.starts_with("--keys")) => {
             text += &describe_steps(own_catalog::adopt(manager, &address)?)
         }
         Some(_) | None => warn_of_missing_link(&definition, &address),
@@ -170,20 +172,20 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
     let is_foreman = definition
         .words()
         .first()
-        .is_some_and(|word| word == "foreman");
-    let is_own = !definition
+        .is_some_and(|argument| argument == "foreman");
+    let uses_default_keys = !definition
         .words()
         .iter()
-        .any(|word| word.starts_with("--keys"));
+        .any(|argument| argument.starts_with("--keys"));
     let (true, Ok(address), Ok(keys), Ok(runtime)) = (
-        is_foreman && is_own,
+        is_foreman && uses_default_keys,
         address.parse(),
         dirs::keys(),
         runtime(),
     ) else {
         return;
     };
-    let linked = async {
+    let wait_for_parent = async {
         let client = connect(near_address(address), Role::Foreman, &keys)
             .await
             .ok()?;
@@ -200,7 +202,7 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
         client.close().await;
         Some(())
     };
-    if runtime.block_on(async { timeout(LINK_TIMEOUT, linked).await }) != Ok(Some(())) {
+    if runtime.block_on(async { timeout(LINK_TIMEOUT, wait_for_parent).await }) != Ok(Some(())) {
         eprintln!(
             "muster: warning: the foreman has no link to a master yet; its log and `muster net check --all` say why"
         );
@@ -210,26 +212,28 @@ fn warn_of_missing_link(definition: &ServiceDefinition, address: &str) {
 /// Returns the service name for a command line, or `None` if the command is not a daemon.
 fn name_of(parsed: &ArgMatches) -> Option<String> {
     let (role, args) = parsed.subcommand()?;
-    let of = |option: &str| args.get_one::<String>(option).cloned();
-    // Hosts that share a home directory may each have a replica, and one of them the standby.
-    let beside_others = |name: String, own: String| match services::find_here(&name) {
-        Ok(_) if definition::open(&own, None).is_err() => name,
-        Ok(_) | Err(_) => own,
+    let value_of = |option: &str| args.get_one::<String>(option).cloned();
+    // Use the alternative name if it is already installed, or if the default name belongs to
+    // another host. Hosts that share a home directory can each run a replica, and one can run the
+    // standby.
+    let choose_name = |name: String, alternative_name: String| match services::find_here(&name) {
+        Ok(_) if definition::open(&alternative_name, None).is_err() => name,
+        Ok(_) | Err(_) => alternative_name,
     };
     match role {
         "master" if args.subcommand_name().is_none() => {
-            let (project, is_standby) = (of("project")?, args.get_flag("standby"));
+            let (project, is_standby) = (value_of("project")?, args.get_flag("standby"));
             let name = services::master_name(&project);
             Some(if is_standby {
-                beside_others(name, format!("muster-standby-{project}"))
+                choose_name(name, format!("muster-standby-{project}"))
             } else {
                 name
             })
         }
-        "foreman" => Some(services::foreman_name(&of("site")?)),
+        "foreman" => Some(services::foreman_name(&value_of("site")?)),
         "catalog" if args.subcommand_name() == Some("start") => {
-            let own = format!("{CATALOG_SERVICE}-{}", definition::this_host());
-            Some(beside_others(CATALOG_SERVICE.to_owned(), own))
+            let alternative_name = format!("{CATALOG_SERVICE}-{}", definition::this_host());
+            Some(choose_name(CATALOG_SERVICE.to_owned(), alternative_name))
         }
         "web" => Some("muster-web".to_owned()),
         _ => None,
@@ -271,7 +275,7 @@ fn list() -> Result<ExitCode, CommandError> {
     print(&table.to_string())
 }
 
-/// This host has nothing that keeps a service running.
+/// This host has neither systemd user units nor cron.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this host has neither systemd for users nor crontab: start the command by hand, or ask the \

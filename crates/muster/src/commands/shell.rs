@@ -43,25 +43,26 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
         }
     };
     let master = args.master.with_runs();
-    // A command that has ended has no master any more, but its failed tasks may be kept.
+    // Tolerate an unreachable master. A finished local run has none, but may have kept its failed
+    // tasks' directories.
     let status = master.with_client(async |client| Ok(client.status().await?));
     let running = status
         .ok()
         .and_then(|status| find_running(status.master, task));
-    let place = match running {
-        Some(place) => place,
+    let context = match running {
+        Some(context) => context,
         None => find_kept(task)?.ok_or_else(|| args.not_here(task))?,
     };
-    let default = env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into());
-    let (program, words) = match args.command.split_first() {
-        Some((program, words)) => (program.clone(), words),
-        None => (default, &[][..]),
+    let default_shell = env::var_os("SHELL").unwrap_or_else(|| "/bin/sh".into());
+    let (program, arguments) = match args.command.split_first() {
+        Some((program, arguments)) => (program.clone(), arguments),
+        None => (default_shell, &[][..]),
     };
     let mut command = Command::new(program);
-    command.args(words).current_dir(&place.directory);
-    command.envs(place.variables);
+    command.args(arguments).current_dir(&context.directory);
+    command.envs(context.variables);
     let status = command.status().map_err(|source| CannotStart {
-        directory: place.directory,
+        directory: context.directory,
         source,
     })?;
     let signal = status.signal().map(|signal| 128 + signal);
@@ -74,7 +75,7 @@ fn not_one(text: &str) -> BadSelector {
     }
 }
 
-/// The place where a task runs or has run.
+/// A task's working directory and environment.
 struct TaskPlace {
     directory: PathBuf,
     variables: Vec<(OsString, OsString)>,
@@ -82,17 +83,17 @@ struct TaskPlace {
 
 /// Finds a process of the task on this host.
 fn find_running(master: MasterId, task: TaskId) -> Option<TaskPlace> {
-    let own = std::process::id();
+    let own_pid = std::process::id();
     let processes = fs::read_dir("/proc").ok()?.flatten();
-    let numbers = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    let mut numbers: Vec<u32> = numbers.filter(|number| *number != own).collect();
-    // The task's main process is older than its children.
-    numbers.sort_unstable();
-    numbers.into_iter().find_map(|number| {
-        let process = Path::new("/proc").join(number.to_string());
+    let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let mut pids: Vec<u32> = pids.filter(|pid| *pid != own_pid).collect();
+    // Try the lowest PID first, because the task's main process starts before its children.
+    pids.sort_unstable();
+    pids.into_iter().find_map(|pid| {
+        let process = Path::new("/proc").join(pid.to_string());
         let variables = read_environment(&process.join("environ"))?;
-        let value = |wanted: &str| {
-            let found = variables.iter().find(|(name, _)| name == wanted);
+        let value = |key: &str| {
+            let found = variables.iter().find(|(name, _)| name == key);
             found.map(|(_, value)| value.as_os_str())
         };
         let is_task = value("MUSTER_TASK_ID") == Some(OsStr::new(&task.0.to_string()))
@@ -109,9 +110,9 @@ fn find_running(master: MasterId, task: TaskId) -> Option<TaskPlace> {
 fn read_environment(file: &Path) -> Option<Vec<(OsString, OsString)>> {
     let bytes = fs::read(file).ok()?;
     let variables = bytes.split(|byte| *byte == 0).filter_map(|entry| {
-        let at = entry.iter().position(|byte| *byte == b'=')?;
+        let separator = entry.iter().position(|byte| *byte == b'=')?;
         let text = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
-        Some((text(&entry[..at]), text(&entry[at + 1..])))
+        Some((text(&entry[..separator]), text(&entry[separator + 1..])))
     });
     Some(variables.collect())
 }
@@ -130,8 +131,8 @@ impl ShellArgs {
     /// Builds the error for a task without a directory here, naming its last host if known.
     fn not_here(&self, task: TaskId) -> NoDirectory {
         let master = self.master.with_runs();
-        let listed = master.with_client(async |client| Ok(client.list_tasks(task, task).await?));
-        let record = listed.ok().flatten().and_then(|mut list| list.pop());
+        let records = master.with_client(async |client| Ok(client.list_tasks(task, task).await?));
+        let record = records.ok().flatten().and_then(|mut list| list.pop());
         let host = record.map(|record| record.host);
         NoDirectory {
             task,
@@ -140,7 +141,7 @@ impl ShellArgs {
     }
 }
 
-/// There is no directory of the task on this host.
+/// The task has no directory on this host.
 #[derive(Debug, thiserror::Error)]
 #[error("{task} does not run on this host, and its directory was not kept{}", elsewhere(*task, host.as_deref()))]
 struct NoDirectory {

@@ -1,7 +1,7 @@
-//! `muster sim`: simulates federations with the schedulers that production runs.
+//! `muster sim`: simulates federations, using the production schedulers.
 //!
-//! The simulator is in `muster_sim`, the reports are in `muster_sim_report`.
-//! These commands read files, call both and print.
+//! These commands are thin wrappers around `muster_sim` (the simulator) and `muster_sim_report`
+//! (the reports).
 
 mod chaos;
 mod compare;
@@ -39,7 +39,6 @@ pub enum Sim {
     Chaos(chaos::ChaosArgs),
 }
 
-/// Runs the command.
 pub fn run(command: &Sim) -> Result<ExitCode, CommandError> {
     match command {
         Sim::Run(args) => {

@@ -1,4 +1,5 @@
-//! `muster site`: lets a cluster's operator control its foreman, without a master or catalog.
+//! `muster site`: adds and removes sites, and lets a cluster's operator control the local foreman
+//! without a master or catalog.
 
 mod add;
 mod admitted;
@@ -59,7 +60,7 @@ pub struct RulesArgs {
     site: SiteArgs,
 }
 
-/// Which foreman is meant.
+/// Options that select a foreman on this host.
 #[derive(Args, Debug)]
 struct SiteArgs {
     /// Name of the site; optional if you have only one foreman on this host
@@ -79,7 +80,6 @@ impl SiteArgs {
     }
 }
 
-/// Runs a subcommand.
 pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
     match command {
         SiteCommand::Add(args) => add::add(args),
@@ -109,9 +109,9 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
     }
 }
 
-/// Returns the given login node of a site, or else the recorded one.
-fn ssh_host(given: Option<&String>, record: &SiteRecord) -> Result<String, SiteError> {
-    let host = given.or(record.ssh.as_ref()).cloned();
+/// Returns the `--ssh` destination, or else the destination saved by `muster site add`.
+fn ssh_host(explicit_host: Option<&String>, record: &SiteRecord) -> Result<String, SiteError> {
+    let host = explicit_host.or(record.ssh.as_ref()).cloned();
     host.ok_or_else(|| {
         SiteError::Usage("give the site's login node with --ssh USER@HOST".to_owned())
     })
@@ -141,7 +141,7 @@ fn rules(site: &SiteArgs) -> Result<ExitCode, CommandError> {
     print(&text)
 }
 
-/// An example of all rules.
+/// An example rules file that uses every rule.
 const EXAMPLE: &str = r#"contact = "cluster-help@example.org"   # users see this when the site is closed
 cores = 400                             # the most that tasks use together
 jobs = 50                               # the most batch jobs of all pools together

@@ -20,7 +20,7 @@ pub struct SitesArgs {
     read: CatalogReadArgs,
 }
 
-/// The foremen of a site, and their resources together.
+/// A site's foremen, and their combined workers and cores.
 #[derive(Default)]
 struct Site {
     foremen: Vec<Json>,
@@ -29,25 +29,24 @@ struct Site {
     cores: u64,
 }
 
-/// Prints the sites.
 pub fn sites(args: &SitesArgs) -> Result<ExitCode, CommandError> {
     let mut sites: BTreeMap<String, Site> = BTreeMap::new();
-    for named in args.read.list(KeyKind::Foreman)? {
-        let Value::Foreman(place) = &named.item.value else {
+    for entry in args.read.list(KeyKind::Foreman)? {
+        let Value::Foreman(registration) = &entry.item.value else {
             continue;
         };
-        let (name, foreman) = named
+        let (name, foreman) = entry
             .key
             .name
             .split_once('/')
-            .unwrap_or((&named.key.name, ""));
+            .unwrap_or((&entry.key.name, ""));
         let site = sites.entry(name.to_owned()).or_default();
-        site.workers += u64::from(place.workers);
-        site.cores += place.cores / 1_000;
+        site.workers += u64::from(registration.workers);
+        site.cores += registration.cores / 1_000;
         site.names.push(foreman.to_owned());
         let mut json = Map::new();
         json.insert("foreman".to_owned(), json!(foreman));
-        json.extend(item_json(&named.item.value));
+        json.extend(item_json(&entry.item.value));
         site.foremen.push(Json::Object(json));
     }
     if args.read.json {

@@ -57,7 +57,6 @@ pub struct StatusArgs {
     csv: bool,
 }
 
-/// Prints the status.
 pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
     if let Some(tasks) = &args.tasks {
@@ -111,7 +110,8 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Returns whether a disk of the daemon itself has stalled, so that it may not read its event log.
+/// Returns whether the queried daemon's own disk has stalled. Requests that read its event log may
+/// then hang.
 fn has_stalled_disk(status: &StatusReply) -> bool {
     let mut notes = status.notes.iter().filter_map(|note| note.typed());
     notes.any(|note| {
@@ -139,7 +139,8 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     live.superseded_failures = 0;
     live.failures = match live.status.failed {
         0 => Vec::new(),
-        // The master's groups include the failures that a retry has repeated.
+        // Prefer grouping the failures here, because the master's groups include tasks that were
+        // already retried.
         failed => match group_unretried(client, &mut live.superseded_failures).await? {
             groups if groups.is_empty() && failed == phases.failed => {
                 client.failures().await?.unwrap_or_default()
@@ -150,9 +151,11 @@ async fn add_reasons(client: &Client, live: &mut LiveProject) -> Result<(), Comm
     Ok(())
 }
 
-/// Returns the size and the first task of each group of equal failures that no retry has repeated,
-/// the largest first. It reads at most [`FAILURE_PAGES_MAX`] pages of failed tasks, and counts
-/// in `skipped` those that `muster retry` would skip.
+/// Groups the failed tasks that have not been retried by their failure pattern. Returns each
+/// group's size and first task, largest group first.
+///
+/// Adds to `skipped` the number of tasks that `muster retry` would skip. Reads at most
+/// [`FAILURE_PAGES_MAX`] pages of tasks.
 async fn group_unretried(
     client: &Client,
     skipped: &mut u64,
@@ -172,7 +175,8 @@ async fn group_unretried(
             return Ok(groups);
         };
         next = TaskId(last.task.0.saturating_add(1));
-        // Only this computer's records know that a resume has repeated a task.
+        // Consult this computer's run records, because the master does not know that `--resume` has
+        // rerun a task.
         let failed = page
             .iter()
             .map(|record| (record.task, record.task))
@@ -195,11 +199,12 @@ async fn group_unretried(
             }
         }
     }
-    // There are too many pages, and partial counts would be misleading.
+    // Return no groups if there are too many pages, because partial counts would mislead.
     Ok(Vec::new())
 }
 
-/// Whether the user is an invited person, or holds the authority key and has admitted one.
+/// Returns whether several people share the federation: either this user was invited, or this user
+/// owns it and another person has joined.
 fn has_invited_people(master: &MasterAddressArgs, client: &Client) -> bool {
     let keys = KeysArgs {
         keys: master.keys.clone(),
@@ -230,5 +235,5 @@ fn describe_other_runs(project: &str) -> String {
 /// Moves to the first line of a terminal and clears what is below.
 const CLEAR: &str = "\x1b[H\x1b[J";
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
-/// Pages of failed tasks that are read to group them.
+/// Maximum number of pages of failed tasks to fetch for grouping.
 const FAILURE_PAGES_MAX: usize = 20;

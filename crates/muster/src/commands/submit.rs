@@ -1,4 +1,4 @@
-//! `muster submit`: submits an ensemble to a running master.
+//! `muster submit`: submits an ensemble (one task per argument) to a running master.
 
 use std::io::{self, Write};
 
@@ -24,7 +24,7 @@ use crate::runtime::runtime;
 
 pub use crate::args::SubmitArgs;
 
-/// Submits an ensemble, and waits for it if told to.
+/// Plans and submits the tasks. With `--wait`, also waits for them.
 pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
     let (spec, planning) = (args.spec(in_place), &args.planning);
@@ -48,13 +48,13 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     print_warnings(plan.ensemble.warn_of_spare_predecessors());
     plan.start.context = Some(context);
     let has_tasks = plan.ensemble.task_count() > 0;
-    let kept = planning.complete(&mut plan, &args.master, &args.after, &LoggedEnds::default())?;
+    let kept_tasks = planning.complete(&mut plan, &args.master, &args.after, &LoggedEnds::default())?;
     if planning.dry_run {
-        report_kept(&kept, ExitCode::Success);
+        report_kept(&kept_tasks, ExitCode::Success);
         return planning.print_tasks(plan, &spec, &args.master);
     }
     if has_tasks && plan.ensemble.task_count() == 0 {
-        report_nothing_to_run(&kept);
+        report_nothing_to_run(&kept_tasks);
     } else if has_tasks
         && !args.receive.json
         && !args.quiet
@@ -62,7 +62,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     {
         print_note(&notice);
     }
-    let (related, hint) = (
+    let (related_files, hint) = (
         (plan.ensemble.task_count() > 0).then(|| plan.ensemble.related_files()),
         hint_at_expanded_input(&spec, &plan.ensemble),
     );
@@ -77,16 +77,16 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let exit = exit?;
     let has_failed = args.wait && exit == ExitCode::Failed;
     print_warnings(
-        related
+        related_files
             .unwrap_or_default()
             .describe(Syntax::CommandLine, has_failed),
     );
     print_warnings(hint.filter(|_| has_failed));
     UnreadPipe::default().check();
-    Ok(report_kept(&kept, exit))
+    Ok(report_kept(&kept_tasks, exit))
 }
 
-/// Submits the tasks, prints their numbers, and waits for them if told to.
+/// Submits the planned tasks, prints their numbers, and waits if `--wait` was given.
 async fn send(
     args: &SubmitArgs,
     client: &Client,
@@ -133,7 +133,7 @@ fn estimate_size(args: &SubmitArgs, plan: &RunPlan) -> QueueSize {
     };
     let count = count.saturating_add(args.on_done.is_some().into());
     let bytes = count.saturating_mul(task.weight() as u64);
-    let requests = (0..).map_while(|at| ensemble.request_of(at));
+    let requests = (0..).map_while(|row| ensemble.request_of(row));
     let mut last = None;
     let templates = requests
         .filter(|request| last.replace(*request) != Some(*request))
@@ -154,7 +154,7 @@ fn print_submitted(args: &SubmitArgs, ranges: &[TaskRange]) -> Result<(), Comman
     Ok(())
 }
 
-/// Submits a task that runs when the tasks in `ranges` have ended.
+/// Submits the `--on-done` task, which runs once the tasks in `ranges` have ended.
 async fn submit_last(
     client: &Client,
     command: &str,
@@ -186,7 +186,7 @@ async fn submit_last(
     Ok(())
 }
 
-/// The command of `--on-done` is too long.
+/// The `--on-done` command is too long.
 #[derive(Debug, thiserror::Error)]
 #[error("the --on-done command is too long; put it into a script")]
 struct LongCommand;

@@ -20,7 +20,7 @@ pub struct TopArgs {
     replay: Option<String>,
 }
 
-/// Shows the project until the user leaves.
+/// Shows the project until the user quits.
 pub fn top(args: &TopArgs) -> Result<ExitCode, CommandError> {
     if let Some(name) = &args.replay {
         let log = EventSource::named(name.clone(), args.master.clone()).log()?;
@@ -32,9 +32,9 @@ pub fn top(args: &TopArgs) -> Result<ExitCode, CommandError> {
     runtime()?.block_on(async {
         let client = master.connect(CONNECT_TIMEOUT).await?;
         let follower = ProjectFollower::new(name, master.location(), Some(client));
-        let shown = show_project(&follower).await;
+        let result = show_project(&follower).await;
         follower.close().await;
-        shown?;
+        result?;
         Ok(ExitCode::Success)
     })
 }

@@ -1,5 +1,5 @@
-//! `muster up`: starts a project on this cluster, or repairs it. Project, site and pool have the
-//! same name.
+//! `muster up`: starts or repairs a project on this cluster. It installs a master, a foreman and a
+//! worker pool; the site and the pool are named after the project.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -39,7 +39,8 @@ pub struct UpArgs {
     /// Where to start workers [default: the batch system detected on this host, otherwise local]
     #[arg(long = "pool", value_name = "SYSTEM", value_enum)]
     system: Option<PoolChoice>,
-    // It has to come first: clap removes the values that it has parsed for the next field.
+    // Keep this field before `options`. Both read the same arguments, and clap consumes them when
+    // it parses `options`.
     #[command(flatten)]
     given: AsGiven,
     #[command(flatten)]
@@ -110,17 +111,17 @@ fn up_without_master(site: &SitePlan) -> Result<ExitCode, CommandError> {
     print_steps(site.apply(manager, None, None)?)
 }
 
-/// Starts the account's replica if it has one. A second project gets a new catalog, because sites
-/// find further masters only there.
+/// Starts this account's catalog replica, if it has one. For a second project, creates a catalog if
+/// needed, because sites can discover additional masters only through a catalog.
 fn prepare_catalog(name: &str, manager: Manager) -> Result<ExitCode, CommandError> {
-    let is_second = services::projects()?.iter().any(|other| other != name);
+    let has_other_project = services::projects()?.iter().any(|other| other != name);
     if joined::catalog(None).is_none() {
         if joined::host(None).is_some() {
-            // Connecting to a master tells this host about a catalog that is newer than its token.
+            // Contact each master, so that this host learns of a catalog created after it joined.
             for project in joined::projects(None) {
                 primary::status(&primary::of_project(&project));
             }
-        } else if is_second && !names_catalog() {
+        } else if has_other_project && !names_catalog() {
             return print_steps(start_catalog(manager)?);
         }
     }

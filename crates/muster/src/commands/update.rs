@@ -69,7 +69,7 @@ pub struct UpdateArgs {
     master: MasterAddressArgs,
 }
 
-/// Changes tasks and prints their number.
+/// Updates the selected tasks, and prints how many were selected.
 pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
     let (mut request, text) = (args.request()?, args.selector.join(","));
@@ -91,7 +91,8 @@ pub fn update(args: &UpdateArgs) -> Result<ExitCode, CommandError> {
             .await?
             .ok_or(EarlierMaster("update tasks"))?;
         let mut unreached = BTreeSet::from_iter(updated.unreached);
-        // The master notices a dead link only after some seconds, and does not see the links below its sites.
+        // Also check the status for sites that missed the update. The master takes seconds to
+        // notice a dead link, and cannot see links between foremen.
         if updated.changed > 0
             && let Ok(status) = client.status().await
         {

@@ -1,4 +1,5 @@
-//! `muster usage`: sums the ledger, from the logs of this host's foremen or from the masters.
+//! `muster usage`: totals resource usage, either from the task logs of this host's foremen or from
+//! the masters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -62,7 +63,7 @@ pub struct UsageArgs {
     keys: Option<PathBuf>,
 }
 
-/// What tasks are counted by.
+/// A field that `--by` can group rows by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Column {
     Person,
@@ -75,13 +76,13 @@ enum Column {
 #[derive(Debug, Default)]
 struct Sum {
     used: Usage,
-    /// The time of batch jobs, whether tasks used it or not.
+    /// Time allocated to batch jobs, whether or not tasks used it.
     paid: Usage,
 }
 
 type Sums = BTreeMap<Vec<String>, Sum>;
 
-/// Prints the sums, the largest first.
+/// Prints the totals, ordered by descending core time.
 pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
     let (since_ms, mut sums) = (wall_ms().saturating_sub(args.since.0 / 1_000), Sums::new());
     if args.all_sites || args.on.is_some() {
@@ -119,14 +120,15 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         "paid GPU hours",
     ]
     .map(str::to_owned);
-    // Without GPUs or batch jobs, scripts get the same lines as from earlier releases.
+    // Omit the GPU and batch job columns if they are all zero, so that scripts see the same format
+    // as in earlier releases.
     let has_extras = sums
         .values()
         .any(|sum| sum.used.gpu_time > Span::ZERO || sum.paid != Usage::default());
-    let shown = if has_extras { numbers.len() } else { 4 };
+    let column_count = if has_extras { numbers.len() } else { 4 };
     let mut table = Table::new(
         "Use of the sites",
-        names.chain(numbers.into_iter().take(shown)),
+        names.chain(numbers.into_iter().take(column_count)),
     );
     let mut rows = Vec::from_iter(sums);
     rows.sort_by_key(|(_, row)| std::cmp::Reverse(row.used.core_time));
@@ -142,7 +144,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
         let numbers = [count(used.tasks), count(used.failed)]
             .into_iter()
             .chain(hours)
-            .take(shown);
+            .take(column_count);
         table.push(key.iter().map(|text| escape_control(text)).chain(numbers));
     }
     print(&if args.csv { table.csv() } else { table.plain() })
@@ -164,9 +166,9 @@ impl UsageArgs {
     fn read_logs(&self, since_ms: u64, sums: &mut Sums) -> Result<(), CommandError> {
         for dir in self.dirs()? {
             for path in task_log_files(&dir).map_err(|source| FileError::new(&dir, source))? {
-                let unreadable = |source| FileError::new(&path, source);
-                for entry in read_task_log(&path).map_err(unreadable)? {
-                    let mut entry = entry.map_err(unreadable)?;
+                let to_file_error = |source| FileError::new(&path, source);
+                for entry in read_task_log(&path).map_err(to_file_error)? {
+                    let mut entry = entry.map_err(to_file_error)?;
                     if entry.site.is_empty() {
                         entry.site = dir
                             .file_name()
@@ -183,8 +185,8 @@ impl UsageArgs {
         Ok(())
     }
 
-    /// Returns the accounts of all selected projects. Batch jobs are counted once, although every
-    /// master that uses their site reports them.
+    /// Fetches usage from the selected projects' masters. Batch jobs are counted once, although
+    /// every master that uses their site reports them.
     fn ask_masters(&self, since_ms: u64) -> Result<BTreeMap<UsageAccount, Usage>, CommandError> {
         if let Some(column) = self
             .by
@@ -232,8 +234,8 @@ impl UsageArgs {
                         .into_iter()
                         .filter(|(_, usage)| *usage != Usage::default())
                     {
-                        let known = accounts.entry(account).or_default();
-                        *known = usage.max(*known);
+                        let total = accounts.entry(account).or_default();
+                        *total = usage.max(*total);
                     }
                 }
             }

@@ -59,7 +59,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
         let selection = WaitSelection::find(&client, &text, &filter, &name, people);
         let exit = waiter.receive(selection).await;
         if matches!(exit, Ok(ExitCode::Interrupted | ExitCode::TimedOut)) {
-            // The master may be gone.
+            // Use a timeout, because the master may be unreachable.
             timeout(CLOSE_TIMEOUT, client.close()).await.ok();
         } else {
             client.close().await;
@@ -74,7 +74,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
 }
 
 impl WaitArgs {
-    /// Returns whose results are taken.
+    /// Returns whose results to collect. Only the owner may use `--everyone`.
     fn people(&self, client: &Client) -> Result<People, ClientError> {
         if !self.everyone {
             Ok(People::Caller)
@@ -86,7 +86,7 @@ impl WaitArgs {
     }
 }
 
-/// Drops the results of tasks that have ended.
+/// Marks the finished tasks' results as delivered, without downloading them.
 async fn discard(
     client: &Client,
     text: &str,
@@ -99,8 +99,8 @@ async fn discard(
     }
     let numbering = client.numbering().await?;
     let checked = filter.check_last_in(&numbering).map_err(CommandError::from);
-    if let Err(lost) = checked.and_then(|()| check_not_reissued(text, name, &numbering)) {
-        eprintln!(" nothing is discarded: {lost}");
+    if let Err(error) = checked.and_then(|()| check_not_reissued(text, name, &numbering)) {
+        eprintln!(" nothing is discarded: {error}");
         return Ok(ExitCode::Success);
     }
     let ranges = filter.ranges(client).await?.into_iter();
@@ -113,9 +113,9 @@ async fn discard(
     };
     note_results_of_others(client, &states, people);
     let mut discarded = TaskSet::default();
-    for found in states.iter().filter(|found| people.include(found)) {
-        if found.is_undelivered || !is_exact && found.state != KnownState::Open {
-            let mut ended: Vec<TaskId> = tasks_of(found.range).collect();
+    for entry in states.iter().filter(|entry| people.include(entry)) {
+        if entry.is_undelivered || !is_exact && entry.state != KnownState::Open {
+            let mut ended: Vec<TaskId> = tasks_of(entry.range).collect();
             if people == People::Caller {
                 let others = client.find_unfiltered_tasks_of_others(&ended).await?;
                 ended.retain(|task| !others.contains(*task));

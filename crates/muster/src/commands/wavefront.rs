@@ -39,7 +39,7 @@ pub struct WavefrontArgs {
     /// The number of the first column and row.
     #[arg(long, hide = true, default_value = "1,1", value_parser = parse_start)]
     start: [usize; 2],
-    /// Options that are refused.
+    /// Options of the original Wavefront tool that Muster rejects.
     #[arg(long, hide = true, aliases = ["log-file", "bitmap-interval", "auto", "verify"])]
     bitmap: Option<String>,
     /// Options that are accepted for compatibility and ignored.

@@ -35,12 +35,12 @@ pub struct WebArgs {
     /// Use this access token instead of generating a new token, so that existing URLs stay valid
     #[arg(long, value_name = "TEXT", env = "MUSTER_WEB_TOKEN", hide_env_values = true, value_parser = parse_token)]
     token: Option<String>,
-    /// Exit with this process.
+    /// Exit when the parent process with this PID exits.
     #[arg(long, value_name = "PID", hide = true)]
     with_parent: Option<u32>,
 }
 
-/// Serves the pages until it is interrupted.
+/// Serves the dashboard until interrupted.
 pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     if args.with_parent.is_some() {
         exit_with_parent(args.with_parent)?;
@@ -55,15 +55,15 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
     let runtime = runtime()?;
     runtime.block_on(LocalSet::new().run_until(async {
         let mut interrupt = Interrupt::listen()?;
-        let failed = |source| FileError::new(args.listen.to_string(), source);
+        let to_bind_error = |source| FileError::new(args.listen.to_string(), source);
         let (earlier_address, earlier_token) = earlier_link()
             .filter(|_| args.with_parent.is_none())
             .unzip();
         let earlier_address = earlier_address
             .filter(|address| args.listen.port() == 0 && address.ip() == args.listen.ip());
         let candidates = Vec::from_iter(earlier_address.into_iter().chain([args.listen]));
-        let listener = TcpListener::bind(&candidates[..]).await.map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
+        let listener = TcpListener::bind(&candidates[..]).await.map_err(to_bind_error)?;
+        let address = listener.local_addr().map_err(to_bind_error)?;
         let name = project.as_deref().unwrap_or("federation");
         let access = Access::new(name, address, args.token.clone().or(earlier_token))?;
         let views = open_views(&master, project, replicas).await?;

@@ -23,7 +23,7 @@ pub use factory::{WorkQueueFactoryArgs, factory};
 pub use status::{WorkQueueStatusArgs, status};
 pub use worker::{WorkQueueWorkerArgs, worker};
 
-/// The manager that is meant: HOST PORT, HOST:PORT, or a name.
+/// Options that select a manager (Work Queue's term for a master) by address or name.
 #[derive(Args, Clone, Debug)]
 pub struct ManagerArgs {
     /// Host and port of the manager, or HOST:PORT
@@ -57,7 +57,7 @@ impl ManagerArgs {
         }
     }
 
-    /// Returns where the manager is.
+    /// Converts the options to a `MasterLocation`.
     fn location(&self, catalog: Option<Vec<String>>) -> Result<MasterLocation, CommandError> {
         Ok(MasterLocation {
             project: self.name.clone(),
@@ -68,7 +68,8 @@ impl ManagerArgs {
         })
     }
 
-    /// Returns the directory of the keys that belong to the password, if there is one.
+    /// Returns the directory with the keys derived from `--password`, or `None` without that
+    /// option.
     fn keys(&self) -> Result<Option<String>, CommandError> {
         let Some(file) = &self.password else {
             return Ok(None);
@@ -82,9 +83,9 @@ impl ManagerArgs {
 }
 
 /// Prints a usage error in clap's format, and exits.
-fn exit_with_usage(what: &str) -> ! {
+fn exit_with_usage(message: &str) -> ! {
     Command::new("work_queue")
-        .error(ErrorKind::ValueValidation, what)
+        .error(ErrorKind::ValueValidation, message)
         .exit()
 }
 

@@ -1,4 +1,7 @@
-//! `muster worker`: runs tasks on this host.
+//! `muster worker`: runs tasks on this host for a parent, which is a foreman or a master.
+//!
+//! Inside a batch job, the worker's resources default to the job's *grant*: the cores, memory, GPUs
+//! and time that the batch system has allocated.
 
 mod named_master;
 mod timed_exit;
@@ -91,7 +94,8 @@ pub struct WorkerArgs {
     /// GPUs to use [default: the batch job's GPUs, or all]
     #[arg(long, value_name = "N")]
     gpus: Option<u32>,
-    /// What the job has requested for this node, on which this is its only worker; 0 means unknown
+    /// Resources that the batch job requested on this node, for the node's only worker; 0 means
+    /// unknown
     #[arg(long, value_name = "CORES,MIB,GPUS", value_parser = parse_request, hide = true)]
     requested: Option<Resources>,
     /// Amount of a counted resource that this worker has, such as licences or cards; may be repeated
@@ -168,7 +172,7 @@ pub struct WorkerArgs {
 /// Runs a worker until it is told to exit.
 pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let clock = Clock::start();
-    // The job directory is removed when the worker exits.
+    // Keep `job_dir` alive until the worker exits, because dropping it removes the directory.
     let job_dir = args.job_dir()?;
     let dir = job_dir.as_ref().map(worker_dir::JobDir::state_dir);
     let (state_dir, lock) = match dir.as_ref().or(args.daemon.state_dir.as_ref()) {
@@ -239,7 +243,8 @@ impl WorkerArgs {
     fn grant(&self) -> Grant {
         match self.requested {
             Some(requested) => Grant::of_only_worker(requested),
-            // A local run starts a worker for each core, and these must not all query the batch system.
+            // Skip detection if all resources are given. A local run starts one worker per core,
+            // and each would query the batch system.
             None if self.daemon.is_embedded()
                 && self.cores.is_some()
                 && self.memory.is_some()
@@ -268,14 +273,14 @@ impl WorkerArgs {
         if let Some(base) = &self.state_below {
             return Ok(Some(worker_dir::JobDir::below(base)?));
         }
-        let has_own = self.daemon.state_dir.is_some() || self.daemon.is_embedded();
+        let has_state_dir = self.daemon.state_dir.is_some() || self.daemon.is_embedded();
         let is_job = self.identity.is_some() || host::is_in_batch_job();
-        (is_job && !has_own)
+        (is_job && !has_state_dir)
             .then(worker_dir::JobDir::create)
             .transpose()
     }
 
-    /// Returns the options that all daemons have, and the limits of this worker's tasks.
+    /// Returns the common daemon options, and the settings that keep tasks from reading keys.
     fn daemon_options(
         &self,
         state_dir: PathBuf,
@@ -306,13 +311,14 @@ impl WorkerArgs {
 
     /// Returns the time until the worker starts shutting down, if it has a time limit.
     fn time_left(&self, grant: &Grant) -> Option<Span> {
-        // An embedded federation ends with its command.
-        let of_job = (!self.daemon.is_embedded())
+        // Ignore the batch job's time limit for an embedded worker, which exits with the command
+        // that started it.
+        let job_time_left = (!self.daemon.is_embedded())
             .then(|| grant.time_left.or_else(host::job_time_left))
             .flatten();
         self.time_limit
             .into_iter()
-            .chain(of_job)
+            .chain(job_time_left)
             .min()
             .map(usable_time)
     }
@@ -321,28 +327,28 @@ impl WorkerArgs {
     /// depends on the parent.
     fn start_timers(&self, clock: Clock, ends: Option<Time>) -> Option<Arc<ParentState>> {
         let parent_state = Arc::new(ParentState::default());
-        let extended = |timeout: Span| {
-            let (state, more) = (
+        let extend_for_results = |timeout: Span| {
+            let (state, extension) = (
                 Arc::clone(&parent_state),
                 self.result_timeout.unwrap_or_default(),
             );
             move || {
                 if state.has_results.load(Ordering::Relaxed) {
-                    timeout + more
+                    timeout + extension
                 } else {
                     timeout
                 }
             }
         };
         if let Some(timeout) = self.idle_timeout {
-            let (stays, parent_state) = (self.stay_while_connected, Arc::clone(&parent_state));
-            timed_exit::exit_after(extended(timeout), move || {
-                stays && parent_state.is_connected.load(Ordering::Relaxed) || timed_exit::has_task()
+            let (stay_while_connected, parent_state) = (self.stay_while_connected, Arc::clone(&parent_state));
+            timed_exit::exit_after(extend_for_results(timeout), move || {
+                stay_while_connected && parent_state.is_connected.load(Ordering::Relaxed) || timed_exit::has_task()
             });
         }
         if let Some(timeout) = self.parent_timeout {
             let parent_state = Arc::clone(&parent_state);
-            timed_exit::exit_after(extended(timeout), move || {
+            timed_exit::exit_after(extend_for_results(timeout), move || {
                 parent_state.is_connected.load(Ordering::Relaxed)
             });
         }
@@ -428,17 +434,18 @@ impl WorkerArgs {
             .catalog
             .replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
         if let Some(parent) = &self.parent {
-            // A node may not know every name of its parent's host.
-            let (given, unknown): (Vec<_>, Vec<_>) =
+            // Ignore names that do not resolve if at least one does, because a node may not know
+            // every name of the parent's host.
+            let (resolved, unresolved): (Vec<_>, Vec<_>) =
                 (parent.split(',').map(given_address)).partition(Result::is_ok);
-            let mut errors = unknown.into_iter().filter_map(Result::err);
+            let mut errors = unresolved.into_iter().filter_map(Result::err);
             if let Some(error) =
-                errors.find(|error| given.is_empty() || matches!(error, BadAddress::Form { .. }))
+                errors.find(|error| resolved.is_empty() || matches!(error, BadAddress::Form { .. }))
             {
                 return Err(error.into());
             }
-            let given = given.into_iter().flatten().collect();
-            return Ok(ParentSource::Address(given, catalog.unwrap_or_default()));
+            let resolved = resolved.into_iter().flatten().collect();
+            return Ok(ParentSource::Address(resolved, catalog.unwrap_or_default()));
         }
         if let Some(name) = &self.manager_name {
             return Ok(named_master::follow(name, self.daemon.keys_dir()?));
@@ -484,7 +491,8 @@ fn parse_file_source(text: &str) -> Result<FileSource, String> {
     }
 }
 
-/// The hidden first argument of the process that forks the supervisors of a worker's slots.
+/// The hidden subcommand that starts the fork server, which forks one supervisor process per task
+/// slot.
 pub const FORK_SERVER: &str = "__fork-server";
 
 /// How long a worker without `--parent-timeout` tries to redeem its token.

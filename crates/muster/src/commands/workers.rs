@@ -38,10 +38,11 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
         .master
         .with_runs()
         .with_client(async |client| Ok(tokio::try_join!(client.workers(), client.status())?))?;
-    // A silent worker is listed with its last report until its link times out.
-    let silent = status.notes.iter().filter(|note| note.is_silent_link());
+    // Warn about unresponsive workers, because they stay listed with their last report until their
+    // link times out.
+    let unresponsive_notes = status.notes.iter().filter(|note| note.is_silent_link());
     let page = page.ok_or(NotListed("workers"))?;
-    let chosen = page.workers.iter().filter(|worker| {
+    let selected = page.workers.iter().filter(|worker| {
         let pool = pool_of_worker(&worker.key.name);
         args.site
             .as_ref()
@@ -49,7 +50,7 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
             && (args.pool.is_none() || args.pool.as_deref() == pool)
     });
     let text = if args.json {
-        let workers: Vec<Json> = chosen.map(worker_json).collect();
+        let workers: Vec<Json> = selected.map(worker_json).collect();
         format!(
             "{}\n",
             json!({
@@ -60,12 +61,12 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
             })
         )
     } else if args.csv {
-        tables::workers_csv(chosen)
+        tables::workers_csv(selected)
     } else {
-        escape_lines(&tables::workers(chosen).columns_plain())
+        escape_lines(&tables::workers(selected).columns_plain())
     };
-    let printed = print(&text)?;
-    for note in silent {
+    let exit_code = print(&text)?;
+    for note in unresponsive_notes {
         eprintln!(
             " the list may be outdated: {}",
             escape_control(&note.to_string())
@@ -78,14 +79,14 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
         );
     }
     Ok(if page.notes.is_empty() {
-        printed
+        exit_code
     } else {
         ExitCode::Unreachable
     })
 }
 
 fn worker_json(worker: &WorkerInfo) -> Json {
-    let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let tasks = worker.tasks.iter().map(|task| {
         json!({
             "task": task.task.0,
@@ -96,10 +97,10 @@ fn worker_json(worker: &WorkerInfo) -> Json {
     json!({
         "worker": worker.key.name,
         "site": worker.key.site,
-        "foreman": given(&worker.key.foreman),
+        "foreman": non_empty(&worker.key.foreman),
         "host": worker.host,
         "pool": pool_of_worker(&worker.key.name),
-        "batch_job": given(&worker.batch_job),
+        "batch_job": non_empty(&worker.batch_job),
         "resources": resources_json(&worker.shape),
         "used": (!worker.is_estimate).then(|| resources_json(&worker.used)),
         "seconds_left": worker.time_left.map(|left| left.0 / 1_000_000),
@@ -108,7 +109,7 @@ fn worker_json(worker: &WorkerInfo) -> Json {
         "tasks_of_other_projects": worker.other_tasks,
         "is_leaving": worker.is_draining,
         "is_estimate": worker.is_estimate,
-        "release": given(&worker.release),
+        "release": non_empty(&worker.release),
         "wire_version": (worker.wire_version != 0).then_some(worker.wire_version),
     })
 }

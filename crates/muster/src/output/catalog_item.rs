@@ -1,4 +1,4 @@
-//! Items of the catalog as JSON.
+//! Converts catalog items to JSON.
 
 use muster_proto::catalog::Value;
 use serde_json::{Map, Value as Json, json};
@@ -17,12 +17,12 @@ pub fn item_json(value: &Value) -> Map<String, Json> {
             "capacity": project.capacity,
             "release": project.version,
         }),
-        Value::Site(place) | Value::Foreman(place) => json!({
-            "addresses": place.addresses,
-            "workers": place.workers,
-            "cores": place.cores / 1_000,
-            "projects": place.projects,
-            "release": place.version,
+        Value::Site(registration) | Value::Foreman(registration) => json!({
+            "addresses": registration.addresses,
+            "workers": registration.workers,
+            "cores": registration.cores / 1_000,
+            "projects": registration.projects,
+            "release": registration.version,
         }),
         Value::Token(grant) => json!({
             "role": grant.role.as_str(),
@@ -35,7 +35,7 @@ pub fn item_json(value: &Value) -> Map<String, Json> {
             "epoch": record.epoch,
             "standby_in_sync": record.standby.is_some(),
         }),
-        Value::Revocation(why) => json!({ "why": why }),
+        Value::Revocation(reason) => json!({ "why": reason }),
         Value::Weight(weight) => json!({ "weight": f64::from(*weight) / 1_000.0 }),
         Value::Setting(bytes) => match std::str::from_utf8(bytes) {
             Ok(text) => json!({ "value": text }),

@@ -1,4 +1,4 @@
-//! `--dry-run`: prints the command lines of an ensemble, and with `--files` their files.
+//! `--dry-run`: prints each task's command line and, with `--files`, its inputs and outputs.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ use crate::output::{print_warnings, shell_quote, stdout_error};
 /// inputs and outputs of each task follow its line as comments.
 ///
 /// # Errors
-/// A file cannot be read, or the ensemble is invalid.
+/// Fails if a file cannot be read, or the tasks are invalid.
 pub fn dry_run(
     ensemble: &Ensemble,
     mut input_files: InputFiles,
@@ -26,18 +26,18 @@ pub fn dry_run(
 ) -> Result<ExitCode, CommandError> {
     let template = ensemble.template(&mut input_files)?;
     let mut stdout = io::stdout().lock();
-    for at in 0..ensemble.task_count() {
-        let prepared = ensemble.tasks(&mut input_files, at..at + 1)?;
-        let own = prepared.value.iter().flat_map(|task| task.inputs.iter());
-        let inputs = template.value.inputs.iter().chain(own);
+    for row in 0..ensemble.task_count() {
+        let prepared = ensemble.tasks(&mut input_files, row..row + 1)?;
+        let task_inputs = prepared.value.iter().flat_map(|task| task.inputs.iter());
+        let inputs = template.value.inputs.iter().chain(task_inputs);
         let inputs: Vec<String> = inputs.map(|input| input.name.to_string()).collect();
-        let mut text = shell_quote(&ensemble.shown_command_of(at));
-        let request = ensemble.request_words(at);
+        let mut text = shell_quote(&ensemble.shown_command_of(row));
+        let request = ensemble.request_words(row);
         if !request.is_empty() {
             text += &format!("  # {}", shell_quote(&request));
         }
         match files {
-            Some((spec, output_dir)) => text += &describe_files(ensemble, at, spec, output_dir),
+            Some((spec, output_dir)) => text += &describe_files(ensemble, row, spec, output_dir),
             None if inputs.is_empty() => {}
             None => text += &format!("  # with {}", shell_quote(&inputs)),
         }
@@ -56,34 +56,34 @@ pub fn dry_run(
     Ok(ExitCode::Success)
 }
 
-/// Describes the inputs and outputs of the task at `at`. Each line begins with a line break.
+/// Describes the inputs and outputs of the task in `row`. Each line begins with a line break.
 fn describe_files(
     ensemble: &Ensemble,
-    at: u64,
+    row: u64,
     spec: &EnsembleSpec,
     output_dir: &PlaceholderText,
 ) -> String {
     if ensemble.in_place().is_some() {
         return "\n  # runs in this directory: no file is sent or returned".to_owned();
     }
-    let shown = |text: &str| escape_control(&os_text::display(text));
+    let printable = |text: &str| escape_control(&os_text::display(text));
     let mut text = String::new();
-    for input in ensemble.planned_inputs(at) {
+    for input in ensemble.planned_inputs(row) {
         let slash = if local_path(&input.source).is_dir() {
             "/"
         } else {
             ""
         };
         let source = input.source.trim_start_matches("./").trim_end_matches('/');
-        let _ = write!(text, "\n  # sent: {}{slash}", shown(source));
+        let _ = write!(text, "\n  # sent: {}{slash}", printable(source));
         if source != input.name {
-            let _ = write!(text, " as {}", shown(&input.name));
+            let _ = write!(text, " as {}", printable(&input.name));
         }
     }
-    let directory = ensemble.fill(output_dir, at);
+    let directory = ensemble.fill(output_dir, row);
     for output in spec.options.outputs() {
-        let name = shown(&ensemble.fill_output(output.name, at));
-        if let Some((_, place)) = spec
+        let name = printable(&ensemble.fill_output(output.name, row));
+        if let Some((_, site_path)) = spec
             .options
             .output_to
             .iter()
@@ -92,11 +92,11 @@ fn describe_files(
             let _ = write!(
                 text,
                 "\n  # written to {}: {name}",
-                shown(&ensemble.fill_output(place, at))
+                printable(&ensemble.fill_output(site_path, row))
             );
             continue;
         }
-        let when = match output.when {
+        let condition = match output.when {
             ReturnWhen::Always => "",
             ReturnWhen::Success => " after a success",
             ReturnWhen::Failure | ReturnWhen::Checkpoint => " after a failure",
@@ -105,11 +105,11 @@ fn describe_files(
             _ if output.location == OutputLocation::Site => {
                 write!(text, "\n  # stays at its site: {name}")
             }
-            "." => write!(text, "\n  # returned{when}: {name}"),
+            "." => write!(text, "\n  # returned{condition}: {name}"),
             directory => write!(
                 text,
-                "\n  # returned{when}: {name} to {}/",
-                shown(directory)
+                "\n  # returned{condition}: {name} to {}/",
+                printable(directory)
             ),
         };
     }

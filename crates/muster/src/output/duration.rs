@@ -11,11 +11,11 @@ pub fn format_minutes(ms: u64) -> String {
     }
 }
 
-/// Returns the local date and time of a moment in milliseconds since 1970.
+/// Formats a Unix timestamp in milliseconds as a local date and time.
 pub fn local_time(ms: u64) -> String {
-    let at = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or_default());
-    let at = at
+    let time = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or_default());
+    let time = time
         .unwrap_or_default()
         .to_zoned_datetime(jiff::tz::TimeZone::system());
-    at.strftime("%Y-%m-%d %H:%M").to_string()
+    time.strftime("%Y-%m-%d %H:%M").to_string()
 }

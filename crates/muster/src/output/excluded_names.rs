@@ -15,8 +15,8 @@ pub async fn warn_of_excluded(client: &Client, excluded: &[String]) {
     if excluded.is_empty() {
         return;
     }
-    let ask = async { tokio::try_join!(client.workers(), client.status()) };
-    let Ok(Ok((Some(page), status))) = timeout(ANSWER_TIMEOUT, ask).await else {
+    let request = async { tokio::try_join!(client.workers(), client.status()) };
+    let Ok(Ok((Some(page), status))) = timeout(ANSWER_TIMEOUT, request).await else {
         return;
     };
     if page.workers.is_empty() {
@@ -28,7 +28,7 @@ pub async fn warn_of_excluded(client: &Client, excluded: &[String]) {
     print_warnings(describe_unknown(excluded, &names.chain(sites).collect()));
 }
 
-/// Warns of names that the workers of an embedded federation do not have.
+/// Warns about names that match none of a local run's workers.
 pub fn warn_of_excluded_here(workers: OwnWorkers, excluded: &[String]) {
     print_warnings(describe_unknown(
         excluded,
@@ -36,5 +36,5 @@ pub fn warn_of_excluded_here(workers: OwnWorkers, excluded: &[String]) {
     ));
 }
 
-/// The time that the master has to list its workers.
+/// Timeout for fetching the master's worker list.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,4 +1,4 @@
-//! Tells the user about the tasks that a resume does not run.
+//! Reports the tasks that `--resume` skips because it keeps their earlier results.
 
 use muster_frontend::run::KeptTasks;
 use muster_proto::diagnostic::ExitCode;
@@ -6,8 +6,8 @@ use muster_proto::text::quantity::counted;
 
 use super::print_warnings;
 
-/// Reports the tasks that a resume skipped. Turns a successful `exit` into a failure if any of them
-/// had failed or has a blocked output.
+/// Reports the skipped tasks. Turns a successful `exit` into a failure if a skipped task had
+/// failed, or if its output at a site cannot be restored.
 pub fn report_kept(kept: &KeptTasks, exit: ExitCode) -> ExitCode {
     print_warnings(kept.warnings());
     if kept.unrepeated > 0 {

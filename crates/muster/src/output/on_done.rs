@@ -5,7 +5,7 @@ use std::process::Command;
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::text::shell::BASH_OR_SH;
 
-/// Runs `command` as a command line, with the exit code in `MUSTER_EXIT`, unless the user has interrupted the wait.
+/// Runs `command` in a shell, with the exit code in `MUSTER_EXIT`. Does nothing after Ctrl-C.
 pub fn run_on_done(command: Option<&str>, exit: ExitCode) {
     let Some(command) = command.filter(|_| exit != ExitCode::Interrupted) else {
         return;

@@ -9,16 +9,16 @@ use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_report::outcome::describe_outcome;
 use serde_json::json;
 
-/// Returns the outcome of a task with what it has written, and its command line if that is known.
+/// Converts a task's outcome, output streams and optional command line to JSON.
 ///
 /// # Errors
-/// A long stream cannot be read from its file.
+/// Fails if a stream that is stored in a file cannot be read.
 pub fn outcome_json(
     outcome: &Outcome,
-    written: &TaskStreams,
+    streams: &TaskStreams,
     command: Option<&str>,
 ) -> io::Result<serde_json::Value> {
-    let (stdout, stderr) = (written.stdout.read()?, written.stderr.read()?);
+    let (stdout, stderr) = (streams.stdout.read()?, streams.stderr.read()?);
     let mut line = json!({
         "schema": "muster.outcome/1",
         "task": outcome.task.0,
@@ -30,8 +30,8 @@ pub fn outcome_json(
         "stdout": String::from_utf8_lossy(&stdout),
         "stderr": String::from_utf8_lossy(&stderr),
     });
-    if let Some(mixed) = &outcome.mixed_input {
-        line["warning"] = json!(mixed.to_string());
+    if let Some(warning) = &outcome.mixed_input {
+        line["warning"] = json!(warning.to_string());
     }
     if let Some(command) = command {
         line["command"] = json!(command);
@@ -46,25 +46,25 @@ pub fn outcome_json(
         if ran.measured.disk_bytes > 0 {
             line["disk_bytes_max"] = json!(ran.measured.disk_bytes);
         }
-        let is_single = |output: &&ReturnedFile| output.is_written_file();
-        let outputs = ran.outputs.iter().filter(is_single);
+        let is_plain_file = |output: &&ReturnedFile| output.is_written_file();
+        let outputs = ran.outputs.iter().filter(is_plain_file);
         let names = outputs
             .map(|output| &output.name)
-            .chain(written.packed.iter().map(|file| &file.name));
+            .chain(streams.packed.iter().map(|file| &file.name));
         line["outputs"] = json!(Vec::from_iter(
             names.map(|name| os_text::display(name.as_str()))
         ));
-        let staying = ran
+        let site_outputs = ran
             .outputs
             .iter()
             .filter(|output| output.location.is_at_site());
-        let staying = staying.map(|output| (output.name.as_str(), output.file.reference()));
-        line["staying"] = json!(staying.collect::<BTreeMap<_, _>>());
+        let site_outputs = site_outputs.map(|output| (output.name.as_str(), output.file.reference()));
+        line["staying"] = json!(site_outputs.collect::<BTreeMap<_, _>>());
         if !ran.stored_at.is_empty() {
-            let stored = ran.stored().map(|(output, place)| {
+            let stored = ran.stored().map(|(output, location)| {
                 json!({
                     "name": os_text::display(output.name.as_str()),
-                    "place": place.to_string(),
+                    "place": location.to_string(),
                     "bytes": output.file.bytes,
                     "digest": output.file.digest.to_string(),
                 })

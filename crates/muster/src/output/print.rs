@@ -9,7 +9,7 @@ use muster_report::escape::escape_control;
 /// Writes `text` to standard output, ignoring a broken pipe.
 ///
 /// # Errors
-/// Standard output cannot be written.
+/// Fails on any other write error.
 pub fn print(text: &(impl AsRef<[u8]> + ?Sized)) -> Result<ExitCode, CommandError> {
     match io::stdout().lock().write_all(text.as_ref()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(error).into()),
@@ -23,16 +23,16 @@ pub fn print_error(error: &dyn Diagnostic) {
     eprintln!("muster: {} [{}]", lines.join("\n"), error.code());
 }
 
-/// Names standard output as the file that an error is about.
+/// Wraps an error from writing to standard output.
 pub fn stdout_error(source: io::Error) -> FileError {
     FileError::new("standard output", source)
 }
 
-/// Flushes standard output and error to disk if they are redirected to files, because these may
-/// hold the only copy of the tasks' output (X10).
+/// Syncs standard output and error if they are redirected to files. They may hold the only copy of
+/// the tasks' output, which must be on disk before it is acknowledged (guarantee X10).
 ///
 /// # Errors
-/// The disk is full or fails.
+/// Fails if syncing fails, for example on a full disk.
 pub fn store_printed(durability: muster_store::Durability) -> Result<(), muster_store::FileError> {
     for (name, stream) in [
         ("standard output", rustix::stdio::stdout()),

@@ -1,4 +1,4 @@
-//! Shows the progress of an ensemble: bars on a terminal, otherwise a line every ten seconds.
+//! Shows a run's progress: bars on a terminal, and otherwise a line every ten seconds.
 
 use std::env;
 use std::io::{self, IsTerminal, Write};
@@ -18,7 +18,7 @@ pub struct ProgressPrinter {
     clock: Clock,
     started: Time,
     last_line: Time,
-    /// Bytes of files that were sent at the last update.
+    /// Total bytes uploaded as of the last update.
     sent_bytes: u64,
 }
 
@@ -29,7 +29,7 @@ enum Style {
     Lines,
     /// Bars that are redrawn in place.
     Bars {
-        /// Lines on the screen.
+        /// Number of lines currently on the screen.
         drawn: usize,
         /// The lines that were drawn last.
         lines: Vec<String>,
@@ -37,12 +37,12 @@ enum Style {
 }
 
 impl ProgressPrinter {
-    /// Makes a display that shows nothing.
+    /// Creates a display that shows nothing.
     pub fn silent(clock: Clock) -> ProgressPrinter {
         ProgressPrinter::new(clock, Style::Silent)
     }
 
-    /// Makes a display for standard error: bars if it is a terminal, lines if not.
+    /// Creates a display with bars if standard error is a terminal, and with plain lines otherwise.
     pub fn detect(clock: Clock) -> ProgressPrinter {
         let dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
         let style = if io::stderr().is_terminal() && !dumb {
@@ -80,7 +80,7 @@ impl ProgressPrinter {
         matches!(self.style, Style::Silent)
     }
 
-    /// Tells whether the next update shows the master's status.
+    /// Returns whether the next update needs a fresh status from the master.
     pub fn needs_status(&self) -> bool {
         match self.style {
             Style::Bars { .. } => true,
@@ -98,14 +98,15 @@ impl ProgressPrinter {
     pub fn show(&mut self, tally: &Tally, sent_bytes: u64) {
         let now = self.clock.now();
         let is_sending = std::mem::replace(&mut self.sent_bytes, sent_bytes) < sent_bytes;
-        let sent = if is_sending && sent_bytes >= SENT_SHOWN_MIN {
+        let upload_note = if is_sending && sent_bytes >= SENT_SHOWN_MIN {
             format!("  sending files: {}", amounts::bytes(sent_bytes as f64))
         } else {
             String::new()
         };
         let text = match &mut self.style {
             Style::Silent => return,
-            // A redraw would erase the password prompt. The next bars go below it.
+            // Skip the redraw during an ssh login, because it would erase the password prompt.
+            // Later bars start below the prompt.
             Style::Bars { drawn, .. } if muster_frontend::connect::ssh_login::is_logging_in() => {
                 *drawn = 0;
                 return;
@@ -118,7 +119,7 @@ impl ProgressPrinter {
                 let waiting = tally.waiting_note().map(|note| format!(";{note}"));
                 let waiting = waiting.unwrap_or_default();
                 format!(
-                    "{}{sent}{waiting}\n",
+                    "{}{upload_note}{waiting}\n",
                     totals(tally, now.since(self.started))
                 )
             }
@@ -127,7 +128,7 @@ impl ProgressPrinter {
                 lines: last_lines,
             } => {
                 let mut lines = bars(tally, now.since(self.started), terminal_width());
-                lines.extend(Some(sent).filter(|sent| !sent.is_empty()));
+                lines.extend(Some(upload_note).filter(|upload_note| !upload_note.is_empty()));
                 let text = redraw(*drawn, &lines);
                 *drawn = lines.len();
                 *last_lines = lines;
@@ -176,29 +177,29 @@ fn erase(lines: usize) -> String {
 /// Returns the terminal output that replaces the last `drawn` lines. Overwrites them in place to
 /// avoid flicker.
 fn redraw(drawn: usize, lines: &[String]) -> String {
-    let up = match drawn {
+    let cursor_up = match drawn {
         0 => String::new(),
         lines => format!("\r\x1b[{lines}A"),
     };
     let lines: String = lines.iter().map(|line| format!("{line}\x1b[K\n")).collect();
-    format!("{up}{lines}\x1b[J")
+    format!("{cursor_up}{lines}\x1b[J")
 }
 
 fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     let name_width = tally.sites().map(|(name, _)| name.chars().count()).max();
     let name_width = name_width.unwrap_or(0).clamp(3, 20);
-    let has_several = tally.sites().count() > 1;
-    for (name, site) in tally.sites().filter(|_| has_several).take(SITES_SHOWN_MAX) {
-        let known = site.done + site.running;
-        let bar = bar(site.done, known);
+    let has_several_sites = tally.sites().count() > 1;
+    for (name, site) in tally.sites().filter(|_| has_several_sites).take(SITES_SHOWN_MAX) {
+        let assigned = site.done + site.running;
+        let bar = bar(site.done, assigned);
         lines.push(format!(
-            " {:name_width$}  {bar}  {}/{known}",
+            " {:name_width$}  {bar}  {}/{assigned}",
             escape_control(name),
             site.done
         ));
     }
-    let name = if has_several {
+    let name = if has_several_sites {
         format!("{:name_width$}  ", "all")
     } else {
         String::new()
@@ -208,10 +209,10 @@ fn bars(tally: &Tally, elapsed: Span, width: usize) -> Vec<String> {
         bar(tally.done(), tally.total),
         totals(tally, elapsed)
     ));
-    // Workers take a moment to connect.
+    // Show why tasks wait only after three seconds, because workers take a moment to connect.
     lines.extend(tally.waiting_note().filter(|_| elapsed >= Span::secs(3)));
-    let cut = |line: String| line.chars().take(width.saturating_sub(1)).collect();
-    lines.into_iter().map(cut).collect()
+    let truncate = |line: String| line.chars().take(width.saturating_sub(1)).collect();
+    lines.into_iter().map(truncate).collect()
 }
 
 fn bar(done: u64, total: u64) -> String {
@@ -233,15 +234,14 @@ fn totals(tally: &Tally, elapsed: Span) -> String {
         usize::from(rate < 10.0)
     );
     if done > 0 && done < tally.total && !tally.is_halted {
-        let left = (tally.total - done) as f64 / rate;
-        text += &format!("  {} left", format_remaining(left));
+        let seconds_left = (tally.total - done) as f64 / rate;
+        text += &format!("  {} left", format_remaining(seconds_left));
     }
     let (running, has_others) = tally.running;
     let scope = if has_others { " in the project" } else { "" };
     text + &format!("  failed {}  {running} running{scope}", tally.failed)
 }
 
-/// Formats a remaining time.
 fn format_remaining(seconds: f64) -> String {
     match seconds {
         s if s < 100.0 => format!("{s:.0} s"),
@@ -263,7 +263,7 @@ fn terminal_width() -> usize {
 const SENT_SHOWN_MIN: u64 = 10 << 20;
 const BAR_CHARS: u64 = 20;
 const LINE_INTERVAL: Span = Span::secs(10);
-/// More sites would push the summary off the screen.
+/// Maximum number of per-site bars, so that the summary stays on the screen.
 const SITES_SHOWN_MAX: usize = 16;
 
 #[cfg(test)]

@@ -7,10 +7,10 @@ use muster_frontend::FileError;
 use muster_report::history::History;
 use muster_report::history::page::report_page;
 
-/// Writes the page of a history.
+/// Renders `history` as an HTML report, and writes it to `path`.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub fn write_page(path: &Path, name: &str, history: &History) -> Result<(), FileError> {
     let page = report_page(name, history, None);
     fs::write(path, page).map_err(|source| FileError::new(path, source))

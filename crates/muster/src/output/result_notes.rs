@@ -11,11 +11,11 @@ use muster_proto::task_set::format_ranges;
 use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
-/// Describes results that could not be saved. Even a quiet command prints this.
-pub fn describe_unplaced(kept: &UnplacedResults, can_resume: bool) -> String {
+/// Describes results that could not be saved. This is printed even with `--quiet`.
+pub fn describe_unplaced(unsaved: &UnplacedResults, can_resume: bool) -> String {
     let mut text = String::new();
-    if let Some(first) = &kept.first {
-        let place = match &kept.dir {
+    if let Some(first) = &unsaved.first {
+        let advice = match &unsaved.dir {
             Some(dir) => format!(
                 "{}kept in {}",
                 if can_resume {
@@ -27,18 +27,18 @@ pub fn describe_unplaced(kept: &UnplacedResults, can_resume: bool) -> String {
             ),
             None => format!(
                 "the master keeps the results, and `muster wait {}` tries again",
-                format_ranges(&Vec::from_iter(kept.tasks.ranges()))
+                format_ranges(&Vec::from_iter(unsaved.tasks.ranges()))
             ),
         };
         let _ = writeln!(
             text,
-            " {} could not be saved ({}: {}); {place}",
-            counted(kept.count, "result"),
+            " {} could not be saved ({}: {}); {advice}",
+            counted(unsaved.count, "result"),
             shown(&first.path),
             first.error
         );
     }
-    for lost in &kept.lost {
+    for lost in &unsaved.lost {
         let _ = writeln!(
             text,
             " {} of {} is lost: {}; submit the task again",
@@ -50,7 +50,8 @@ pub fn describe_unplaced(kept: &UnplacedResults, can_resume: bool) -> String {
     text
 }
 
-/// Describes the results of `--output .` that had the same name as another task's.
+/// Describes `--output .` files that were saved elsewhere because several tasks wrote the same
+/// name.
 pub fn describe_set_aside(notes: &ResultNotes) -> Option<String> {
     let (count, first) = notes.set_aside.as_ref()?;
     Some(format!(
@@ -62,7 +63,7 @@ pub fn describe_set_aside(notes: &ResultNotes) -> Option<String> {
     ))
 }
 
-/// Describes the results that were saved under another name. Even a quiet command prints this.
+/// Describes results that were saved under another name. This is printed even with `--quiet`.
 pub fn describe_renamed_results(notes: &ResultNotes) -> String {
     let mut text = String::new();
     let mut by_reason: Vec<Vec<&RenamedResult>> = Vec::new();
@@ -91,7 +92,8 @@ pub fn describe_renamed_results(notes: &ResultNotes) -> String {
     text
 }
 
-/// Describes the other notes, a line for each kind.
+/// Describes overwritten files, workers with lower resource limits, and inputs that were not
+/// uploaded.
 pub fn describe_notes(notes: &ResultNotes) -> String {
     let mut text = String::new();
     if let (count @ 1.., paths) = &notes.replaced {
@@ -121,29 +123,29 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
 }
 
 fn describe_renamed(result: &RenamedResult) -> String {
-    let (task, wanted, path) = (result.task.0, shown(&result.wanted), shown(&result.path));
-    let why = match result.reason {
+    let (task, intended_path, path) = (result.task.0, shown(&result.wanted), shown(&result.path));
+    let reason = match result.reason {
         RenameReason::SameName(TaskId(other)) => {
-            format!("tasks {other} and {task} both returned {wanted}")
+            format!("tasks {other} and {task} both returned {intended_path}")
         }
-        RenameReason::LaterRun => format!("{wanted} is the result of a later run"),
+        RenameReason::LaterRun => format!("{intended_path} is the result of a later run"),
         RenameReason::OtherDirectory => {
-            format!("{wanted} exists here, and task {task} was submitted in another directory")
+            format!("{intended_path} exists here, and task {task} was submitted in another directory")
         }
         RenameReason::UnknownOrigin => format!(
-            "{wanted} may be the better result, because task {task} was submitted through a library or from another computer"
+            "{intended_path} may be the better result, because task {task} was submitted through a library or from another computer"
         ),
         RenameReason::Interrupted => {
-            format!("{wanted} is a complete result, and task {task} was interrupted")
+            format!("{intended_path} is a complete result, and task {task} was interrupted")
         }
         RenameReason::ChangedMeanwhile => {
-            format!("{wanted} was changed here after task {task} was submitted")
+            format!("{intended_path} was changed here after task {task} was submitted")
         }
     };
-    format!(" {why}; the file of task {task} is saved as {path}")
+    format!(" {reason}; the file of task {task} is saved as {path}")
 }
 
-/// Lists the first names.
+/// Joins the first `NAMES_SHOWN_MAX` of `count` names, adding an ellipsis if there are more.
 fn list(names: impl Iterator<Item = String>, count: usize) -> String {
     let shown: Vec<String> = names.take(NAMES_SHOWN_MAX).collect();
     let rest = if count > shown.len() { ", ..." } else { "" };
@@ -175,14 +177,14 @@ mod tests {
             }],
             ..ResultNotes::default()
         };
-        let told = describe_notes(&notes);
+        let text = describe_notes(&notes);
         let renamed =
             " tasks 1 and 2 both returned run.log; the file of task 2 is saved as run.log.t2\n";
         assert_eq!(describe_renamed_results(&notes), renamed);
-        assert!(told.contains("s.sock"), "{told}");
+        assert!(text.contains("s.sock"), "{text}");
         assert!(
-            told.contains("worker w1 the limit of open files is 256,"),
-            "{told}"
+            text.contains("worker w1 the limit of open files is 256,"),
+            "{text}"
         );
     }
 }

@@ -20,13 +20,13 @@ pub fn print_warnings(warnings: impl IntoIterator<Item = String>) {
     }
 }
 
-/// Returns a hint for a failed run whose program is a file of data. That happens if the user's
-/// shell has expanded the pattern of an `--input`.
+/// Returns a hint if a failed run's program is not executable. This happens when the user's shell
+/// expands an unquoted `--input` pattern, so that a data file is taken as the program.
 pub fn hint_at_expanded_input(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<String> {
     use std::os::unix::fs::PermissionsExt as _;
     let program = ensemble.given_command_of(0).into_iter().next()?;
-    let found = std::fs::metadata(&program).ok()?;
-    let is_data = found.is_file() && found.permissions().mode() & 0o111 == 0;
+    let metadata = std::fs::metadata(&program).ok()?;
+    let is_data = metadata.is_file() && metadata.permissions().mode() & 0o111 == 0;
     (is_data && !spec.options.input.is_empty()).then(|| {
         format!(
             "{program} was taken as the program, but is not executable; if the shell has expanded \
@@ -38,8 +38,8 @@ pub fn hint_at_expanded_input(spec: &EnsembleSpec, ensemble: &Ensemble) -> Optio
 /// Returns a warning if one of Muster's options appears after `:::`, among the task arguments.
 pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<String> {
     let command = std::cell::LazyCell::new(|| Options::augment_args(clap::Command::new("muster")));
-    let is_option = |word: &&String| {
-        let name = word.split('=').next().unwrap_or(word);
+    let is_option = |argument: &&String| {
+        let name = argument.split('=').next().unwrap_or(argument);
         match name.strip_prefix("--") {
             Some(long) => command
                 .get_arguments()
@@ -56,13 +56,13 @@ pub fn warn_of_late_option<Options: clap::Args>(spec: &EnsembleSpec) -> Option<S
             }),
         }
     };
-    let word = spec
+    let argument = spec
         .command
         .iter()
-        .skip_while(|word| !word.starts_with(":::"))
+        .skip_while(|argument| !argument.starts_with(":::"))
         .find(is_option)?;
     Some(format!(
-        "{word} follows :::, so it is an argument for a task; Muster's options go before the command"
+        "{argument} follows :::, so it is an argument for a task; Muster's options go before the command"
     ))
 }
 
@@ -79,7 +79,7 @@ pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<Str
                 .environment
                 .iter()
                 .any(|(passed, _)| passed == name)
-            && !OWN.split(' ').any(|own| own == name)
+            && !OWN.split(' ').any(|variable| variable == name)
             && !OWN_PREFIXES
                 .split(' ')
                 .any(|prefix| name.starts_with(prefix))
@@ -93,7 +93,7 @@ pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<Str
     ))
 }
 
-/// Warns once if standard input is a pipe with data, which no task reads.
+/// Warns once if data is piped to standard input, because tasks do not read it.
 #[derive(Debug, Default)]
 pub struct UnreadPipe {
     has_warned: bool,
@@ -104,9 +104,9 @@ impl UnreadPipe {
     /// be slow.
     pub fn check(&mut self) {
         let stdin = io::stdin();
-        let found = rustix::fs::fstat(stdin.as_fd());
+        let metadata = rustix::fs::fstat(stdin.as_fd());
         let is_pipe =
-            found.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
+            metadata.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo);
         if !self.has_warned
             && is_pipe
             && rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0)

@@ -30,22 +30,23 @@ use super::{ProgressPrinter, Streams, Tally, print_warnings, shell_quote, stdout
 /// Selects which command's output conventions to follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PrintStyle {
-    /// Tasks are numbered by row, and a closed standard output stops the run gracefully.
+    /// Tasks are numbered by their position in the arguments. A closed standard output stops the
+    /// run gracefully.
     Run,
-    /// Tasks have the master's numbers, and cancelled ones are reported too.
+    /// Tasks are numbered by their IDs at the master. Cancelled tasks are reported too.
     Wait,
     /// The task's streams are printed unchanged, and failure is reported through the exit status.
     Exec,
 }
 
-/// The way in which the streams of tasks are printed.
+/// How task output is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamFormat {
-    /// As the tasks wrote them.
+    /// Unchanged.
     Plain,
     /// Each line begins with the task's arguments.
     Tagged,
-    /// In a line of JSON for each task.
+    /// One line of JSON per task.
     Json,
     /// The streams are not printed, for example because they go to files.
     Hidden,
@@ -57,7 +58,8 @@ pub struct RunPrinter {
     pub progress: ProgressPrinter,
     pub tally: Tally,
     pub notes: RunNotes,
-    /// The awaited tasks. If a failed task's retry is among them, only the retry counts.
+    /// The tasks being waited for. If this includes a failed task's retry, only the retry affects
+    /// the exit status.
     pub watched: TaskSet,
     style: PrintStyle,
     format: StreamFormat,
@@ -65,11 +67,13 @@ pub struct RunPrinter {
     /// The output patterns of each submit, keyed by its first task, or by `None` for this command's
     /// submit.
     patterns: BTreeMap<Option<TaskId>, UnmatchedPatterns>,
-    /// The unsuccessful tasks whose retries are awaited, and the retries themselves.
+    /// Index 0 holds unsuccessful tasks whose retries are being waited for, and index 1 holds those
+    /// retries.
     superseded: [TaskSet; 2],
     /// The description of this command's own submit.
     own: Option<SubmitDescription>,
-    /// Whether the warnings about discarded files and another environment were printed.
+    /// Whether each one-time warning was printed: discarded files (index 0), and a worker
+    /// environment that differs from the user's (index 1).
     has_warned: [bool; 2],
     /// Whether an error other than a task failure has occurred.
     has_fault: bool,
@@ -111,7 +115,7 @@ impl RunPrinter {
             plan.start
                 .description
                 .iter()
-                .map(|own| (None, UnmatchedPatterns::new(&own.patterns))),
+                .map(|description| (None, UnmatchedPatterns::new(&description.patterns))),
         );
     }
 
@@ -135,13 +139,15 @@ impl RunPrinter {
             .map(|tasks| Vec::from_iter(tasks.ranges()));
         let failures = match (self.style, self.format) {
             (PrintStyle::Exec, _) | (PrintStyle::Wait, StreamFormat::Json) => String::new(),
-            // The standard error of a single task has not scrolled away.
+            // For a single task, omit the excerpt of its standard error, which is still on the
+            // screen.
             (PrintStyle::Wait, _) if self.tally.done() == 1 && failed.is_empty() => {
                 self.tally.reports.headlines()
             }
             (PrintStyle::Wait | PrintStyle::Run, _) => self.tally.reports.describe(),
         };
-        // Standard error may be closed together with standard output.
+        // Ignore write errors, because standard error may have been closed along with standard
+        // output.
         io::stderr().write_all(failures.as_bytes()).ok();
         if !failed.is_empty() {
             eprintln!(
@@ -192,7 +198,7 @@ impl RunPrinter {
         Ok(())
     }
 
-    fn add_ended(&mut self, task: &DeliveredTask<'_>, mut written: TaskStreams) -> io::Result<()> {
+    fn add_ended(&mut self, task: &DeliveredTask<'_>, mut output: TaskStreams) -> io::Result<()> {
         let outcome = task.outcome;
         self.has_fault |= !task.is_placed;
         let retry = task.listed.and_then(|record| record.retried_as);
@@ -202,17 +208,18 @@ impl RunPrinter {
             self.superseded[0].insert(outcome.task);
             self.superseded[1].insert(retry);
             self.tally.reports.add(outcome, || task.command());
-        } else if self.add_notes(task, &written) && self.style != PrintStyle::Exec {
+        } else if self.add_notes(task, &output) && self.style != PrintStyle::Exec {
             self.count(task, false);
             if self.format != StreamFormat::Json {
-                // A warning says once for all tasks that the program is missing.
-                written.stderr = StreamContents::default();
+                // Drop the task's error output, because one warning reports the missing program for
+                // all tasks.
+                output.stderr = StreamContents::default();
             }
         } else {
             self.count(task, true);
         }
-        let shown = self.format_streams(task, written)?;
-        if let Some(last) = [&shown.written.stderr, &shown.written.stdout]
+        let formatted = self.format_streams(task, output)?;
+        if let Some(last) = [&formatted.written.stderr, &formatted.written.stdout]
             .into_iter()
             .find_map(StreamContents::last_byte)
         {
@@ -220,14 +227,14 @@ impl RunPrinter {
             self.last_byte = Some(last);
         }
         self.streams
-            .add(task.row.as_ref().map_or(0, |row| row.at), shown)?;
-        if let Some(mixed) = outcome
+            .add(task.row.as_ref().map_or(0, |row| row.at), formatted)?;
+        if let Some(warning) = outcome
             .mixed_input
             .as_ref()
             .filter(|_| self.format != StreamFormat::Json)
         {
             self.progress.clear();
-            eprintln!(" warning for {}: {mixed}", outcome.task);
+            eprintln!(" warning for {}: {warning}", outcome.task);
         }
         if self.style != PrintStyle::Run && !self.streams.is_stdout_open() {
             return Err(rustix::io::Errno::PIPE.into());
@@ -262,19 +269,19 @@ impl RunPrinter {
     }
 
     /// Adds a task to the notes. Returns whether a missing program fully explains its failure.
-    fn add_notes(&mut self, task: &DeliveredTask<'_>, written: &TaskStreams) -> bool {
+    fn add_notes(&mut self, task: &DeliveredTask<'_>, output: &TaskStreams) -> bool {
         let outcome = task.outcome;
         if let Some(EnsembleTask { ensemble, at }) = task.row.as_ref().filter(|_| !task.was_printed)
         {
             self.patterns
                 .entry(None)
                 .or_default()
-                .add_filled(outcome, written, |name| ensemble.fill_output(name, *at));
+                .add_filled(outcome, output, |name| ensemble.fill_output(name, *at));
         } else if let Some((first, submit)) = task.submit {
             self.patterns
                 .entry(Some(first))
                 .or_insert_with(|| UnmatchedPatterns::new(&submit.patterns))
-                .add(outcome, written);
+                .add(outcome, output);
         }
         let is_silent = self.style == PrintStyle::Exec && task.facts().directory().is_none();
         let (OutcomeKind::Ran { ran, .. }, false) = (&outcome.kind, is_silent) else {
@@ -283,7 +290,7 @@ impl RunPrinter {
         self.warn_at_once(task, ran);
         self.notes
             .add_logs(ran, || task.output_dir.to_owned(), task.facts());
-        let missing = self.notes.add(ran, &written.stderr, task.facts());
+        let missing = self.notes.add(ran, &output.stderr, task.facts());
         missing
             .inspect(|missing| self.notes.name_task(missing, outcome.task))
             .is_some_and(|missing| missing.is_whole_failure)
@@ -320,7 +327,7 @@ impl RunPrinter {
     fn format_streams(
         &self,
         task: &DeliveredTask<'_>,
-        written: TaskStreams,
+        output: TaskStreams,
     ) -> io::Result<TaggedStreams> {
         let arguments = || {
             task.row
@@ -328,24 +335,24 @@ impl RunPrinter {
                 .map(|row| row.ensemble.arguments_of(row.at))
                 .unwrap_or_default()
         };
-        let mut shown = TaggedStreams::default();
+        let mut formatted = TaggedStreams::default();
         match self.format {
             StreamFormat::Hidden => {}
-            StreamFormat::Plain => shown.written = written,
+            StreamFormat::Plain => formatted.written = output,
             StreamFormat::Tagged => {
-                (shown.written, shown.tag) = (written, arguments().join(" ") + "\t")
+                (formatted.written, formatted.tag) = (output, arguments().join(" ") + "\t")
             }
             StreamFormat::Json => {
                 let command = Some(shell_quote(&task.command())).filter(|line| !line.is_empty());
-                let mut line = outcome_json(task.outcome, &written, command.as_deref())?;
+                let mut line = outcome_json(task.outcome, &output, command.as_deref())?;
                 if let Some(row) = task.row.as_ref().filter(|_| self.style == PrintStyle::Run) {
                     line["task"] = json!(row.ensemble.number_of(row.at));
                     line["arguments"] = json!(arguments());
                 }
-                shown.written.stdout = StreamContents::Memory(format!("{line}\n").into_bytes());
+                formatted.written.stdout = StreamContents::Memory(format!("{line}\n").into_bytes());
             }
         }
-        Ok(shown)
+        Ok(formatted)
     }
 }
 
@@ -365,8 +372,8 @@ impl RunObserver for RunPrinter {
                 .streams
                 .add(row, TaggedStreams::default())
                 .map_err(stdout_error)?,
-            RunEvent::Ended(task, written) => {
-                self.add_ended(task, written).map_err(stdout_error)?
+            RunEvent::Ended(task, output) => {
+                self.add_ended(task, output).map_err(stdout_error)?
             }
             RunEvent::Flush => {
                 if let Some(last) = self.last_byte.take() {

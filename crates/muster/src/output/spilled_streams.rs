@@ -10,7 +10,7 @@ use muster_frontend::StreamContents;
 
 use super::streams::TaggedStreams;
 
-/// A map from rows to streams, in constant memory.
+/// An on-disk map from a task's row (its position in the arguments) to its output.
 #[derive(Debug)]
 pub struct SpilledStreams {
     dir: PathBuf,
@@ -78,7 +78,7 @@ impl SpilledStreams {
         Ok(())
     }
 
-    /// Takes the streams of a row, if they are stored. Rows are taken in ascending order.
+    /// Removes and returns a row's output, if stored. Rows must be taken in ascending order.
     pub fn take(&mut self, row: u64) -> io::Result<Option<TaggedStreams>> {
         let Some(files) = &mut self.files else {
             return Ok(None);
@@ -123,7 +123,7 @@ fn field_path(dir: &Path, row: u64, field: usize) -> PathBuf {
     dir.join(format!("row-{row}.{field}"))
 }
 
-/// The length that is recorded for a long stream, which stays in a file of its own.
+/// Length value that marks a field stored in a separate file, as long streams are.
 const IN_OWN_FILE: u64 = u64::MAX;
 
 #[cfg(test)]
@@ -156,8 +156,8 @@ mod tests {
                         written.stderr.read().unwrap(),
                     )
                 });
-            let wanted = (row.to_string(), vec![row; 5_000], vec![row]);
-            assert_eq!(taken, [2, 9].contains(&row).then_some(wanted));
+            let expected = (row.to_string(), vec![row; 5_000], vec![row]);
+            assert_eq!(taken, [2, 9].contains(&row).then_some(expected));
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }

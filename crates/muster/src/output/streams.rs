@@ -9,7 +9,7 @@ use muster_frontend::receive::download::TaskStreams;
 
 use super::spilled_streams::SpilledStreams;
 
-/// Prints the tasks' standard output and standard error to the command's own.
+/// Copies each task's standard output and error to this process's streams.
 #[derive(Debug)]
 pub struct Streams {
     order: Order,
@@ -21,11 +21,11 @@ pub struct Streams {
 enum Order {
     /// In the order in which tasks end.
     Ended,
-    /// In the order of the ensemble's rows.
+    /// In row order, where a task's row is its position in the arguments.
     Submitted {
         /// The next row to print.
         next: u64,
-        /// Streams of later rows.
+        /// Output from tasks that finished before their turn.
         early: BTreeMap<u64, TaggedStreams>,
         /// The streams that do not fit in `early`.
         spilled: SpilledStreams,
@@ -91,7 +91,7 @@ impl Streams {
         }
     }
 
-    /// Prints in the order of the ensemble's rows. Streams that wait may be written below `dir`.
+    /// Prints in row order. Buffered output may spill to files in `dir`.
     pub fn in_order(dir: &Path) -> Streams {
         Streams {
             order: Order::Submitted {
@@ -103,25 +103,25 @@ impl Streams {
         }
     }
 
-    /// Adds the streams of the task in row `row`, and prints all that are due.
+    /// Adds the output of the task in `row`, and prints all output that is now in order.
     ///
     /// # Errors
-    /// Standard output or error cannot be written. A closed pipe is no error.
-    pub fn add(&mut self, row: u64, written: TaggedStreams) -> io::Result<()> {
+    /// Fails on a write error other than a closed pipe.
+    pub fn add(&mut self, row: u64, output: TaggedStreams) -> io::Result<()> {
         let Order::Submitted {
             next,
             early,
             spilled,
         } = &mut self.order
         else {
-            return self.print(written);
+            return self.print(output);
         };
         if row != *next && early.len() >= EARLY_ROWS_MAX {
-            return spilled.insert(row, written);
+            return spilled.insert(row, output);
         }
-        early.insert(row, written);
-        while let Some(written) = self.take_due()? {
-            self.print(written)?;
+        early.insert(row, output);
+        while let Some(output) = self.take_due()? {
+            self.print(output)?;
         }
         Ok(())
     }
@@ -129,7 +129,7 @@ impl Streams {
     /// Prints all buffered output, skipping unfinished rows. Call this after a timeout or Ctrl-C.
     ///
     /// # Errors
-    /// Standard output or error cannot be written.
+    /// Fails on a write error other than a closed pipe.
     pub fn print_remaining(&mut self) -> io::Result<()> {
         while let Order::Submitted {
             next,
@@ -154,7 +154,7 @@ impl Streams {
             return Ok(None);
         };
         let due = match early.remove(next) {
-            Some(written) => Some(written),
+            Some(output) => Some(output),
             None => spilled.take(*next)?,
         };
         *next += u64::from(due.is_some());
@@ -165,11 +165,11 @@ impl Streams {
         let TaggedStreams { written, tag } = tagged;
         if self.is_stdout_open && !is_empty(&written.stdout) {
             let mut stdout = io::stdout().lock();
-            let printed = written
+            let result = written
                 .stdout
                 .write_to(&mut TagWriter::new(&mut stdout, &tag))
                 .and_then(|()| stdout.flush());
-            match printed {
+            match result {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
                     self.is_stdout_open = false
                 }
@@ -194,5 +194,5 @@ fn is_empty(text: &StreamContents) -> bool {
     matches!(text, StreamContents::Memory(bytes) if bytes.is_empty())
 }
 
-/// Rows that wait in memory, with two streams of up to 4 KiB each.
+/// Maximum number of rows buffered in memory. Each has two streams of up to 4 KiB.
 const EARLY_ROWS_MAX: usize = 4_096;

@@ -1,4 +1,4 @@
-//! Counts outcomes, and collects the failures for the summary.
+//! Counts task outcomes for a run's progress display and final summary.
 
 use std::collections::BTreeMap;
 
@@ -14,30 +14,30 @@ use muster_report::escape::escape_control;
 /// The outcomes so far.
 #[derive(Debug)]
 pub struct Tally {
-    /// Tasks of the ensemble.
+    /// Total number of tasks in the run.
     pub total: u64,
     pub ok: u64,
     pub failed: u64,
     pub cancelled: u64,
     /// Tasks that needed more than one attempt.
     pub retried: u64,
-    /// The failures that no warning describes.
+    /// Reports for the failures that no separate warning explains.
     pub reports: FailureReports,
     /// The first missing item that a failed task reported on standard error.
     missing: Option<MissingPart>,
     sites: BTreeMap<String, SiteTally>,
     losses: Vec<(String, u64)>,
-    /// The running tasks of the project, and whether some may belong to other commands.
+    /// The project's running task count, and whether it may include other commands' tasks.
     pub running: (u64, bool),
-    /// Whether the run cannot finish at present, so that no end is predicted.
+    /// Whether the run is stalled, in which case no remaining time is shown.
     pub is_halted: bool,
     /// Tasks that are not assigned to a worker.
     waiting: u64,
-    /// The master's notes about tasks that wait.
+    /// Reasons why tasks are waiting. Only the first is shown.
     notes: Vec<String>,
 }
 
-/// The tasks of a site.
+/// Task counts for one site.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SiteTally {
     pub done: u64,
@@ -45,7 +45,7 @@ pub struct SiteTally {
 }
 
 impl Tally {
-    /// Starts counting for an ensemble of `total` tasks.
+    /// Creates a tally for `total` tasks.
     pub fn new(total: u64) -> Tally {
         Tally {
             is_halted: false,
@@ -86,8 +86,8 @@ impl Tally {
             return;
         };
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
-            let said = String::from_utf8_lossy(&ran.stderr.tail);
-            self.missing = self.missing.take().or_else(|| MissingPart::find(&said));
+            let stderr = String::from_utf8_lossy(&ran.stderr.tail);
+            self.missing = self.missing.take().or_else(|| MissingPart::find(&stderr));
         }
         self.reports.add(outcome, command);
     }
@@ -103,7 +103,8 @@ impl Tally {
         self.ok + self.failed + self.cancelled
     }
 
-    /// Updates the running tasks of each site, and the causes of lost attempts.
+    /// Updates the running and waiting counts, wait reasons and lost attempts from the master's
+    /// status.
     pub fn update_status(&mut self, status: StatusReply) {
         for LinkStatus { peer, leased, .. } in &status.links {
             match peer.role {
@@ -140,14 +141,15 @@ impl Tally {
         self.is_halted |= !self.running.1;
     }
 
-    /// Says how many tasks wait and why, unless they only wait for their turn.
+    /// Describes how many tasks are waiting and why. Returns `None` if no reason is known other
+    /// than busy workers.
     pub fn waiting_note(&self) -> Option<String> {
-        let why = self.notes.first()?;
+        let reason = self.notes.first()?;
         (self.waiting > 0).then(|| {
             format!(
                 " {} waiting: {}",
                 counted(self.waiting, "task"),
-                escape_control(why)
+                escape_control(reason)
             )
         })
     }
@@ -197,12 +199,12 @@ pub(super) mod tests {
 
     use super::*;
 
-    pub fn outcome(task: u64, check: OutcomeKind, attempts: u32) -> Outcome {
+    pub fn outcome(task: u64, kind: OutcomeKind, attempts: u32) -> Outcome {
         let task = TaskId(task);
         let site = "site-a".to_owned();
         Outcome {
             task,
-            kind: check,
+            kind,
             attempts,
             site: site.into(),
             output_dir: None,
@@ -271,19 +273,19 @@ pub(super) mod tests {
     #[test]
     fn first_failures_are_reported_with_their_stderr_tail() {
         let mut tally = Tally::new(30);
-        let words = || vec!["sim".to_owned(), "a b".to_owned()];
-        let said = "reading\nno \u{1b}[31mforce field\n";
+        let command = || vec!["sim".to_owned(), "a b".to_owned()];
+        let stderr = "reading\nno \u{1b}[31mforce field\n";
         for task in 1..=25 {
-            let failed = ran(Err(Failure::Exit(2 + task as i32)), said);
-            tally.count(&outcome(task, failed, 1), Some(words));
+            let failed = ran(Err(Failure::Exit(2 + task as i32)), stderr);
+            tally.count(&outcome(task, failed, 1), Some(command));
         }
-        let told = tally.reports.describe();
+        let report = tally.reports.describe();
         let first = " t1 ended with exit code 3 (on w1): sim 'a b'\n   | reading\n   | no \\u{1b}[31mforce field\n";
-        assert!(told.starts_with(first), "{told}");
+        assert!(report.starts_with(first), "{report}");
         assert!(
-            told.ends_with(" 5 more tasks failed in other ways: tasks 21-25\n")
-                && !told.contains("t21 "),
-            "{told}"
+            report.ends_with(" 5 more tasks failed in other ways: tasks 21-25\n")
+                && !report.contains("t21 "),
+            "{report}"
         );
     }
 }

@@ -40,7 +40,7 @@ impl Reporter for TerminalReporter {
     }
 
     fn job_output(&self, stdout: &[u8], stderr: &[u8]) {
-        // A closed pipe does not end the workflow.
+        // Ignore write errors, so that a closed pipe does not stop the workflow.
         io::stdout().write_all(stdout).ok();
         io::stderr().write_all(stderr).ok();
     }

@@ -18,24 +18,25 @@ use muster_report::escape::escape_control;
 #[derive(Debug, Default)]
 pub struct UnmatchedPatterns {
     patterns: Vec<OpenPattern>,
-    /// The directory of tasks that run in place. They return nothing, so it is searched at the end.
+    /// The working directory, if the tasks use `--in-place`. These tasks return no files, so the
+    /// directory is searched at the end instead.
     in_place: Option<PathBuf>,
-    /// A worker that has failed a task because its release cannot match a pattern.
+    /// A worker that failed a task because it is too old to support wildcards in directory names.
     outdated_worker: Option<String>,
 }
 
 #[derive(Debug)]
 struct OpenPattern {
-    /// As the user wrote it, with placeholders.
+    /// The pattern as the user wrote it, including placeholders.
     text: String,
-    /// Whether failed tasks are expected to match it, and not successful ones.
+    /// Whether the pattern applies to failed tasks instead of successful tasks.
     is_for_failures: bool,
     /// The expansions of `text` for the tasks that were expected to match it.
     filled: BTreeSet<String>,
 }
 
 impl UnmatchedPatterns {
-    /// Watches the patterns of a submit.
+    /// Starts with all of a submit's patterns unmatched.
     pub fn new(outputs: &OutputPatterns) -> UnmatchedPatterns {
         let lists = [(&outputs.on_success, false), (&outputs.on_failure, true)];
         let patterns = lists.into_iter().flat_map(|(texts, is_for_failures)| {
@@ -52,16 +53,17 @@ impl UnmatchedPatterns {
         }
     }
 
-    /// Adds an outcome and what `download` returned for it. Placeholders match any text.
-    pub fn add(&mut self, outcome: &Outcome, written: &TaskStreams) {
-        self.add_filled(outcome, written, widen_placeholders);
+    /// Removes the patterns that a task's outputs match. The task's arguments are unknown, so
+    /// placeholders match any text.
+    pub fn add(&mut self, outcome: &Outcome, streams: &TaskStreams) {
+        self.add_filled(outcome, streams, widen_placeholders);
     }
 
-    /// Adds the outcome of a task whose arguments are known: `fill` puts them into a pattern.
+    /// Like `add`, for a task with known arguments. `fill` expands a pattern's placeholders.
     pub fn add_filled(
         &mut self,
         outcome: &Outcome,
-        written: &TaskStreams,
+        streams: &TaskStreams,
         fill: impl Fn(&str) -> String,
     ) {
         let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
@@ -77,14 +79,14 @@ impl UnmatchedPatterns {
             .iter()
             .filter(|output| output.is_written_file())
             .map(|output| &output.name)
-            .chain(&written.packed_entries);
+            .chain(&streams.packed_entries);
         self.patterns.retain_mut(|pattern| {
-            let filled = fill(&pattern.text);
-            let parsed = PathPattern::new(&filled);
+            let expanded = fill(&pattern.text);
+            let parsed = PathPattern::new(&expanded);
             if pattern.is_for_failures != outcome.is_done() {
-                let has_room = pattern.filled.len() < FILLED_MAX;
-                pattern.filled.insert(if has_room {
-                    filled
+                let is_below_limit = pattern.filled.len() < FILLED_MAX;
+                pattern.filled.insert(if is_below_limit {
+                    expanded
                 } else {
                     widen_placeholders(&pattern.text)
                 });
@@ -123,7 +125,7 @@ impl UnmatchedPatterns {
     }
 }
 
-/// Returns a pattern that matches whatever arguments, paths included, fill the placeholders.
+/// Replaces each placeholder with wildcards that match any argument, including a path.
 fn widen_placeholders(pattern: &str) -> String {
     let mut widened = String::new();
     let mut rest = pattern;
@@ -132,7 +134,7 @@ fn widen_placeholders(pattern: &str) -> String {
     {
         widened += before;
         widened.truncate(widened.rfind('/').map_or(0, |slash| slash + 1));
-        // Before a slash, the value may be `.`.
+        // Before a slash, also match zero directories, because the value may be `.`.
         widened += if after.starts_with('/') { "**" } else { "**/*" };
         rest = after.trim_start_matches('*');
     }
@@ -149,13 +151,13 @@ mod tests {
 
     #[test]
     fn an_unknown_argument_matches_any_path() {
-        for (pattern, yes, no) in [
+        for (pattern, matching, non_matching) in [
             ("{//}/*.txt", "a.txt", "a.dat"),
             ("out/r{}_*.txt", "out/rd/a_1.txt", "in/ra_1.txt"),
             ("{1}-{2}/*/x", "a-b/c/x", "a-b/c/y"),
         ] {
             let widened = PathPattern::new(&widen_placeholders(pattern));
-            assert!(widened.covers(yes) && !widened.covers(no), "{pattern}");
+            assert!(widened.covers(matching) && !widened.covers(non_matching), "{pattern}");
         }
     }
 }

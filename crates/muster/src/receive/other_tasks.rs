@@ -26,32 +26,32 @@ pub async fn await_ends(
 ) -> Result<ExitCode, CommandError> {
     let mut ended: BTreeMap<(bool, KnownState), TaskSet> = BTreeMap::new();
     let mut open = tasks.clone();
-    let mut asked = tasks.clone();
-    while !asked.is_empty() {
+    let mut batch = tasks.clone();
+    while !batch.is_empty() {
         let mut still_open = TaskSet::default();
-        for found in client.task_states(&asked).await? {
-            if found.state == KnownState::Open {
-                still_open.insert_range(found.range);
+        for entry in client.task_states(&batch).await? {
+            if entry.state == KnownState::Open {
+                still_open.insert_range(entry.range);
             } else {
                 ended
-                    .entry((found.is_own, found.state))
+                    .entry((entry.is_own, entry.state))
                     .or_default()
-                    .insert_range(found.range);
+                    .insert_range(entry.range);
             }
         }
         if !still_open.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
-        still_open.extend(open.ranges().flat_map(|range| asked.absent_in(range)));
+        still_open.extend(open.ranges().flat_map(|range| batch.absent_in(range)));
         open = still_open;
         let first = open.ranges().next().unwrap_or_default().0;
-        asked = open
+        batch = open
             .present_in((first, TaskId(first.0 + POLLED_MAX)))
             .collect();
     }
     let mut exit = report_moved(client, tasks)?;
     for ((is_own, state), tasks) in ended {
-        let (code, end) = match state {
+        let (code, outcome) = match state {
             KnownState::Done if is_own => continue,
             KnownState::Done => (ExitCode::Success, "done"),
             KnownState::Failed => (ExitCode::Failed, "failed"),
@@ -61,18 +61,18 @@ pub async fn await_ends(
                 "ended, and the master no longer has the outcome",
             ),
         };
-        let why = if is_own {
+        let reason = if is_own {
             "the result was delivered or discarded earlier"
         } else {
             "submitted by another person, so the result is not downloaded"
         };
         eprintln!(
-            " {}: {end}; {why}",
+            " {}: {outcome}; {reason}",
             describe_tasks(&Vec::from_iter(tasks.ranges()))
         );
         if args.json && !is_own {
-            let listed = TaskFilter::of(tasks.ranges().collect());
-            listed
+            let filter = TaskFilter::of(tasks.ranges().collect());
+            filter
                 .for_each(client, |record| {
                     print(&format!("{}\n", to_json(record))).map(drop)
                 })
@@ -83,7 +83,8 @@ pub async fn await_ends(
     Ok(exit)
 }
 
-/// Reports the outputs that an earlier release could not place, and has moved elsewhere.
+/// Reports outputs that an earlier release could not save at their destination, and kept in another
+/// directory.
 fn report_moved(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
     let (index, mut exit) = (SubmittedTasks::read(client.master_id())?, ExitCode::Success);
     for (tasks, dir) in index
@@ -101,7 +102,7 @@ fn report_moved(client: &Client, tasks: &TaskSet) -> Result<ExitCode, CommandErr
     Ok(exit)
 }
 
-/// The time between two requests for the states of open tasks.
+/// Interval between polls of unfinished tasks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Size of the range of task numbers that one poll covers.
 const POLLED_MAX: u64 = 10_000;

@@ -14,7 +14,7 @@ use muster_proto::{MasterId, Role, TaskId};
 use crate::args::{BadSelector, TaskSelector, describe_tasks, existing_tasks};
 use crate::task_list::TaskFilter;
 
-/// The people whose results a wait takes.
+/// Whose results a wait downloads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum People {
     #[default]
@@ -29,7 +29,7 @@ impl People {
     }
 }
 
-/// The tasks of a wait.
+/// The tasks that a wait covers.
 #[derive(Debug, Default)]
 pub struct WaitSelection {
     pub(super) master: MasterId,
@@ -82,10 +82,10 @@ impl WaitSelection {
         } else {
             selection.awaited = existing_tasks(text, name, &numbering)?;
         }
-        for (failed, repeat) in store_kept_outputs(client, &selection.awaited).await? {
+        for (failed, retry) in store_kept_outputs(client, &selection.awaited).await? {
             selection.awaited.remove(failed);
-            selection.awaited.insert(repeat);
-            selection.last_known = repeat;
+            selection.awaited.insert(retry);
+            selection.last_known = retry;
         }
         let states = client.durable_states(&selection.awaited).await?;
         let pending = states.as_deref().map(|states| pending_of(states, people));
@@ -101,21 +101,22 @@ impl WaitSelection {
         Ok(selection)
     }
 
-    /// Returns the tasks after `known` whose results a wait for `all` takes too, and advances `known`.
+    /// For the selector `all`, returns the pending tasks submitted after `last_known`, and advances
+    /// `last_known`. Returns an empty set for other selectors.
     pub(super) async fn later_tasks(
         &self,
         client: &Client,
-        known: &mut TaskId,
+        last_known: &mut TaskId,
     ) -> Result<TaskSet, CommandError> {
         if self.all_of.is_none() {
             return Ok(TaskSet::default());
         }
         let numbering = client.numbering().await?;
-        let new = numbering.issued_in((TaskId(known.0 + 1), numbering.last_used));
-        let new: TaskSet = new.map(|issued| issued.range()).collect();
-        *known = numbering.last_used.max(*known);
-        let states = client.durable_states(&new).await?;
-        Ok(states.map_or(new, |states| pending_of(&states, self.people)))
+        let new_tasks = numbering.issued_in((TaskId(last_known.0 + 1), numbering.last_used));
+        let new_tasks: TaskSet = new_tasks.map(|issued| issued.range()).collect();
+        *last_known = numbering.last_used.max(*last_known);
+        let states = client.durable_states(&new_tasks).await?;
+        Ok(states.map_or(new_tasks, |states| pending_of(&states, self.people)))
     }
 
     /// Reports the tasks of a category that could not be selected. Returns the exit code.
@@ -173,32 +174,32 @@ async fn store_kept_outputs(
     client: &Client,
     tasks: &TaskSet,
 ) -> Result<BTreeMap<TaskId, TaskId>, CommandError> {
-    let repeats = store_again(client, tasks).await?;
-    if let Some(note) = describe_stored_again(&repeats) {
+    let retries = store_again(client, tasks).await?;
+    if let Some(note) = describe_stored_again(&retries) {
         eprintln!(" {note}");
     }
-    Ok(repeats)
+    Ok(retries)
 }
 
-/// Returns the tasks of `people` whose results are still to be taken.
+/// Returns the tasks submitted by `people` that are unfinished or have undelivered results.
 fn pending_of(states: &[StateRange], people: People) -> TaskSet {
-    let theirs = states.iter().filter(|found| people.include(found));
-    let pending = theirs.filter(|found| found.is_undelivered || found.state == KnownState::Open);
-    pending.map(|found| found.range).collect()
+    let included = states.iter().filter(|entry| people.include(entry));
+    let pending = included.filter(|entry| entry.is_undelivered || entry.state == KnownState::Open);
+    pending.map(|entry| entry.range).collect()
 }
 
-/// Tells an owner which results stay at the master for other people.
+/// Tells the project's owner about other people's results, which this wait does not download.
 pub fn note_results_of_others(client: &Client, states: &[StateRange], people: People) {
-    let left = states
+    let skipped = states
         .iter()
-        .filter(|found| found.is_undelivered && !people.include(found));
-    note_left_results(client, &left.map(|found| found.range).collect());
+        .filter(|entry| entry.is_undelivered && !people.include(entry));
+    note_left_results(client, &skipped.map(|entry| entry.range).collect());
 }
 
 /// Tells an owner that the results of these tasks stay at the master.
-pub(super) fn note_left_results(client: &Client, left: &TaskSet) {
-    if !left.is_empty() && client.user().role == Role::User {
-        let tasks = describe_tasks(&Vec::from_iter(left.ranges()));
+pub(super) fn note_left_results(client: &Client, skipped: &TaskSet) {
+    if !skipped.is_empty() && client.user().role == Role::User {
+        let tasks = describe_tasks(&Vec::from_iter(skipped.ranges()));
         eprintln!(
             " other people's results stay at the master ({tasks}); --everyone downloads them"
         );

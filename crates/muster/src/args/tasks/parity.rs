@@ -1,4 +1,5 @@
-//! Tests that each task option of `muster submit` exists in Rust, Python and C under its name.
+//! Tests that the Rust, Python and C libraries offer each task option of `muster submit` under the
+//! same name.
 
 use clap::{Args, Command};
 use muster_client::Task;
@@ -12,7 +13,7 @@ const C: &str = include_str!("../../../../capi/include/muster.h");
 
 const MAKES_TASKS: &str = "it makes many tasks of one command, for which a program has a loop";
 
-/// The options that a single task of a library does not have, with the reasons.
+/// Options that do not apply to a library's `Task`, each with the reason.
 const EXEMPT: [(&str, &str); 12] = [
     ("array", MAKES_TASKS),
     ("each-line", MAKES_TASKS),
@@ -34,31 +35,32 @@ const EXEMPT: [(&str, &str); 12] = [
 #[test]
 fn each_option_exists_in_each_language() {
     let signature = between(PYTHON, "def __init__(", ") -> None:");
-    let listed = between(C, "Sets the option that", "int muster_task_set_option");
+    let c_header_options = between(C, "Sets the option that", "int muster_task_set_option");
     let mut missing = Vec::new();
     for option in options() {
         if EXEMPT.iter().any(|(exempt, _)| *exempt == option) {
             continue;
         }
         let name = option.replace('-', "_");
-        // `Task::shell` creates a task from a line, and `Task::output_to` names a path of this host.
+        // Two Rust methods have other names, because `Task::shell` (a constructor) and
+        // `Task::output_to` (a local path) are already taken.
         let method = match name.as_str() {
             "shell" => "with_shell",
             "output_to" => "output_to_site",
             name => name,
         };
-        let set = Task::default().set(&option, &OptionValue::Flag(true));
-        let is_set = !set.is_err_and(|error| error.to_string().contains("has no option"));
+        let set_result = Task::default().set(&option, &OptionValue::Flag(true));
+        let is_known_to_c = !set_result.is_err_and(|error| error.to_string().contains("has no option"));
         let languages = [
             ("Rust", RUST.contains(&format!("pub fn {method}("))),
             ("Python", signature.contains(&format!(" {name}: "))),
-            ("C", is_set),
+            ("C", is_known_to_c),
             (
                 "muster.h",
-                listed.split_whitespace().any(|word| word == option),
+                c_header_options.split_whitespace().any(|word| word == option),
             ),
         ];
-        let lacking = languages.into_iter().filter(|(_, has_it)| !has_it);
+        let lacking = languages.into_iter().filter(|(_, is_supported)| !is_supported);
         missing.extend(lacking.map(|(language, _)| format!("--{option} in {language}")));
     }
     assert!(
@@ -84,7 +86,7 @@ fn options() -> Vec<String> {
     let names = command
         .get_arguments()
         .filter_map(|option| option.get_long());
-    // `--output-dir` belongs to `ReceiveArgs`, which `wait` shares.
+    // Add `--output-dir` by hand, because it is declared in `ReceiveArgs`.
     names.chain(["output-dir"]).map(str::to_owned).collect()
 }
 

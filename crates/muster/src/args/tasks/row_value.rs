@@ -1,18 +1,19 @@
-//! An option value with placeholders, which are expanded for each row of arguments.
+//! An option value that can differ between tasks, such as `--memory {gigabytes}G`. Placeholders are
+//! expanded from each task's row of arguments.
 
 use std::fmt::Display;
 
-/// A value for all tasks, or a text with placeholders.
+/// Either a fixed value or a template with placeholders.
 #[derive(Clone, Debug)]
 pub enum RowValue<T> {
-    /// The value of every task.
+    /// The same value for every task.
     Fixed(T),
     /// Text whose placeholders are expanded for each row.
     Filled(String),
 }
 
 impl<T: Copy> RowValue<T> {
-    /// Returns a parser that leaves texts without braces to `parse`.
+    /// Wraps `parse`, so that text containing `{` is kept as a template instead of being parsed.
     pub fn parser<E: Display>(
         parse: fn(&str) -> Result<T, E>,
     ) -> impl Fn(&str) -> Result<RowValue<T>, String> + Clone {

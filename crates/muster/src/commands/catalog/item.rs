@@ -6,7 +6,7 @@ use serde_json::Value as Json;
 
 use crate::output::item_json;
 
-/// The kinds of items in the catalog, as options name them.
+/// The values of the `--kind` option.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum ItemKind {
     Setting,

@@ -24,7 +24,6 @@ pub struct ListArgs {
     read: CatalogReadArgs,
 }
 
-/// Prints the items.
 pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let filter = item_filter(args.kind, &args.names);
     let (items, revision) =
@@ -38,28 +37,28 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     if args.read.json {
         let items: Vec<Json> = items
             .iter()
-            .map(|named| {
+            .map(|entry| {
                 let mut item = Map::new();
-                item.insert("key".to_owned(), json!(named.key.name));
-                item.extend(item_json(&named.item.value));
-                item.insert("owner".to_owned(), json!(named.item.owner.to_string()));
-                item.insert("version".to_owned(), json!(named.item.version));
+                item.insert("key".to_owned(), json!(entry.key.name));
+                item.extend(item_json(&entry.item.value));
+                item.insert("owner".to_owned(), json!(entry.item.owner.to_string()));
+                item.insert("version".to_owned(), json!(entry.item.version));
                 Json::Object(item)
             })
             .collect();
-        let all = json!({
+        let document = json!({
             "schema": "muster.catalog.list/1",
             "revision": revision.0,
             "items": items,
         });
-        return print(&format!("{all}\n"));
+        return print(&format!("{document}\n"));
     }
     let mut text = String::new();
-    for named in &items {
+    for entry in &items {
         text += &format!(
             "{}\t{}\n",
-            escape_control(&named.key.name),
-            escape_control(&format_value(&named.item.value))
+            escape_control(&entry.key.name),
+            escape_control(&format_value(&entry.item.value))
         );
     }
     print(&text)

@@ -1,4 +1,4 @@
-//! `muster catalog members`, `add` and `remove`: the replicas of the catalog.
+//! `muster catalog members`, `add` and `remove`: list and change the catalog's replicas.
 
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ pub struct RemoveArgs {
     client: CatalogClientArgs,
 }
 
-/// A text does not name exactly one replica.
+/// The argument matches no replica, or more than one.
 #[derive(Debug, thiserror::Error)]
 #[error("{text:?} is not one replica of the catalog; muster catalog members lists them")]
 struct UnknownMember {
@@ -76,15 +76,14 @@ pub async fn list_members(
     Ok(items.into_iter().filter_map(member).collect())
 }
 
-fn member(named: NamedItem) -> Option<Member> {
-    if let Value::Member(member) = named.item.value {
+fn member(entry: NamedItem) -> Option<Member> {
+    if let Value::Member(member) = entry.item.value {
         Some(member)
     } else {
         None
     }
 }
 
-/// Returns a replica as JSON.
 pub fn member_json(member: &Member) -> Json {
     json!({
         "node": format_id(member.node),
@@ -94,7 +93,6 @@ pub fn member_json(member: &Member) -> Json {
     })
 }
 
-/// Formats the id of a replica.
 pub fn format_id(node: NodeId) -> String {
     format!("{:016x}", node.0)
 }
@@ -124,18 +122,19 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let credentials = std::sync::Arc::new(user_credentials(args.client.keys.clone())?);
     args.client
         .with_client(async |client: &CatalogClient, time_limit| {
-            let met =
+            let new_member =
                 CatalogClient::identify_replica(&args.address, &credentials, time_limit).await?;
-            let node = met.node;
+            let node = new_member.node;
             match client
-                .change_membership(MembershipChange::AddLearner(met), time_limit)
+                .change_membership(MembershipChange::AddLearner(new_member), time_limit)
                 .await
             {
-                // An earlier attempt may have added it already.
+                // Tolerate these errors, because an earlier attempt may have added the learner
+                // already.
                 Ok(()) | Err(CatalogError::InvalidChange | CatalogError::OutcomeUnknown) => {}
-                Err(why) => return Err(why.into()),
+                Err(error) => return Err(error.into()),
             }
-            let mut left = time_limit;
+            let mut time_left = time_limit;
             loop {
                 match client
                     .change_membership(MembershipChange::Promote(node), time_limit)
@@ -147,11 +146,11 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
                         CatalogError::InvalidChange
                         | CatalogError::Busy
                         | CatalogError::OutcomeUnknown,
-                    ) if !left.is_zero() => {
-                        left = left.saturating_sub(PAUSE);
+                    ) if !time_left.is_zero() => {
+                        time_left = time_left.saturating_sub(PAUSE);
                         sleep(PAUSE).await;
                     }
-                    Err(why) => return Err(why.into()),
+                    Err(error) => return Err(error.into()),
                 }
             }
         })?;
@@ -159,22 +158,21 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
 }
 
 async fn is_voter(client: &CatalogClient, node: NodeId) -> bool {
-    let standing = client.status(REPLICA_TIMEOUT).await;
-    standing.is_ok_and(|standing| standing.voters.contains(&node))
+    let status = client.status(REPLICA_TIMEOUT).await;
+    status.is_ok_and(|status| status.voters.contains(&node))
 }
 
-/// Removes a replica.
 pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     args.client
         .with_client(async |client: &CatalogClient, time_limit| {
             let members = list_members(client, time_limit).await?;
-            let is_meant = |member: &&Member| {
+            let is_match = |member: &&Member| {
                 member.peer.name == args.member
                     || format_id(member.node) == args.member
                     || member.addresses.contains(&args.member)
             };
-            let mut meant = members.iter().filter(is_meant);
-            let (Some(member), None) = (meant.next(), meant.next()) else {
+            let mut matching = members.iter().filter(is_match);
+            let (Some(member), None) = (matching.next(), matching.next()) else {
                 return Err(UnknownMember {
                     text: args.member.clone(),
                 }
@@ -187,7 +185,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
         })
 }
 
-/// Time limit for a single replica.
+/// Timeout for a request to a single replica.
 pub const REPLICA_TIMEOUT: Duration = Duration::from_secs(4);
-/// Time between attempts to promote a replica that catches up.
+/// Time between attempts to promote a learner that is still catching up.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -1,4 +1,5 @@
-//! `muster catalog get`, `put`, `cas` and `del`: settings, each with a version that counts its changes.
+//! `muster catalog get`, `put`, `cas` and `del`: read and write settings. Each setting has a
+//! version number that increases with every change.
 
 use std::io::{self, Write};
 
@@ -67,7 +68,7 @@ pub struct DelArgs {
     write: WriteArgs,
 }
 
-/// The way in which a command writes to the catalog.
+/// Options for writing to the catalog.
 #[derive(Args, Debug)]
 struct WriteArgs {
     /// Print JSON
@@ -85,7 +86,7 @@ pub enum WritableKind {
     Revocation,
 }
 
-/// Writing a catalog item does not revoke anyone's access.
+/// Error for `put --kind revocation`, because a catalog item alone would revoke nothing.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "an item in the catalog revokes nothing. On the host with the federation's key, run `muster \
@@ -137,7 +138,7 @@ fn setting(name: &str) -> Key {
 /// Prints a setting. The exit code is 1 if it does not exist.
 pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
     let key = setting(&args.key);
-    let (item, found) =
+    let (item, read_info) =
         args.read
             .client
             .with_client(async |client: &CatalogClient, time_limit| {
@@ -155,11 +156,11 @@ pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
             line.insert("value".to_owned(), Json::Null);
             line.insert("version".to_owned(), json!(0));
         }
-        line.insert("revision".to_owned(), json!(found.revision.0));
-        line.insert("age_ms".to_owned(), json!(found.age.0 / 1_000));
+        line.insert("revision".to_owned(), json!(read_info.revision.0));
+        line.insert("age_ms".to_owned(), json!(read_info.age.0 / 1_000));
         print(&format!("{}\n", Json::Object(line)))?;
     } else if let Some(Value::Setting(bytes)) = item.as_ref().map(|item| &item.value) {
-        // The bytes are printed as they are: standard output is data.
+        // Print the value without escaping, because scripts read it as data.
         let mut out = io::stdout().lock();
         let written = out.write_all(bytes).and_then(|()| out.write_all(b"\n"));
         written.map_err(stdout_error)?;
@@ -173,7 +174,7 @@ pub fn get(args: &GetArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Sets a setting.
+/// Writes a value, whatever its current version.
 pub fn put(args: &PutArgs) -> Result<ExitCode, CommandError> {
     let value = args.kind.value(&args.value)?;
     change(args.kind.key(&args.key), &args.write, |key| {
@@ -185,7 +186,7 @@ pub fn put(args: &PutArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Sets a setting that has the expected version. The exit code is 1 if it has another.
+/// Writes a setting only if it has the expected version. Otherwise the exit code is 1.
 pub fn cas(args: &CasArgs) -> Result<ExitCode, CommandError> {
     let value = Value::Setting(args.value.clone().into_bytes());
     change(setting(&args.key), &args.write, |key| CatalogCommand::Put {
@@ -220,7 +221,7 @@ fn change(
 ) -> Result<ExitCode, CommandError> {
     let name = key.name.clone();
     let command = command(key);
-    let replied = write
+    let reply = write
         .client
         .with_client(async |client: &CatalogClient, time_limit| {
             Ok(client.command(command, time_limit).await)
@@ -228,7 +229,7 @@ fn change(
     let mut line = Map::new();
     line.insert("schema".to_owned(), json!("muster.catalog.write/1"));
     line.insert("key".to_owned(), json!(name));
-    let error = match replied {
+    let error = match reply {
         Ok(CommandReply::Done { revision, version }) => {
             line.insert("ok".to_owned(), json!(true));
             line.insert("version".to_owned(), json!(version));

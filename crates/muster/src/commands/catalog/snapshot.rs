@@ -1,7 +1,7 @@
 //! `muster catalog snapshot` and `restore`: back up settings, weights, revocations and invitations.
 //!
-//! Projects and foremen are not included: they register again by themselves. A catalog that has lost all its disks is
-//! founded again and restored from its last snapshot.
+//! Projects and foremen are not included, because they register again by themselves. If a catalog
+//! loses all its disks, the operator creates a new catalog and restores the last snapshot.
 
 use std::fs;
 use std::path::PathBuf;
@@ -71,7 +71,7 @@ pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
     let snapshot = args
         .client
         .with_client(async |client: &CatalogClient, time_limit| {
-            let (mut items, mut at) = (Vec::new(), 0);
+            let (mut items, mut latest_revision) = (Vec::new(), 0);
             for kind in [
                 KeyKind::Setting,
                 KeyKind::Weight,
@@ -82,19 +82,19 @@ pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
                     kind,
                     names: Pattern::All,
                 };
-                let (listed, revision) = client
+                let (entries, revision) = client
                     .list(&filter, Freshness::Linearizable, time_limit)
                     .await?;
-                at = at.max(revision.0);
-                items.extend(listed.into_iter().map(|named| SavedItem {
-                    key: named.key,
-                    value: named.item.value,
-                    lease: named.item.lease,
+                latest_revision = latest_revision.max(revision.0);
+                items.extend(entries.into_iter().map(|entry| SavedItem {
+                    key: entry.key,
+                    value: entry.item.value,
+                    lease: entry.item.lease,
                 }));
             }
             Ok(Snapshot {
                 schema: SCHEMA.to_owned(),
-                revision: at,
+                revision: latest_revision,
                 items,
             })
         })?;
@@ -111,7 +111,7 @@ pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::Success)
 }
 
-/// Restores all items of a snapshot; other items of the catalog stay.
+/// Writes all items from a snapshot to the catalog, leaving other items unchanged.
 pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     let text =
         fs::read_to_string(&args.file).map_err(|source| FileError::new(&args.file, source))?;
@@ -145,7 +145,7 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::Success)
 }
 
-/// Parses the hash that is the name of an invitation.
+/// Decodes an invitation's key, which is a hash in hexadecimal. Returns `None` for other keys.
 fn invitation_hash(key: &Key) -> Option<[u8; 32]> {
     let mut hash = [0; 32];
     if key.kind != KeyKind::Token || key.name.len() != 64 {

@@ -68,10 +68,11 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Returns the replicas that clients on this host know.
+/// Returns the replica addresses from `MUSTER_CATALOG`, or else the addresses that `muster join`
+/// saved.
 fn known_replicas(keys: &Path) -> Vec<String> {
-    let named = Some(catalog_addresses(None)).filter(|named| !named.is_empty());
-    named
+    let addresses = Some(catalog_addresses(None)).filter(|addresses| !addresses.is_empty());
+    addresses
         .or_else(|| joined::catalog(Some(keys)))
         .unwrap_or_default()
 }
@@ -82,6 +83,6 @@ fn site_of(args: &StartArgs) -> Result<String, CommandError> {
     let host = joined::host(Some(&args.daemon.keys_dir()?)).filter(|_| args.site == "home");
     let roles = host.iter().flat_map(|host| host.roles());
     let mut peers = roles.map(|role| role.credentials.peer().clone());
-    let own = peers.find(|peer| peer.role == muster_proto::Role::Catalog);
-    Ok(own.map_or_else(|| args.site.clone(), |peer| peer.site))
+    let catalog_peer = peers.find(|peer| peer.role == muster_proto::Role::Catalog);
+    Ok(catalog_peer.map_or_else(|| args.site.clone(), |peer| peer.site))
 }

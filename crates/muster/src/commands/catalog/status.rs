@@ -25,7 +25,7 @@ pub struct StatusArgs {
     client: CatalogClientArgs,
 }
 
-/// Asks each replica for its state, and prints all.
+/// Queries each replica and prints the results.
 pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     let credentials = Arc::new(user_credentials(args.client.keys.clone())?);
     let rows = args
@@ -34,10 +34,10 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             let members = list_members(client, time_limit).await?;
             let mut rows: Vec<(Member, Option<ReplicaStatus>)> = Vec::new();
             for member in members {
-                let own = CatalogClient::of_replica(member.addresses.clone(), credentials.clone());
-                let replica = own.status(REPLICA_TIMEOUT.min(time_limit)).await.ok();
-                own.close().await;
-                // Another replica may have taken over the address.
+                let replica_client = CatalogClient::of_replica(member.addresses.clone(), credentials.clone());
+                let replica = replica_client.status(REPLICA_TIMEOUT.min(time_limit)).await.ok();
+                replica_client.close().await;
+                // Check the node ID, because another replica may have taken over the address.
                 let replica = replica.filter(|replica| replica.node == member.node);
                 rows.push((member, replica));
             }
@@ -46,7 +46,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     if args.json {
         let replicas: Vec<Json> = rows
             .iter()
-            .map(|(m, s)| replica_json(m, s.as_ref()))
+            .map(|(m, state)| replica_json(m, state.as_ref()))
             .collect();
         let text = json!({ "schema": "muster.catalog.status/1", "replicas": replicas });
         return print(&format!("{text}\n"));
@@ -65,14 +65,14 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
         let name = &member.peer.name;
         let address = member.addresses.first().map_or("", String::as_str);
         match replica {
-            Some(s) => table.row([
+            Some(state) => table.row([
                 name,
                 &address,
-                &s.raft_role(),
-                &s.term,
-                &s.applied,
-                &s.revision.0,
-                &format!("{:016x}", s.hash),
+                &state.raft_role(),
+                &state.term,
+                &state.applied,
+                &state.revision.0,
+                &format!("{:016x}", state.hash),
             ]),
             None => table.row([name, &address, &"not reached", &"", &"", &"", &""]),
         }

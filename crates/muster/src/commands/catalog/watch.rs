@@ -1,4 +1,4 @@
-//! `muster catalog watch`: prints changes of the catalog.
+//! `muster catalog watch`: prints changes to the catalog as they happen.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub struct WatchArgs {
     client: CatalogClientArgs,
 }
 
-/// Prints changes until the given number is reached or an error ends the watch.
+/// Prints changes until `--count` is reached or a permanent error occurs.
 pub fn watch(args: &WatchArgs) -> Result<ExitCode, CommandError> {
     let filter = item_filter(args.kind, &args.names);
     args.client
@@ -50,24 +50,25 @@ pub fn watch(args: &WatchArgs) -> Result<ExitCode, CommandError> {
                         .1
                 }
             };
-            let mut left = args.count.unwrap_or(u64::MAX);
-            while left > 0 {
+            let mut remaining = args.count.unwrap_or(u64::MAX);
+            while remaining > 0 {
                 let (changes, next) = match client.watch(since, &filter, REQUEST_TIMEOUT).await {
-                    // The watch goes on from `since`, so no change is missed.
+                    // Retry after a temporary error. The watch resumes from `since`, so no change
+                    // is missed.
                     Err(
                         CatalogError::Unreachable(_) | CatalogError::NoQuorum | CatalogError::Busy,
                     ) => {
                         tokio::time::sleep(RETRY_INTERVAL).await;
                         continue;
                     }
-                    watched => watched?,
+                    result => result?,
                 };
                 since = next;
                 for change in changes
                     .iter()
-                    .take(usize::try_from(left).unwrap_or(usize::MAX))
+                    .take(usize::try_from(remaining).unwrap_or(usize::MAX))
                 {
-                    left -= 1;
+                    remaining -= 1;
                     print(&format_change(change, args.json))?;
                 }
             }
@@ -94,7 +95,7 @@ fn format_change(change: &Change, json: bool) -> String {
     format!("{}\t{}\t{value}\n", change.revision.0, escape_control(name))
 }
 
-/// Time limit of one request for changes.
+/// Timeout for one watch request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time between requests while the catalog is unavailable.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

@@ -1,4 +1,4 @@
-//! Generates the book's command reference from the help texts.
+//! Generates the command reference in `docs/commands` from the help texts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -7,7 +7,7 @@ use clap::Command;
 
 use crate::help::GROUPS;
 
-/// Returns an index and a page for each command, by their file names.
+/// Returns an index and a page for each command, keyed by file name.
 pub fn pages(command: Command) -> BTreeMap<String, String> {
     let mut command = command.term_width(100);
     command.build();
@@ -33,15 +33,15 @@ pub fn pages(command: Command) -> BTreeMap<String, String> {
 /// Returns the help of a command and of all its subcommands.
 fn section(command: &Command, level: &str) -> String {
     let name = command.get_bin_name().unwrap_or_default();
-    // The values of variables differ from host to host.
+    // Hide the values of environment variables, so that the page is the same on every host.
     let mut plain = command.clone().mut_args(|arg| arg.hide_env_values(true));
     let help = plain.render_long_help().to_string();
     let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
-    let own = format!("{level} {name}\n\n```text\n{}\n```\n", lines.join("\n"));
-    let below = command.get_subcommands();
-    let below =
-        below.filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help");
-    below.fold(own, |page, subcommand| {
+    let command_help = format!("{level} {name}\n\n```text\n{}\n```\n", lines.join("\n"));
+    let subcommands = command.get_subcommands();
+    let subcommands =
+        subcommands.filter(|subcommand| !subcommand.is_hide_set() && subcommand.get_name() != "help");
+    subcommands.fold(command_help, |page, subcommand| {
         format!("{page}\n{}", section(subcommand, "##"))
     })
 }

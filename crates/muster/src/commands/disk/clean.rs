@@ -15,7 +15,7 @@ use muster_store::{DirLock, FileError, LockError};
 
 use super::places::{DiskPlace, DiskPurpose, entries};
 
-/// Cleans all places, and returns the errors.
+/// Cleans every directory in `places`, and returns the errors.
 pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
     let (mut errors, mut requests) = (Vec::new(), Vec::new());
     for place in places.iter().filter(|place| place.path.exists()) {
@@ -25,13 +25,13 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
         }
     }
     for _ in 0..POLLS_MAX {
-        let were_taken = requests.iter().all(|request| !request.exists());
+        let all_picked_up = requests.iter().all(|request| !request.exists());
         if !requests.is_empty() {
             // Wait once more after the last request is picked up, so that its daemon can delete the
             // files.
             thread::sleep(POLL_INTERVAL);
         }
-        if were_taken {
+        if all_picked_up {
             break;
         }
     }
@@ -50,7 +50,7 @@ pub fn clean(places: &[DiskPlace]) -> Vec<FileError> {
 /// Cleans a directory. If its daemon is running, creates a request file for the daemon instead, and
 /// returns that file's path.
 fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
-    let locked = match place.purpose {
+    let lock_dir = match place.purpose {
         DiskPurpose::WorkerCache => place.owner.clone(),
         DiskPurpose::SiteFiles => place.owner.join("journal"),
         DiskPurpose::Jobs | DiskPurpose::Runs => {
@@ -69,7 +69,7 @@ fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
         | DiskPurpose::UnclaimedFiles
         | DiskPurpose::Records => return Ok(None),
     };
-    match DirLock::acquire(&locked) {
+    match DirLock::acquire(&lock_dir) {
         Ok(_lock) if place.purpose == DiskPurpose::WorkerCache => {
             clean_stopped_worker(&place.owner)?
         }
@@ -87,7 +87,8 @@ fn clean_place(place: &DiskPlace) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// Empties the cache, the sandboxes, and the unpacked software and directories of a worker. Its identity stays.
+/// Deletes a stopped worker's cache, sandboxes, unpacked software and unpacked input directories,
+/// but keeps its identity.
 fn clean_stopped_worker(dir: &Path) -> io::Result<()> {
     let mut contents = [STORE_DIR, "slots", "software", muster_executor::TREES_DIR]
         .into_iter()

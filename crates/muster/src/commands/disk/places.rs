@@ -14,7 +14,7 @@ use muster_proto::peer::Role;
 use muster_transport::identity::Credentials;
 use serde::Serialize;
 
-/// A directory with files of one purpose. Places may be inside others.
+/// A directory that Muster uses for one purpose. It may be nested in another `DiskPlace`.
 #[derive(Debug)]
 pub struct DiskPlace {
     pub purpose: DiskPurpose,
@@ -24,7 +24,7 @@ pub struct DiskPlace {
     pub owner: PathBuf,
 }
 
-/// What the files of a place are for.
+/// What a directory is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum DiskPurpose {
@@ -62,11 +62,11 @@ impl DiskPurpose {
     }
 }
 
-/// Returns the places in the state directory, in scratch directories, on the node's disk, and in
-/// the directories that `--state-dir` has named.
+/// Finds Muster's directories below the state directory, the scratch and temporary directories, and
+/// every directory that was passed to `--state-dir`.
 pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
-    let (state, mut found) = (dirs::state()?, Places::default());
-    let named = Vec::from_iter(
+    let (state, mut places) = (dirs::state()?, Places::default());
+    let custom_dirs = Vec::from_iter(
         entries(&state.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
     );
     let is_scratch = |dir: &&PathBuf| {
@@ -74,30 +74,31 @@ pub fn find() -> Result<Vec<DiskPlace>, CommandError> {
             .is_some_and(|base| dirs::own_below(base) == **dir)
     };
     let mut bases = Vec::from_iter(
-        named
+        custom_dirs
             .iter()
             .filter(is_scratch)
             .filter_map(|dir| Some(dir.parent()?.to_owned())),
     );
     bases.extend(dirs::named_scratch());
-    named.iter().for_each(|dir| found.add_daemon(dir));
-    found.add_top(&state);
+    custom_dirs.iter().for_each(|dir| places.add_daemon(dir));
+    places.add_top(&state);
     bases
         .iter()
-        .for_each(|base| found.add_top(&dirs::own_below(base)));
+        .for_each(|base| places.add_top(&dirs::own_below(base)));
     for base in bases
         .into_iter()
         .chain(host::temporary_dirs())
         .chain([state])
     {
         let jobs = jobs_below(&base);
-        // Other users may write to these bases.
+        // Check that the directory is private to this user, because other users may be able to
+        // write to `base`.
         if jobs.is_dir() && muster_store::claim_private(&jobs).is_ok() {
-            found.add(DiskPurpose::Jobs, &jobs);
-            entries(&jobs).for_each(|job| found.add_daemon(&job.join("worker")));
+            places.add(DiskPurpose::Jobs, &jobs);
+            entries(&jobs).for_each(|job| places.add_daemon(&job.join("worker")));
         }
     }
-    Ok(found.0.into_values().collect())
+    Ok(places.0.into_values().collect())
 }
 
 #[derive(Default)]
@@ -105,12 +106,12 @@ struct Places(BTreeMap<PathBuf, DiskPlace>);
 
 impl Places {
     /// Adds the user's state directory, or the user's directory below a scratch directory.
-    fn add_top(&mut self, top: &Path) {
-        self.add(DiskPurpose::Records, top);
+    fn add_top(&mut self, root: &Path) {
+        self.add(DiskPurpose::Records, root);
         for kind in ["masters", "foremen", "workers", "catalogs"] {
-            entries(&top.join(kind)).for_each(|dir| self.add_daemon(&dir));
+            entries(&root.join(kind)).for_each(|dir| self.add_daemon(&dir));
         }
-        for store in entries(&top.join(STORES_DIR)) {
+        for store in entries(&root.join(STORES_DIR)) {
             self.add_daemon(&store.join(OWNER_LINK));
             self.add(DiskPurpose::UnclaimedFiles, &store);
         }
@@ -121,7 +122,7 @@ impl Places {
             (KEPT_SANDBOXES, DiskPurpose::FailedTasks),
             ("results", DiskPurpose::UnplacedResults),
         ] {
-            self.add(purpose, &top.join(name));
+            self.add(purpose, &root.join(name));
         }
     }
 
@@ -161,7 +162,7 @@ impl Places {
     }
 }
 
-/// Lists the entries of a directory; none if it is missing.
+/// Lists a directory's entries. A missing directory counts as empty.
 pub fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(dir)
         .into_iter()

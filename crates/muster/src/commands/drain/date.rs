@@ -12,7 +12,7 @@ pub fn parse_date(text: &str) -> Result<u64, String> {
     })
 }
 
-/// Returns seconds since 1970.
+/// Parses a date relative to `now`, and returns seconds since 1970.
 fn parse_date_at(text: &str, now: &ZonedDateTime) -> Option<u64> {
     if text.trim().is_empty() {
         return None;
@@ -33,7 +33,7 @@ mod tests {
     /// The expected times come from GNU `date -d`.
     #[test]
     fn dates_are_local_times_with_daylight_saving() {
-        for (text, wanted) in [
+        for (text, expected) in [
             ("now", "2027-03-12T17:00Z"),
             ("@90", "1970-01-01T00:01:30Z"),
             ("18:00", "2027-03-12T23:00Z"),
@@ -64,9 +64,9 @@ mod tests {
             ("Thu, 01 Jul 2027 08:00:00 -0700", "2027-07-01T15:00Z"),
             ("TZ=\"UTC0\" 2027-07-01 08:00", "2027-07-01T08:00Z"),
         ] {
-            let wanted: Timestamp = wanted.parse().unwrap();
-            let wanted = wanted.as_second().cast_unsigned();
-            assert_eq!(parse_date_at(text, &now()), Some(wanted), "{text}");
+            let expected: Timestamp = expected.parse().unwrap();
+            let expected = expected.as_second().cast_unsigned();
+            assert_eq!(parse_date_at(text, &now()), Some(expected), "{text}");
         }
     }
 

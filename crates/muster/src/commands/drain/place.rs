@@ -1,4 +1,5 @@
-//! Where drains are kept: at a master for its project, or at a foreman for all projects.
+//! Applies a drain change either at a master, for one project, or at a foreman, for all projects at
+//! its site. A drain is a time window in which no tasks start on a host, worker or site.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,7 +24,7 @@ use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
 use crate::runtime::runtime;
 
-/// The master or foreman that has the drains.
+/// Options that select the master or foreman whose drains are changed.
 #[derive(Args, Debug)]
 pub struct PlaceArgs {
     /// Apply the command to all projects at this site. You must run the site's foreman on this
@@ -34,19 +35,19 @@ pub struct PlaceArgs {
     master: MasterAddressArgs,
 }
 
-/// The state after a change.
+/// The drains after a change, with details for the command's messages.
 pub struct ChangedDrains {
     pub windows: Vec<DrainWindow>,
-    /// The names of all workers, hosts and sites; none if they are not known.
+    /// The names of all workers, hosts and sites, or `None` if they could not be fetched.
     pub known_names: Option<BTreeSet<String>>,
-    /// A sentence that says which projects are covered.
+    /// A message that tells the user which projects the drain applies to.
     pub reach: String,
     /// The names that foremen have drained for all projects, each with its site.
     pub drained_by_sites: Vec<(String, String)>,
 }
 
 impl PlaceArgs {
-    /// Changes the drains. Returns none if the master's release has no drains.
+    /// Applies the change. Returns `None` if the master is too old to support drains.
     pub fn change(
         &self,
         change: DrainChange,
@@ -89,16 +90,16 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&sta
         if self.site.is_some() {
             return foreman_dir(self.site.as_ref()).map(Some);
         }
-        let is_operator = joined::host(self.master.keys.as_deref()).is_some_and(|host| {
-            let has = |role| {
+        let is_foreman_only = joined::host(self.master.keys.as_deref()).is_some_and(|host| {
+            let has_role = |role| {
                 host.roles()
                     .iter()
                     .any(|joined_role| joined_role.credentials.peer().role == role)
             };
-            has(Role::Foreman) && !has(Role::User)
+            has_role(Role::Foreman) && !has_role(Role::User)
         });
         let names_master = self.master.project.is_some() || self.master.master.is_some();
-        (is_operator && !names_master)
+        (is_foreman_only && !names_master)
             .then(|| foreman_dir(None))
             .transpose()
     }
@@ -114,7 +115,7 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&sta
         });
         let windows = windows.map_err(|source| FileError::new(dir, source))?;
         let keys = self.master.keys.clone().map_or_else(dirs::keys, Ok)?;
-        let ask = async {
+        let query_foreman = async {
             let port = fs::read_to_string(dir.join("port"))
                 .ok()?
                 .trim()
@@ -127,7 +128,7 @@ if adds_drain && let Ok(status) = client.status().await { warn_of_unreached(&sta
             client.close().await;
             names
         };
-        let known_names = runtime()?.block_on(ask);
+        let known_names = runtime()?.block_on(query_foreman);
         Ok(ChangedDrains {
             windows,
             known_names,
@@ -176,21 +177,21 @@ async fn wait_until_applied(client: &Client, windows: &[DrainWindow]) {
         let Ok(status) = client.status().await else {
             return;
         };
-        let own = status
+        let foreman_notes = status
             .notes
             .iter()
             .filter_map(|status_note| status_note.typed().filter(|note| note.origin.is_none()));
-        let applied = own.filter_map(|note| {
+        let applied = foreman_notes.filter_map(|note| {
             if let NoteKind::Drained { name } = &note.kind {
                 Some(name)
             } else {
                 None
             }
         });
-        let begun = windows
+        let active_windows = windows
             .iter()
             .filter(|window| window.begins_ms <= wall_ms());
-        if BTreeSet::from_iter(applied) == BTreeSet::from_iter(begun.map(|window| &window.name)) {
+        if BTreeSet::from_iter(applied) == BTreeSet::from_iter(active_windows.map(|window| &window.name)) {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! Connects a remote command's standard streams to the local streams.
+//! Connects the standard streams of the task that `muster exec` runs to this process's streams.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _};
@@ -13,9 +13,10 @@ use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
 
 /// The paths that the command's process opens as its standard streams.
 pub struct StreamPaths {
-    /// Paths for standard input, output and error. Output without a path is returned in the result.
+    /// Paths for standard input, output and error. An output stream without a path is captured in
+    /// the task's result instead.
     pub paths: Vec<String>,
-    /// The input option that uploads standard input as a file, if needed.
+    /// The `--input` value that uploads standard input as a file, if needed.
     pub input: Option<String>,
     relays: Vec<Relay>,
     /// Holds the FIFO open, so that buffered input survives until the process opens it.
@@ -24,7 +25,7 @@ pub struct StreamPaths {
 
 /// Copies a task's output from a FIFO to a standard stream of this process.
 struct Relay {
-    /// Keeps the pipe open until the process has ended.
+    /// A write end that keeps the FIFO open until the task has ended.
     pipe: File,
     copying: BlockingTask<io::Result<u64>>,
 }
@@ -33,23 +34,24 @@ impl StreamPaths {
     /// Exposes this process's streams to another process of the same user on this host. Terminal
     /// input is relayed, because only the foreground job may read a terminal.
     pub fn of_this_process(scratch: &Path) -> Result<StreamPaths, CommandError> {
-        let of = |number| format!("/proc/{}/fd/{number}", std::process::id());
+        let fd_path = |number| format!("/proc/{}/fd/{number}", std::process::id());
         let (stdin, pipe) = if io::stdin().is_terminal() || is_socket(io::stdin()) {
             let (path, pipe) = forward_stdin(scratch)?;
             (path, Some(pipe))
         } else {
-            (of(0), None)
+            (fd_path(0), None)
         };
         let mut paths = vec![stdin];
         let mut relays = Vec::new();
         let (stdout, stderr) = (io::stdout(), io::stderr());
         let outputs = [stdout.as_fd(), stderr.as_fd()];
         for (stream, number) in outputs.into_iter().zip([1, 2]) {
-            let kind = rustix::fs::fstat(stream).map_or(0, |found| found.st_mode);
+            let kind = rustix::fs::fstat(stream).map_or(0, |stat| stat.st_mode);
             let kind = FileType::from_raw_mode(kind);
-            // Opened by its path, a file is written from its beginning, and a socket cannot be opened.
+            // Relay regular files and sockets through a FIFO. Reopening a file by its path would
+            // overwrite it from the beginning, and a socket cannot be reopened at all.
             let path = if !matches!(kind, FileType::RegularFile | FileType::Socket) {
-                of(number)
+                fd_path(number)
             } else if number == 2 && is_one_file(outputs) {
                 paths[1].clone()
             } else {
@@ -76,19 +78,20 @@ impl StreamPaths {
         Ok(())
     }
 
-    /// Saves all of standard input for a process on another host. A terminal is not read.
+    /// Copies standard input to a file for a task on another host. Does nothing if standard input
+    /// is a terminal.
     ///
-    /// The file is written to the directory `shared`, which that host can access, or else is
-    /// uploaded.
+    /// The file goes into `shared`, a directory that the other host can access. Without `shared`,
+    /// the file is uploaded.
     pub fn spool(scratch: &Path, shared: Option<String>) -> Result<StreamPaths, CommandError> {
-        let none = StreamPaths {
+        let no_streams = StreamPaths {
             paths: Vec::new(),
             input: None,
             relays: Vec::new(),
             _stdin: None,
         };
         if io::stdin().is_terminal() {
-            return Ok(none);
+            return Ok(no_streams);
         }
         let shared =
             shared.map(|shared| muster_frontend::describe::sandbox_path::local_path(&shared));
@@ -97,15 +100,15 @@ impl StreamPaths {
         let bytes = copied.map_err(|source| FileError::new(&path, source))?;
         let text = os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned();
         Ok(match shared {
-            _ if bytes == 0 => none,
+            _ if bytes == 0 => no_streams,
             Some(_) => StreamPaths {
                 paths: vec![text],
-                ..none
+                ..no_streams
             },
             None => StreamPaths {
                 paths: vec![SPOOLED_NAME.to_owned()],
                 input: Some(format!("{text}={SPOOLED_NAME}")),
-                ..none
+                ..no_streams
             },
         })
     }
@@ -113,9 +116,9 @@ impl StreamPaths {
 
 impl Relay {
     fn start(path: &Path, stream: BorrowedFd<'_>) -> Result<Relay, CommandError> {
-        let failed = |source| FileError::new(path, source);
-        let (mut reader, pipe) = make_pipe(path).map_err(failed)?;
-        let mut stream = File::from(stream.try_clone_to_owned().map_err(failed)?);
+        let to_file_error = |source| FileError::new(path, source);
+        let (mut reader, pipe) = make_pipe(path).map_err(to_file_error)?;
+        let mut stream = File::from(stream.try_clone_to_owned().map_err(to_file_error)?);
         let copying = spawn_blocking(move || io::copy(&mut reader, &mut stream));
         Ok(Relay { pipe, copying })
     }
@@ -143,16 +146,16 @@ fn is_one_file(streams: [BorrowedFd<'_>; 2]) -> bool {
 /// the caller must keep open.
 fn forward_stdin(scratch: &Path) -> Result<(String, File), CommandError> {
     let path = scratch.join("stdin");
-    let made = make_pipe(&path).map_err(|source| FileError::new(&path, source));
-    let (reader, mut writer) = made?;
+    let pipe_ends = make_pipe(&path).map_err(|source| FileError::new(&path, source));
+    let (reader, mut writer) = pipe_ends?;
     spawn_blocking(move || io::copy(&mut io::stdin(), &mut writer));
     let path = os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned();
     Ok((path, reader))
 }
 
 fn is_socket(stream: impl AsFd) -> bool {
-    let found = rustix::fs::fstat(stream);
-    found.is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Socket)
+    let stat = rustix::fs::fstat(stream);
+    stat.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Socket)
 }
 
 /// The name of a spooled standard input in the sandbox.

@@ -1,4 +1,5 @@
-//! `muster key backup` and `restore`: the signing key, the members and the revocations in one file.
+//! `muster key backup` and `restore`: save the federation's signing key, members and revocations to
+//! one file, and restore them.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -50,8 +51,9 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
         ))
         .into());
     }
-    // The site records belong to the account's federation.
-    let deployment = if dirs::keys().is_ok_and(|own| own == dir) {
+    // Include the site records only for this account's own key directory, because they belong to
+    // that federation.
+    let deployment = if dirs::keys().is_ok_and(|account_keys| account_keys == dir) {
         Deployment::current()?
     } else {
         Deployment::default()
@@ -75,7 +77,7 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
         check_replaceable(&dir, args.replace).and_then(|()| set_aside(&dir))
     })?;
     if let Some(text) = &summary.deployment
-        && dirs::keys().is_ok_and(|own| own == dir)
+        && dirs::keys().is_ok_and(|account_keys| account_keys == dir)
     {
         let deployment: Deployment =
             serde_json::from_str(text).map_err(|error| FileError::new(&args.file, error.into()))?;
@@ -102,5 +104,5 @@ fn describe(summary: &BackupSummary) -> String {
     )
 }
 
-/// A member takes about a kilobyte.
+/// Maximum size of a backup file. Each member takes about a kilobyte.
 const BACKUP_BYTES_MAX: u64 = 256 << 20;

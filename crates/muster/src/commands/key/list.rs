@@ -1,4 +1,4 @@
-//! `muster key list`: shows the members and the open invitations.
+//! `muster key list`: shows the federation's members and unused invitations.
 
 use clap::Args;
 use muster_proto::certificates::RENEWABLE_MS;
@@ -66,10 +66,10 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
         member_table(&authority, &members)
     };
     for (invitation, uses) in &invitations {
-        let left = invitation.expires_ms.saturating_sub(wall_ms());
-        let state = match left {
+        let remaining_ms = invitation.expires_ms.saturating_sub(wall_ms());
+        let state = match remaining_ms {
             0 => "expired".to_owned(),
-            left => format!("open for {}", format_minutes(left)),
+            remaining_ms => format!("open for {}", format_minutes(remaining_ms)),
         };
         text += &format!(
             "invitation for {}: {state}, {uses} left\n",
@@ -89,8 +89,8 @@ fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
     let mut table = TextTable::new([Left; 5]);
     table.row([&"name", &"key", &"host", &"last contact", &"certificate"]);
     for member in members {
-        let left = member.expires_ms.saturating_sub(wall_ms());
-        let state = match (&member.revoked, left) {
+        let remaining_ms = member.expires_ms.saturating_sub(wall_ms());
+        let state = match (&member.revoked, remaining_ms) {
             (Some(reason), _) => format!("revoked: {}", escape_control(reason)),
             (None, _) if member.has_untrusted_issuer => {
                 "revoked by a key rotation; it needs a new invitation".to_owned()
@@ -99,21 +99,21 @@ fn member_table(authority: &Authority, members: &[JoinedMember]) -> String {
                 "warning: expired over a year ago; it needs an invitation".to_owned()
             }
             (None, 0) => "warning: expired; renewed when it connects within a year".to_owned(),
-            (None, left) if is_expiring(member) => format!(
+            (None, remaining_ms) if is_expiring(member) => format!(
                 "warning: expires in {}; it has not asked for a renewal",
-                format_minutes(left)
+                format_minutes(remaining_ms)
             ),
-            (None, left) if is_rotating && member.predates_rotation => {
-                format!("signed by the old key, valid for {}", format_minutes(left))
+            (None, remaining_ms) if is_rotating && member.predates_rotation => {
+                format!("signed by the old key, valid for {}", format_minutes(remaining_ms))
             }
-            (None, left) => format!("valid for {}, then renewed", format_minutes(left)),
+            (None, remaining_ms) => format!("valid for {}, then renewed", format_minutes(remaining_ms)),
         };
         let key = member.key.to_string()[..KEY_DIGITS].to_owned();
         let contact = authority.last_contact(member);
         let host = contact.map_or("-".to_owned(), |contact| contact.host.to_string());
         let ago = |at_ms| format!("{} ago", format_minutes(wall_ms().saturating_sub(at_ms)));
-        let last = contact.map_or("-".to_owned(), |contact| ago(contact.at_ms));
-        table.row([&member.peer, &key, &host, &last, &state]);
+        let last_contact = contact.map_or("-".to_owned(), |contact| ago(contact.at_ms));
+        table.row([&member.peer, &key, &host, &last_contact, &state]);
     }
     table.to_string()
 }

@@ -46,11 +46,11 @@ pub struct RevokeArgs {
 /// Whether a name on the command line matches `member`.
 fn matches_member(name: &str, member: &JoinedMember) -> bool {
     let peer = &member.peer;
-    let is_key = name.len() >= KEY_DIGITS / 2 && member.key.to_string().starts_with(name);
-    let is_its_standby = peer.role == muster_proto::Role::Master
+    let is_key_prefix = name.len() >= KEY_DIGITS / 2 && member.key.to_string().starts_with(name);
+    let is_site_standby = peer.role == muster_proto::Role::Master
         && peer.name == muster_deploy::defaults::standby_name(name);
-    is_key
-        || is_its_standby
+    is_key_prefix
+        || is_site_standby
         || [&peer.to_string(), &peer.site, &peer.name].contains(&&name.to_owned())
 }
 
@@ -60,14 +60,14 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
     }
     .authority()?;
     let members = authority.members()?;
-    let mut meant = Vec::new();
+    let mut targets = Vec::new();
     for name in &args.names {
-        let found: Vec<JoinedMember> = members
+        let matching: Vec<JoinedMember> = members
             .iter()
             .filter(|member| matches_member(name, member))
             .cloned()
             .collect();
-        if found.is_empty() {
+        if matching.is_empty() {
             let text = format!(
                 "{} has not joined by an invitation, so it has no key of its own to revoke. If \
                  that host has a copy of your keys, `muster key rotate` revokes all copies",
@@ -75,23 +75,23 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
             );
             return Err(IdentityError::NothingToRevoke(text).into());
         }
-        meant.extend(found);
+        targets.extend(matching);
     }
-    authority.revoke(&meant, &args.reason)?;
+    authority.revoke(&targets, &args.reason)?;
     let code = print(
-        &meant
+        &targets
             .iter()
             .map(|member| format!("revoked {}\n", member.peer))
             .collect::<String>(),
     )?;
-    let people: Vec<&str> = meant
+    let people: Vec<&str> = targets
         .iter()
         .filter_map(|member| person_of(&member.peer))
         .collect();
     runtime()?.block_on(async {
-        let spread = Spread::run(&authority, &args.master.location()).await?;
+        let propagation = Spread::run(&authority, &args.master.location()).await?;
         let mut code = code;
-        for host in spread.unknown_masters.iter().filter(|_| !people.is_empty()) {
+        for host in propagation.unknown_masters.iter().filter(|_| !people.is_empty()) {
             eprintln!(
                 "muster: cannot list the revoked person's tasks on the host {host}: give \
                  --catalog or --master"
@@ -102,7 +102,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
                 code
             };
         }
-        for (project, address) in spread.masters().filter(|_| !people.is_empty()) {
+        for (project, address) in propagation.masters().filter(|_| !people.is_empty()) {
             if let Err(error) = offer_to_cancel(project, address, &people, args).await {
                 eprintln!(
                     "muster: cannot list the revoked person's tasks in project {project}: {error}"
@@ -164,9 +164,9 @@ async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange
     let states = client.task_states(&all).await?;
     let open = states
         .iter()
-        .filter(|found| found.state == muster_proto::wire::KnownState::Open && !found.is_own);
+        .filter(|entry| entry.state == muster_proto::wire::KnownState::Open && !entry.is_own);
     let mut tasks = Vec::new();
-    let note = |record: &TaskRecord| {
+    let collect_task = |record: &TaskRecord| {
         tasks.extend(
             record
                 .submitter
@@ -176,8 +176,8 @@ async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange
         );
         Ok(())
     };
-    TaskFilter::of(open.map(|found| found.range).collect())
-        .for_each(client, note)
+    TaskFilter::of(open.map(|entry| entry.range).collect())
+        .for_each(client, collect_task)
         .await?;
     Ok(to_ranges(tasks))
 }

@@ -53,18 +53,18 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
 }
 
 fn may_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, CommandError> {
-    let mut late = authority.members()?;
-    late.retain(|member| {
+    let mut unrenewed_members = authority.members()?;
+    unrenewed_members.retain(|member| {
         member.predates_rotation && !member.has_untrusted_issuer && member.revoked.is_none()
     });
-    if late.is_empty() || !authority.is_rotating() {
+    if unrenewed_members.is_empty() || !authority.is_rotating() {
         return Ok(true);
     }
     eprintln!(
         "These members have no certificate of the new key. Finishing the rotation revokes them, \
          and they then need a new invitation:"
     );
-    late.iter()
+    unrenewed_members.iter()
         .for_each(|member| eprintln!("  {}", member.peer));
     Ok(is_confirmed || confirm("Finish the rotation?").unwrap_or(true))
 }

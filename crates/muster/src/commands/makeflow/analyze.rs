@@ -1,4 +1,4 @@
-//! `makeflow_analyze`: checks a workflow, and lists what it reads and makes.
+//! `makeflow_analyze`: checks a workflow, and lists its input and output files.
 
 use std::fs;
 use std::path::PathBuf;
@@ -41,7 +41,6 @@ pub struct AnalyzeArgs {
     version: Option<bool>,
 }
 
-/// Analyses a workflow.
 pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
     let (makeflow, graph) = read_workflow(
         &args.file,
@@ -67,9 +66,9 @@ pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
     if let Some(directory) = &args.bundle_dir {
         lines.push(args.file.display().to_string());
         for name in &lines {
-            let to = directory.join(name.trim_start_matches('/'));
-            let parent = to.parent().unwrap_or(directory);
-            let copied = fs::create_dir_all(parent).and_then(|()| fs::copy(local_path(name), &to));
+            let destination = directory.join(name.trim_start_matches('/'));
+            let parent = destination.parent().unwrap_or(directory);
+            let copied = fs::create_dir_all(parent).and_then(|()| fs::copy(local_path(name), &destination));
             copied.map_err(|source| FileError::new(local_path(name), source))?;
         }
         return print(&format!(

@@ -152,8 +152,8 @@ pub enum CleanArg {
 }
 
 impl From<CleanArg> for CleanWhat {
-    fn from(what: CleanArg) -> CleanWhat {
-        match what {
+    fn from(arg: CleanArg) -> CleanWhat {
+        match arg {
             CleanArg::All => CleanWhat::All,
             CleanArg::Outputs => CleanWhat::Outputs,
             CleanArg::Intermediates => CleanWhat::Intermediates,
@@ -163,7 +163,6 @@ impl From<CleanArg> for CleanWhat {
 }
 
 impl LanguageArgs {
-    /// Returns the language that the options name.
     pub fn language(&self) -> Language {
         Language {
             is_jx: self.jx || self.json,
@@ -174,7 +173,7 @@ impl LanguageArgs {
 }
 
 impl MakeflowArgs {
-    /// Returns the options of the engine.
+    /// Converts the command line to options for the workflow engine.
     pub fn options(&self) -> Result<MakeflowOptions, Unsupported> {
         self.other.check()?;
         let file = self.file.clone().unwrap_or_else(|| "Makeflow".into());

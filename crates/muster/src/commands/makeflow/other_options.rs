@@ -28,20 +28,20 @@ impl OtherOptions {
 
 impl FromArgMatches for OtherOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<OtherOptions, clap::Error> {
-        let given = |list: &'static str| {
+        let find_present = |list: &'static str| {
             list.split_whitespace()
                 .map(long_name)
                 .filter(|name| matches.contains_id(name))
                 .collect()
         };
         Ok(OtherOptions {
-            without_effect: given(WITHOUT_EFFECT),
-            refused: given(REFUSED),
+            without_effect: find_present(WITHOUT_EFFECT),
+            refused: find_present(REFUSED),
         })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        OtherOptions::from_arg_matches(matches).map(|given| *self = given)
+        OtherOptions::from_arg_matches(matches).map(|parsed| *self = parsed)
     }
 }
 
@@ -50,16 +50,16 @@ impl Args for OtherOptions {
         let options = WITHOUT_EFFECT
             .split_whitespace()
             .chain(REFUSED.split_whitespace());
-        command.args(options.map(|word| {
-            let short = word
+        command.args(options.map(|spec| {
+            let short = spec
                 .split_once(',')
                 .and_then(|(short, _)| short.chars().next());
-            let option = Arg::new(long_name(word))
-                .long(long_name(word))
+            let option = Arg::new(long_name(spec))
+                .long(long_name(spec))
                 .short(short)
                 .hide(true)
                 .action(ArgAction::Append);
-            if word.ends_with('=') {
+            if spec.ends_with('=') {
                 option
             } else {
                 option.num_args(0).default_missing_value("")
@@ -72,10 +72,10 @@ impl Args for OtherOptions {
     }
 }
 
-fn long_name(word: &'static str) -> &'static str {
-    word.rsplit(',')
+fn long_name(spec: &'static str) -> &'static str {
+    spec.rsplit(',')
         .next()
-        .unwrap_or(word)
+        .unwrap_or(spec)
         .trim_end_matches('=')
 }
 

@@ -1,4 +1,4 @@
-//! `makeflow_viz`: draws a workflow.
+//! `makeflow_viz`: prints a workflow's graph in Graphviz or JSON format.
 
 use std::path::PathBuf;
 
@@ -26,7 +26,6 @@ pub struct VizArgs {
     version: Option<bool>,
 }
 
-/// Prints a workflow.
 pub fn viz(args: &VizArgs) -> Result<ExitCode, CommandError> {
     let (makeflow, _) = read_workflow(
         &args.file,

@@ -1,4 +1,5 @@
-//! `muster master backup` and `restore`: write a running master's state to a file, and back.
+//! `muster master backup` and `restore`: save a running master's state to a file, and create a
+//! state directory from that file.
 
 use std::path::{Path, PathBuf};
 
@@ -48,77 +49,77 @@ pub struct RestoreArgs {
 
 /// Writes a backup. The exit code is 1 if the master lacks files that its tasks need.
 pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
-    let coverage = args.master.with_address(async |address, credentials| {
+    let contents = args.master.with_address(async |address, credentials| {
         Ok(backup::write(address, credentials, &args.file).await?)
     })?;
-    let printed = print(&if args.json {
-        as_json(&coverage, None)?
+    let exit_code = print(&if args.json {
+        as_json(&contents, None)?
     } else {
-        describe(&coverage)
+        describe(&contents)
     })?;
-    Ok(if coverage.missing_files > 0 {
+    Ok(if contents.missing_files > 0 {
         ExitCode::Failed
     } else {
-        printed
+        exit_code
     })
 }
 
-/// Restores a backup.
+/// Restores a backup, and prints the command that starts the master from it.
 pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
-    let coverage = backup::inspect(&args.file)?;
+    let contents = backup::inspect(&args.file)?;
     if args
         .project
         .as_ref()
-        .is_some_and(|project| *project != coverage.project)
+        .is_some_and(|project| *project != contents.project)
     {
-        return Err(backup::BackupError::OtherProject(coverage.project).into());
+        return Err(backup::BackupError::OtherProject(contents.project).into());
     }
     if args.dry_run {
         return print(&if args.json {
-            as_json(&coverage, None)?
+            as_json(&contents, None)?
         } else {
-            describe(&coverage)
+            describe(&contents)
         });
     }
     let dir = args
         .state_dir
         .clone()
-        .map_or_else(|| super::default_state_dir(&coverage.project), Ok)?;
+        .map_or_else(|| super::default_state_dir(&contents.project), Ok)?;
     backup::restore(&args.file, &dir)?;
     if args.json {
-        return print(&as_json(&coverage, Some(&dir))?);
+        return print(&as_json(&contents, Some(&dir))?);
     }
     let dir = dir.display().to_string();
-    let mut start = [
+    let mut start_command = [
         "muster",
         "master",
         "--project",
-        &coverage.project,
+        &contents.project,
         "--take-over",
     ]
     .map(str::to_owned)
     .to_vec();
-    start.extend(
+    start_command.extend(
         args.state_dir
             .iter()
             .flat_map(|_| ["--state-dir".to_owned(), dir.clone()]),
     );
     let replicas = muster_frontend::queue::catalog_addresses(None);
     if !replicas.is_empty() {
-        start.extend(["--catalog".to_owned(), replicas.join(",")]);
+        start_command.extend(["--catalog".to_owned(), replicas.join(",")]);
     }
     print(&format!(
         "{}Tasks that were submitted after the backup are lost. Tasks that ended after the backup \
          run again, and results that were delivered after it are delivered again.\nOn a new host, \
          first run `muster key restore` or `muster join`. Give --take-over only at the first \
          start, and --catalog if the federation has one.\nThe state is in {}. Start it with: {}\n",
-        describe(&coverage),
+        describe(&contents),
         escape_control(&dir),
-        escape_control(&shell_quote(&start))
+        escape_control(&shell_quote(&start_command))
     ))
 }
 
-fn describe(coverage: &BackupContents) -> String {
+fn describe(contents: &BackupContents) -> String {
     let BackupContents {
         project,
         epoch,
@@ -129,20 +130,20 @@ fn describe(coverage: &BackupContents) -> String {
         site_outputs,
         missing_files,
         ..
-    } = coverage;
-    let at = i64::try_from(coverage.at_ms)
+    } = contents;
+    let created_at = i64::try_from(contents.at_ms)
         .ok()
         .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
         .unwrap_or_default();
-    let last = coverage
+    let last_task_text = contents
         .last_task
         .map_or_else(String::new, |task| format!(", the last is {}", task.0));
     let mut text = format!(
-        "backup of {project} at {}, epoch {epoch}\ntasks  {submitted} submitted{last}; {open} \
+        "backup of {project} at {}, epoch {epoch}\ntasks  {submitted} submitted{last_task_text}; {open} \
          open, {} ended, {undelivered} with undelivered results\nfiles  {files}, {}\n",
-        at.strftime("%Y-%m-%d %H:%M:%S UTC"),
+        created_at.strftime("%Y-%m-%d %H:%M:%S UTC"),
         submitted.saturating_sub(*open),
-        bytes(coverage.file_bytes as f64),
+        bytes(contents.file_bytes as f64),
     );
     if *site_outputs > 0 {
         text += &format!(
@@ -159,8 +160,8 @@ fn describe(coverage: &BackupContents) -> String {
     text
 }
 
-fn as_json(coverage: &BackupContents, state_dir: Option<&Path>) -> Result<String, CommandError> {
-    let mut line = serde_json::to_value(coverage).map_err(JsonError)?;
+fn as_json(contents: &BackupContents, state_dir: Option<&Path>) -> Result<String, CommandError> {
+    let mut line = serde_json::to_value(contents).map_err(JsonError)?;
     line["schema"] = json!("muster.backup/1");
     line["state_dir"] = json!(state_dir.map(|dir| dir.display().to_string()));
     Ok(format!("{line}\n"))

@@ -1,4 +1,5 @@
-//! `muster master hand-over`, `allow-standby` and `deny-standby`: the owner's commands about a standby.
+//! `muster master hand-over`, `allow-standby` and `deny-standby`: manage a project's standby, a
+//! second master that mirrors the primary and can take over.
 
 use clap::Args;
 use muster_deploy::cluster::primary;
@@ -39,7 +40,7 @@ pub struct DenyArgs {
     master: MasterAddressArgs,
 }
 
-/// A name is not that of exactly one host.
+/// The name matches no host that may run a master, or more than one.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "{0} names no single host that may run masters: give the key of 64 digits that the standby or `muster status` prints"
@@ -56,7 +57,7 @@ impl Diagnostic for UnknownHost {
     }
 }
 
-/// Asks for a hand-over, and returns when the new primary answers.
+/// Swaps the primary and the standby, and waits until the new primary answers.
 pub fn hand_over(args: &HandOverArgs) -> Result<ExitCode, CommandError> {
     let (address, epoch) = primary::hand_over(&args.master.location())?;
     print(&format!(
@@ -64,7 +65,7 @@ pub fn hand_over(args: &HandOverArgs) -> Result<ExitCode, CommandError> {
     ))
 }
 
-/// Allows a host, if one is named.
+/// Allows the given host to be the standby. Without a host, only lists the allowed hosts.
 pub fn allow(args: &AllowArgs) -> Result<ExitCode, CommandError> {
     let members = members(&args.master);
     let key = args
@@ -79,7 +80,6 @@ pub fn allow(args: &AllowArgs) -> Result<ExitCode, CommandError> {
     )
 }
 
-/// Denies a host.
 pub fn deny(args: &DenyArgs) -> Result<ExitCode, CommandError> {
     let members = members(&args.master);
     change_hosts(
@@ -112,7 +112,7 @@ fn change_hosts(
     print(&text)
 }
 
-/// Returns the members of the federation, if this host has its key.
+/// Returns the federation's members, or an empty list if this host lacks the signing key.
 fn members(master: &MasterAddressArgs) -> Vec<JoinedMember> {
     let dir = master.keys.clone().or_else(|| dirs::keys().ok());
     match dir.map(|dir| Keys::open(&dir)) {
@@ -128,7 +128,7 @@ fn find_key(host: &str, members: &[JoinedMember]) -> Result<Digest, UnknownHost>
     let may_run_masters = |member: &&JoinedMember| {
         matches!(member.peer.role, Role::Master | Role::User) && member.revoked.is_none()
     };
-    let is_named = |member: &&JoinedMember| {
+    let matches_host = |member: &&JoinedMember| {
         member.peer.name == host
             || member.peer.to_string() == host
             || host.len() >= KEY_DIGITS_MIN && member.key.to_string().starts_with(host)
@@ -136,7 +136,7 @@ fn find_key(host: &str, members: &[JoinedMember]) -> Result<Digest, UnknownHost>
     match members
         .iter()
         .filter(may_run_masters)
-        .filter(is_named)
+        .filter(matches_host)
         .collect::<Vec<_>>()[..]
     {
         [member] => Ok(member.key),

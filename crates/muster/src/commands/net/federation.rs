@@ -1,4 +1,5 @@
-//! `muster net check --all`: compares what the catalog, the masters and this host know of a federation.
+//! `muster net check --all`: probes every daemon in the federation, and cross-checks the catalog's
+//! registrations against each master's status.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -27,7 +28,7 @@ use crate::args::MasterAddressArgs;
 use crate::known_projects::master_addresses;
 use crate::output::format_minutes;
 
-/// What the catalog lists.
+/// The replicas, projects and foremen registered in the catalog.
 #[derive(Default)]
 struct Registrations {
     members: Vec<Member>,
@@ -41,19 +42,19 @@ struct Registrations {
 pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), CommandError> {
     let credentials = Arc::new(user_credentials(args.keys.clone())?);
     let replicas = args.catalog.replicas_or_joined(args.keys.as_deref());
-    let mut listed = None;
+    let mut registrations = None;
     match replicas {
-        Some(replicas) => listed = read_catalog(replicas, &credentials, steps).await,
+        Some(replicas) => registrations = read_catalog(replicas, &credentials, steps).await,
         None => steps.warn("catalog", "this account knows no catalog, so no master can have a standby; `muster service install catalog start` starts one"),
     }
-    if let Some(listed) = &listed {
-        check_replicas(&listed.members, &credentials, steps).await;
+    if let Some(registrations) = &registrations {
+        check_replicas(&registrations.members, &credentials, steps).await;
     }
     let projects = master_addresses(
         args,
-        listed
+        registrations
             .as_ref()
-            .map(|listed| listed.projects.clone())
+            .map(|registrations| registrations.projects.clone())
             .unwrap_or_default(),
     )?;
     if projects.is_empty() {
@@ -63,14 +64,14 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
             "none is found: start one, or give --master or --catalog",
         );
     }
-    let mut told = Vec::new();
+    let mut reported_notes = Vec::new();
     for (name, addresses) in &projects {
         let Some(status) = ask_master(name, addresses, args, &credentials, steps).await else {
             continue;
         };
-        if listed
+        if registrations
             .as_ref()
-            .is_some_and(|listed| !listed.projects.contains_key(name))
+            .is_some_and(|registrations| !registrations.projects.contains_key(name))
             && args.master.is_none()
         {
             let text = format!(
@@ -79,18 +80,18 @@ pub async fn check(args: &MasterAddressArgs, steps: &mut Steps) -> Result<(), Co
             steps.add("catalog", false, text);
         }
         check_standby(name, &status, steps);
-        check_sites(name, &status, listed.as_ref(), steps);
+        check_sites(name, &status, registrations.as_ref(), steps);
         check_pools(&status, steps);
         steps.add_problems(name, &status);
         check_notes(name, &status, steps);
-        told.extend(status.notes);
+        reported_notes.extend(status.notes);
     }
     for note in muster_deploy::tunnel::notes() {
-        if !told.contains(&note.clone().into()) {
+        if !reported_notes.contains(&note.clone().into()) {
             steps.add("tunnel", false, note.to_string());
         }
     }
-    check_foremen(&listed.unwrap_or_default().foremen, &credentials, steps).await;
+    check_foremen(&registrations.unwrap_or_default().foremen, &credentials, steps).await;
     Ok(())
 }
 
@@ -102,19 +103,19 @@ async fn read_catalog(
     let client = CatalogClient::new(replicas, Arc::clone(credentials));
     let list = async |kind, freshness| {
         let names = Pattern::All;
-        let listed = client
+        let registrations = client
             .list(&Filter { kind, names }, freshness, ANSWER_TIMEOUT)
             .await;
-        listed.map(|(items, _)| items)
+        registrations.map(|(items, _)| items)
     };
-    let (members, projects, foremen, confirmed) = tokio::join!(
+    let (members, projects, foremen, quorum_read) = tokio::join!(
         list(KeyKind::Member, Freshness::Stale),
         list(KeyKind::Project, Freshness::Stale),
         list(KeyKind::Foreman, Freshness::Stale),
         list(KeyKind::Member, Freshness::Linearizable),
     );
     client.close().await;
-    match confirmed {
+    match quorum_read {
         Ok(_) => steps.add("catalog", true, "a majority of its replicas answers"),
         Err(error) => steps.add(
             "catalog",
@@ -122,17 +123,17 @@ async fn read_catalog(
             format!("{error}; start the replicas that are down, and open their port"),
         ),
     }
-    let mut listed = Registrations::default();
+    let mut registrations = Registrations::default();
     for NamedItem { key, item } in [members.ok()?, projects.ok()?, foremen.ok()?].concat() {
         if let Value::Member(member) = item.value {
-            listed.members.push(member);
+            registrations.members.push(member);
         } else if let Value::Project(project) = item.value {
-            listed.projects.insert(key.name, project.addresses);
+            registrations.projects.insert(key.name, project.addresses);
         } else if let Value::Foreman(foreman) = item.value {
-            listed.foremen.insert(key.name, foreman.addresses);
+            registrations.foremen.insert(key.name, foreman.addresses);
         }
     }
-    Some(listed)
+    Some(registrations)
 }
 
 async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &mut Steps) {
@@ -140,19 +141,19 @@ async fn check_replicas(members: &[Member], credentials: &Credentials, steps: &m
         .iter()
         .map(|member| Probe::of(&member.addresses, Role::Catalog, credentials));
     for (member, probe) in members.iter().zip(join_all(probes).await) {
-        let who = member.peer.to_string();
+        let daemon = member.peer.to_string();
         match probe {
             Ok(probe) => {
                 steps.add(
                     "replica",
                     true,
-                    format!("{who} answers {}", probe.describe()),
+                    format!("{daemon} answers {}", probe.describe()),
                 );
-                probe.check_version_and_clock(&who, steps);
+                probe.check_version_and_clock(&daemon, steps);
             }
-            Err(why) => {
+            Err(failure) => {
                 let remedy = "start it, or open its port; if it is gone for good, use `muster catalog remove`";
-                let text = why.describe(&who, &member.addresses, remedy);
+                let text = failure.describe(&daemon, &member.addresses, remedy);
                 steps.add("replica", false, text);
             }
         }
@@ -173,8 +174,8 @@ async fn ask_master(
     credentials: &Credentials,
     steps: &mut Steps,
 ) -> Option<StatusReply> {
-    let who = format!("the master of {name}");
-    let asked = async {
+    let daemon = format!("the master of {name}");
+    let request = async {
         let probe = Probe::of(addresses, Role::Master, credentials).await?;
         let location = MasterLocation {
             address: Some(probe.address.to_string()),
@@ -192,19 +193,19 @@ async fn ask_master(
         client.close().await;
         Ok::<_, ProbeFailure>((probe, status?))
     };
-    match asked.await {
+    match request.await {
         Ok((probe, status)) => {
             steps.add(
                 "master",
                 true,
-                format!("{who} answers {}", probe.describe()),
+                format!("{daemon} answers {}", probe.describe()),
             );
-            probe.check_version_and_clock(&who, steps);
+            probe.check_version_and_clock(&daemon, steps);
             Some(status)
         }
-        Err(why) => {
-            let text = why.describe(
-                &who,
+        Err(failure) => {
+            let text = failure.describe(
+                &daemon,
                 addresses,
                 "start it, open its port, or give it --advertise",
             );
@@ -224,11 +225,11 @@ async fn check_allowed_standbys(
 ) {
     let mut is_expected = false;
     if let Ok(accepted) = ask(master, credentials, &CopyRequest::ListStandbyHosts).await {
-        // After a take-over, the list also has the primary's own host.
-        let own = accepted.link.member_key();
+        // Ignore the primary's own key, which is on the list after a takeover.
+        let primary_key = accepted.link.member_key();
         accepted.link.finish(CloseCode::Done).await;
         if let Reply::StandbyHosts(keys) = accepted.reply {
-            is_expected = keys.into_iter().any(|key| Some(key) != own);
+            is_expected = keys.into_iter().any(|key| Some(key) != primary_key);
         }
     }
     if is_expected {
@@ -254,18 +255,18 @@ fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
     {
         return;
     }
-    let who = format!("the standby of {project} on {}", standby.host);
+    let daemon = format!("the standby of {project} on {}", standby.host);
     match standby.state {
-        StandbyState::InSync => steps.add("standby", true, format!("{who} is in sync")),
+        StandbyState::InSync => steps.add("standby", true, format!("{daemon} is in sync")),
         StandbyState::CatchingUp => steps.warn(
             "standby",
-            format!("{who} is catching up, and would not take over yet"),
+            format!("{daemon} is catching up, and would not take over yet"),
         ),
-        // A master of an earlier release does not list this as a problem.
+        // Report this here, because an older master does not include it in `problems`.
         StandbyState::Blocking | StandbyState::Lost => steps.add(
             "standby",
             false,
-            format!("{who} does not answer: start it, or check the master from there"),
+            format!("{daemon} does not answer: start it, or check the master from there"),
         ),
     }
 }
@@ -273,12 +274,12 @@ fn check_standby(project: &str, status: &StatusReply, steps: &mut Steps) {
 fn check_sites(
     project: &str,
     status: &StatusReply,
-    listed: Option<&Registrations>,
+    registrations: Option<&Registrations>,
     steps: &mut Steps,
 ) {
-    let registered = listed.map(|listed| {
+    let registered = registrations.map(|registrations| {
         BTreeSet::from_iter(
-            listed
+            registrations
                 .foremen
                 .keys()
                 .filter_map(|key| key.split('/').next()),

@@ -27,26 +27,26 @@ pub struct Probe {
 
 /// The reason why a probe has failed.
 pub enum ProbeFailure {
-    /// The daemon answers, and says why this account's key is revoked.
+    /// The daemon rejected this account's key as revoked, for the given reason.
     Revoked(String),
     /// Any other failure, as a human-readable message.
     NotReached(String),
 }
 
 impl ProbeFailure {
-    /// Wraps an error that says nothing about this account's key.
+    /// Wraps any error other than a revocation.
     pub fn other(error: impl ToString) -> ProbeFailure {
         ProbeFailure::NotReached(error.to_string())
     }
 
-    /// Describes the failure for the daemon `who`, with `remedy` if the daemon is unreachable.
-    pub fn describe(&self, who: &str, addresses: &[String], remedy: &str) -> String {
+    /// Describes the failure to probe `daemon`. Appends `remedy` if the daemon is unreachable.
+    pub fn describe(&self, daemon: &str, addresses: &[String], remedy: &str) -> String {
         match self {
-            ProbeFailure::Revoked(why) => format!(
-                "{who} refuses this account ({why}): ask the federation's owner for a new invitation, and run `muster join`"
+            ProbeFailure::Revoked(reason) => format!(
+                "{daemon} refuses this account ({reason}): ask the federation's owner for a new invitation, and run `muster join`"
             ),
-            ProbeFailure::NotReached(why) => format!(
-                "{who} is unreachable at {} ({why}): {remedy}",
+            ProbeFailure::NotReached(reason) => format!(
+                "{daemon} is unreachable at {} ({reason}): {remedy}",
                 addresses.join(", ")
             ),
         }
@@ -54,7 +54,7 @@ impl ProbeFailure {
 }
 
 impl Probe {
-    /// Connects to the first of the addresses at which a daemon of this role answers.
+    /// Tries all `addresses` at once, and returns the first successful probe.
     ///
     /// # Errors
     /// Fails if no address answers in time, or with the last error if all attempts fail.
@@ -85,17 +85,17 @@ impl Probe {
         let link = link.map_err(ProbeFailure::other)?;
         let hello = exchange_hello(&link, LinkSide::Dialer).await;
         if link.is_closed()
-            && let CloseReason::Revoked(why) = link.closed().await
+            && let CloseReason::Revoked(reason) = link.closed().await
         {
-            return Err(ProbeFailure::Revoked(why));
+            return Err(ProbeFailure::Revoked(reason));
         }
-        let (mut sending, mut frames) = hello.map_err(ProbeFailure::other)?;
+        let (mut send_stream, mut frames) = hello.map_err(ProbeFailure::other)?;
         let version = frames.version();
         if role == Role::Catalog {
             // A replica recognises a client by its first frame, so send a frame that has no effect.
             let mut bytes = Vec::new();
             Frame::from(CatalogCancel { id: 0 }).encode_for(version, &mut bytes);
-            sending
+            send_stream
                 .write_all(&bytes)
                 .await
                 .map_err(ProbeFailure::other)?;
@@ -123,34 +123,34 @@ impl Probe {
 
     /// Describes the address, transport and round-trip time.
     pub fn describe(&self) -> String {
-        let by = if self.carrier == Carrier::Tcp {
+        let transport = if self.carrier == Carrier::Tcp {
             " by TCP"
         } else {
             ""
         };
         format!(
-            "at {}{by}, {} ms away",
+            "at {}{transport}, {} ms away",
             muster_transport::route::describe(self.address),
             self.round_trip.as_millis()
         )
     }
 
-    /// Adds what is wrong with the version and the clock of the daemon `who`.
-    pub fn check_version_and_clock(&self, who: &str, steps: &mut Steps) {
+    /// Adds a step if `daemon` uses an older wire version, and another if its clock is skewed.
+    pub fn check_version_and_clock(&self, daemon: &str, steps: &mut Steps) {
         if self.version < VERSIONS.1 {
             let text = format!(
-                "{who} speaks wire version {}, and this executable {}: upgrade it",
+                "{daemon} speaks wire version {}, and this executable {}: upgrade it",
                 self.version, VERSIONS.1
             );
             steps.warn("version", text);
         }
         let seconds = self.ahead_ms.abs() / 1_000;
-        let side = if self.ahead_ms > 0 {
+        let direction = if self.ahead_ms > 0 {
             "ahead of"
         } else {
             "behind"
         };
-        let text = format!("{who} is {seconds} s {side} this host: run NTP on both");
+        let text = format!("{daemon} is {seconds} s {direction} this host: run NTP on both");
         match seconds {
             ..CLOCK_SKEW_WARNING_S => {}
             CLOCK_SKEW_WARNING_S..CLOCK_SKEW_ERROR_S => steps.warn("clock", text),

@@ -1,4 +1,4 @@
-//! `muster pool add`: defines a pool.
+//! `muster pool add`: defines a pool, from which a foreman starts workers on demand.
 
 use clap::Args;
 use muster_deploy::cluster::daemon::Daemon;
@@ -64,7 +64,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         && foreman.installed.is_some()
         && !has_own_options(&foreman, SiteKind::OfProject)
     {
-        // The foreman of `muster up` would spend this allocation on any project.
+        // Restrict the site to its own project. Otherwise, a foreman started by `muster up` would
+        // spend the pool's batch allocation on any project.
         project_rule::restrict(&site, &site.name)?;
         eprint!("{}", describe_steps(project_rule::describe(&site)?));
     }
@@ -88,7 +89,8 @@ impl AddArgs {
         }
     }
 
-    /// Returns the named site, or the only one whose foreman runs here, or has run.
+    /// Returns the site given by `--site`. The default is the only site with a running foreman, or
+    /// else the only site on this host.
     fn site(&self) -> Result<Site, CommandError> {
         let mut sites = self.site.sites()?;
         sites.retain(|site| site.state_dir.exists());
@@ -99,8 +101,8 @@ impl AddArgs {
         match (sites.pop(), names.len()) {
             (Some(site), 1) => Ok(site),
             (None, _) => {
-                let named = self.site.site.as_deref().unwrap_or("NAME");
-                Err(PoolError::NoForeman(named.to_owned()).into())
+                let site_name = self.site.site.as_deref().unwrap_or("NAME");
+                Err(PoolError::NoForeman(site_name.to_owned()).into())
             }
             (Some(_), _) => Err(PoolError::NoSite(names.join(", ")).into()),
         }
@@ -111,23 +113,23 @@ impl AddArgs {
             (Some(system), _) => system,
             (None, "ec2") => BatchSystem::Ec2(self.ec2.settings()?),
             (None, "ssh") if self.hosts.is_empty() => {
-                let refusal = "ssh needs hosts: muster pool add ssh node1 node2";
-                return Err(PoolError::BadOption(refusal.to_owned()).into());
+                let message = "ssh needs hosts: muster pool add ssh node1 node2";
+                return Err(PoolError::BadOption(message.to_owned()).into());
             }
             (None, "ssh") => BatchSystem::Ssh {
                 hosts: self.hosts.clone(),
             },
             (None, "command") => {
-                let given = |option: &Option<String>| {
-                    let refusal =
+                let require = |option: &Option<String>| {
+                    let message =
                         "a pool for another batch system needs --submit, --list and --cancel";
-                    let missing = || PoolError::BadOption(refusal.to_owned());
+                    let missing = || PoolError::BadOption(message.to_owned());
                     option.clone().ok_or_else(missing)
                 };
                 BatchSystem::Command {
-                    submit: given(&self.submit)?,
-                    list: given(&self.list)?,
-                    cancel: given(&self.cancel)?,
+                    submit: require(&self.submit)?,
+                    list: require(&self.list)?,
+                    cancel: require(&self.cancel)?,
                 }
             }
             (None, other) => {
@@ -139,8 +141,8 @@ impl AddArgs {
             }
         };
         let has_hosts = matches!(system, BatchSystem::Ssh { .. });
-        let wrong = self.hosts.iter().find(|host| host.starts_with('-'));
-        match wrong.or(self.hosts.first()) {
+        let invalid_host = self.hosts.iter().find(|host| host.starts_with('-'));
+        match invalid_host.or(self.hosts.first()) {
             Some(host) if !has_hosts => Err(PoolError::BadOption(format!(
                 "only ssh takes hosts; options for the batch system follow `--`: -- {host}"
             ))

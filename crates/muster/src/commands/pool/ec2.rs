@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::PoolError;
 
-/// The options of a pool of EC2. Image, type and network follow `--`.
+/// Options for an EC2 pool. The image, instance type and network are given after `--`.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "EC2")]
 pub struct Ec2Args {
@@ -41,7 +41,7 @@ impl Ec2Args {
             || !self.tags.is_empty()
     }
 
-    /// Returns the settings of the pool.
+    /// Validates the options, and converts them to pool settings.
     pub fn settings(&self) -> Result<Ec2Settings, CommandError> {
         let missing = || {
             PoolError::BadOption(
@@ -81,13 +81,13 @@ fn own_hash() -> Result<String, FileError> {
 }
 
 fn parse_url(text: &str) -> Result<String, &'static str> {
-    let is_object = |path: &str| {
+    let has_bucket_and_key = |path: &str| {
         path.split_once('/')
             .is_some_and(|(bucket, key)| !bucket.is_empty() && !key.is_empty())
     };
     let is_url = text.starts_with("http://")
         || text.starts_with("https://")
-        || text.strip_prefix("s3://").is_some_and(is_object);
+        || text.strip_prefix("s3://").is_some_and(has_bucket_and_key);
     (is_url && !text.contains(char::is_control))
         .then(|| text.to_owned())
         .ok_or("expected a URL with https:// or http://, or s3://BUCKET/KEY")
@@ -96,22 +96,22 @@ fn parse_url(text: &str) -> Result<String, &'static str> {
 /// Whether a signed S3, CloudFront, Google Cloud Storage or Azure URL expires within a year.
 fn expires_soon(url: &str, now: Timestamp) -> bool {
     let query = url.split_once('?').map_or("", |(_, query)| query);
-    let value = |name: &str| {
+    let parameter = |name: &str| {
         let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-        pairs.find_map(|(key, value)| key.eq_ignore_ascii_case(name).then_some(value))
+        pairs.find_map(|(key, parameter)| key.eq_ignore_ascii_case(name).then_some(parameter))
     };
-    let is_soon = |end: Option<i64>| end.is_none_or(|end| end < now.as_second() + YEAR_S);
+    let is_soon = |expiry: Option<i64>| expiry.is_none_or(|expiry| expiry < now.as_second() + YEAR_S);
     let end_of_day = |text: &str| {
         let day: Timestamp = format!("{}T23:59:59Z", text.get(..10)?).parse().ok()?;
         Some(day.as_second())
     };
     // Signatures with `X-Amz-` or `X-Goog-` parameters are valid for a week at most.
-    value("X-Amz-Expires").or(value("X-Goog-Expires")).is_some()
-        || value("X-Amz-Security-Token").is_some()
-        || value("Expires").is_some_and(|end| is_soon(end.parse().ok()))
-        || value("sig")
-            .and(value("se"))
-            .is_some_and(|end| is_soon(end_of_day(end)))
+    parameter("X-Amz-Expires").or(parameter("X-Goog-Expires")).is_some()
+        || parameter("X-Amz-Security-Token").is_some()
+        || parameter("Expires").is_some_and(|expiry| is_soon(expiry.parse().ok()))
+        || parameter("sig")
+            .and(parameter("se"))
+            .is_some_and(|expiry| is_soon(end_of_day(expiry)))
 }
 
 fn parse_hash(text: &str) -> Result<String, &'static str> {
@@ -125,7 +125,7 @@ fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
     let tag = text
         .split_once('=')
         .filter(|(key, _)| !key.is_empty() && !key.starts_with("muster-"));
-    tag.map(|(key, value)| (key.to_owned(), value.to_owned()))
+    tag.map(|(key, parameter)| (key.to_owned(), parameter.to_owned()))
         .ok_or("expected KEY=VALUE with a key that does not begin with muster-")
 }
 

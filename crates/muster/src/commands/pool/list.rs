@@ -1,4 +1,5 @@
-//! `muster pool list` and `muster pool show`.
+//! `muster pool list` and `muster pool show`: print pools and the batch jobs that run their
+//! workers.
 
 use clap::Args;
 use muster_node::pools::PoolDir;
@@ -40,12 +41,12 @@ pub struct ShowArgs {
 pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let mut rows = Vec::new();
     for site in args.site.sites()? {
-        let before = rows.len();
+        let first_row = rows.len();
         for dir in PoolDir::all(&site.pools()) {
             let (definition, pool) = read(&dir)?;
             rows.push(summary(&site.name, &definition, &pool));
         }
-        if !args.json && rows[before..].iter().any(|row| row["state"] == "runs") {
+        if !args.json && rows[first_row..].iter().any(|row| row["state"] == "runs") {
             super::note_missing_foreman(&site);
         }
     }
@@ -71,9 +72,9 @@ pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
             "max_workers",
             "note",
         ];
-        let [name, site, system, state, workers, queued, most, note] = names.map(text);
+        let [name, site, system, state, workers, queued, max_workers, note] = names.map(text);
         table.row([
-            &name, &site, &system, &state, &workers, &queued, &most, &note,
+            &name, &site, &system, &state, &workers, &queued, &max_workers, &note,
         ]);
     }
     print(&table.to_string())
@@ -89,7 +90,7 @@ pub fn show(args: &ShowArgs) -> Result<ExitCode, CommandError> {
     }
     note_missing_foreman(&site);
     let text = |name: &str| escape_control(summary[name].as_str().unwrap_or_default());
-    let mut shown = format!(
+    let mut output = format!(
         "{}  {} at site {}, {}: {} of at most {} workers, {} in the queue\n",
         text("name"),
         text("system"),
@@ -100,16 +101,16 @@ pub fn show(args: &ShowArgs) -> Result<ExitCode, CommandError> {
         counted(&summary["queued"], "job"),
     );
     if !text("note").is_empty() {
-        shown += &format!("note   {}\n", text("note"));
+        output += &format!("note   {}\n", text("note"));
     }
     let time = pool.time();
-    let amount = |ms: u64| amounts::seconds(ms as f64 / 1e3);
-    shown += &format!(
+    let format_ms = |ms: u64| amounts::seconds(ms as f64 / 1e3);
+    output += &format!(
         "time   {} in the queue, {} with tasks, {} idle, {} without a worker\n",
-        amount(time.queued),
-        amount(time.used),
-        amount(time.idle),
-        amount(time.lost)
+        format_ms(time.queued),
+        format_ms(time.used),
+        format_ms(time.idle),
+        format_ms(time.lost)
     );
     if !pool.jobs.is_empty() {
         let mut table = TextTable::new([Left; 4]);
@@ -121,9 +122,9 @@ pub fn show(args: &ShowArgs) -> Result<ExitCode, CommandError> {
             );
             table.row([&name, &id, &state_of(job), &escape_control(note_of(job))]);
         }
-        shown += &table.to_string();
+        output += &table.to_string();
     }
-    print(&shown)
+    print(&output)
 }
 
 fn print_json(pools: Vec<Value>) -> Result<ExitCode, CommandError> {
@@ -131,7 +132,7 @@ fn print_json(pools: Vec<Value>) -> Result<ExitCode, CommandError> {
     print(&format!("{pools:#}\n"))
 }
 
-/// The state of a job in a word.
+/// Returns a one-word label for the job's state.
 pub fn state_of(job: &Job) -> &'static str {
     match (job.cancelled_ms, job.connected_ms, job.state) {
         (Some(_), _, _) => "cancelled",
@@ -142,7 +143,7 @@ pub fn state_of(job: &Job) -> &'static str {
     }
 }
 
-/// Why a job has failed, or else what the batch system says about it.
+/// Returns why the job failed, or else the reason that the batch system reports for its state.
 pub fn note_of(job: &Job) -> &str {
     let cause = job.end_cause.filter(|_| job.connected_ms.is_none());
     let cause = cause.map_or("", |cause| match cause {
@@ -182,7 +183,7 @@ fn pool_note(pool: &Pool) -> String {
     ];
     let first = notes.into_iter().find(|(_, text)| !text.is_empty());
     first
-        .map(|(start, text)| format!("{start}{text}"))
+        .map(|(prefix, text)| format!("{prefix}{text}"))
         .unwrap_or_default()
 }
 
@@ -203,7 +204,7 @@ fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
         idle,
         lost,
     } = pool.time();
-    let listed = |(number, job): (&u64, &Job)| {
+    let job_json = |(number, job): (&u64, &Job)| {
         json!({
             "name": definition.job_name(*number),
             "number": job.id,
@@ -222,7 +223,7 @@ fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
         "note": pool_note(pool).trim(),
         "workers": jobs().map(Job::connected_workers).sum::<u32>(),
         "queued": jobs().filter(|job| job.is_queued()).count(),
-        "jobs": pool.jobs.iter().map(listed).collect::<Vec<_>>(),
+        "jobs": pool.jobs.iter().map(job_json).collect::<Vec<_>>(),
         "nodes": definition.nodes,
         "min_workers": definition.min_workers,
         "max_workers": definition.max_workers,

@@ -1,4 +1,4 @@
-//! `muster pool log`: the last jobs of a pool, with their scripts and what they have written.
+//! `muster pool log`: lists a pool's recent batch jobs, or shows one job's script and output.
 
 use std::fs;
 
@@ -27,7 +27,6 @@ pub struct LogArgs {
     json: bool,
 }
 
-/// Prints the jobs, or one of them.
 pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
     let (_, dir) = args.pool.find()?;
     if args.json {
@@ -38,12 +37,12 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
         .ended
         .iter()
         .map(|ended| (ended.number, &ended.job, "ended"));
-    let present = pool
+    let active = pool
         .jobs
         .iter()
         .map(|(number, job)| (*number, job, state_of(job)));
-    let jobs: Vec<(u64, &Job, &str)> = ended.chain(present).collect();
-    let Some(wanted) = &args.job else {
+    let jobs: Vec<(u64, &Job, &str)> = ended.chain(active).collect();
+    let Some(requested_job) = &args.job else {
         let mut table = TextTable::new([Left; 5]);
         table.row([&"job", &"number", &"host", &"state", &"note"]);
         for (number, job, state) in jobs {
@@ -56,23 +55,23 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
         }
         return print(&table.to_string());
     };
-    let is_wanted = |(number, job, _): &&(u64, &Job, &str)| {
-        definition.job_name(*number) == *wanted || job.id.as_ref() == Some(wanted)
+    let is_requested = |(number, job, _): &&(u64, &Job, &str)| {
+        definition.job_name(*number) == *requested_job || job.id.as_ref() == Some(requested_job)
     };
     let (number, job, _) = jobs
         .iter()
-        .rfind(is_wanted)
+        .rfind(is_requested)
         .ok_or_else(|| PoolError::NoJob {
             pool: args.pool.name.clone(),
-            job: wanted.clone(),
+            job: requested_job.clone(),
         })?;
     let name = definition.job_name(*number);
-    let place = dir.job(&definition, &name);
-    let part = |file: &str| fs::read_to_string(place.join(file)).unwrap_or_default();
+    let job_dir = dir.job(&definition, &name);
+    let read_file = |file: &str| fs::read_to_string(job_dir.join(file)).unwrap_or_default();
     let output = job_output(&dir, &definition, *number, job);
     print(&format!(
         "# script\n{}\n# submission\n{}\n# output\n{output}",
-        part(SCRIPT),
-        part(SUBMISSION)
+        read_file(SCRIPT),
+        read_file(SUBMISSION)
     ))
 }

@@ -16,7 +16,7 @@ use crate::args::failure_limit::HaltCondition;
 use crate::args::{MasterAddressArgs, SubmitArgs, TaskHosts};
 use crate::output::print_warnings;
 
-/// Plans recorded commands for one master.
+/// Rebuilds task plans from recorded command lines, for a retry at one master.
 pub(super) struct RecordedCommands<'a> {
     address: &'a MasterAddressArgs,
     name: &'a str,
@@ -24,7 +24,7 @@ pub(super) struct RecordedCommands<'a> {
 }
 
 impl<'a> RecordedCommands<'a> {
-    /// `Run` parses the arguments of `muster run`.
+    /// The type parameter `Run` is the argument parser of `muster run`.
     pub fn new<Run: clap::Args + Into<SubmitArgs>>(
         address: &'a MasterAddressArgs,
         name: &'a str,
@@ -51,7 +51,8 @@ impl<'a> RecordedCommands<'a> {
                 environment: spec.settings.environment.clone(),
                 predecessors: Vec::new(),
             }),
-            // Releases before wire version 9 did not record the context.
+            // Releases before wire version 9 did not record the context. Recompute it, but use it
+            // only if it cannot have changed since the submit.
             (None, Reading::Tasks { .. }) => Some(args.context(spec, self.address, self.name)?)
                 .filter(|context| {
                     !spec.options.reads_environment() && !has_newer_predecessor(context, task)
@@ -70,7 +71,7 @@ impl RetryCommand for RecordedCommands<'_> {
         let args: SubmitArgs = match (submit.is_run, reading) {
             (false, _) => parse_arguments(&submit.arguments)?,
             (true, Reading::Files) => (self.parse_run)(&submit.arguments)?,
-            // The tasks of a `muster run` are resubmitted by `retry --run` or by a resume.
+            // Skip a `muster run`, because only `retry --run` or a resume resubmits its tasks.
             (true, Reading::Tasks { .. }) => return Ok(None),
         };
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
@@ -112,7 +113,7 @@ impl RetryCommand for RecordedCommands<'_> {
 
 pub(super) fn parse_arguments<T: clap::Args>(arguments: &[String]) -> Result<T, FileError> {
     let command = T::augment_args(clap::Command::new("submit").no_binary_name(true));
-    let matches = command.try_get_matches_from(arguments.iter().map(|word| local_path(word)));
+    let matches = command.try_get_matches_from(arguments.iter().map(|argument| local_path(argument)));
     let args = matches.and_then(|matches| T::from_arg_matches(&matches));
     args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
 }

@@ -19,7 +19,7 @@ use muster_proto::{Role, TaskId};
 use crate::args::{TaskSelector, describe_tasks, existing_tasks, format_ranges};
 use crate::task_list::TaskFilter;
 
-/// The tasks of a retry.
+/// The tasks to retry.
 #[derive(Debug, Default)]
 pub struct RetrySelection {
     pub tasks: Records,
@@ -27,17 +27,20 @@ pub struct RetrySelection {
     pub followers: TaskSet,
     /// Whether the user selected the tasks by number.
     pub is_by_number: bool,
-    /// Whether a task that may belong to the selection is missing.
+    /// Whether a possibly selected task had to be left out, because its record is gone or it
+    /// belongs to another person.
     pub has_gaps: bool,
 }
 
 impl RetrySelection {
-    /// Finds the tasks that `text`, parsed as `filter`, selects at the master `name`, and reports
-    /// skipped tasks. `submitted_again` holds resubmitted tasks that the master does not know to be
-    /// retried.
+    /// Finds the tasks that `filter` (the parsed form of `text`) selects at the master `name`, and
+    /// reports skipped tasks.
+    ///
+    /// `submitted_again` lists tasks that this computer has already resubmitted, but that the
+    /// master has not marked as retried.
     ///
     /// # Errors
-    /// The selection is wrong, the master cannot be reached, or a record cannot be read.
+    /// Fails if the selection is invalid, the master is unreachable, or a record is unreadable.
     pub async fn find(
         client: &Client,
         text: &str,
@@ -91,22 +94,23 @@ impl RetrySelection {
         Ok(selection)
     }
 
-    /// Adds the records of the selected tasks among `scope`, and compares them with the journal.
+    /// Fetches the records of the selected tasks in `scope`. Reports tasks that the journal lists,
+    /// but whose records are gone.
     async fn list(
         &mut self,
         client: &Client,
         filter: &TaskFilter,
         scope: &TaskSet,
     ) -> Result<(), CommandError> {
-        // An owner may repeat the tasks of others, but only by their numbers.
-        let takes_all = self.is_by_number && client.user().role == Role::User;
-        let (mut others, mut expected) = (TaskSet::default(), TaskSet::default());
-        for found in client.durable_states(scope).await?.unwrap_or_default() {
-            let may_be_selected = match (filter.state(), found.state) {
+        // The project's owner may retry other people's tasks, but must select them by number.
+        let includes_other_people = self.is_by_number && client.user().role == Role::User;
+        let (mut foreign_tasks, mut expected) = (TaskSet::default(), TaskSet::default());
+        for entry in client.durable_states(scope).await?.unwrap_or_default() {
+            let may_be_selected = match (filter.state(), entry.state) {
                 (_, KnownState::Open) => false,
                 (None, _) => {
                     !filter.is_by_state()
-                        && (filter.category().is_none() || found.state != KnownState::Done)
+                        && (filter.category().is_none() || entry.state != KnownState::Done)
                 }
                 (Some(_), KnownState::Forgotten)
                 | (Some(TaskState::Done), KnownState::Done)
@@ -114,28 +118,29 @@ impl RetrySelection {
                 | (Some(TaskState::Cancelled), KnownState::Cancelled) => true,
                 (Some(_), _) => false,
             };
-            if !found.is_own && !takes_all {
-                others.insert_range(found.range);
+            if !entry.is_own && !includes_other_people {
+                foreign_tasks.insert_range(entry.range);
             } else if may_be_selected {
-                expected.insert_range(found.range);
+                expected.insert_range(entry.range);
             }
         }
-        let mut of_others = Vec::new();
+        let mut skipped_foreign = Vec::new();
         let add = |record: &TaskRecord| {
-            // The category of a partial record is unknown.
+            // When filtering by category, treat a partial record as missing, because its category
+            // is unknown.
             if !record.is_partial || filter.category().is_none() {
                 expected.remove(record.task);
             }
-            if filter.holds(record) && others.contains(record.task) {
-                of_others.push(record.task);
+            if filter.holds(record) && foreign_tasks.contains(record.task) {
+                skipped_foreign.push(record.task);
             } else if filter.holds(record) {
                 self.tasks.insert(record.task, record.clone());
             }
             Ok(())
         };
         filter.unfiltered().for_each(client, add).await?;
-        self.has_gaps = !expected.is_empty() || self.is_by_number && !of_others.is_empty();
-        note(of_others, "submitted by another person, so not retried");
+        self.has_gaps = !expected.is_empty() || self.is_by_number && !skipped_foreign.is_empty();
+        note(skipped_foreign, "submitted by another person, so not retried");
         if !expected.is_empty() {
             let tasks = describe_tasks(&Vec::from_iter(expected.ranges()));
             eprintln!(
@@ -146,7 +151,7 @@ impl RetrySelection {
         Ok(())
     }
 
-    /// Adds the tasks that have failed because of the selected ones.
+    /// Adds the tasks that failed because they depend on a selected task.
     async fn add_followers(&mut self, client: &Client) -> Result<(), CommandError> {
         let first = self.tasks.keys().next().copied().unwrap_or_default();
         let add = |record: &TaskRecord| {
@@ -165,15 +170,15 @@ impl RetrySelection {
     }
 }
 
-fn note(tasks: impl IntoIterator<Item = TaskId>, what: &str) {
+fn note(tasks: impl IntoIterator<Item = TaskId>, message: &str) {
     let tasks = to_ranges(tasks);
     if !tasks.is_empty() {
-        eprintln!(" {}: {what}", describe_tasks(&tasks));
+        eprintln!(" {}: {message}", describe_tasks(&tasks));
     }
 }
 
-/// Removes the unsuccessful tasks whose identity or output has a success in a later run, and the
-/// tasks that a resume is repeating.
+/// Removes unsuccessful tasks that a later run has superseded, by succeeding with the same command
+/// or output, or by resubmitting them in a resume.
 async fn leave_out_superseded(
     client: &Client,
     tasks: &mut Records,
@@ -192,17 +197,17 @@ async fn leave_out_superseded(
         resumed.ranges().flat_map(tasks_of),
         "not retried, because a later run has already submitted the same work",
     );
-    // A task that only failed because of a skipped task would fail again.
-    let mut prevented = TaskSet::default();
+    // Also skip the dependents of skipped tasks, because they would fail again.
+    let mut dependents = TaskSet::default();
     tasks.retain(|task, record| {
-        let is_prevented = prevented_by(record).is_some_and(|first| {
-            superseded.maybe_replaced.contains(first) || prevented.contains(first)
+        let is_dependent = prevented_by(record).is_some_and(|predecessor| {
+            superseded.maybe_replaced.contains(predecessor) || dependents.contains(predecessor)
         });
-        prevented.extend(is_prevented.then_some((*task, *task)));
-        !is_prevented
+        dependents.extend(is_dependent.then_some((*task, *task)));
+        !is_dependent
     });
     note(
-        prevented.ranges().flat_map(tasks_of),
+        dependents.ranges().flat_map(tasks_of),
         "skipped, because a predecessor is skipped",
     );
     for (skipped, reason) in [
@@ -231,8 +236,8 @@ async fn leave_out_superseded(
     Ok(())
 }
 
-/// Reports skipped tasks per run, so that the user can force one run without repeating mistyped
-/// commands from other runs.
+/// Reports skipped tasks with a separate retry command for each run, so that the user can force a
+/// retry of just one run's tasks.
 fn note_skipped(
     client: &Client,
     tasks: &TaskSet,
@@ -241,10 +246,10 @@ fn note_skipped(
 ) -> Result<(), CommandError> {
     let mut by_run = BTreeMap::<u64, (String, Vec<TaskId>)>::new();
     for task in tasks.ranges().flat_map(tasks_of) {
-        if let Some(found) = records.find(client, task)? {
-            let new = || (escape_control(&found.run.start.directory), Vec::new());
+        if let Some(entry) = records.find(client, task)? {
+            let new = || (escape_control(&entry.run.start.directory), Vec::new());
             by_run
-                .entry(found.run.number)
+                .entry(entry.run.number)
                 .or_insert_with(new)
                 .1
                 .push(task);
@@ -266,12 +271,12 @@ fn note_skipped(
 /// for the latest retry.
 async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), CommandError> {
     let retry_of = |(task, record): (&TaskId, &TaskRecord)| Some((record.retried_as?, *task));
-    // The selected task that each retry stands for.
-    let mut open: NewNumbers = tasks.iter().filter_map(retry_of).collect();
-    while !open.is_empty() {
+    // Maps each retry that has not been examined yet to the originally selected task.
+    let mut pending: NewNumbers = tasks.iter().filter_map(retry_of).collect();
+    while !pending.is_empty() {
         let mut next = NewNumbers::new();
         let follow = |record: &TaskRecord| {
-            match (open.get(&record.task), record.retried_as) {
+            match (pending.get(&record.task), record.retried_as) {
                 (Some(selected), Some(new)) if new > record.task => {
                     next.insert(new, *selected);
                 }
@@ -283,9 +288,9 @@ async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), Comm
             }
             Ok(())
         };
-        let retries = open.keys().map(|task| (*task, *task)).collect();
+        let retries = pending.keys().map(|task| (*task, *task)).collect();
         TaskFilter::of(retries).for_each(client, follow).await?;
-        open = next;
+        pending = next;
     }
     Ok(())
 }

@@ -1,7 +1,9 @@
-//! `muster retry --run`: runs the tasks of a recorded run that have not succeeded in it.
+//! `muster retry --run`: finishes an earlier run, using this computer's record of which tasks
+//! succeeded.
 //!
-//! If a master has received all tasks of a submit, they are retried by number, so that their
-//! dependents follow. Otherwise the recorded command runs again, for the unfinished tasks only.
+//! If the run was a submit and the master received all its tasks, they are retried by number, so
+//! that dependent tasks are retried too. Otherwise, the recorded command runs again for the
+//! unfinished tasks only.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -26,7 +28,7 @@ use crate::args::{MasterAddressArgs, Replay, RunName, SubmitArgs};
 use crate::output::print_note;
 use crate::receive::{People, WaitSelection, Waiter};
 
-/// Finishes the run `name`, in its directory.
+/// Changes to the directory of the run `name`, and runs its unfinished tasks.
 pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     args: &RetryArgs,
     name: RunName,
@@ -40,7 +42,8 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         &run.start.words,
     );
     if run.start.is_in_place && !run.start.master.is_empty() {
-        // A complete run needs no master, and any other run reports the error below.
+        // Ignore connection errors here. A complete run does not need the master, and an incomplete
+        // run reports the error below.
         warn_of_overlaps(args, &run).ok();
     }
     if run.is_complete() {
@@ -58,7 +61,7 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         );
     }
     let mut submit: SubmitArgs = parse_arguments(arguments)?;
-    // The default project may have changed since the submit.
+    // Use the recorded project, because the default project may have changed since the submit.
     if submit.master.master.is_none() {
         submit.master.project = Some(run.start.master.clone());
     }
@@ -69,7 +72,7 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
         submit.planning.replay = Some(prepare_replay(args, run, &submit.master)?);
         return submit_command(&submit);
     };
-    let retried = if unsuccessful.is_empty() {
+    let retry_exit = if unsuccessful.is_empty() {
         eprintln!(" no tasks to retry");
         ExitCode::Success
     } else {
@@ -79,8 +82,8 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
             &format_ranges(&Vec::from_iter(unsuccessful.ranges())),
         )?
     };
-    if !submit.wait || retried != ExitCode::Success {
-        return Ok(retried);
+    if !submit.wait || retry_exit != ExitCode::Success {
+        return Ok(retry_exit);
     }
     submit.master.with_client(async |client| {
         let tasks = latest_tasks(client, &run)
@@ -95,7 +98,8 @@ pub(super) fn finish<Run: Args + Into<SubmitArgs>>(
     })
 }
 
-/// Returns the latest task of each row without a recorded success, if all rows were submitted.
+/// Returns the latest task for each argument row that has not succeeded. Returns `None` if some
+/// rows were never submitted.
 async fn latest_tasks(
     client: &Client,
     run: &UnfinishedRun,
@@ -118,10 +122,10 @@ async fn find_unsuccessful(
         return Ok(None);
     };
     let mut unsuccessful = TaskSet::default();
-    for found in client.task_states(&tasks).await? {
-        match found.state {
+    for entry in client.task_states(&tasks).await? {
+        match entry.state {
             KnownState::Forgotten => return Ok(None),
-            KnownState::Failed | KnownState::Cancelled => unsuccessful.extend([found.range]),
+            KnownState::Failed | KnownState::Cancelled => unsuccessful.extend([entry.range]),
             KnownState::Open | KnownState::Done => {}
         }
     }
@@ -155,7 +159,8 @@ fn prepare_replay(
     })
 }
 
-/// Names the run's successful tasks whose files may be corrupt, which only the master knows.
+/// Asks the master which of the run's successful tasks had two attempts writing to the same
+/// directory at once, and warns that their files may be corrupt.
 fn warn_of_overlaps(args: &RetryArgs, run: &UnfinishedRun) -> Result<(), CommandError> {
     let (mut master, name) = (args.master.clone(), Some(run.start.master.clone()));
     (master.master, master.project) = if run.start.master.contains(':') {

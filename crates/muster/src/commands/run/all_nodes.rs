@@ -1,7 +1,8 @@
-//! `--all-nodes`: a worker on each node of the command's batch job.
+//! `muster run --all-nodes`: starts a worker on each node of the current batch job.
 //!
-//! The master and the foreman belong to an embedded federation. The batch system's launcher starts
-//! `muster __node-worker` on each node, so that workers and tasks count as parts of the job.
+//! The command starts its own master and foreman on this host. The batch system's launcher (for
+//! example `srun`) starts `muster __node-worker` on each node, so that workers and tasks are
+//! accounted to the job.
 
 use std::cell::RefCell;
 use std::env;
@@ -43,7 +44,7 @@ pub struct NodeWorkers {
 }
 
 impl NodeWorkers {
-    /// Starts a federation with its files in `dir`, and the launchers of its workers.
+    /// Starts a master and a foreman with their state in `dir`, and then launches the workers.
     pub async fn start(
         allocation: &Allocation,
         dir: PathBuf,
@@ -86,15 +87,16 @@ impl NodeWorkers {
 
     fn launch(&mut self, allocation: &Allocation) -> Result<(), CommandError> {
         let program = env::current_exe().map_err(DaemonError::System)?;
-        let words = ["__node-worker", &self.dir.0.to_string_lossy()];
-        for mut launcher in allocation.launchers(&program.to_string_lossy(), &words) {
+        let args = ["__node-worker", &self.dir.0.to_string_lossy()];
+        for mut launcher in allocation.launchers(&program.to_string_lossy(), &args) {
             let log = File::options().create(true).append(true).open(&self.log);
             let started = log.and_then(|log| {
                 launcher
                     .stdin(Stdio::null())
                     .stdout(log.try_clone()?)
                     .stderr(log);
-                // Ctrl-C at the terminal goes to the command only, which stops the workers.
+                // Use a separate process group, so that Ctrl-C reaches only this command, which
+                // then stops the workers.
                 launcher.process_group(0).spawn()
             });
             self.launchers
@@ -148,24 +150,24 @@ impl NodeWorkers {
 
     fn check_capacity(&self, ensemble: &Ensemble) -> Result<(), CommandError> {
         let capacities = self.dir.capacities();
-        let refusals = capacities.iter().filter_map(|capacity| {
+        let errors = capacities.iter().filter_map(|capacity| {
             capacity
                 .largest_request(ensemble)
                 .and_then(|_| capacity.plan(ensemble.resources(), 1, None))
                 .err()
         });
-        let mut refusals = Vec::from_iter(refusals);
-        let is_hopeless = refusals.len() >= self.nodes;
-        refusals
+        let mut errors = Vec::from_iter(errors);
+        let fits_no_node = errors.len() >= self.nodes;
+        errors
             .pop()
-            .filter(|_| is_hopeless)
-            .map_or(Ok(()), |refusal| Err(refusal.into()))
+            .filter(|_| fits_no_node)
+            .map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Completes when no worker is left, so that no task can end any more. Cancel safe.
+    /// Waits until all workers have exited, and returns the error to report. Cancel safe.
     pub async fn lost(&self) -> CommandError {
         self.wait_for_end().await;
-        // The last outcomes may still be in transit.
+        // Wait for outcomes that may still be in transit.
         sleep(LAST_OUTCOMES).await;
         NodesError::AllLeft(self.describe_log()).into()
     }
@@ -195,7 +197,7 @@ impl NodeWorkers {
         let lines = Vec::from_iter(log.lines().filter(|line| !line.contains(" INFO ")));
         match &lines[lines.len().saturating_sub(LOG_LINES)..] {
             [] => "The nodes report no error.".to_owned(),
-            end => format!("The nodes report:\n{}", end.join("\n")),
+            tail => format!("The nodes report:\n{}", tail.join("\n")),
         }
     }
 }
@@ -204,7 +206,7 @@ impl Drop for NodeWorkers {
     fn drop(&mut self) {
         self.dir.stop();
         for launcher in self.launchers.get_mut() {
-            // This fails only if the launcher has ended.
+            // Ignore an error, which means that the launcher has already exited.
             kill_process(Pid::from_child(launcher), Signal::TERM).ok();
         }
     }
@@ -247,11 +249,11 @@ impl Diagnostic for NodesError {
 }
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// The time after which tasks start without the nodes that are missing.
+/// How long to wait for late nodes before starting tasks without them.
 const LATE_TIMEOUT: Span = Span::secs(15);
 /// How long to wait for the first worker. Node prolog scripts can take minutes.
 const START_TIMEOUT: Span = Span::secs(300);
-/// A worker exits within ten seconds.
+/// How long to wait for workers to stop. A worker normally needs at most ten seconds.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 const LAST_OUTCOMES: Duration = Duration::from_secs(5);
 const LOG_LINES: usize = 5;

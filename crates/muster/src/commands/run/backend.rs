@@ -1,5 +1,5 @@
-//! The federation that runs the tasks: embedded on this host, spread over the nodes of a batch job,
-//! or already running.
+//! Starts or connects to the federation that executes a `muster run`. It is either embedded
+//! (temporary daemons on this host), spread over a batch job's nodes, or already running.
 
 use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::describe::sandbox_path::local_path;
@@ -53,7 +53,8 @@ impl RunArgs {
         let plan = self.plan_federation(tasks.ensemble_mut())?;
         let slots = (plan.workers * plan.cores_per_worker).saturating_mul(1_000)
             / tasks.ensemble.resources().cores_milli.max(1);
-        // With several workers, prefetched tasks do not start exactly in order.
+        // Record how many tasks may be in progress at once. Double the count for several workers,
+        // because prefetched tasks then do not start exactly in order.
         tasks.start.own_slots = slots.max(1).saturating_mul(plan.workers.min(2));
         let plan = FederationPlan {
             is_pinned: self.pin,
@@ -90,8 +91,9 @@ impl RunArgs {
         Ok(Backend::AllNodes(federation, Box::new(workers)))
     }
 
-    /// Returns where results are written. With one local site, files bypass the content stores.
-    /// Several local sites are meant for experiments, so their transfers remain visible.
+    /// Returns where results are written. With one local site, files bypass the file caches. With
+    /// several local sites, files are transferred normally, because that setup is meant for
+    /// experiments.
     pub(super) fn result_places(
         &self,
         ensemble: &mut Ensemble,
@@ -108,16 +110,17 @@ impl RunArgs {
     pub(super) fn adapt_to_nodes(&self, settings: &mut Template) {
         settings.running_max = self.tasks.jobs.or(self.tasks.array_limit());
         if self.tasks.in_place {
-            let given = std::mem::take(&mut settings.environment);
-            let mut all = select_variables(&[], PassedVariables::All);
-            all.retain(|(name, _)| {
-                is_same_on_all_nodes(name) && given.iter().all(|variable| variable.0 != *name)
+            let explicit = std::mem::take(&mut settings.environment);
+            let mut inherited = select_variables(&[], PassedVariables::All);
+            inherited.retain(|(name, _)| {
+                is_same_on_all_nodes(name) && explicit.iter().all(|variable| variable.0 != *name)
             });
-            settings.environment = [all, given].concat();
+            settings.environment = [inherited, explicit].concat();
         }
     }
 
-    /// Returns the batch job whose nodes get the workers, unless they run on this host.
+    /// Returns the current batch job if `--all-nodes` is given and the job has a node other than
+    /// this host.
     pub(super) fn allocation(&self) -> Option<Allocation> {
         let allocation = self.all_nodes.then(Allocation::of_this_job).flatten();
         allocation.filter(Allocation::has_other_hosts)
@@ -128,11 +131,11 @@ impl RunArgs {
         let mut words = command
             .iter()
             .flat_map(|argument| argument.split_whitespace());
-        // Tasks that call `srun` use the other nodes themselves.
-        let starts_steps = words.any(|word| word == "srun");
+        // Do not warn if the tasks call `srun`, because they then use the other nodes themselves.
+        let calls_srun = words.any(|word| word == "srun");
         match Allocation::of_this_job() {
             None if self.all_nodes && !self.planning.dry_run => return Err(NodesError::NoJob),
-            Some(job) if !self.all_nodes && self.is_embedded() && !starts_steps => {
+            Some(job) if !self.all_nodes && self.is_embedded() && !calls_srun => {
                 print_warnings(job.warn_of_idle_nodes());
             }
             Some(_) | None => {}
@@ -151,7 +154,8 @@ impl Backend {
         }
     }
 
-    /// Completes with an error when no task can end any more.
+    /// Completes with an error if all `--all-nodes` workers exit. Never completes for other
+    /// backends.
     pub async fn failure(&self) -> CommandError {
         match self {
             Backend::AllNodes(_, workers) => workers.lost().await,
@@ -161,8 +165,8 @@ impl Backend {
 
     /// Shuts down the embedded federation, or disconnects from the master. The federation is killed
     /// when no task needs to save state, because that is faster.
-    pub async fn stop(self, end: &Result<Completion, CommandError>) {
-        match (self, end) {
+    pub async fn stop(self, completion: &Result<Completion, CommandError>) {
+        match (self, completion) {
             (Backend::Embedded(federation), Ok(_)) => federation.kill().await,
             (Backend::Embedded(federation), Err(_)) => federation.stop().await,
             (Backend::AllNodes(federation, workers), _) => {
@@ -170,7 +174,7 @@ impl Backend {
                 federation.kill().await;
             }
             (Backend::RunningMaster(client), Ok(Completion::Interrupted)) => {
-                // A master that is gone would keep the client trying.
+                // Use a timeout, because the client would keep trying to reach a dead master.
                 tokio::time::timeout(SILENCE_TIMEOUT, client.close())
                     .await
                     .ok();

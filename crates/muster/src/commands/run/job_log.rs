@@ -1,7 +1,8 @@
-//! The job log of `muster run`: a line for each task that has ended, in the columns of GNU parallel.
+//! The `--joblog` file of `muster run`: one line per finished task, in GNU parallel's format. A
+//! resume reads it to skip finished tasks.
 //!
-//! Without `--joblog`, no log is written. Its default path still identifies the command, and a file
-//! at that path may contain lines written by earlier releases.
+//! Without `--joblog`, no log is written. A default path is still computed, because it identifies
+//! the command and may hold a log from an earlier release.
 
 use std::collections::{BTreeMap, HashMap};
 use std::env;
@@ -31,43 +32,43 @@ pub struct JobLogPath {
     pub is_named: bool,
 }
 
-/// The log of a run.
+/// A job log that is open for writing.
 #[derive(Debug)]
 pub struct JobLog {
     file: File,
     path: PathBuf,
-    /// The lines that are not written yet.
+    /// Lines buffered until the next `flush`.
     lines: String,
 }
 
 impl JobLogPath {
-    /// Uses `named`, or else the default path for the current directory and command.
+    /// Uses `explicit_path`, or else the default path for the current directory and command.
     ///
     /// # Errors
-    /// There is no state directory.
-    pub fn new(named: Option<&Path>, command: &[String]) -> Result<JobLogPath, FileError> {
-        let path = named.map_or_else(|| default_path(command), |path| Ok(path.to_owned()));
+    /// Fails if there is no state directory.
+    pub fn new(explicit_path: Option<&Path>, command: &[String]) -> Result<JobLogPath, FileError> {
+        let path = explicit_path.map_or_else(|| default_path(command), |path| Ok(path.to_owned()));
         Ok(JobLogPath {
             path: path.map_err(|source| FileError::new(Path::new("."), source))?,
-            is_named: named.is_some(),
+            is_named: explicit_path.is_some(),
         })
     }
 
     /// Returns the ensemble's tasks that the log records as finished.
     ///
     /// # Errors
-    /// The log cannot be read.
+    /// Fails if the log cannot be read.
     pub fn read(&self, ensemble: &Ensemble, resumed: Resumed) -> Result<LoggedEnds, FileError> {
         if resumed == Resumed::Nothing {
             return Ok(LoggedEnds::default());
         }
         let log = make_plain(&self.path).and_then(|()| File::open(&self.path));
-        let ends = match log.and_then(|log| find_ends(BufReader::new(log), ensemble)) {
+        let outcomes = match log.and_then(|log| find_ends(BufReader::new(log), ensemble)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             read => read.map_err(|source| FileError::new(&self.path, source))?,
         };
         Ok(LoggedEnds {
-            ends,
+            ends: outcomes,
             is_named: self.is_named,
         })
     }
@@ -75,14 +76,14 @@ impl JobLogPath {
     /// Opens the log if `--joblog` was given. Truncates it unless the run is a resume.
     ///
     /// # Errors
-    /// The log cannot be written.
+    /// Fails if the log cannot be written.
     pub fn open(&self, resumed: Resumed) -> Result<Option<JobLog>, FileError> {
         let Some(path) = self.is_named.then(|| self.path.clone()) else {
             return Ok(None);
         };
-        let failed = |source| FileError::new(&path, source);
+        let to_file_error = |source| FileError::new(&path, source);
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
-            fs::create_dir_all(dir).map_err(failed)?;
+            fs::create_dir_all(dir).map_err(to_file_error)?;
         }
         let mut options = OpenOptions::new();
         options.create(true);
@@ -91,11 +92,11 @@ impl JobLogPath {
         } else {
             options.append(true)
         };
-        let mut file = options.open(&path).map_err(failed)?;
-        if file.metadata().map_err(failed)?.len() == 0 {
-            file.write_all(HEADER.as_bytes()).map_err(failed)?;
-        } else if has_torn_line(&path).map_err(failed)? {
-            file.write_all(b"\n").map_err(failed)?;
+        let mut file = options.open(&path).map_err(to_file_error)?;
+        if file.metadata().map_err(to_file_error)?.len() == 0 {
+            file.write_all(HEADER.as_bytes()).map_err(to_file_error)?;
+        } else if has_torn_line(&path).map_err(to_file_error)? {
+            file.write_all(b"\n").map_err(to_file_error)?;
         }
         Ok(Some(JobLog {
             file,
@@ -115,20 +116,20 @@ impl JobLog {
         };
         let (code, signal) = exit_of(task);
         let seconds = ran.map_or(0.0, |ran| ran.measured.wall.as_secs_f64());
-        let (worker, sent) = ran.map_or((":", 0), |ran| (&*ran.worker, ran.stdout.bytes));
+        let (worker, stdout_bytes) = ran.map_or((":", 0), |ran| (&*ran.worker, ran.stdout.bytes));
         let _ = writeln!(
             self.lines,
-            "{}\t{worker}\t{:.3}\t{seconds:10.3}\t0\t{sent}\t{code}\t{signal}\t{}",
+            "{}\t{worker}\t{:.3}\t{seconds:10.3}\t0\t{stdout_bytes}\t{code}\t{signal}\t{}",
             row.ensemble.number_of(row.at),
             wall_ms() as f64 / 1e3 - seconds,
             one_line(&row.ensemble.given_command_of(row.at)),
         );
     }
 
-    /// Writes the added tasks.
+    /// Writes the buffered lines.
     ///
     /// # Errors
-    /// The log cannot be written.
+    /// Fails if the log cannot be written.
     pub fn flush(&mut self) -> Result<(), FileError> {
         let written = self
             .file
@@ -159,14 +160,14 @@ fn exit_of(task: &DeliveredTask<'_>) -> (i32, i32) {
     }
 }
 
-/// Rewrites a log that an editor has saved with a byte order mark, in UTF-16 or with other line ends,
-/// so that lines can be added.
+/// Converts a log back to plain UTF-8 if an editor saved it with a byte order mark, as UTF-16 or
+/// with other line endings, so that lines can be appended.
 fn make_plain(path: &Path) -> io::Result<()> {
-    let mut start = Vec::new();
+    let mut prefix = Vec::new();
     File::open(path)?
         .take(HEADER.len() as u64)
-        .read_to_end(&mut start)?;
-    if start.is_ascii() && !start.contains(&b'\r') {
+        .read_to_end(&mut prefix)?;
+    if prefix.is_ascii() && !prefix.contains(&b'\r') {
         return Ok(());
     }
     let text = plain_text(&fs::read(path)?) + "\n";
@@ -174,9 +175,9 @@ fn make_plain(path: &Path) -> io::Result<()> {
         return Err(not_understood(1));
     }
     let path = fs::canonicalize(path)?;
-    let draft = path.with_extension(format!("{}.new", std::process::id()));
-    fs::write(&draft, os_text::decode(&text))?;
-    fs::rename(draft, path)
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    fs::write(&temporary, os_text::decode(&text))?;
+    fs::rename(temporary, path)
 }
 
 fn not_understood(line: usize) -> io::Error {
@@ -191,20 +192,20 @@ fn not_understood(line: usize) -> io::Error {
 /// for a line truncated by a killed run, and for a cancelled task logged by an earlier release.
 fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, ()> {
     let fields: Vec<&str> = line.splitn(9, '\t').map(str::trim).collect();
-    let is_cut = HEADER.starts_with(line)
+    let is_header_or_truncated = HEADER.starts_with(line)
         || fields.len() < 9 && (is_last || fields[0].bytes().all(|byte| byte.is_ascii_digit()));
     let [number, host, _, seconds, _, _, code, signal, command] = fields[..] else {
-        return is_cut.then_some(None).ok_or(());
+        return is_header_or_truncated.then_some(None).ok_or(());
     };
     let (Ok(number), Ok(code), Ok(signal)) =
         (number.parse(), code.parse::<i32>(), signal.parse::<i32>())
     else {
-        return is_cut.then_some(None).ok_or(());
+        return is_header_or_truncated.then_some(None).ok_or(());
     };
     if (host, seconds, code, signal) == (":", "0.000", -1, 15) {
         return Ok(None);
     }
-    // Spreadsheets quote any field that contains quotes.
+    // Undo the CSV quoting that a spreadsheet program may have added.
     let unquoted = command
         .strip_prefix('"')
         .and_then(|rest| rest.strip_suffix('"'));
@@ -225,12 +226,14 @@ fn has_torn_line(path: &Path) -> io::Result<bool> {
 
 /// Maps each logged task's position to whether it succeeded. A task's last line takes precedence.
 ///
-/// The ensemble is searched only for commands that no longer have their logged number.
+/// A command is first looked up by its logged number. If the arguments have changed so that the
+/// number no longer matches, the ensemble is searched for the command.
 fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64, bool>> {
     // Each value holds the line number and whether the task succeeded.
-    let mut ends: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
-    // Earlier releases have logged files by their names in the sandbox.
-    let lines_of = |at| {
+    let mut outcomes: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
+    // Accept two spellings of each command, because earlier releases logged the file names used in
+    // the sandbox.
+    let command_spellings = |at| {
         [ensemble.given_command_of(at), ensemble.command_of(at)].map(|command| one_line(&command))
     };
     // Logged tasks whose position in the ensemble has changed, by command and logged number.
@@ -244,35 +247,35 @@ fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<BTreeMap<u64,
         let Some((number, has_succeeded, command)) = parsed else {
             continue;
         };
-        let is_same = |at: &u64| lines_of(*at).contains(&command);
-        let end = (at, has_succeeded);
+        let is_same = |at: &u64| command_spellings(*at).contains(&command);
+        let outcome = (at, has_succeeded);
         match ensemble.place_of(number).filter(is_same) {
-            Some(at) => ends.insert(at, end),
-            None => moved.entry(command).or_default().insert(number, end),
+            Some(at) => outcomes.insert(at, outcome),
+            None => moved.entry(command).or_default().insert(number, outcome),
         };
     }
-    let sorted = |(command, ends): (String, BTreeMap<u64, _>)| {
-        let mut ends = Vec::from_iter(ends.into_values());
-        ends.sort_unstable();
-        (command, ends)
+    let sorted = |(command, outcomes): (String, BTreeMap<u64, _>)| {
+        let mut outcomes = Vec::from_iter(outcomes.into_values());
+        outcomes.sort_unstable();
+        (command, outcomes)
     };
     let mut moved: HashMap<String, Vec<(usize, bool)>> = moved.into_iter().map(sorted).collect();
-    let mut left: usize = moved.values().map(Vec::len).sum();
+    let mut unmatched: usize = moved.values().map(Vec::len).sum();
     for at in 0..ensemble.task_count().min(SEARCHED_TASKS_MAX) {
-        if left == 0 {
+        if unmatched == 0 {
             break;
         }
-        let known = ends.get(&at).copied();
-        let changes_outcome = |end: &mut (usize, bool)| {
-            known.is_none_or(|earlier| end.0 > earlier.0 && end.1 != earlier.1)
+        let known = outcomes.get(&at).copied();
+        let changes_outcome = |outcome: &mut (usize, bool)| {
+            known.is_none_or(|earlier| outcome.0 > earlier.0 && outcome.1 != earlier.1)
         };
         let take = |line: &String| moved.get_mut(line)?.pop_if(changes_outcome);
-        if let Some(end) = lines_of(at).iter().find_map(take) {
-            ends.insert(at, end);
-            left -= 1;
+        if let Some(outcome) = command_spellings(at).iter().find_map(take) {
+            outcomes.insert(at, outcome);
+            unmatched -= 1;
         }
     }
-    Ok(ends.into_iter().map(|(at, end)| (at, end.1)).collect())
+    Ok(outcomes.into_iter().map(|(at, outcome)| (at, outcome.1)).collect())
 }
 
 fn default_path(command: &[String]) -> io::Result<PathBuf> {
@@ -305,7 +308,7 @@ mod tests {
             "{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta 1\n2\tw\t0\t0\t0\t0\t3\t0\ta 2\n3\tw\t0\t0\t0\t0\t0\t9\ta 3\n\
              2\tw\t0\t0\t0\t0\t0\t0\ta 2\n4\tw\t0\t0\t0\t0\t0\t0\ta 1\n5\t:\t0\t0.000\t0\t0\t-1\t15\ta 1\ncut"
         );
-        let ends = |line: &str| {
+        let outcomes = |line: &str| {
             let command = line.split(' ').map(str::to_owned).collect();
             let ensemble = Ensemble::new(&EnsembleSpec {
                 command,
@@ -315,11 +318,11 @@ mod tests {
             Vec::from_iter(find_ends(log.as_bytes(), &ensemble).unwrap())
         };
         assert_eq!(
-            ends("a ::: 1 2 3 1 1"),
+            outcomes("a ::: 1 2 3 1 1"),
             [(0, true), (1, true), (2, false), (3, true)]
         );
         assert_eq!(
-            ends("a ::: 3 1 1 2 1"),
+            outcomes("a ::: 3 1 1 2 1"),
             [(0, false), (1, true), (2, true), (3, true)]
         );
     }
@@ -327,13 +330,13 @@ mod tests {
     #[test]
     fn latest_line_wins_after_renumbering() {
         let log = format!("{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta x\n2\tw\t0\t0\t0\t0\t1\t0\ta x\n");
-        for (line, place) in [("a ::: x", 0), ("a ::: w x", 1), ("a ::: v w x", 2)] {
+        for (line, position) in [("a ::: x", 0), ("a ::: w x", 1), ("a ::: v w x", 2)] {
             let spec = EnsembleSpec {
                 command: line.split(' ').map(str::to_owned).collect(),
                 ..EnsembleSpec::default()
             };
-            let ends = find_ends(log.as_bytes(), &Ensemble::new(&spec).unwrap());
-            assert_eq!(Vec::from_iter(ends.unwrap()), [(place, false)]);
+            let outcomes = find_ends(log.as_bytes(), &Ensemble::new(&spec).unwrap());
+            assert_eq!(Vec::from_iter(outcomes.unwrap()), [(position, false)]);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Sizes the embedded federation of a run for its tasks.
+//! Chooses the number and size of the workers that a local `muster run` starts.
 
 use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::local::embedded::FederationPlan;
@@ -15,7 +15,7 @@ impl RunArgs {
     /// Plans the local workers, and adds to the tasks any limits that the workers do not enforce.
     ///
     /// # Errors
-    /// A task is too large for this host, or excludes all its workers.
+    /// Fails if a task is too large for this host, or `--exclude` rules out every worker.
     pub(super) fn plan_federation(
         &self,
         ensemble: &mut Ensemble,
@@ -23,15 +23,17 @@ impl RunArgs {
         let capacity = HostCapacity::of_this_host();
         let largest = capacity.largest_request(ensemble)?;
         let plan = capacity.plan(&largest, self.sites, self.workers)?;
-        let cores_of_task = largest.cores_milli.div_ceil(1_000).max(1);
+        let cores_per_task = largest.cores_milli.div_ceil(1_000).max(1);
         let jobs = self.tasks.jobs.or(self.tasks.array_limit());
         let jobs = jobs.map(|jobs| jobs.min(LOCAL_JOBS_MAX));
         if self.lets_running_tasks_end() {
-            // Otherwise workers would hold tasks that start after the last failure.
+            // For `--halt soon`, limit the running tasks, so that workers hold no prefetched tasks
+            // that would start after the halt.
             ensemble.limit_running(self.tasks.jobs.unwrap_or(plan.workers));
         }
         if ensemble.has_row_requests() {
-            // Small tasks would share the cores that are meant for one large task.
+            // Tasks differ in size, so enforce `--jobs` explicitly. Otherwise, several small tasks
+            // would run on the cores meant for one large task.
             jobs.into_iter()
                 .for_each(|limit| ensemble.limit_running(limit));
             share_limits(ensemble)?;
@@ -43,12 +45,12 @@ impl RunArgs {
         };
         let slots = ensemble
             .has_slot()
-            .then_some(plan.workers * plan.cores_per_worker / cores_of_task);
+            .then_some(plan.workers * plan.cores_per_worker / cores_per_task);
         let plan = match jobs.or(slots) {
             // Use one worker per site, and divide the concurrent tasks among them.
             Some(jobs) => FederationPlan {
                 workers: plan.sites,
-                cores_per_worker: cores_of_task * jobs.div_ceil(plan.sites),
+                cores_per_worker: cores_per_task * jobs.div_ceil(plan.sites),
                 ..plan
             },
             None => plan,
@@ -63,10 +65,11 @@ impl RunArgs {
     }
 }
 
-/// Makes limits such as `--jobs` apply across rows that have different resource requests.
+/// Makes limits such as `--jobs` apply across tasks that request different resources.
 pub(super) fn share_limits(ensemble: &mut Ensemble) -> Result<(), SystemError> {
     if ensemble.has_row_requests() && ensemble.has_shared_limits() {
-        // A master counts tasks of several templates together only within a submit.
+        // Group the tasks into one submit, because the master shares a limit between task templates
+        // only within a submit.
         ensemble.join_submit(random_key().map_err(SystemError)?);
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! The files of `muster run --results`: what each task writes to its standard streams, in the places that GNU parallel uses.
+//! `muster run --results`: saves each task's standard output and error, using GNU parallel's
+//! directory layout.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +11,7 @@ use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::{FileError, StreamContents};
 use muster_store::publish::{self, Durability};
 
-/// The place where streams are written.
+/// Writes the `--results` files.
 #[derive(Debug)]
 pub struct ResultFiles {
     /// A directory or, if the text has placeholders, the file for each task's standard output.
@@ -28,32 +29,32 @@ impl ResultFiles {
     /// Writes the streams of the task at `row`.
     ///
     /// # Errors
-    /// A file cannot be written.
+    /// Fails if a file cannot be written.
     pub fn write(
         &self,
         ensemble: &Ensemble,
         row: u64,
-        written: &TaskStreams,
+        streams: &TaskStreams,
         durability: Durability,
     ) -> Result<(), FileError> {
-        let place = local_path(&ensemble.fill(&self.place, row));
+        let base_path = local_path(&ensemble.fill(&self.place, row));
         let [stdout, stderr, number] = if self.place.has_placeholders() {
-            ["", ".err", ".seq"].map(|end| {
-                let mut path = place.clone().into_os_string();
-                path.push(end);
+            ["", ".err", ".seq"].map(|suffix| {
+                let mut path = base_path.clone().into_os_string();
+                path.push(suffix);
                 PathBuf::from(path)
             })
         } else {
             let arguments = ensemble.named_arguments_of(row);
             let parts = arguments.iter().flat_map(|(name, value)| [name, value]);
             let number = ensemble.number_of(row);
-            let dir = parts.fold(place, |dir, part| {
+            let dir = parts.fold(base_path, |dir, part| {
                 dir.join(local_path(&component(part, number)))
             });
             ["stdout", "stderr", "seq"].map(|name| dir.join(name))
         };
-        write_stream(&stdout, &written.stdout, durability)?;
-        write_stream(&stderr, &written.stderr, durability)?;
+        write_stream(&stdout, &streams.stdout, durability)?;
+        write_stream(&stderr, &streams.stderr, durability)?;
         let text = StreamContents::Memory(ensemble.number_of(row).to_string().into_bytes());
         write_stream(&number, &text, Durability::Unsynced)
     }
@@ -73,12 +74,13 @@ fn write_stream(
     write().map_err(|source| FileError::new(path, source))
 }
 
-/// Returns an argument of the task `number` as one component of a path, as GNU parallel writes it.
+/// Escapes an argument as a single path component, as GNU parallel does. A long argument is
+/// truncated, and the task `number` is appended.
 fn component(text: &str, number: u64) -> String {
     match text {
         _ if text.len() > LENGTH_MAX => {
-            let begin: String = text.chars().take(LENGTH_MAX / 8).collect();
-            component(&format!("{begin}...{number}"), number)
+            let prefix: String = text.chars().take(LENGTH_MAX / 8).collect();
+            component(&format!("{prefix}...{number}"), number)
         }
         // Unescaped, these names would refer to the directory itself or to its parent.
         "" | "." | ".." => format!("\\{text}"),

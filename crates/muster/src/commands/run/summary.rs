@@ -1,4 +1,4 @@
-//! Prints the last lines of `muster run`.
+//! Prints the summary at the end of a `muster run`, and how to continue an interrupted run.
 
 use muster_frontend::records::run_record::RunStart;
 use muster_frontend::run::{KeptTasks, count_older_results};
@@ -12,7 +12,7 @@ use crate::output::{RunPrinter, shell_quote};
 /// Prints the hints about failed tasks, and the summary line.
 pub(super) fn print_summary(
     args: &RunArgs,
-    end: Completion,
+    completion: Completion,
     printer: &RunPrinter,
     kept: &KeptTasks,
 ) {
@@ -20,16 +20,16 @@ pub(super) fn print_summary(
         return;
     }
     let (tally, notes, elapsed) = (&printer.tally, &printer.notes, printer.progress.elapsed());
-    let is_unexplained =
+    let needs_missing_file_hint =
         !args.tasks.in_place && !args.tasks.sends_whole_directory() && !notes.names_unsent_file();
-    if let Some(missing) = tally.missing().filter(|_| is_unexplained) {
+    if let Some(missing) = tally.missing().filter(|_| needs_missing_file_hint) {
         eprintln!("{}", missing.advice());
     }
     if tally.failed > 0 && args.tasks.keep_failed.is_some() {
         eprintln!(" `muster shell TASK` opens the directory of a failed task");
     }
     let (ended, total) = (tally.ok + tally.failed, tally.total);
-    let stopped = match end {
+    let stop_reason = match completion {
         Completion::Complete => String::new(),
         Completion::FailureLimit => {
             format!(" stopped by --max-fails after {ended} of {total};")
@@ -40,51 +40,52 @@ pub(super) fn print_summary(
         }
     };
     eprintln!(
-        "{stopped}{}{}",
+        "{stop_reason}{}{}",
         tally.summary(elapsed),
         kept.describe_older_tasks()
     );
 }
 
-/// Prints the command that continues the interrupted run with the record `number`.
+/// Prints the command that continues an interrupted run. `number` is the run's number in `muster
+/// runs`.
 pub(super) fn print_continuation(
     args: &RunArgs,
     number: Option<u64>,
     start: &RunStart,
 ) -> Result<(), CommandError> {
-    let older = match (number, args.planning.resumed()) {
+    let older_results = match (number, args.planning.resumed()) {
         (Some(number), Resumed::Nothing) => count_older_results(number, &start.directory)?,
         _ => 0,
     };
-    if older > 0 {
+    if older_results > 0 {
         eprintln!(
             " --resume would keep the older results of {} that this run has not finished, unless their inputs have changed",
-            counted(older, "task")
+            counted(older_results, "task")
         );
     }
-    let mut words =
-        Vec::from_iter(std::env::args_os().map(|word| word.to_string_lossy().into_owned()));
-    if let Some(number) = number.filter(|_| older > 0) {
-        words.splice(
+    let mut argv =
+        Vec::from_iter(std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()));
+    if let Some(number) = number.filter(|_| older_results > 0) {
+        argv.splice(
             1..,
             ["retry".to_owned(), "--run".to_owned(), number.to_string()],
         );
     } else if args.planning.resumed() == Resumed::Nothing {
-        let at = words.iter().position(|word| word == "run").unwrap_or(0);
-        words.insert(at + 1, "--resume".to_owned());
+        let run_index = argv.iter().position(|arg| arg == "run").unwrap_or(0);
+        argv.insert(run_index + 1, "--resume".to_owned());
     }
-    let has_list = start.is_single
+    let has_argument_source = start.is_single
         || args.tasks.has_table()
         || start
             .words
             .iter()
-            .any(|word| word.starts_with(":::") || word.starts_with("--array"));
-    let reads_stdin = !has_list || start.words.iter().any(|word| word == "-");
+            .any(|arg| arg.starts_with(":::") || arg.starts_with("--array"));
+    let reads_stdin = !has_argument_source || start.words.iter().any(|arg| arg == "-");
     let condition = if reads_stdin {
         ", with the same standard input"
     } else {
         ""
     };
-    eprintln!(" to continue{condition}: {}", shell_quote(&words));
+    eprintln!(" to continue{condition}: {}", shell_quote(&argv));
     Ok(())
 }

@@ -19,20 +19,20 @@ use crate::args::failure_limit::{AtFailureLimit, HaltCondition};
 use crate::output::{ProgressPrinter, RunPrinter, print_note};
 use crate::runtime::Interrupt;
 
-/// A run with the conditions under which it ends early.
+/// Drives a run to completion, or stops it early.
 pub struct Supervisor<'a> {
     pub client: &'a Client,
     pub master_use: MasterUse,
     pub run: Run<'a>,
     pub output: RunOutput,
     pub halt: Option<HaltCondition>,
-    /// Whether the one-time hint about why no task has finished is still due.
+    /// Whether to print, once, why no task has finished yet.
     pub explains_waiting: bool,
-    /// The time at which the master was last connected, unless its absence was reported.
+    /// When the master was last seen connected. `None` once the current outage has been reported.
     pub connected_at: Option<Span>,
 }
 
-/// The printer, and the files of `--joblog` and `--results`.
+/// Where task results go: the terminal, and the `--joblog` and `--results` files.
 pub struct RunOutput {
     pub printer: RunPrinter,
     pub job_log: Option<JobLog>,
@@ -59,7 +59,7 @@ impl RunObserver for RunOutput {
     }
 }
 
-/// The way in which a run has ended.
+/// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completion {
     /// Every task has an outcome.
@@ -90,37 +90,37 @@ impl<'a> Supervisor<'a> {
         (self.run, self.output.printer)
     }
 
-    /// Runs a plan to its end.
+    /// Submits the planned tasks, and waits until they finish or the run is stopped.
     ///
     /// # Errors
-    /// A file cannot be read or written, or the master is gone for good.
+    /// Fails if a file cannot be read or written, or the master stays unreachable.
     pub async fn supervise(
         &mut self,
         plan: RunPlan,
         interrupt: &mut Interrupt,
     ) -> Result<Completion, CommandError> {
-        let end = tokio::select! {
+        let completion = tokio::select! {
             biased;
             () = interrupt.received() => Ok(Completion::Interrupted),
-            end = self.collect(plan) => end,
+            completion = self.collect(plan) => completion,
         };
         self.output.printer.progress.clear();
         let is_shared = self.master_use == MasterUse::Shared;
-        if end
+        if completion
             .as_ref()
-            .map_or(is_shared, |end| *end != Completion::Complete)
+            .map_or(is_shared, |completion| *completion != Completion::Complete)
         {
             let at_limit = self
                 .halt
-                .filter(|_| matches!(end, Ok(Completion::FailureLimit)));
+                .filter(|_| matches!(completion, Ok(Completion::FailureLimit)));
             self.end_early(at_limit.map(|halt| halt.running_tasks), interrupt)
                 .await?;
         }
         if self.output.printer.tally.retried > 0 && !is_shared {
-            // The status says why attempts were lost.
+            // Fetch the status, so that the summary can say why attempts were lost.
             self.update_status().await;
         }
-        end
+        completion
     }
 
     /// Receives outcomes until every task has one, or too many have failed.
@@ -130,11 +130,11 @@ impl<'a> Supervisor<'a> {
             None => 0,
         };
         self.run.submit(plan, &mut self.output).await?;
-        let (mut tick, mut count_slots) = (
+        let (mut tick, mut slots_tick) = (
             interval(self.output.printer.progress.interval()),
             interval(SLOTS_INTERVAL),
         );
-        count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        slots_tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut pool_notes = std::pin::pin!(watch_problems(self.client, &|| true, print_note));
         let is_shared = self.master_use == MasterUse::Shared;
         while !self.run.is_complete() {
@@ -143,7 +143,7 @@ impl<'a> Supervisor<'a> {
                 arrival = self.run.next() => self.run.handle(arrival?, &mut self.output).await?,
                 _ = tick.tick() => self.show().await,
                 never = &mut pool_notes, if is_shared => match never {},
-                _ = count_slots.tick(), if needs_slots => self.update_status().await,
+                _ = slots_tick.tick(), if needs_slots => self.update_status().await,
             }
             let RunPrinter { tally, streams, .. } = &self.output.printer;
             if self.halt.is_some_and(|halt| {
@@ -163,7 +163,8 @@ impl<'a> Supervisor<'a> {
             })
     }
 
-    /// Cancels the remaining tasks and waits for them, unless the user or the master is gone.
+    /// Cancels the remaining tasks and waits for them. Stops waiting on another Ctrl-C, or if the
+    /// master does not answer.
     async fn end_early(
         &mut self,
         running: Option<AtFailureLimit>,
@@ -175,7 +176,7 @@ impl<'a> Supervisor<'a> {
             output,
             ..
         } = self;
-        // A submit in progress is finished first, so that no task stays at the master.
+        // Finish any submit in progress first, so that its tasks are cancelled too.
         run.stop_submitting();
         tokio::select! {
             submitted = run.complete_submit(output) => submitted?,
@@ -249,27 +250,28 @@ impl<'a> Supervisor<'a> {
         .await
             && let Some(line) = history.last().filter(|line| line.may_wait())
         {
-            let mut lost = history.iter().rev();
-            let why = lost.find_map(|line| line.loss_text());
-            if why.is_none() && line.is_leased() {
+            let mut newest_first = history.iter().rev();
+            let loss_reason = newest_first.find_map(|line| line.loss_text());
+            if loss_reason.is_none() && line.is_leased() {
                 return;
             }
-            let before = why.map(|why| format!("; an earlier attempt was lost: {why}"));
-            let before = before.unwrap_or_default();
+            let loss_note = loss_reason.map(|loss_reason| format!("; an earlier attempt was lost: {loss_reason}"));
+            let loss_note = loss_note.unwrap_or_default();
             self.output.printer.progress.clear();
             eprintln!(
                 " nothing has ended yet: {}{}",
                 escape_control(&line.to_string()),
-                escape_control(&before)
+                escape_control(&loss_note)
             );
         }
     }
 
-    /// Asks the master for its status. A master that does not answer soon is skipped.
+    /// Fetches the master's status for the progress display. Does nothing on a timeout.
     async fn update_status(&mut self) {
         if let Ok(Ok(mut status)) = timeout(STATUS_TIMEOUT, self.client.status()).await {
             if self.master_use == MasterUse::Shared {
-                // A shared master's counts include the lost attempts of other runs.
+                // Discard the lost-attempt counts, because a shared master includes other runs in
+                // them.
                 status.losses.clear();
             }
             self.run.update_slots(&status);
@@ -289,7 +291,7 @@ impl<'a> Supervisor<'a> {
     }
 }
 
-/// Completes when the master has not answered for some seconds.
+/// Completes once a status request goes unanswered for `SILENCE_TIMEOUT`.
 async fn wait_for_silence(client: &Client) {
     loop {
         sleep(EXIT_HINT_DELAY).await;
@@ -311,13 +313,14 @@ fn exit_hint(progress: &ProgressPrinter) -> impl Future<Output = ()> + use<> {
     }
 }
 
-/// Time limit for a status, for which the master asks its foremen as well (`FAN_OUT_TIMEOUT`).
+/// Timeout for a status request. It allows for the master querying its foremen (`FAN_OUT_TIMEOUT`).
 const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
-/// The time for which an interrupted run waits for a master that does not answer.
+/// How long an interrupted run waits for an unresponsive master.
 pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time without an outcome after which the reason is printed.
+/// How long to wait before explaining why no task has finished, or that the master is unreachable.
 const HINT_DELAY: Span = Span::secs(5);
 /// Delay before printing that the command is waiting for running tasks.
 const EXIT_HINT_DELAY: Duration = Duration::from_secs(1);
-/// How often the submit window is adjusted to a shared master's slot count.
+/// How often to poll a shared master's slot count, which determines how many tasks are submitted
+/// ahead.
 const SLOTS_INTERVAL: Duration = Duration::from_secs(10);

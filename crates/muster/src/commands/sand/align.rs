@@ -1,4 +1,5 @@
-//! `muster sand align`: aligns pairs of reads.
+//! `muster sand align`: aligns candidate pairs of genome reads. The pairs are split into blocks,
+//! and each block is aligned by the hidden `align-kernel` subcommand or an external program.
 
 use std::fs;
 use std::path::PathBuf;
@@ -126,7 +127,7 @@ pub struct AlignKernelArgs {
     _debug: Vec<String>,
 }
 
-/// The options of the kernel, as `--extra` has them.
+/// Parses the kernel options in the value of `--extra`.
 #[derive(Debug, Parser)]
 struct KernelLine {
     #[command(flatten)]
@@ -141,7 +142,7 @@ impl AlignKernelArgs {
     }
 }
 
-/// Aligns the pairs of a list.
+/// Runs `align-kernel`: aligns one block of pairs and prints the results.
 pub fn kernel(args: &AlignKernelArgs) -> Result<ExitCode, CommandError> {
     print(&align_list(args.list.as_deref(), &args.options().kernel())?)?;
     if let Some(list) = args.list.as_ref().filter(|_| args.remove) {
@@ -162,25 +163,25 @@ pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
         )
         .into());
     };
-    let is_own = |program: &&PathBuf| {
+    let is_builtin_kernel = |program: &&PathBuf| {
         program
             .file_name()
             .is_some_and(|name| name == "sand_align_kernel")
     };
-    let program = program.filter(|program| !is_own(program));
+    let program = program.filter(|program| !is_builtin_kernel(program));
     let program = program
         .map(|program| find_program(&program.to_string_lossy()))
         .transpose()?;
     let extra = args.extra.as_deref().unwrap_or_default();
-    let words = shlex::split(extra).unwrap_or_default();
+    let kernel_args = shlex::split(extra).unwrap_or_default();
     let options = if args.extra.is_some() && program.is_none() {
-        KernelLine::parse_from(["sand_align_kernel".to_owned()].into_iter().chain(words))
+        KernelLine::parse_from(["sand_align_kernel".to_owned()].into_iter().chain(kernel_args))
             .args
             .options()
     } else {
         args.options.clone()
     };
-    let words = if program.is_some() {
+    let kernel_args = if program.is_some() {
         extra.to_owned()
     } else {
         options.words()
@@ -192,7 +193,7 @@ pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
         block_size: args.block_size,
         kernel: options.kernel(),
         program,
-        arguments: words,
+        arguments: kernel_args,
         place: args.place.place()?,
     };
     run(&options, &TerminalReporter::default())

@@ -1,4 +1,5 @@
-//! `muster sand filter`: finds pairs of reads that may overlap.
+//! `muster sand filter`: finds pairs of genome reads that may overlap, because they share a k-mer
+//! (a substring of k bases, called a piece in the code).
 
 use std::fs;
 use std::path::PathBuf;
@@ -39,7 +40,7 @@ pub struct FilterArgs {
     _flags: u8,
 }
 
-/// Which pieces of reads are compared.
+/// Options that select the k-mers to compare.
 #[derive(Args, Clone, Debug)]
 pub struct PieceArgs {
     /// Length of the k-mers
@@ -78,7 +79,7 @@ pub struct FilterKernelArgs {
     size: Vec<String>,
 }
 
-/// Compares the reads of two files.
+/// Runs `filter-kernel`: compares the reads within one file, or between two files.
 pub fn kernel(args: &FilterKernelArgs) -> Result<ExitCode, CommandError> {
     let output = compare_files(&args.first, args.second.as_deref(), &args.pieces.options())?;
     match &args.output {
@@ -90,7 +91,7 @@ pub fn kernel(args: &FilterKernelArgs) -> Result<ExitCode, CommandError> {
     }
 }
 
-/// Finds the pairs among all reads.
+/// Finds the candidate pairs among all reads.
 pub fn filter(args: &FilterArgs) -> Result<ExitCode, CommandError> {
     let options = FilterOptions {
         reads: args.reads.clone(),

@@ -32,21 +32,21 @@ pub struct ChaosArgs {
 }
 
 fn profile(name: &str) -> Result<Profile, String> {
-    Profile::named(name).map_err(|none| none.to_string())
+    Profile::named(name).map_err(|error| error.to_string())
 }
 
-/// Runs all seeds. The exit code tells whether a guarantee was broken.
+/// Runs all seeds. Exits with status 1 if any guarantee was violated.
 pub fn run(args: &ChaosArgs) -> Result<ExitCode, CommandError> {
     crate::output::warn_if_unoptimised();
     let clock = Clock::start();
-    let begun = clock.now();
+    let start = clock.now();
     let seeds = args.first..args.first.saturating_add(args.seeds);
     let report = if args.json {
         run_seeds(seeds, &args.profile)
     } else {
         run_and_print(seeds, args)?
     };
-    let wall_s = clock.now().since(begun).as_secs_f64();
+    let wall_s = clock.now().since(start).as_secs_f64();
     print(&if args.json {
         as_json(&report, wall_s)?
     } else {
@@ -59,7 +59,7 @@ pub fn run(args: &ChaosArgs) -> Result<ExitCode, CommandError> {
     })
 }
 
-/// Runs seed by seed, and prints each broken guarantee at once.
+/// Runs one seed at a time, and prints each violation as soon as it is found.
 fn run_and_print(seeds: Range<u64>, args: &ChaosArgs) -> Result<ChaosReport, CommandError> {
     let mut report = ChaosReport::default();
     for seed in seeds {
@@ -69,11 +69,11 @@ fn run_and_print(seeds: Range<u64>, args: &ChaosArgs) -> Result<ChaosReport, Com
                 describe_seed(seed, &args.profile)
             ))?;
         }
-        let one = run_seeds(seed..seed.saturating_add(1), &args.profile);
-        for failure in &one.failures {
+        let seed_report = run_seeds(seed..seed.saturating_add(1), &args.profile);
+        for failure in &seed_report.failures {
             print(&format!("{failure}\n"))?;
         }
-        report.merge(one);
+        report.merge(seed_report);
     }
     Ok(report)
 }

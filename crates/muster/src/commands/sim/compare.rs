@@ -1,4 +1,5 @@
-//! `muster sim compare`: compares simulated runs.
+//! `muster sim compare`: compares simulated runs. Each *side* of a comparison is one scenario,
+//! variant or saved report, with one run per seed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,22 +40,22 @@ pub struct CompareArgs {
     page: Option<PathBuf>,
 }
 
-/// Simulates the scenarios, and compares all.
+/// Simulates the scenarios, and prints the comparison.
 pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
     let settings = sweep(&args.set).map_err(SimError::Set)?;
     let mut sides = Vec::new();
-    for wanted in &args.scenarios {
-        let path = Path::new(wanted);
+    for argument in &args.scenarios {
+        let path = Path::new(argument);
         match read_saved(path)? {
             Some(text) => {
                 print_warnings(
                     args.set
                         .first()
-                        .map(|_| format!("--set does not change the saved runs of {wanted}")),
+                        .map(|_| format!("--set does not change the saved runs of {argument}")),
                 );
-                sides.extend(parse_reports(wanted, &text)?);
+                sides.extend(parse_reports(argument, &text)?);
             }
-            None => sides.extend(scenarios(&ScenarioSource::find(wanted)?, &settings)?),
+            None => sides.extend(scenarios(&ScenarioSource::find(argument)?, &settings)?),
         }
     }
     if sides.len() < 2 {
@@ -83,7 +84,7 @@ enum Entry {
     Scenario(Box<Simulation>),
 }
 
-/// Simulates the entries that are scenarios.
+/// Converts entries to sides, running the simulations that have no saved report.
 fn sides_of(entries: Vec<Entry>, seed: u64, seeds: u64) -> Result<Vec<Side>, CommandError> {
     let (mut sides, mut simulations) = (Vec::new(), Vec::new());
     for entry in entries {
@@ -141,14 +142,15 @@ fn scenarios(source: &ScenarioSource, settings: &[Vec<Override>]) -> Result<Vec<
 }
 
 fn words(setting: &[Override]) -> String {
-    let words: Vec<String> = setting
+    let assignments: Vec<String> = setting
         .iter()
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
-    words.join(" ")
+    assignments.join(" ")
 }
 
-/// Reads a file of reports, if `path` is one. A scenario cannot begin with a brace.
+/// Returns the contents of `path` if it holds saved JSON reports. They are recognised by a leading
+/// `{`, with which no TOML scenario can begin.
 fn read_saved(path: &Path) -> Result<Option<String>, SimError> {
     if !path.is_file() {
         return Ok(None);
@@ -170,23 +172,23 @@ fn parse_reports(path: &str, text: &str) -> Result<Vec<Entry>, SimError> {
         if line.trim().is_empty() {
             continue;
         }
-        let wrong = || SimError::Saved {
+        let invalid_line = || SimError::Saved {
             path: path.to_owned(),
             line: n + 1,
         };
-        let report: Value = serde_json::from_str(line).map_err(|_| wrong())?;
+        let report: Value = serde_json::from_str(line).map_err(|_| invalid_line())?;
         match report.get("schema").and_then(Value::as_str) {
             Some(RunReport::SCHEMA) => {}
             // Skip the line that holds the means of the preceding runs.
             Some(Comparison::SCHEMA) => continue,
-            _ => return Err(wrong()),
+            _ => return Err(invalid_line()),
         }
         let set = report["set"].as_array().into_iter().flatten();
         let set = set.filter_map(Value::as_str).map(str::to_owned).collect();
-        let is_new = |run: &Value| run["seed"] != report["seed"];
+        let has_other_seed = |run: &Value| run["seed"] != report["seed"];
         let mut known = sides.iter_mut();
-        let same = known.find(|(known, runs)| *known == set && runs.iter().all(is_new));
-        match same {
+        let matching_side = known.find(|(known, runs)| *known == set && runs.iter().all(has_other_seed));
+        match matching_side {
             Some((_, runs)) => runs.push(report),
             None => sides.push((set, vec![report])),
         }
@@ -210,7 +212,7 @@ mod tests {
 
     fn args(scenarios: &[&str]) -> CompareArgs {
         CompareArgs {
-            scenarios: scenarios.iter().map(|one| (*one).to_owned()).collect(),
+            scenarios: scenarios.iter().map(|name| (*name).to_owned()).collect(),
             seed: 0,
             seeds: 1,
             set: Vec::new(),
@@ -244,12 +246,12 @@ mod tests {
         };
         let line = serde_json::to_string(&fixture::report()).expect("a report is JSON");
         let good = file("good.json", &line);
-        let cut = file("cut.json", &line[..100]);
+        let truncated = file("cut.json", &line[..100]);
         let other = file("other.json", "{\"schema\":\"muster.status/1\"}");
         for (scenarios, code) in [
             (vec!["nowhere", "nothing"], "MU0601"),
             (vec![good.as_str()], "MU0606"),
-            (vec![&good, &cut], "MU0605"),
+            (vec![&good, &truncated], "MU0605"),
             (vec![&other], "MU0605"),
         ] {
             let error = run(&args(&scenarios)).expect_err("nothing to compare");

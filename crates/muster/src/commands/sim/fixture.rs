@@ -7,10 +7,10 @@ use muster_sim::scenario::Scenario;
 pub fn report() -> RunReport {
     let scenario = "about = \"x\"\n[[master]]\nname = \"m\"\n[[work]]\ncategory = \"c\"\ntasks = 1\nrun = \"1s\"\n\
         [[site]]\nname = \"s\"\n[[pool]]\nname = \"p\"\nsite = \"s\"\nmachines = 1\nat_once = 1\ncores = 1\n";
-    let asked = RunOptions {
+    let options = RunOptions {
         name: "sample".to_owned(),
         set: vec!["fast_abort=2".to_owned()],
         ..RunOptions::default()
     };
-    run(&Scenario::parse(scenario).expect("a scenario"), &asked)
+    run(&Scenario::parse(scenario).expect("a scenario"), &options)
 }

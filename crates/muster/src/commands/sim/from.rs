@@ -1,4 +1,4 @@
-//! `muster sim from`: prints the scenario of a real run.
+//! `muster sim from`: derives a simulator scenario from a real run's event log.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -20,7 +20,7 @@ pub struct FromArgs {
     source: EventSource,
 }
 
-/// Prints the TOML, and its assumptions to standard error.
+/// Prints the scenario to standard output, and the assumptions behind it to standard error.
 pub fn run(args: &FromArgs) -> Result<ExitCode, CommandError> {
     let log = args.source.log()?;
     let scenario = scenario_of(&read_log(log.path())?, log.path(), WorkerChoice::default())?;
@@ -32,14 +32,14 @@ pub fn run(args: &FromArgs) -> Result<ExitCode, CommandError> {
 
 /// Reads an event log.
 pub fn read_log(path: &Path) -> Result<LoggedRun, FileError> {
-    let (mut run, failed) = (LoggedRun::default(), |source| FileError::new(path, source));
-    for line in BufReader::new(File::open(path).map_err(failed)?).split(b'\n') {
-        run.add_line(&line.map_err(failed)?);
+    let (mut run, to_file_error) = (LoggedRun::default(), |source| FileError::new(path, source));
+    for line in BufReader::new(File::open(path).map_err(to_file_error)?).split(b'\n') {
+        run.add_line(&line.map_err(to_file_error)?);
     }
     Ok(run)
 }
 
-/// Returns the scenario of the run that was read from `path`.
+/// Builds a scenario from `run`. `path` is used only in error messages.
 pub fn scenario_of(
     run: &LoggedRun,
     path: &Path,

@@ -8,11 +8,13 @@ use std::env;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-/// The tunables of the C library. Since 2.35 glibc has one for huge pages; others ignore it.
+/// The variable that configures glibc. Only glibc 2.35 and later have the huge page tunable, and
+/// other C libraries ignore it.
 const TUNABLES: &str = "GLIBC_TUNABLES";
 const HUGE_PAGES: &str = "glibc.malloc.hugetlb=1";
 
-/// Restarts this process with huge pages, unless tunables are set already. Continues without them on an error.
+/// Re-executes this process with huge pages enabled, unless `GLIBC_TUNABLES` is already set. If
+/// that fails, the process continues without huge pages.
 pub(super) fn enable() {
     if env::var_os(TUNABLES).is_some() {
         return;

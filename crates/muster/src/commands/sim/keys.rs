@@ -19,7 +19,7 @@ pub struct KeysArgs {
     json: bool,
 }
 
-/// A key of one table of a scenario.
+/// A documented key in one of a scenario's TOML tables.
 #[derive(Debug, PartialEq, Eq)]
 struct Key {
     table: String,
@@ -29,13 +29,12 @@ struct Key {
     default: String,
 }
 
-/// Prints the keys.
 pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
     let mut keys = read_keys(MANUAL);
     if let Some(word) = &args.word {
         let word = word.to_lowercase();
-        let has = |text: &String| text.to_lowercase().contains(&word);
-        keys.retain(|key| has(&key.table) || has(&key.names));
+        let matches_word = |text: &String| text.to_lowercase().contains(&word);
+        keys.retain(|key| matches_word(&key.table) || matches_word(&key.names));
     }
     if args.json {
         let keys = keys.iter().map(|key| {
@@ -63,7 +62,7 @@ pub fn keys(args: &KeysArgs) -> Result<ExitCode, CommandError> {
 fn read_keys(manual: &str) -> Vec<Key> {
     let keys = manual.split("\n## Keys\n").nth(1).unwrap_or_default();
     let keys = keys.split("\n## ").next().unwrap_or_default();
-    let (mut table, mut columns, mut found) = (String::new(), Vec::new(), Vec::new());
+    let (mut table, mut columns, mut parsed_keys) = (String::new(), Vec::new(), Vec::new());
     for line in keys.lines() {
         if let Some(heading) = line.strip_prefix("### ") {
             table = heading
@@ -83,10 +82,10 @@ fn read_keys(manual: &str) -> Vec<Key> {
             continue;
         }
         let cell = |name: &str| {
-            let at = columns.iter().position(|column| column == name);
-            at.and_then(|at| cells.get(at)).cloned().unwrap_or_default()
+            let index = columns.iter().position(|column| column == name);
+            index.and_then(|index| cells.get(index)).cloned().unwrap_or_default()
         };
-        found.push(Key {
+        parsed_keys.push(Key {
             table: table.clone(),
             names: cell("key"),
             is: cell("is"),
@@ -94,8 +93,8 @@ fn read_keys(manual: &str) -> Vec<Key> {
             default: cell("default"),
         });
     }
-    found.retain(|key| !key.names.is_empty() && !key.names.starts_with("---"));
-    found
+    parsed_keys.retain(|key| !key.names.is_empty() && !key.names.starts_with("---"));
+    parsed_keys
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ pub struct ListArgs {
     json: bool,
 }
 
-/// Prints the name and the first sentence of each scenario.
+/// Prints each scenario's name and the first sentence of its description.
 pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let mut scenarios = Vec::new();
     for (name, _) in SHIPPED {
@@ -52,8 +52,8 @@ mod tests {
             let about = source.scenario(&[]).expect("it makes sense").about;
             assert!(!first_sentence(&about).is_empty(), "{name}");
             for (variant, set) in source.variants().expect("its variants are written well") {
-                let world = source.scenario(&set);
-                assert!(world.is_ok(), "{name} {variant}: {world:?}");
+                let scenario = source.scenario(&set);
+                assert!(scenario.is_ok(), "{name} {variant}: {scenario:?}");
             }
         }
     }

@@ -43,16 +43,15 @@ pub struct MakeflowArgs {
     json: bool,
 }
 
-/// Prints the forecast.
 pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let (makeflow, graph) =
         read_workflow(&args.file, &Language::default(), &default_log(&args.file))?;
     let times = times_of(args, &makeflow)?;
     let forecast = Forecast::new(&makeflow, &graph, &times);
     let jobs = args.jobs.unwrap_or(host::cores() as usize).max(1);
-    let end = forecast.end(jobs);
-    let (path, least) = forecast.critical_path();
-    let best = forecast.best_jobs();
+    let makespan = forecast.end(jobs);
+    let (path, critical_path_time) = forecast.critical_path();
+    let best_jobs = forecast.best_jobs();
     let simulate = || {
         simulate_site(
             jobs_of(&args.file, &makeflow, &graph, |rule| {
@@ -75,9 +74,9 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let seconds = |micros: u64| micros as f64 / 1e6;
     if args.json {
         let json = json!({
-            "schema": "muster.makeflow-forecast/1", "rules": times.len(), "jobs": jobs, "seconds": seconds(end),
-            "critical_path": path, "critical_path_seconds": seconds(least), "best_jobs": best,
-            "best_jobs_seconds": seconds(forecast.end(best)), "simulated_seconds": simulated_s,
+            "schema": "muster.makeflow-forecast/1", "rules": times.len(), "jobs": jobs, "seconds": seconds(makespan),
+            "critical_path": path, "critical_path_seconds": seconds(critical_path_time), "best_jobs": best_jobs,
+            "best_jobs_seconds": seconds(forecast.end(best_jobs)), "simulated_seconds": simulated_s,
         });
         return print(&format!("{json}\n"));
     }
@@ -91,12 +90,12 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         Some(more) => format!(" and {more} more"),
     };
     print(&format!(
-        "{} rules, {jobs} at a time: {}\ncritical path: {}, by {}{more}\nbest number at a time: {best}, {}\nsimulated at a site, with files and messages: {}\n",
+        "{} rules, {jobs} at a time: {}\ncritical path: {}, by {}{more}\nbest number at a time: {best_jobs}, {}\nsimulated at a site, with files and messages: {}\n",
         times.len(),
-        Span(end),
-        Span(least),
+        Span(makespan),
+        Span(critical_path_time),
         shown.join(", "),
-        Span(forecast.end(best)),
+        Span(forecast.end(best_jobs)),
         simulated_s.map_or_else(
             || format!("only for 1 to {SIMULATED_RULES_MAX} rules"),
             amounts::seconds
@@ -123,7 +122,8 @@ fn simulate_site(mut rules: Vec<FoundJob>, workers: usize) -> Result<f64, SimErr
     Ok(run(&scenario, &RunOptions::default()).makespan_s)
 }
 
-/// Returns the run time of each rule: from the log, as given, or the mean of its category.
+/// Returns each rule's run time in microseconds. The sources, in order, are the log, `--seconds
+/// CATEGORY=`, the category's mean, plain `--seconds`, and the overall mean.
 fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, CommandError> {
     let path = args.log.clone();
     let path = path.unwrap_or_else(|| default_log(&args.file));
@@ -132,11 +132,11 @@ fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, Comman
         Err(_) if args.log.is_none() => BTreeMap::new(),
         Err(source) => return Err(FileError::new(path, source).into()),
     };
-    let mut given: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut overrides: BTreeMap<&str, u64> = BTreeMap::new();
     for text in &args.seconds {
         let (category, seconds) = text.rsplit_once('=').unwrap_or(("", text));
         let seconds: Option<f64> = seconds.parse().ok().filter(|seconds| *seconds >= 0.0);
-        let wrong = || {
+        let syntax_error = || {
             Unsupported(format!(
                 "--seconds {text}: write SECONDS or CATEGORY=SECONDS; this"
             ))
@@ -146,36 +146,35 @@ fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, Comman
             .filter(|(number, _)| !logged.contains_key(number));
         let is_used = unlogged.any(|(_, rule)| category.is_empty() || &*rule.category == category);
         print_warnings((!is_used).then(|| format!("--seconds {text:?} is not used: there is no such rule, or the log has the time of each")));
-        given.insert(category, (seconds.ok_or_else(wrong)? * 1e6) as u64);
+        overrides.insert(category, (seconds.ok_or_else(syntax_error)? * 1e6) as u64);
     }
     // The sum and count of the known run times, per category.
-    let mut known: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    let mut totals: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for (rule, time) in &logged {
         if let Some(rule) = makeflow.rules.get(*rule as usize) {
             for category in [&*rule.category, ""] {
-                let known = known.entry(category).or_default();
-                *known = (known.0 + time, known.1 + 1);
+                let totals = totals.entry(category).or_default();
+                *totals = (totals.0 + time, totals.1 + 1);
             }
         }
     }
-    let mean = |category: &str| known.get(category).map(|(sum, count)| sum / count);
-    let missing = || {
+    let mean = |category: &str| totals.get(category).map(|(sum, count)| sum / count);
+    let no_times_error = || {
         Unsupported("a workflow without run times: run it once, or give --seconds; this".to_owned())
     };
     let time = |(number, rule): (u32, &muster_workflow::makeflow::Rule)| {
         let category = &*rule.category;
         let time = logged.get(&number).copied();
-        let time = time.or_else(|| given.get(category).copied());
+        let time = time.or_else(|| overrides.get(category).copied());
         let time = time
             .or_else(|| mean(category))
-            .or_else(|| given.get("").copied());
-        Ok(time.or_else(|| mean("")).ok_or_else(missing)?)
+            .or_else(|| overrides.get("").copied());
+        Ok(time.or_else(|| mean("")).ok_or_else(no_times_error)?)
     };
     (0..).zip(&makeflow.rules).map(time).collect()
 }
 
 /// Maximum number of files printed for the critical path.
 const PATH_SHOWN_MAX: usize = 5;
-/// Largest workflow that is simulated, so that the command takes only seconds. Scenarios allow
-/// more.
+/// Maximum number of rules to simulate, so that the command finishes within seconds.
 const SIMULATED_RULES_MAX: usize = 20_000;

@@ -105,11 +105,11 @@ pub fn run(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
     Ok(ExitCode::Success)
 }
 
-/// Reads the event log and the journal that the argument names.
-fn read_run(named: &Path) -> Result<(LoggedRun, JournaledRun), CommandError> {
-    let of_project = default_state_dir(&named.to_string_lossy()).ok();
-    let of_project = of_project.filter(|dir| dir.is_dir() && !named.exists());
-    let dir = journal_dir(of_project.as_deref().unwrap_or(named));
+/// Reads the event log and journal for `source`, which is a project name, `last` or a directory.
+fn read_run(source: &Path) -> Result<(LoggedRun, JournaledRun), CommandError> {
+    let project_dir = default_state_dir(&source.to_string_lossy()).ok();
+    let project_dir = project_dir.filter(|dir| dir.is_dir() && !source.exists());
+    let dir = journal_dir(project_dir.as_deref().unwrap_or(source));
     if dir == Path::new("last") && !dir.exists() {
         return Ok((
             read_log(&dirs::state()?.join(LAST_RUN))?,
@@ -137,8 +137,8 @@ fn settings(args: &ReplayArgs) -> Result<Vec<Vec<Override>>, SimError> {
     if !algorithms.is_empty() {
         specs.push(format!("algorithm={}", algorithms.join(",")));
     }
-    let changed = sweep(&specs).map_err(SimError::Set)?;
-    Ok(std::iter::once(Vec::new()).chain(changed).collect())
+    let overrides = sweep(&specs).map_err(SimError::Set)?;
+    Ok(std::iter::once(Vec::new()).chain(overrides).collect())
 }
 
 /// Reads the journal of a master in `dir`.
@@ -151,9 +151,9 @@ fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandE
     for record in journal::read(dir)? {
         let (lsn, bytes) = record?;
         let event = MasterEvent::decode(&bytes);
-        let is_masters = matches!(event, Ok(MasterEvent::Opened(_) | MasterEvent::Restored(_)))
+        let is_master_journal = matches!(event, Ok(MasterEvent::Opened(_) | MasterEvent::Restored(_)))
             || run.starts > 0;
-        if !is_masters {
+        if !is_master_journal {
             return Err(not_replayable(NotReplayable::Foreman).into());
         }
         run.apply(event.map_err(|source| RecordError {
@@ -162,7 +162,8 @@ fn read_journal(dir: &Path, logged: &LoggedRun) -> Result<JournaledRun, CommandE
             source,
         })?);
     }
-    // A compacted journal may have no outcome left.
+    // Require task outcomes in the journal only if the event log has none, because compaction may
+    // have removed them all.
     if !logged.has_runs() {
         run.check_replayable().map_err(not_replayable)?;
     }

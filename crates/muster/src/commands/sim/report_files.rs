@@ -1,4 +1,4 @@
-//! Selects and writes the files of a report.
+//! The `--output`, `--csv` and `--svg` options, which write a simulation's report to files.
 
 use std::fs::{self, File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use clap::Args;
 use muster_frontend::FileError;
 use muster_report::charts::Figure;
 
-/// The files of a report. Existing files of the same names are overwritten, others are left alone.
+/// Where to write a report. Files with the same names are overwritten, and other files are kept.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ReportFiles {
     /// Write an HTML report with charts and tables
@@ -31,15 +31,16 @@ impl ReportFiles {
         }
     }
 
-    /// Whether tables are written.
+    /// Returns whether `--csv` was given.
     pub fn has_tables(&self) -> bool {
         self.csv.is_some()
     }
 
-    /// Creates the directories and opens the page's file, before a long simulation.
+    /// Creates the output directories and the HTML file, so that a bad path fails before a long
+    /// simulation.
     ///
     /// # Errors
-    /// A file cannot be written.
+    /// Fails if a path is not writable.
     pub fn prepare(&self) -> Result<(), FileError> {
         for dir in self.csv.iter().chain(&self.svg) {
             fs::create_dir_all(dir).map_err(|error| FileError::new(dir, error))?;
@@ -51,7 +52,7 @@ impl ReportFiles {
         Ok(())
     }
 
-    /// Creates an empty table that the caller writes piece by piece, if tables are written.
+    /// Creates an empty CSV file for the caller to append to. Returns `None` without `--csv`.
     ///
     /// # Errors
     /// Fails if the file cannot be created.
@@ -63,10 +64,10 @@ impl ReportFiles {
         Ok(Some((path, file)))
     }
 
-    /// Creates and writes the files that the options name.
+    /// Writes the requested files. Each closure is called only if its output was requested.
     ///
     /// # Errors
-    /// A file cannot be written.
+    /// Fails if a file cannot be written.
     pub fn write(
         &self,
         page: impl FnOnce() -> String,

@@ -1,4 +1,4 @@
-//! `muster sim run`: simulates a scenario, once or for each of several settings.
+//! `muster sim run`: simulates a scenario, either once or as a sweep over several `--set` values.
 
 use std::io::Write as _;
 
@@ -42,7 +42,7 @@ pub struct RunArgs {
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let source = ScenarioSource::find(&args.scenario)?;
     let settings = sweep(&args.set).map_err(SimError::Set)?;
-    // All scenarios are parsed before the first runs, so that an error is reported at once.
+    // Parse all scenarios before simulating any, so that errors are reported immediately.
     let mut scenarios = Vec::new();
     for set in settings {
         scenarios.push(Simulation {
@@ -65,13 +65,13 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
                 args.files.has_tables(),
             ),
         ),
-        several => {
-            let reports = simulate_sweep(args, several)?;
+        simulations => {
+            let reports = simulate_sweep(args, simulations)?;
             if args.seeds > 1 {
-                let means = means(&source.name, several, &reports)?;
+                let means = means(&source.name, simulations, &reports)?;
                 if args.json {
                     print(&(means.json() + "\n"))?;
-                } else if several.len() == 1 {
+                } else if simulations.len() == 1 {
                     print(&means.text())?;
                     args.files.write(
                         || means.page(),
@@ -81,7 +81,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
                     return Ok(ExitCode::Success);
                 }
             }
-            let settings = several
+            let settings = simulations
                 .iter()
                 .map(|simulation| simulation.set.clone())
                 .collect();
@@ -90,15 +90,15 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     }
 }
 
-/// Runs all simulations, and appends the tasks of each to `tasks.csv` if tables are written.
-fn simulate_sweep(args: &RunArgs, all: &[Simulation]) -> Result<Vec<Vec<RunReport>>, CommandError> {
+/// Runs all simulations. With `--csv`, appends each simulation's tasks to `tasks.csv`.
+fn simulate_sweep(args: &RunArgs, simulations: &[Simulation]) -> Result<Vec<Vec<RunReport>>, CommandError> {
     let repeats = Repeats {
         lists_tasks: args.files.has_tables(),
         ..Repeats::new(args.seed, args.seeds)
     };
     let mut table = args.files.create_table("tasks.csv")?;
     let mut rows = SweepTasks::default();
-    simulate_all(all, repeats, |report| {
+    simulate_all(simulations, repeats, |report| {
         if let Some((path, file)) = &mut table {
             file.write_all(rows.next_lines(report).as_bytes())
                 .map_err(|error| FileError::new(path, error))?;
@@ -107,7 +107,7 @@ fn simulate_sweep(args: &RunArgs, all: &[Simulation]) -> Result<Vec<Vec<RunRepor
     })
 }
 
-/// Returns the means over all seeds, of each setting.
+/// Averages each setting's results over all seeds.
 fn means(
     name: &str,
     settings: &[Simulation],
@@ -209,8 +209,8 @@ mod tests {
     #[test]
     fn documented_options_are_parsed() {
         let command = RunArgs::augment_args(clap::Command::new("run"));
-        let words = "run million --seed 3 --set a=1,2 --set b=4 --json -o r.html --csv c --svg s";
-        let matches = command.try_get_matches_from(words.split(' '));
+        let command_line = "run million --seed 3 --set a=1,2 --set b=4 --json -o r.html --csv c --svg s";
+        let matches = command.try_get_matches_from(command_line.split(' '));
         let args = RunArgs::from_arg_matches(&matches.expect("it is a command line"));
         let args = args.expect("it has all it needs");
         assert_eq!((args.seed, args.json), (3, true));

@@ -13,7 +13,6 @@ pub struct ShowArgs {
     name: String,
 }
 
-/// Prints the TOML.
 pub fn show(args: &ShowArgs) -> Result<ExitCode, CommandError> {
     print(shipped_scenario(&args.name)?)
 }

@@ -1,8 +1,8 @@
 //! `muster sim validate`: measures the simulator's error on this host.
 //!
-//! Each workload runs on a federation of real processes, and in the simulator with parameters measured before.
-//! Both have the same tasks, run times and files, and lose the same workers at the same times. Only the replay uses
-//! results of its real run.
+//! Each workload runs twice: on real processes, and in the simulator, which is first calibrated for
+//! this host. Both runs have the same tasks, run times and files, and lose the same workers at the
+//! same times. Only the replay workload feeds results from the real run into the simulation.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -56,16 +56,16 @@ pub struct ValidateArgs {
 
 /// Returns the values of `--workload`.
 fn workload_names() -> PossibleValuesParser {
-    let helps = [
+    let descriptions = [
         "sleeps of random lengths: scheduling, and the cost of starting a task",
         "short sleeps with inputs and outputs: files, caches, bandwidth",
         "sleeps while workers are killed and restarted: lost attempts and retries",
     ];
-    let usual = WorkloadKind::ALL
+    let basic_workloads = WorkloadKind::ALL
         .map(WorkloadKind::name)
         .into_iter()
-        .zip(helps);
-    let all = usual.chain(LimitCase::ALL.map(|(_, name, help)| (name, help)));
+        .zip(descriptions);
+    let all = basic_workloads.chain(LimitCase::ALL.map(|(_, name, help)| (name, help)));
     let all = all.chain(SiteCase::ALL.map(|case| (case.name, case.description)));
     PossibleValuesParser::new(all.map(|(name, help)| PossibleValue::new(name).help(help)))
 }
@@ -82,11 +82,11 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     if !args.json {
         print(&(host_table(&host).plain() + "\n"))?;
     }
-    let mut is_near = true;
+    let mut all_within_tolerance = true;
     let is_chosen =
         |name: &str| args.workload.is_empty() || args.workload.iter().any(|chosen| chosen == name);
     let mut report = |result: ValidationResult| {
-        is_near &= result.is_near();
+        all_within_tolerance &= result.is_near();
         print(&if args.json {
             line(&result, &host)?
         } else {
@@ -137,7 +137,7 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
             real.map_err(SystemError)?,
         )?)?;
     }
-    Ok(if is_near {
+    Ok(if all_within_tolerance {
         ExitCode::Success
     } else {
         ExitCode::Failed
@@ -178,7 +178,7 @@ fn parse(name: &str, scenario: &str) -> Result<Scenario, SimError> {
     })
 }
 
-/// Runs the tasks of a case with real processes below `dir`.
+/// Runs a case's tasks on real processes, with their state in `dir`.
 async fn run_case(
     case: LimitCase,
     dir: &Path,
@@ -196,11 +196,11 @@ async fn run_case(
     };
     let mut federation = ManyWorkers::start(dir, foremen).await?;
     federation.start_workers(MANY_WORKERS).await?;
-    // A worker makes its bulk connection last.
+    // Give the workers time to open their file transfer connections, which they do last.
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     federation.slow_master_down().map_err(SystemError)?;
     let summary = real_run::run_layers(&federation.client, "validation", &layers).await?;
-    // The simulation counts all foremen together.
+    // Omit per-link statistics, because the simulation reports only a total over all foremen.
     Ok(RunSummary {
         links: Vec::new(),
         ..summary
@@ -224,7 +224,7 @@ async fn run_and_simulate(
         }
     }
     let clock = Clock::start();
-    let begun = clock.now();
+    let start = clock.now();
     let report = model.run(&staged.tasks, args.seed);
     let report = report.map_err(|bad| SimError::Scenario {
         path: workload.kind.name().to_owned(),
@@ -236,19 +236,19 @@ async fn run_and_simulate(
         real,
         simulated: RunSummary::of_simulation(&report),
         is_saturated: false,
-        simulating_s: clock.now().since(begun).as_secs_f64(),
+        simulating_s: clock.now().since(start).as_secs_f64(),
     })
 }
 
 /// Returns a result as a line of JSON with the schema `muster.sim.validate/1`.
 fn line(result: &ValidationResult, host: &HostParameters) -> Result<String, CommandError> {
-    let of = |value: serde_json::Result<serde_json::Value>| value.map_err(JsonError);
+    let check_json = |value: serde_json::Result<serde_json::Value>| value.map_err(JsonError);
     let line = json!({
         "schema": "muster.sim.validate/1",
         "workload": result.workload,
-        "machine": of(serde_json::to_value(host))?,
-        "real": of(serde_json::to_value(&result.real))?,
-        "simulated": of(serde_json::to_value(&result.simulated))?,
+        "machine": check_json(serde_json::to_value(host))?,
+        "real": check_json(serde_json::to_value(&result.real))?,
+        "simulated": check_json(serde_json::to_value(&result.simulated))?,
         "ratio": result.ratio(),
         "error_max": result.error_max(),
         "is_near": result.is_near(),
@@ -256,5 +256,5 @@ fn line(result: &ValidationResult, host: &HostParameters) -> Result<String, Comm
     Ok(format!("{line}\n"))
 }
 
-/// More tasks would take a day.
+/// Upper limit for `--tasks`. More tasks would take a day to run.
 const TASKS_MAX: i64 = 1_000_000;

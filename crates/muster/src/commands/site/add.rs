@@ -1,4 +1,4 @@
-//! `muster site add`: sets up a site over ssh, with the code of `muster up`.
+//! `muster site add`: sets up a remote site by running the steps of `muster up` there over ssh.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +74,7 @@ pub struct AddArgs {
     options: GivenOptions,
 }
 
-/// Sets up a site, and waits until its master has it.
+/// Sets up a site, and waits until its foreman has connected to the master.
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let (site, mut record, mut master) = (
         &args.site,
@@ -82,9 +82,9 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         args.master.clone(),
     );
     let host = super::ssh_host(args.ssh.as_ref(), &record)?;
-    if let Some(earlier) = record.ssh.as_ref().filter(|earlier| **earlier != host) {
+    if let Some(previous_host) = record.ssh.as_ref().filter(|previous_host| **previous_host != host) {
         eprintln!(
-            "muster: warning: {site} was set up through {earlier}. If {host} is another cluster or account, stop the site at the first one with `muster down {site}`"
+            "muster: warning: {site} was set up through {previous_host}. If {host} is another cluster or account, stop the site at the first one with `muster down {site}`"
         );
     }
     master.project = master.project.or(record.project.clone());
@@ -102,11 +102,11 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     } else {
         Ssh::plain(&host)
     };
-    let wanted = describe_site(args, &project, &authority, has_tunnel)?;
+    let site_spec = describe_site(args, &project, &authority, has_tunnel)?;
     let mut session = Session::open(&ssh, site)?;
     refuse_unreachable(
         &host,
-        &session.ask::<Vec<Listening>>(&Request::Check(wanted.clone()))?,
+        &session.ask::<Vec<Listening>>(&Request::Check(site_spec.clone()))?,
     )?;
     if args.replica || args.standby {
         start_first_replica(&master)?;
@@ -117,7 +117,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         record.addresses.clone_from(&args.addresses);
     }
     if has_tunnel {
-        // The tunnel also tries the addresses of the record.
+        // Save the site record first, because the tunnel reads addresses from it.
         private_file::write(&SiteRecord::path(site)?, &record)?;
         print_steps([tunnel::open(
             Manager::lasting(),
@@ -127,7 +127,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     print_steps(set_up(
         args,
         &mut session,
-        wanted,
+        site_spec,
         &authority,
         &record.addresses,
     )?)?;
@@ -187,7 +187,7 @@ fn start_first_replica(master: &MasterAddressArgs) -> Result<(), CommandError> {
     if master
         .keys
         .as_ref()
-        .is_some_and(|keys| dirs::keys().is_ok_and(|own| own != *keys))
+        .is_some_and(|keys| dirs::keys().is_ok_and(|account_keys| account_keys != *keys))
     {
         return Err(SiteError::Usage(
             "with --keys, start the first replica yourself, and give --catalog".to_owned(),
@@ -201,21 +201,23 @@ fn start_first_replica(master: &MasterAddressArgs) -> Result<(), CommandError> {
     .map(drop)
 }
 
-/// Invites the site for each of its roles, and lets it start.
+/// Creates an invitation for each of the site's roles, and has the remote host join and start its
+/// services.
 fn set_up(
     args: &AddArgs,
     session: &mut Session,
-    wanted: Wanted,
+    site_spec: Wanted,
     authority: &Authority,
     addresses: &[String],
 ) -> Result<Vec<Step>, CommandError> {
     let location = args.master.location();
-    let (mut replicas, others) = token_addresses(&location, addresses)?;
+    let (mut replicas, other_addresses) = token_addresses(&location, addresses)?;
     if replicas.is_empty() && (args.replica || args.standby) {
-        // Otherwise the new replica would found a second catalog.
+        // Always give the site the existing replicas' addresses. Otherwise, its replica would
+        // create a second catalog.
         replicas = token_addresses(&location, &[])?.0;
     }
-    if replicas.is_empty() && others.is_empty() {
+    if replicas.is_empty() && other_addresses.is_empty() {
         return Err(SiteError::Usage(
             "no master of yours runs on this host: start one, or give --address ADDR:PORT"
                 .to_owned(),
@@ -224,15 +226,15 @@ fn set_up(
     }
     let (mut tokens, mut by_role) = (Vec::new(), Vec::new());
     for invitation in invitations(args) {
-        let token = authority.invite(&invitation, 1, &replicas, &others)?;
+        let token = authority.invite(&invitation, 1, &replicas, &other_addresses)?;
         by_role.push((
             format!("{}/{}", invitation.site, invitation.role.as_str()),
             token.to_string(),
         ));
         tokens.push(token);
     }
-    let answer = session.ask(&Request::SetUp(wanted, by_role));
-    // The site uses no token for a role that it has already.
+    let answer = session.ask(&Request::SetUp(site_spec, by_role));
+    // Withdraw all tokens, because the site leaves a token unused if it already has that role.
     tokens
         .iter()
         .try_for_each(|token| authority.withdraw(token))?;
@@ -245,13 +247,13 @@ fn wait_until_complete(
     master: &MasterAddressArgs,
 ) -> Result<(), CommandError> {
     let (site, location) = (&args.site, master.location());
-    let failed = |text: &str| {
+    let setup_error = |text: &str| {
         SiteError::Failed(format!(
             "{text}. `muster net check --all`, here or on that host, names the step that fails"
         ))
     };
     primary::wait_for_site(&location, site).map_err(|_| {
-        failed(&match primary::status(&location) {
+        setup_error(&match primary::status(&location) {
 Some(_) => "the foreman has not connected yet; if a firewall allows only ssh, add --tunnel".to_owned(),
 None => format!("the project {} does not answer: start it with `muster up`, or choose another with --project", location.name().unwrap_or_default()),
 })
@@ -264,7 +266,7 @@ None => format!("the project {} does not answer: start it with `muster up`, or c
                 .then_some(())
         };
         wait_for("the replica to catch up", Span::secs(60), has_voter)
-            .ok_or_else(|| failed("the replica has no vote yet"))?;
+            .ok_or_else(|| setup_error("the replica has no vote yet"))?;
     }
     if args.standby {
         warn_of_other_standbys(authority, site, &location)?;
@@ -275,7 +277,7 @@ None => format!("the project {} does not answer: start it with `muster up`, or c
             )?])?;
         }
         if !primary::wait_for_standby(&location) {
-            return Err(failed("the standby is not in sync yet").into());
+            return Err(setup_error("the standby is not in sync yet").into());
         }
     }
     Ok(())
@@ -283,7 +285,7 @@ None => format!("the project {} does not answer: start it with `muster up`, or c
 
 /// Returns an invitation for each role of the host.
 fn invitations(args: &AddArgs) -> Vec<Invitation> {
-    let of_site = |role| Invitation {
+    let invitation_for = |role| Invitation {
         role,
         site: args.site.clone(),
         name: None,
@@ -292,16 +294,16 @@ fn invitations(args: &AddArgs) -> Vec<Invitation> {
     let standby = Invitation {
         site: "home".to_owned(),
         name: Some(standby_name(&args.site)),
-        ..of_site(Role::Master)
+        ..invitation_for(Role::Master)
     };
-    let further = [
-        args.replica.then(|| of_site(Role::Catalog)),
+    let optional = [
+        args.replica.then(|| invitation_for(Role::Catalog)),
         args.standby.then_some(standby),
     ];
     Vec::from_iter(
-        [of_site(Role::Foreman)]
+        [invitation_for(Role::Foreman)]
             .into_iter()
-            .chain(further.into_iter().flatten()),
+            .chain(optional.into_iter().flatten()),
     )
 }
 

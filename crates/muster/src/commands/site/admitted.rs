@@ -1,4 +1,5 @@
-//! Says whom a site's rules admit and exclude, so that an operator notices a rule that matches nobody.
+//! Lists the projects and people that a site's rules admit and exclude, so that an operator notices
+//! a rule that matches nobody.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,19 +29,19 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
             .map(|(account, _)| account.person.clone()),
     );
 
-    let (served, budgets) = (&rules.site.people, &rules.site.budgets);
+    let (people_rules, budgets) = (&rules.site.people, &rules.site.budgets);
     let mut lines = vec![
         split("projects", &projects, |project| {
             rules.projects.allow_project(project)
         }),
         split("people", &people, |person| {
-            served.allow_person(Some(person))
+            people_rules.allow_person(Some(person))
         }),
     ];
-    let named_people = served
+    let named_people = people_rules
         .served
         .iter()
-        .chain(&served.banned)
+        .chain(&people_rules.banned)
         .chain(budgets.iter().flat_map(|budget| &budget.person));
     let named_projects = budgets.iter().flat_map(|budget| &budget.project);
     let unknown = named_people
@@ -62,7 +63,7 @@ pub(super) fn describe(dir: &Path, rules: &ForemanRules) -> String {
         .collect()
 }
 
-fn split(what: &str, names: &BTreeSet<String>, admits: impl Fn(&str) -> bool) -> String {
+fn split(label: &str, names: &BTreeSet<String>, admits: impl Fn(&str) -> bool) -> String {
     let [admitted, excluded] = [true, false].map(|is_admitted| {
         let names = Vec::from_iter(
             names
@@ -76,7 +77,7 @@ fn split(what: &str, names: &BTreeSet<String>, admits: impl Fn(&str) -> bool) ->
             names.join(", ")
         }
     });
-    format!("Known {what} admitted: {admitted}; excluded: {excluded}")
+    format!("Known {label} admitted: {admitted}; excluded: {excluded}")
 }
 
 fn describe_budget(budget: &Budget, usage: &UsageTable) -> String {

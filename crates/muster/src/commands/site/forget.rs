@@ -20,7 +20,8 @@ pub struct ForgetArgs {
     master: MasterAddressArgs,
 }
 
-/// Forgets a site that is lost.
+/// Removes a lost site from the master. Fails if the site is connected or may still deliver
+/// results.
 pub fn forget(args: &ForgetArgs) -> Result<ExitCode, CommandError> {
     let name = &args.site;
     let is_lost = |status: StatusReply| {

@@ -1,8 +1,11 @@
 //! `muster site remove`: takes a site out of the federation without losing anything.
 //!
-//! All checks run before anything is changed. The steps then run in dependency order: collecting
-//! results needs the foreman and the tunnel, a primary needs the catalog to drop its standby, and a
-//! replica must vote on its own removal. Each step is idempotent.
+//! All checks run before anything is changed, and each step is idempotent. The order of the steps
+//! matters:
+//!
+//! - Collecting results needs the site's foreman and ssh tunnel.
+//! - A primary master needs the catalog to drop its standby.
+//! - A catalog replica must still be running to vote on its own removal.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +53,6 @@ pub struct RemoveArgs {
     master: MasterAddressArgs,
 }
 
-/// Removes a site.
 pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let (site, master) = (&args.site, &args.master);
     let (authority, record) = (
@@ -86,7 +88,8 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
         move_primaries(args, session)?;
         if !args.force {
             session.ask::<()>(&Request::Drain)?;
-            // The drain may have taken days.
+            // Check again, because the drain can take days and a standby may have taken over
+            // meanwhile.
             move_primaries(args, session)?;
         }
     }
@@ -98,7 +101,7 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     drop(session);
     if let (Some(service), Some(host)) = (tunnel::find(site), &record.ssh) {
         tunnel::remove(&service)?;
-        // Another site may use the same login.
+        // Close the shared ssh connection only if no other site uses the same login.
         if SiteRecord::all()?
             .iter()
             .all(|(name, other)| name == site || other.ssh != record.ssh)
@@ -120,7 +123,8 @@ pub fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     print(&format!("{site} is removed, and its key is revoked.\n"))
 }
 
-/// Logs in at the site, and reopens its tunnel if that is down, because the results need it.
+/// Logs in at the site. If the site uses an ssh tunnel, reopens it so that results can still be
+/// collected.
 fn log_in(args: &RemoveArgs, record: &SiteRecord) -> Result<Session, CommandError> {
     let (site, host) = (&args.site, super::ssh_host(args.ssh.as_ref(), record)?);
     let Some(service) = tunnel::find(site) else {
@@ -155,7 +159,7 @@ fn move_primaries(args: &RemoveArgs, session: &mut Session) -> Result<(), Comman
         })
         .ok_or_else(|| refuse(&project))?;
     }
-    // Now that each project has a primary, the site knows whether that is its own master.
+    // List the standbys again. Only now that each project has a primary is `is_primary` reliable.
     for Standby {
         project,
         is_primary,
@@ -214,12 +218,12 @@ fn deny_standbys(
 
 fn forget(site: &str, projects: &[MasterAddressArgs]) {
     for project in projects {
-        let forgotten = project.with_client(async |client| {
+        let result = project.with_client(async |client| {
             client.forget_site(site.to_owned()).await?;
-            // The answer shows that the master has read the request.
+            // Wait for a reply, which proves that the master has processed the request above.
             Ok(client.status().await?)
         });
-        if let Err(error) = forgotten {
+        if let Err(error) = result {
             eprintln!(
                 "muster: warning: a project still lists the site ({error}); `muster site forget {site}` removes it"
             );

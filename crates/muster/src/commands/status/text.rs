@@ -1,4 +1,4 @@
-//! The text of `muster status`: progress, failures, why tasks wait, workers, and notes.
+//! Formats the human-readable output of `muster status`.
 //!
 //! Keep the parts that scripts parse: the lines `tasks`, `total` and `failed`, the words `in sync`,
 //! and the number before ` attempts`, which must appear only once.
@@ -88,9 +88,9 @@ fn headline(live: &LiveProject) -> String {
         format!("{name}: no tasks yet")
     } else {
         let percent = u128::from(tasks.accounted) * 100 / u128::from(tasks.submitted);
-        let all = counted(count(tasks.submitted), "task");
+        let total = counted(count(tasks.submitted), "task");
         format!(
-            "{name}: {} of {all} finished ({percent} %)",
+            "{name}: {} of {total} finished ({percent} %)",
             count(tasks.accounted)
         )
     }
@@ -113,17 +113,17 @@ fn describe_failed(live: &LiveProject) -> Option<String> {
             status.failed
         ));
     }
-    let which = if failed == status.phases().failed {
+    let qualifier = if failed == status.phases().failed {
         ""
     } else {
         " that can run again"
     };
     (failed > 0).then(|| {
-        format!("{failed}{which}; muster status --tasks failed lists them, muster retry submits them again")
+        format!("{failed}{qualifier}; muster status --tasks failed lists them, muster retry submits them again")
     })
 }
 
-/// Returns a line for each of the largest groups of equal failures.
+/// Returns a line for each of the largest groups of similar failures.
 fn describe_failures(live: &LiveProject) -> Vec<String> {
     let lines = live
         .failures
@@ -165,12 +165,12 @@ fn describe_failures(live: &LiveProject) -> Vec<String> {
 /// first.
 fn describe_waits(live: &LiveProject) -> Vec<String> {
     let phases = live.phases();
-    let is_turn = |queue: &WaitingQueue| match queue.reason.wait() {
+    let only_needs_slot = |queue: &WaitingQueue| match queue.reason.wait() {
         Some((_, wait)) => wait.cause.is_turn() && wait.pool_notes.is_empty(),
         None => !queue.is_blocked,
     };
     let mut groups: Vec<(u64, &WaitingQueue)> = Vec::new();
-    for queue in live.overview.queues.iter().filter(|queue| !is_turn(queue)) {
+    for queue in live.overview.queues.iter().filter(|queue| !only_needs_slot(queue)) {
         let wait_of = |queue: &WaitingQueue| queue.reason.wait().map(|(_, wait)| wait.clone());
         let wait = wait_of(queue);
         match (groups.iter_mut()).find(|(_, first)| wait.is_some() && wait_of(first) == wait) {
@@ -191,15 +191,16 @@ fn describe_waits(live: &LiveProject) -> Vec<String> {
                 None => format!("{}: {}", counted(count(*tasks), "task"), queue.reason),
             }),
     );
-    // If no worker is busy, the remaining tasks are not waiting for a slot, and a note gives the
-    // cause, such as a restart. A master with wire version 8 reports no reasons at all.
+    // Say that the remaining tasks wait for a slot only if tasks are running. Otherwise, a note
+    // gives the real cause, such as a restart. Also skip a master with wire version 8, which
+    // reports no reasons.
     let is_busy =
         phases.running > 0 && live.status.can_progress() && live.status.activity.is_some();
-    let in_turn = phases.queued.saturating_sub(explained);
-    if in_turn > 0 && is_busy {
+    let waiting_for_slot = phases.queued.saturating_sub(explained);
+    if waiting_for_slot > 0 && is_busy {
         lines.push(format!(
             "{}: queued for a free slot",
-            counted(count(in_turn), "task")
+            counted(count(waiting_for_slot), "task")
         ));
     }
     if phases.waiting > 0 {
@@ -219,7 +220,7 @@ fn name_tasks(tasks: u64, first: muster_proto::TaskId) -> String {
     }
 }
 
-/// Says how often tasks went back to their queue, for each cause.
+/// Returns a line for each cause of lost attempts, with its count.
 fn describe_losses(status: &StatusReply) -> Vec<String> {
     let losses = status.losses.iter().filter(|(_, times)| *times > 0);
     let lines = losses.map(|(name, times)| {
@@ -230,14 +231,14 @@ fn describe_losses(status: &StatusReply) -> Vec<String> {
 }
 
 fn describe_workers(sites: &[SiteActivity]) -> String {
-    let sum = |of: fn(&SiteActivity) -> u64| sites.iter().map(of).fold(0, u64::saturating_add);
+    let sum = |field: fn(&SiteActivity) -> u64| sites.iter().map(field).fold(0, u64::saturating_add);
     let cores = |milli: u64| milli as f64 / 1e3;
     let gpus = match sum(|site| site.gpus_milli) {
         0 => String::new(),
-        all => format!(
+        total => format!(
             ", and {} of {}",
             cores(sum(|site| site.used_gpus_milli)),
-            counted(cores(all), "GPU")
+            counted(cores(total), "GPU")
         ),
     };
     match sum(|site| site.workers) {
@@ -251,7 +252,8 @@ fn describe_workers(sites: &[SiteActivity]) -> String {
     }
 }
 
-/// Says how long each site could continue without the master. Sites with the same answer share a line.
+/// Describes each site's reserve: the work that it could continue without the master. Sites with
+/// the same description share a line.
 fn describe_reserves(status: &StatusReply) -> Vec<String> {
     let mut sites: std::collections::BTreeMap<String, Vec<&str>> = Default::default();
     for reserve in &status.reserves {
@@ -262,7 +264,7 @@ fn describe_reserves(status: &StatusReply) -> Vec<String> {
     }
     let lines = sites
         .iter()
-        .map(|(answer, sites)| format!("{}: {answer}", sites.join(", ")));
+        .map(|(description, sites)| format!("{}: {description}", sites.join(", ")));
     std::collections::BTreeSet::from_iter(lines)
         .into_iter()
         .collect()
@@ -270,7 +272,7 @@ fn describe_reserves(status: &StatusReply) -> Vec<String> {
 
 fn describe_protection(status: &StatusReply) -> Vec<String> {
     let lines = (status.protection.iter())
-        .map(|(means, workers)| format!("{}: {}", counted(workers, "worker"), means.describe()));
+        .map(|(mechanism, workers)| format!("{}: {}", counted(workers, "worker"), mechanism.describe()));
     lines.collect()
 }
 
@@ -278,15 +280,15 @@ fn describe_protection(status: &StatusReply) -> Vec<String> {
 /// are in use, and cores otherwise.
 fn warn_of_idle(status: &StatusReply) -> Option<String> {
     let (sites, phases) = (&status.activity.as_ref()?.sites, status.phases());
-    let sum = |of: fn(&SiteActivity) -> u64| {
+    let sum = |field: fn(&SiteActivity) -> u64| {
         sites
             .iter()
             .filter(|site| !site.is_silent)
-            .map(of)
+            .map(field)
             .fold(0, u64::saturating_add)
             .div_ceil(1_000)
     };
-    let (granted, used, what, other) = match sum(|site| site.used_gpus_milli) {
+    let (granted, used, resource, other_resources) = match sum(|site| site.used_gpus_milli) {
         0 => (
             sum(|site| site.cores_milli),
             sum(|site| site.used_cores_milli),
@@ -297,7 +299,7 @@ fn warn_of_idle(status: &StatusReply) -> Option<String> {
     };
     let is_explained = status.problems().any(|problem| problem.kind.is_fault);
     (!is_explained && phases.queued > 0 && used > 0 && phases.staging == 0 && used <= granted / 2).then(|| {
-        format!("{} of {granted} {what} idle while tasks are queued: the workers may lack {other}, or a limit such as -j or a pool's --cores applies", granted - used)
+        format!("{} of {granted} {resource} idle while tasks are queued: the workers may lack {other_resources}, or a limit such as -j or a pool's --cores applies", granted - used)
     })
 }
 
@@ -373,9 +375,9 @@ fn site_table(sites: &[SiteStatus]) -> String {
     table.to_string()
 }
 
-/// Groups of failures that are shown. `muster report` has all.
+/// Maximum number of failure groups shown. `muster report` shows them all.
 const FAILURE_GROUPS_MAX: usize = 3;
-/// Characters of a failed task's last line of standard error.
+/// Maximum length of a failed task's error message, and of its command.
 const MESSAGE_CHARS_MAX: usize = 120;
 
 #[cfg(test)]
@@ -416,7 +418,7 @@ mod tests {
 
     #[test]
     fn details_are_shown_on_request_and_scripts_keep_their_lines() {
-        let with = |is_verbose, has_invited_people| {
+        let render = |is_verbose, has_invited_people| {
             describe(
                 &project(),
                 Details {
@@ -426,7 +428,7 @@ mod tests {
             )
         };
 
-        let plain = with(false, false);
+        let plain = render(false, false);
 
         assert!(
             plain.starts_with("p: 10 of 50 tasks finished (20 %)\ntasks  35 queued, "),
@@ -445,8 +447,8 @@ mod tests {
             !plain.contains("epoch") && !plain.contains("keys"),
             "{plain}"
         );
-        assert!(with(false, true).contains("keys   2 workers: "));
-        assert!(with(true, false).contains("epoch  3") && with(true, false).contains("keys"));
+        assert!(render(false, true).contains("keys   2 workers: "));
+        assert!(render(true, false).contains("epoch  3") && render(true, false).contains("keys"));
     }
 
     fn project() -> LiveProject {

@@ -1,4 +1,5 @@
-//! `work_queue_factory`: starts workers on demand, on this host or as batch jobs.
+//! `work_queue_factory`: starts workers for one manager (Work Queue's term for a master) on demand,
+//! on this host or as batch jobs.
 
 use std::fs::{self};
 use std::io;
@@ -52,7 +53,7 @@ pub struct WorkQueueFactoryArgs {
     /// Exit when standard input is closed.
     #[arg(long, hide = true)]
     pub(super) end_with_input: bool,
-    /// Let each batch job ask for what its task needs.
+    /// Size each batch job for the task that it will run.
     #[arg(long, hide = true)]
     pub(super) fit_tasks: bool,
     /// Counted resource of each worker in a batch job.
@@ -79,7 +80,7 @@ pub struct WorkQueueFactoryArgs {
     /// HOST:PORT of the catalog
     #[arg(long, value_name = "ADDRESS", env = "MUSTER_CATALOG")]
     catalog: Option<String>,
-    /// Options for debugging.
+    /// Debug options that are accepted for compatibility and ignored.
     #[arg(
         short = 'd',
         long = "debug",
@@ -99,7 +100,7 @@ pub struct WorkQueueFactoryArgs {
     _ignored_flags: u8,
 }
 
-/// The options that may change while it runs: the number and the size of the workers, and its end.
+/// Options that the configuration file can change while the factory runs.
 #[derive(Args, Clone, Debug)]
 pub(super) struct FactorySizes {
     /// Minimum number of workers
@@ -135,13 +136,13 @@ pub(super) struct FactorySizes {
 }
 
 /// Runs workers until the factory is stopped or `--factory-timeout` passes without tasks.
-pub fn factory(given: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
-    let system = BatchSystem::named(&given.batch_type).unwrap_or_else(|| {
+pub fn factory(cli_args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
+    let system = BatchSystem::named(&cli_args.batch_type).unwrap_or_else(|| {
         exit_with_usage("-T must be local, slurm, sge, pbs or condor; `muster pool add command` covers other systems")
     });
-    let args = given
+    let args = cli_args
         .with_file()?
-        .unwrap_or_else(|refusal| exit_with_usage(&refusal));
+        .unwrap_or_else(|message| exit_with_usage(&message));
     if args.manager.address().is_none() && args.manager.name.is_none() {
         exit_with_usage("give HOST PORT, or the manager's name by -M");
     }
@@ -168,8 +169,8 @@ pub fn factory(given: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
         let mut interrupt = Interrupt::listen()?;
         tokio::select! {
             () = interrupt.received() => Ok(()),
-            ended = input_ended(), if given.end_with_input => ended,
-            ended = follow(given, args, &system, &mut pool) => ended,
+            ended = input_ended(), if cli_args.end_with_input => ended,
+            ended = follow(cli_args, args, &system, &mut pool) => ended,
         }
     });
     pool.map_or(Ok(()), FactoryPool::remove)?;
@@ -186,12 +187,12 @@ impl WorkQueueFactoryArgs {
         Ok(apply_file(self, path, &contents).map(Self::with_extra_options))
     }
 
-    /// Applies `--extra-options`. The pool has to know what its workers offer, so it cannot just
-    /// pass them on.
+    /// Merges `--extra-options` into the options. They are parsed instead of passed through,
+    /// because the pool must know its workers' resources.
     fn with_extra_options(mut self) -> WorkQueueFactoryArgs {
         let line = self.extra_options.join(" ");
-        let words = shlex::split(&line).unwrap_or_else(|| vec![line]);
-        for option in words.chunk_by(|_, next| !next.starts_with('-')) {
+        let arguments = shlex::split(&line).unwrap_or_else(|| vec![line]);
+        for option in arguments.chunk_by(|_, next| !next.starts_with('-')) {
             let Ok(offer) = WorkerOffer::try_parse_from([&String::new()].into_iter().chain(option))
             else {
                 self.without_effect.push(option.join(" "));
@@ -214,20 +215,20 @@ impl WorkQueueFactoryArgs {
 /// Polls the configuration file and the manager. Replaces the pool if the manager's address
 /// changes.
 async fn follow(
-    given: &WorkQueueFactoryArgs,
+    cli_args: &WorkQueueFactoryArgs,
     mut args: WorkQueueFactoryArgs,
     system: &BatchSystem,
     pool: &mut Option<FactoryPool>,
 ) -> Result<(), CommandError> {
-    let (clock, mut told) = (Clock::start(), Vec::new());
-    let mut busy_at = clock.now();
+    let (clock, mut reported_problems) = (Clock::start(), Vec::new());
+    let mut last_busy_at = clock.now();
     while args
         .sizes
         .factory_timeout
-        .is_none_or(|timeout| timeout == 0.0 || clock.now().since(busy_at).as_secs_f64() < timeout)
+        .is_none_or(|timeout| timeout == 0.0 || clock.now().since(last_busy_at).as_secs_f64() < timeout)
     {
         let mut problems = Vec::new();
-        match given
+        match cli_args
             .with_file()
             .unwrap_or_else(|error| Err(error.to_string()))
         {
@@ -243,22 +244,22 @@ async fn follow(
                     None => *pool = Some(FactoryPool::start(&args, system, address, tasks).await?),
                 }
                 if tasks > 0 {
-                    busy_at = clock.now();
+                    last_busy_at = clock.now();
                 }
             }
             Err(error) => problems.push(format!("{error}; retrying every second")),
         }
-        for problem in problems.iter().filter(|problem| !told.contains(*problem)) {
+        for problem in problems.iter().filter(|problem| !reported_problems.contains(*problem)) {
             eprintln!("muster: {}", escape_control(problem));
         }
-        told = problems;
+        reported_problems = problems;
         tokio::time::sleep(INTERVAL).await;
     }
     eprintln!("muster: the factory exits, because there were no tasks within --factory-timeout");
     Ok(())
 }
 
-/// Returns the manager's present address, and the number of its open tasks.
+/// Returns the manager's current address and its number of unfinished tasks.
 async fn ask_manager(args: &WorkQueueFactoryArgs) -> Result<(SocketAddr, u64), CommandError> {
     let mut location = args.manager.location(None)?;
     // Try without a catalog first, because a local manager needs none and an old launch script may
@@ -287,7 +288,7 @@ fn parse_variable(text: &str) -> Result<(String, String), &'static str> {
         .ok_or("expected NAME=VALUE")
 }
 
-/// Waits until standard input, a pipe, is closed by the program that has started this one.
+/// Waits until the parent process closes the pipe on standard input.
 async fn input_ended() -> Result<(), CommandError> {
     let input = io::stdin().as_fd().try_clone_to_owned();
     let input = input.and_then(Receiver::from_owned_fd);

@@ -28,20 +28,21 @@ pub(super) fn apply_file(
         .ok_or_else(|| format!("{} must have one object in braces", path.display()))?;
     let mut args = args.clone();
     for (name, value) in fields.iter().filter(|(_, value)| !value.is_null()) {
-        set(&mut args, name, value).map_err(|wanted| {
-            format!("{}: {name} must be {wanted}, not {value}", path.display())
+        set(&mut args, name, value).map_err(|expected| {
+            format!("{}: {name} must be {expected}, not {value}", path.display())
         })?;
     }
     Ok(args)
 }
 
-/// Sets one option. As in Work Queue, unknown names are ignored, and -1 means that no size is set.
+/// Sets one option, or returns a description of the expected value. As in Work Queue, unknown names
+/// are ignored and -1 means unset.
 fn set(args: &mut WorkQueueFactoryArgs, name: &str, value: &Value) -> Result<(), &'static str> {
     let number = value
         .as_f64()
         .filter(|number| *number >= 0.0)
         .ok_or("a number of 0 or more, without quotes");
-    let whole = number.and_then(|number| {
+    let integer = number.and_then(|number| {
         (number.fract() == 0.0)
             .then_some(number as u64)
             .ok_or("a whole number")
@@ -49,15 +50,15 @@ fn set(args: &mut WorkQueueFactoryArgs, name: &str, value: &Value) -> Result<(),
     let optional = if value.as_i64() == Some(-1) {
         Ok(None)
     } else {
-        whole.map(Some)
+        integer.map(Some)
     };
     let (text, sizes) = (
         value.as_str().map(str::to_owned).ok_or("a quoted string"),
         &mut args.sizes,
     );
     match name {
-        "min-workers" => sizes.min_workers = whole?,
-        "max-workers" => sizes.max_workers = whole?,
+        "min-workers" => sizes.min_workers = integer?,
+        "max-workers" => sizes.max_workers = integer?,
         "workers-per-cycle" => sizes.workers_per_cycle = optional?.unwrap_or(0),
         "cores" => sizes.cores = optional?.unwrap_or(sizes.cores),
         "memory" => sizes.memory = optional?,

@@ -1,4 +1,5 @@
-//! The pool in which `work_queue_factory` keeps the workers of one manager, on this host or in batch jobs.
+//! Translates the options of `work_queue_factory` into a Muster pool, which starts workers on this
+//! host or in batch jobs.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -37,7 +38,7 @@ pub(super) struct FactoryPool {
 }
 
 impl FactoryPool {
-    /// Refuses batch options with which a pool cannot work.
+    /// Validates the batch system options.
     pub fn check(args: &WorkQueueFactoryArgs, system: &BatchSystem) -> Result<(), CommandError> {
         let checked = definition(args, system.clone(), "0").check_options();
         Ok(checked.map_err(|refusal| SystemError(std::io::Error::other(refusal)))?)
@@ -57,14 +58,14 @@ impl FactoryPool {
                 "work-queue-factory-{}",
                 rustix::process::geteuid().as_raw()
             )),
-            // The home directory is more likely than the temporary directory to be shared with
-            // nodes.
+            // Use the state directory, because compute nodes are more likely to share it than the
+            // temporary directory.
             None => dirs::state()?.join("factories"),
         };
-        let failed = |source| FileError::new(&base, source);
+        let to_file_error = |source| FileError::new(&base, source);
         let scratch = std::path::absolute(&base)
             .and_then(|base| Scratch::create(&base, Cleanup::Remove))
-            .map_err(failed)?;
+            .map_err(to_file_error)?;
         let lock = is_local.then(|| {
             File::create(scratch.path().join(LOCK)).and_then(|file| file.lock().map(|()| file))
         });
@@ -97,10 +98,10 @@ impl FactoryPool {
         let dir = PoolDir::new(&parent.pools, &definition.name);
         dir.define(&definition)?;
         let is_over = Arc::new(AtomicBool::new(false));
-        let (lock, ends) = (lock.transpose().map_err(failed)?, Arc::clone(&is_over));
+        let (lock, stop_flag) = (lock.transpose().map_err(to_file_error)?, Arc::clone(&is_over));
         spawn_thread(move || {
             keep_pools(&parent, ClientLink::default(), || {
-                ends.load(Ordering::Relaxed)
+                stop_flag.load(Ordering::Relaxed)
             })
         });
         Ok(FactoryPool {
@@ -119,24 +120,25 @@ impl FactoryPool {
         args: &WorkQueueFactoryArgs,
         tasks: u64,
     ) -> Result<Option<String>, CommandError> {
-        let wanted = definition(args, self.definition.system.clone(), &self.definition.id);
-        let wanted = adapt_to_host(wanted, args, self.scratch.path(), tasks);
-        if wanted != self.definition {
-            self.dir.define(&wanted)?;
-            self.definition = wanted;
+        let new_definition = definition(args, self.definition.system.clone(), &self.definition.id);
+        let new_definition = adapt_to_host(new_definition, args, self.scratch.path(), tasks);
+        if new_definition != self.definition {
+            self.dir.define(&new_definition)?;
+            self.definition = new_definition;
         }
         let pool = self.dir.state().unwrap_or_default();
         if let Some(reason) = pool
             .final_refusal()
             .filter(|_| args.end_with_input && pool.jobs.is_empty())
         {
-            // No user can resume this pool, and its workflow would wait for ever.
+            // A workflow started this factory, so no user can resume the pool. Fail instead of
+            // letting the workflow wait forever.
             return Err(SystemError(std::io::Error::other(reason)).into());
         }
-        // Tasks meant for a workflow's other factories need a resource that only their workers
-        // have.
-        let is_for_other = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
-        Ok((!pool.misfit.is_empty() && !is_for_other)
+        // Do not warn about tasks meant for the workflow's other factories. They request a resource
+        // that only those factories' workers have.
+        let is_for_other_factory = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
+        Ok((!pool.misfit.is_empty() && !is_for_other_factory)
             .then(|| format!("no job is submitted for some tasks: {}", pool.misfit)))
     }
 
@@ -176,12 +178,12 @@ fn adapt_to_host(
     if args.sizes.cores == 0 {
         pool.cores_milli = Some(muster_node::host::cores().saturating_mul(1_000));
     }
-    if let Some(each) = args.sizes.tasks_per_worker.filter(|each| *each > 0) {
-        let wanted = u32::try_from(tasks.div_ceil(each)).unwrap_or(u32::MAX);
-        pool.max_workers = wanted.clamp(pool.min_workers, pool.max_workers);
+    if let Some(tasks_per_worker) = args.sizes.tasks_per_worker.filter(|tasks_per_worker| *tasks_per_worker > 0) {
+        let needed_workers = u32::try_from(tasks.div_ceil(tasks_per_worker)).unwrap_or(u32::MAX);
+        pool.max_workers = needed_workers.clamp(pool.min_workers, pool.max_workers);
     }
-    // A wrapper and the log may have relative paths.
-    let here = quote(
+    // Start workers in the current directory, because the wrapper and log paths may be relative.
+    let current_dir = quote(
         &std::env::current_dir()
             .unwrap_or_default()
             .to_string_lossy(),
@@ -191,7 +193,7 @@ fn adapt_to_host(
         .as_ref()
         .map(|path| format!("2>> {}", quote(&path.to_string_lossy())));
     pool.wrap = Some(format!(
-        "cd {here}; {} {}",
+        "cd {current_dir}; {} {}",
         log.unwrap_or_default(),
         pool.wrap.unwrap_or_default()
     ));
@@ -224,7 +226,7 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
             .iter()
             .map(|(name, value)| format!("export {name}={}", quote(value))),
     );
-    let usual_idle_s = if args.fit_tasks {
+    let default_idle_s = if args.fit_tasks {
         FITTED_IDLE_S
     } else {
         IDLE_S
@@ -239,7 +241,7 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
         }),
         idle_ms: sizes
             .timeout
-            .unwrap_or(usual_idle_s)
+            .unwrap_or(default_idle_s)
             .max(1)
             .saturating_mul(1_000),
         asks_for_time: args.fit_tasks,
@@ -259,13 +261,13 @@ fn definition(args: &WorkQueueFactoryArgs, system: BatchSystem, id: &str) -> Def
 /// Replaces a manager's loopback address with this host's external address, if the manager answers
 /// there.
 async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
-    let everywhere = any_address(address.port());
-    let known = advertised_addresses(everywhere, &[]).into_iter().next();
-    let Some(outside) = known.and_then(|known| known.parse().ok()) else {
+    let wildcard = any_address(address.port());
+    let advertised = advertised_addresses(wildcard, &[]).into_iter().next();
+    let Some(external) = advertised.and_then(|advertised| advertised.parse().ok()) else {
         return address;
     };
-    if address.ip().is_loopback() && connect(outside, Role::Master, keys).await.is_ok() {
-        outside
+    if address.ip().is_loopback() && connect(external, Role::Master, keys).await.is_ok() {
+        external
     } else {
         address
     }

@@ -1,4 +1,5 @@
-//! `work_queue_status`: prints the status of managers in Work Queue's table format.
+//! `work_queue_status`: prints the status of masters, which Work Queue calls managers, in Work
+//! Queue's table format.
 
 use std::time::Duration;
 
@@ -35,10 +36,10 @@ pub struct WorkQueueStatusArgs {
     /// Give up after this many seconds
     #[arg(short = 't', long, value_name = "SECONDS", default_value_t = 30)]
     timeout: u64,
-    /// Refused: the tasks of a master are shown by other commands.
+    /// Not supported; use `muster status --tasks`.
     #[arg(short = 'T', long, short_alias = 'A', aliases = ["able-workers", "categories"], hide = true)]
     tasks: bool,
-    /// The usual table, under its other names.
+    /// Accepted for compatibility; these options all select the default table.
     #[arg(short = 'Q', long = "statistics", short_alias = 'R', aliases = ["resources", "capacity"], hide = true)]
     _queues: bool,
     /// Options that are accepted for compatibility and ignored.
@@ -91,7 +92,7 @@ fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandE
     if location.address.is_some() || location.project.is_some() {
         return Ok(vec![location]);
     }
-    let of_project = |project| MasterLocation {
+    let location_for = |project| MasterLocation {
         project: Some(project),
         ..location.clone()
     };
@@ -101,7 +102,7 @@ fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandE
     ));
     projects.sort();
     projects.dedup();
-    Ok(projects.into_iter().map(of_project).collect())
+    Ok(projects.into_iter().map(location_for).collect())
 }
 
 fn ask(location: &MasterLocation, timeout: Duration) -> Result<StatusReply, CommandError> {
@@ -114,13 +115,13 @@ fn ask(location: &MasterLocation, timeout: Duration) -> Result<StatusReply, Comm
 }
 
 fn manager_json((name, status): &(String, StatusReply)) -> Value {
-    let mut told = status_json::status(Some(name), status);
-    if let Some(fields) = told.as_object_mut() {
+    let mut document = status_json::status(Some(name), status);
+    if let Some(fields) = document.as_object_mut() {
         for field in ["name", "address"] {
             fields.insert(field.to_owned(), json!(name));
         }
     }
-    told
+    document
 }
 
 fn manager_table(managers: &[(String, StatusReply)]) -> String {

@@ -95,7 +95,7 @@ pub struct WorkQueueWorkerArgs {
     _ignored_flags: u8,
 }
 
-// The options of a worker that a factory accepts in `--extra-options` too.
+// Resource options, which `work_queue_factory` also accepts in `--extra-options`.
 #[derive(Parser, Debug)]
 #[command(args_override_self = true)]
 pub(super) struct WorkerOffer {
@@ -127,18 +127,18 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
     if let Some(keys) = args.manager.keys()? {
         command.args(["--keys", &keys]);
     }
-    let whole = |option: &str, value: Option<u64>, unit: &str| {
+    let size_option = |option: &str, value: Option<u64>, unit: &str| {
         value.map(|value| [format!("--{option}"), format!("{value}{unit}")])
     };
     let sizes = [
-        whole(
+        size_option(
             "cores",
             args.offer.cores.filter(|cores| *cores > 0).map(u64::from),
             "",
         ),
-        whole("memory", args.offer.memory.filter(|size| *size > 0), "M"),
-        whole("disk", args.offer.disk.filter(|size| *size > 0), "M"),
-        whole(
+        size_option("memory", args.offer.memory.filter(|size| *size > 0), "M"),
+        size_option("disk", args.offer.disk.filter(|size| *size > 0), "M"),
+        size_option(
             "gpus",
             args.offer.gpus.and_then(|gpus| u64::try_from(gpus).ok()),
             "",
@@ -192,8 +192,8 @@ fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
     if let Some(catalog) =
         catalog.filter(|catalog| !catalog.is_empty() && !skip_foreign_catalog(catalog))
     {
-        let words = ["--catalog", &catalog, "--project", name];
-        return words.map(str::to_owned).into();
+        let arguments = ["--catalog", &catalog, "--project", name];
+        return arguments.map(str::to_owned).into();
     }
     if !muster_proto::peer::is_name(name) {
         exit_with_usage(
@@ -203,10 +203,10 @@ fn parent(args: &WorkQueueWorkerArgs) -> Vec<String> {
     vec![format!("--manager-name={name}")]
 }
 
-/// Returns whether `address` is a catalog of Work Queue, and warns if it is. That catalog answers
-/// HTTP on its port, and Muster's managers do not register there.
+/// Returns whether `address` is an original Work Queue catalog, and prints a warning if so, because
+/// Muster's masters do not register there. It is recognised by its HTTP `Server` header.
 fn skip_foreign_catalog(address: &str) -> bool {
-    let ask = |address| {
+    let probe = |address| {
         let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
         stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
         stream.write_all(b"GET /query.json HTTP/1.0\r\n\r\n")?;
@@ -220,7 +220,7 @@ fn skip_foreign_catalog(address: &str) -> bool {
         .to_socket_addrs()
         .into_iter()
         .flatten()
-        .flat_map(ask);
+        .flat_map(probe);
     let is_foreign = answers.any(|head| head.contains("Server: catalog_server"));
     if is_foreign {
         eprintln!(
@@ -235,7 +235,7 @@ fn open_log(path: &Path) -> Result<File, CommandError> {
     Ok(file.map_err(|source| FileError::new(path, source))?)
 }
 
-/// Parses a time; 0 for none.
+/// Parses a duration, where 0 means no timeout.
 fn parse_timeout(text: &str) -> Result<Span, String> {
     match text.parse::<f64>() {
         Ok(0.0) => Ok(Span::ZERO),
@@ -243,7 +243,7 @@ fn parse_timeout(text: &str) -> Result<Span, String> {
     }
 }
 
-/// Parses a number of cores; 0 for all.
+/// Parses a number of cores. `all` becomes 0.
 fn parse_cores(text: &str) -> Result<u32, String> {
     match text {
         "all" => Ok(0),

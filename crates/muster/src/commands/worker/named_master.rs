@@ -13,7 +13,8 @@ use muster_transport::keys::block_on;
 use muster_transport::runtime::limits::spawn_thread;
 use tokio::sync::watch;
 
-/// Looks the name up every second, as a user's command would, for as long as the worker runs.
+/// Resolves the project `name` once a second in a background thread, and returns a source of its
+/// current address.
 pub fn follow(name: &str, keys: PathBuf) -> ParentSource {
     let location = MasterLocation {
         project: Some(name.to_owned()),
@@ -22,12 +23,12 @@ pub fn follow(name: &str, keys: PathBuf) -> ParentSource {
     };
     let (sender, parents) = watch::channel(Vec::new());
     spawn_thread(move || {
-        let mut has_waited = false;
+        let mut has_printed_notice = false;
         while !sender.is_closed() {
             if let Ok(Ok(address)) = block_on(location.address()) {
-                let found = vec![Parent::at(address, &[Role::Master])];
-                sender.send_if_modified(|known| std::mem::replace(known, found.clone()) != found);
-            } else if !std::mem::replace(&mut has_waited, true) {
+                let current = vec![Parent::at(address, &[Role::Master])];
+                sender.send_if_modified(|previous| std::mem::replace(previous, current.clone()) != current);
+            } else if !std::mem::replace(&mut has_printed_notice, true) {
                 eprintln!(
                     "muster: waiting for the manager {}",
                     location.project.as_deref().unwrap_or_default()

@@ -30,18 +30,19 @@ pub fn exit_after(
     });
 }
 
-/// Sends SIGTERM to this process at `ends`.
-pub fn exit_at(clock: Clock, ends: Time) {
+/// Sends SIGTERM to this process at `deadline`.
+pub fn exit_at(clock: Clock, deadline: Time) {
     spawn_thread(move || {
-        while clock.now() < ends {
-            thread::sleep(clock.until(ends));
+        while clock.now() < deadline {
+            thread::sleep(clock.until(deadline));
         }
         exit();
     });
 }
 
-/// Sends SIGTERM to this process when a file is no longer locked. The worker then keeps a shared
-/// lock until it has exited, so that the file's owner can wait for that.
+/// Sends SIGTERM to this process once the exclusive lock on `path` is released. The worker then
+/// holds a shared lock, so that the file's owner can wait for the worker to exit by locking it
+/// again.
 pub fn exit_when_unlocked(path: std::path::PathBuf) {
     spawn_thread(move || {
         if let Ok(file) = fs::File::open(path) {
@@ -56,7 +57,7 @@ pub fn exit_when_unlocked(path: std::path::PathBuf) {
 }
 
 fn exit() {
-    // Nothing is left to do if that fails.
+    // Ignore a failure, because there is no fallback.
     kill_process(getpid(), Signal::TERM).ok();
 }
 
@@ -76,9 +77,9 @@ fn children_of(pid: Pid) -> Vec<Pid> {
     let lists =
         threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok());
     let parse = |list: String| -> Vec<Pid> {
-        let words = list.split_ascii_whitespace();
-        words
-            .filter_map(|word| Pid::from_raw(word.parse().ok()?))
+        let pids = list.split_ascii_whitespace();
+        pids
+            .filter_map(|text| Pid::from_raw(text.parse().ok()?))
             .collect()
     };
     lists.flat_map(parse).collect()

@@ -42,16 +42,16 @@ fn replay_uses_recorded_run_times_or_the_mean() {
         cores: None,
     };
     let report = simulate(&run, workers, &[]).expect("a scenario");
-    // Successes of 2 s and 4 s, a 6 s task that fails twice, and two unmeasured tasks at the mean
-    // of 4 s. The cancelled task is left out.
-    let wanted = 2.0 + 4.0 + 2.0 * 6.0 + 2.0 * 4.0;
+    // The single worker runs two successful tasks (2 s and 4 s), a 6 s task that fails twice, and
+    // two unmeasured tasks at the mean of 4 s. The cancelled task is left out.
+    let expected = 2.0 + 4.0 + 2.0 * 6.0 + 2.0 * 4.0;
     assert_eq!(
         (report.submitted, report.received, report.failed),
         (5, 4, 1)
     );
     assert!(
-        (wanted..wanted + 2.0).contains(&report.makespan_s),
-        "{wanted} s, not {}",
+        (expected..expected + 2.0).contains(&report.makespan_s),
+        "{expected} s, not {}",
         report.makespan_s
     );
 }
@@ -63,14 +63,14 @@ fn replay_applies_worker_and_policy_overrides() {
         workers_per_site: None,
         cores: Some(4),
     };
-    let makespan = |key: &str, value: &str| {
+    let simulate_with = |key: &str, value: &str| {
         let set = [(key.to_owned(), value.to_owned())];
         simulate(&run, workers, &set).expect("a scenario")
     };
-    let patient = makespan("retries", "0");
-    assert_eq!(patient.assigned, 5, "nothing is tried again");
-    assert!(patient.makespan_s < 9.0, "{}", patient.makespan_s);
-    assert_eq!(makespan("algorithm", "worst").received, 4);
+    let without_retries = simulate_with("retries", "0");
+    assert_eq!(without_retries.assigned, 5, "nothing is tried again");
+    assert!(without_retries.makespan_s < 9.0, "{}", without_retries.makespan_s);
+    assert_eq!(simulate_with("algorithm", "worst").received, 4);
     let bad = simulate(
         &run,
         workers,
@@ -89,7 +89,7 @@ fn a_journal_on_disk_is_read_and_others_are_refused() {
     };
     let run = read("whole", &events()).expect("a history");
     assert_eq!(run.ran().count(), 3);
-    for (name, events, why) in [
+    for (name, events, message) in [
         ("unmeasured", &events()[..2], "no task has run"),
         ("empty", &events()[..1], "no tasks were submitted"),
         ("foreman", &events()[1..], "a foreman's journal"),
@@ -99,7 +99,7 @@ fn a_journal_on_disk_is_read_and_others_are_refused() {
             (error.code(), error.exit_code()),
             ("MU0607", ExitCode::Usage)
         );
-        assert!(error.to_string().contains(why), "{error}");
+        assert!(error.to_string().contains(message), "{error}");
     }
 }
 
@@ -175,9 +175,9 @@ fn events() -> Vec<MasterEvent> {
             ..RunResult::without_run(worker.to_owned(), result)
         }),
     };
-    let outcome = |task, attempts, check| Outcome {
+    let outcome = |task, attempts, kind| Outcome {
         task: TaskId(task),
-        kind: check,
+        kind,
         attempts,
         site: "campus".into(),
         output_dir: None,
