@@ -16,17 +16,18 @@ fn each_node_of_a_job_runs_tasks_with_the_variables_of_the_command() {
         let Some(job) = Job::start_or_skip(system) else {
             return;
         };
-        // Each task ends only when all three run, and each node has one core.
+        // Each task waits until all three have started. With one core per node, this forces them
+        // onto different nodes.
         let task = r#"echo >> "$HOST/starts"
             until [ $(wc -l < "$HOST/starts") = 3 ]; do sleep 0.1; done; echo "${NODE:-n0} $STUDY" # {}"#;
 
-        let ran = job
+        let result = job
             .run(&["--all-nodes", "--array", "1-3", "--", "sh", "-c", task])
             .ended_with(0);
 
-        let lines = BTreeSet::from_iter(ran.stdout.lines());
-        assert_eq!(lines, ["n0 fold", "n1 fold", "n2 fold"].into(), "{ran:?}");
-        assert!(ran.stderr.contains("workers on 3 nodes"), "{ran:?}");
+        let lines = BTreeSet::from_iter(result.stdout.lines());
+        assert_eq!(lines, ["n0 fold", "n1 fold", "n2 fold"].into(), "{result:?}");
+        assert!(result.stderr.contains("workers on 3 nodes"), "{result:?}");
         job.assert_nothing_is_left();
     }
 }
@@ -39,11 +40,11 @@ fn tasks_in_place_have_the_variables_of_the_command_and_obey_jobs() {
         };
         let task = "mkdir alone && sleep 0.2 && rmdir alone && echo {} $STUDY $GIVEN";
         let options = "--all-nodes --in-place --jobs 1 --keep-order --env GIVEN=too --array 1-3 --";
-        let words = Vec::from_iter(options.split(' ').chain(["sh", "-c", task]));
+        let args = Vec::from_iter(options.split(' ').chain(["sh", "-c", task]));
 
-        let ran = job.run(&words).ended_with(0);
+        let result = job.run(&args).ended_with(0);
 
-        assert_eq!(ran.stdout, "1 fold too\n2 fold too\n3 fold too\n");
+        assert_eq!(result.stdout, "1 fold too\n2 fold too\n3 fold too\n");
     }
 }
 
@@ -54,11 +55,11 @@ fn without_the_option_a_job_of_several_nodes_gets_a_warning() {
             return;
         };
 
-        let ran = job.run(&["true"]).ended_with(0);
+        let result = job.run(&["true"]).ended_with(0);
 
         assert!(
-            ran.stderr.contains("has 3 nodes") && ran.stderr.contains("--all-nodes"),
-            "{ran:?}"
+            result.stderr.contains("has 3 nodes") && result.stderr.contains("--all-nodes"),
+            "{result:?}"
         );
     }
 }
@@ -84,7 +85,8 @@ fn a_run_that_cannot_use_the_nodes_ends_with_the_reason() {
 
 #[test]
 fn a_run_whose_workers_have_all_ended_does_not_wait() {
-    // The launcher ends the workers, as at the job's time limit. A task may not signal them.
+    // Have the launcher kill the workers, as at the job's time limit, because a task is not allowed
+    // to signal them.
     let script = r#"while [ "${1#--}" != "$1" ]; do shift; done
 for n in 0 1 2; do SLURM_NODEID=$n "$@" & workers="$workers $!"; done
 until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;
@@ -93,16 +95,16 @@ until [ -e "$HOST/started" ]; do sleep 0.1; done; kill $workers; wait"#;
     };
     let task = r#"touch "$HOST/started"; sleep 600"#;
 
-    let ran = job
+    let result = job
         .run(&["--all-nodes", "--", "sh", "-c", task])
         .ended_with(1)
         .reported("MU0203");
 
-    assert!(ran.stderr.contains("--resume"), "{ran:?}");
+    assert!(result.stderr.contains("--resume"), "{result:?}");
     job.assert_nothing_is_left();
 }
 
-/// A job of three nodes with one core each.
+/// A mock batch job with three one-core nodes.
 struct Job {
     host: Host,
     system: System,
@@ -116,8 +118,8 @@ impl Job {
         Some(Job { host, system })
     }
 
-    fn run(&self, words: &[&str]) -> Ran {
-        let mut command = self.host.fixture.muster(&[&["run"], words].concat());
+    fn run(&self, args: &[&str]) -> Ran {
+        let mut command = self.host.fixture.muster(&[&["run"], args].concat());
         let variables = self.system.variables.split(' ');
         command.envs(variables.filter_map(|assignment| assignment.split_once('=')));
         command.env("STUDY", "fold");

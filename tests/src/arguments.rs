@@ -11,7 +11,7 @@ use crate::wait::SOON;
 /// Returns arguments made of random bytes or random shell metacharacters, and known edge cases.
 fn arguments(seed: u64) -> Vec<Vec<u8>> {
     let mut rng = Rng::new(seed);
-    let signs = b"'\"$`\\ \n\t-{}()*?[]~!#&|;<>a%";
+    let metacharacters = b"'\"$`\\ \n\t-{}()*?[]~!#&|;<>a%";
     let mut arguments = Vec::new();
     for _ in 0..50 {
         let length = 1 + rng.below(20);
@@ -19,11 +19,11 @@ fn arguments(seed: u64) -> Vec<Vec<u8>> {
         bytes.iter_mut().for_each(|byte| *byte = (*byte).max(1));
         let shell = bytes
             .iter()
-            .map(|byte| signs[usize::from(*byte) % signs.len()]);
+            .map(|byte| metacharacters[usize::from(*byte) % metacharacters.len()]);
         arguments.push(shell.collect());
         arguments.push(bytes);
     }
-    let known = [
+    let edge_cases = [
         "-n",
         "--",
         "{}",
@@ -33,7 +33,7 @@ fn arguments(seed: u64) -> Vec<Vec<u8>> {
         "\n",
         "\u{ee00}\u{ef41}",
     ];
-    arguments.extend(known.map(|argument| argument.as_bytes().to_vec()));
+    arguments.extend(edge_cases.map(|argument| argument.as_bytes().to_vec()));
     arguments.push(b"caf\xe9".to_vec());
     arguments
 }

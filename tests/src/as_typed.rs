@@ -1,4 +1,5 @@
-//! U1: a command line behaves as in bash, and missing or discarded files are reported.
+//! Tests that a command gives the same result as when typed in bash, or else that Muster reports
+//! the difference, such as a missing or discarded file (guarantee U1).
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -11,22 +12,22 @@ use crate::wait::SOON;
 #[test]
 fn u1_a_line_runs_in_bash_unless_another_shell_is_chosen() {
     let fixture = Fixture::new();
-    let printed = |line: &str| quiet(typed(&fixture, &format!("muster run -q -k {line}")));
-    let by_sh = |text: &str| typed(&fixture, &format!("/bin/sh -c {text}")).stdout;
+    let stdout_of = |line: &str| quiet(typed(&fixture, &format!("muster run -q -k {line}")));
+    let sh_stdout = |text: &str| typed(&fixture, &format!("/bin/sh -c {text}")).stdout;
 
     assert_eq!(
-        printed("'[[ {} ]] && echo {}{1,2}' ::: 'a b'"),
+        stdout_of("'[[ {} ]] && echo {}{1,2}' ::: 'a b'"),
         "a b1 a b2\n"
     );
     assert_eq!(
-        printed("--env 'N={}' 'echo $N{1,2} {}{3,4}' ::: a"),
+        stdout_of("--env 'N={}' 'echo $N{1,2} {}{3,4}' ::: a"),
         "a3 a4\n"
     );
-    assert_eq!(printed(r#"'echo "a\tb"'"#), by_sh(r#"'echo "a\tb"'"#));
-    assert_eq!(printed(r#"--shell bash 'echo "a\tb"'"#), "a\\tb\n");
-    assert_eq!(printed("--shell sh 'echo $0'"), "sh\n");
-    assert_eq!(printed("sh -c 'echo $0'"), "sh\n");
-    assert_eq!(printed("{} ::: 'echo {1..2}' true"), "1 2\n");
+    assert_eq!(stdout_of(r#"'echo "a\tb"'"#), sh_stdout(r#"'echo "a\tb"'"#));
+    assert_eq!(stdout_of(r#"--shell bash 'echo "a\tb"'"#), "a\\tb\n");
+    assert_eq!(stdout_of("--shell sh 'echo $0'"), "sh\n");
+    assert_eq!(stdout_of("sh -c 'echo $0'"), "sh\n");
+    assert_eq!(stdout_of("{} ::: 'echo {1..2}' true"), "1 2\n");
     let function = "f() { echo \"<$1>\"; }; export -f f; muster run -q f ::: 'a b'";
     assert_eq!(quiet(typed(&fixture, function)), "<a b>\n");
     let strict = "muster run -q --shell 'bash -o pipefail' 'false | true'";
@@ -43,22 +44,22 @@ fn u1_a_worker_without_bash_runs_the_line_in_sh_and_is_named() {
     let path = format!("--env PATH={}", fixture.path("bin").display());
 
     for command in ["run -q --on lab", "submit --project lab --wait"] {
-        let ran = typed(
+        let result = typed(
             &fixture,
             &format!("muster {command} {path} 'echo $0 {{}}' ::: a b"),
         )
         .ended_with(0);
         assert!(
-            ran.stdout.contains("sh a\n") && !ran.stdout.contains("bash"),
-            "{ran:?}"
+            result.stdout.contains("sh a\n") && !result.stdout.contains("bash"),
+            "{result:?}"
         );
         assert_eq!(
-            ran.stderr.matches("2 tasks ran in sh").count(),
+            result.stderr.matches("2 tasks ran in sh").count(),
             1,
-            "{ran:?}"
+            "{result:?}"
         );
-        let ran = typed(&fixture, &format!("muster {command} 'echo $0'"));
-        assert!(quiet(ran).ends_with("bash\n"));
+        let result = typed(&fixture, &format!("muster {command} 'echo $0'"));
+        assert!(quiet(result).ends_with("bash\n"));
     }
 }
 
@@ -72,28 +73,28 @@ fn a_job_log_from_before_lines_ran_in_bash_is_resumed() {
         format!("{header}\n1\tw\t0\t0\t0\t0\t0\t0\t{logged}\n"),
     );
 
-    let ran = typed(
+    let result = typed(
         &fixture,
         "muster run -q --resume --joblog log 'echo {}' ::: 'a b' c",
     );
 
-    assert_eq!(quiet(ran), "c\n");
+    assert_eq!(quiet(result), "c\n");
 }
 
 #[test]
 fn u1_processes_that_outlive_a_task_are_named_and_a_process_substitution_ends() {
     let fixture = Fixture::new();
-    let ran = typed(&fixture, "muster run 'sleep 1000 & echo {}' ::: a b").ended_with(0);
+    let result = typed(&fixture, "muster run 'sleep 1000 & echo {}' ::: a b").ended_with(0);
     assert!(
-        ran.stderr
+        result.stderr
             .contains("2 tasks left background processes running, which were killed: sleep;"),
-        "{ran:?}"
+        "{result:?}"
     );
 
     let line = "muster run --grace 5m --output copy 'echo x | tee >(sleep 1; cat > copy)'";
-    let ran = typed(&fixture, line).ended_with(0);
+    let result = typed(&fixture, line).ended_with(0);
     assert_eq!(
-        (fixture.read("copy").as_str(), ran.stderr.contains("killed")),
+        (fixture.read("copy").as_str(), result.stderr.contains("killed")),
         ("x\n", false)
     );
 }
@@ -111,28 +112,28 @@ fn u1_wildcards_send_what_they_match_except_outputs() {
     ] {
         fixture.write(name, "x\n");
     }
-    let printed = |line: &str| quiet(typed(&fixture, &format!("muster run -q -k {line}")));
+    let stdout_of = |line: &str| quiet(typed(&fixture, &format!("muster run -q -k {line}")));
 
     for _ in 0..2 {
-        printed("--output {}.all 'n=$(cat {}* | wc -l); echo $n > {}.all' ::: s1 s2");
+        stdout_of("--output {}.all 'n=$(cat {}* | wc -l); echo $n > {}.all' ::: s1 s2");
         assert_eq!(
             [fixture.read("s1.all"), fixture.read("s2.all")],
             ["2\n", "1\n"]
         );
     }
     assert_eq!(
-        printed("--output '*.fq' 'cat {}_L*.fq | wc -l; touch {}.new.fq' ::: s1"),
+        stdout_of("--output '*.fq' 'cat {}_L*.fq | wc -l; touch {}.new.fq' ::: s1"),
         "2\n"
     );
-    assert_eq!(printed("'cat ../up/*.fq* | wc -l'"), "3\n");
+    assert_eq!(stdout_of("'cat ../up/*.fq* | wc -l'"), "3\n");
     assert_eq!(
-        printed("'cat {=s/R1/R2/=} {}.? | wc -l' ::: $PWD/../up/m_R1.fq"),
+        stdout_of("'cat {=s/R1/R2/=} {}.? | wc -l' ::: $PWD/../up/m_R1.fq"),
         "2\n"
     );
-    let shown =
-        printed("--dry-run --files --output {}.all --output-dir out 'cat {}_* > {}.all' ::: s2");
+    let dry_run =
+        stdout_of("--dry-run --files --output {}.all --output-dir out 'cat {}_* > {}.all' ::: s2");
     assert_eq!(
-        shown,
+        dry_run,
         "bash -c 'cat s2_* > s2.all'\n  # sent: s2_L1.fq\n  # returned: s2.all to out/\n"
     );
 }
@@ -165,7 +166,7 @@ fn u1_names_that_edits_and_variables_compute_mean_the_files_of_this_host() {
 
         assert_eq!(run(""), run("--in-place"), "{line}");
     }
-    for (line, warned) in [
+    for (line, warning) in [
         (
             "'basename {//}' ::: ../tumor/p.bam",
             "do not give its directory",
@@ -193,8 +194,8 @@ fn u1_names_that_edits_and_variables_compute_mean_the_files_of_this_host() {
             "add --output 'raw/*'",
         ),
     ] {
-        let ran = typed(&fixture, &format!("muster run -q {line}")).ended_with(0);
-        assert!(ran.stderr.contains(warned), "{ran:?}");
+        let result = typed(&fixture, &format!("muster run -q {line}")).ended_with(0);
+        assert!(result.stderr.contains(warning), "{result:?}");
     }
 }
 
@@ -226,7 +227,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
         "hidden.sh",
         "echo reading data >&2; cat 'my conf.ini' INCAR",
     );
-    for (line, named, wanted) in [
+    for (line, mentioned, expected) in [
         (
             "'sh index.sh ref.fa | wc -l'",
             "ref.fa.bwt, ref.fa.txt",
@@ -259,7 +260,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
     ] {
         let first = typed(&fixture, &format!("muster run -q {line}")).ended_with(0);
         assert!(
-            first.stderr.contains(named) && first.stdout != wanted,
+            first.stderr.contains(mentioned) && first.stdout != expected,
             "{first:?}"
         );
 
@@ -267,7 +268,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
             typed(&fixture, &format!("muster run -q {} {line}", hint(&first))).ended_with(0);
 
         assert!(
-            second.stdout == wanted && !second.stderr.contains("warning"),
+            second.stdout == expected && !second.stderr.contains("warning"),
             "{second:?}"
         );
     }
@@ -275,7 +276,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
 
 #[test]
 fn u1_the_hint_about_dropped_files_brings_them_back() {
-    for (line, wanted) in [
+    for (line, expected) in [
         (
             "mkdir -p results; touch results/{}.json {}.log",
             ["results/b.json", "a.log"],
@@ -296,7 +297,7 @@ fn u1_the_hint_about_dropped_files_brings_them_back() {
 
         assert!(!second.stderr.contains("add --"), "{second:?}");
         assert!(
-            wanted.iter().all(|name| fixture.work().join(name).exists()),
+            expected.iter().all(|name| fixture.work().join(name).exists()),
             "{first:?}"
         );
     }
@@ -312,9 +313,9 @@ fn u1_wait_names_a_file_that_a_submitted_task_has_lacked() {
     fixture.write("step.sh", "echo reading $1 >&2; cat settings.ini; true");
     typed(&fixture, "muster submit --project lab sh step.sh ::: a.txt").ended_with(0);
 
-    let ran = typed(&fixture, "mkdir other; cd other; muster wait --project lab").ended_with(0);
+    let result = typed(&fixture, "mkdir other; cd other; muster wait --project lab").ended_with(0);
 
-    assert_eq!(hint(&ran), "--input 'settings.ini'");
+    assert_eq!(hint(&result), "--input 'settings.ini'");
     let line = "K=31 muster submit --on lab --wait";
     assert_eq!(
         hint(&typed(&fixture, &format!("{line} 'echo $K'"))),
@@ -340,10 +341,10 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
         ("./simulat", "./simulat", "./simulate"),
         ("simulate", "simulate", "./simulate"),
     ] {
-        let ran = typed(&fixture, &format!("muster run -q --array 1-30 {command}")).ended_with(1);
+        let result = typed(&fixture, &format!("muster run -q --array 1-30 {command}")).ended_with(1);
 
-        let [line] = Vec::from_iter(ran.stderr.lines())[..] else {
-            panic!("{ran:?}");
+        let [line] = Vec::from_iter(result.stderr.lines())[..] else {
+            panic!("{result:?}");
         };
         assert!(
             line.contains(&format!(" tasks 1-30: {name}: command not found on ")),
@@ -359,47 +360,48 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
 #[test]
 fn u1_a_pipe_is_read_or_warned_of() {
     let fixture = Fixture::new();
-    // The data is in the pipe before Muster starts, and the shell reads one byte at a time.
-    let piped = |line: &str| {
+    // `read` waits for the data and consumes only the first line, so the second line is in the pipe
+    // before Muster starts.
+    let run_with_pipe = |line: &str| {
         typed(
             &fixture,
             &format!("printf 'x\\na,b\\n' | {{ read -r; muster run -q {line}; }}"),
         )
     };
 
-    assert_eq!(quiet(piped("--colsep , echo {2}")), "b\n");
-    assert_eq!(quiet(piped("echo :::: -")), "a,b\n");
+    assert_eq!(quiet(run_with_pipe("--colsep , echo {2}")), "b\n");
+    assert_eq!(quiet(run_with_pipe("echo :::: -")), "a,b\n");
     assert!(
-        piped("echo")
+        run_with_pipe("echo")
             .ended_with(0)
             .stderr
             .contains("pipe with data")
     );
 }
 
-/// Runs a line in bash, which finds the program under test as `muster`.
+/// Runs a command line in bash, with `muster` bound to the executable under test.
 fn typed(fixture: &Fixture, line: &str) -> Ran {
     let mut command = script(fixture, r#"exec bash --norc -c "$LINE""#);
     command.env("LINE", format!(r#"muster() {{ "$MUSTER" "$@"; }}; {line}"#));
     finished(command, SOON)
 }
 
-/// Returns the standard output of a command that has succeeded without a warning.
-fn quiet(ran: Ran) -> String {
-    let mut said = ran.stderr.lines();
+/// Asserts that a command succeeded without warnings, and returns its standard output.
+fn quiet(result: Ran) -> String {
+    let mut stderr_lines = result.stderr.lines();
     assert!(
-        ran.code == Some(0) && said.all(|line| line.starts_with(" Tasks run in sandboxes")),
-        "{ran:?}"
+        result.code == Some(0) && stderr_lines.all(|line| line.starts_with(" Tasks run in sandboxes")),
+        "{result:?}"
     );
-    ran.stdout
+    result.stdout
 }
 
-/// Returns the options that a message says to add.
-fn hint(ran: &Ran) -> &str {
-    let (_, options) = ran
+/// Extracts the options from a hint such as "add --input FILE" on standard error.
+fn hint(result: &Ran) -> &str {
+    let (_, options) = result
         .stderr
         .split_once(" add ")
-        .unwrap_or_else(|| panic!("{ran:?}"));
+        .unwrap_or_else(|| panic!("{result:?}"));
     let line = options.lines().next().unwrap_or_default();
     line.trim_end_matches(" or --in-place")
 }

@@ -1,4 +1,4 @@
-//! `muster master backup` and `restore`.
+//! Tests `muster master backup` and `restore`.
 
 use std::fs;
 
@@ -24,23 +24,23 @@ fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history()
     owner.write("input", "of the open task\n");
     owner.output("submit --input input cat input");
 
-    let written = owner.run("master backup file --json").ended_with(0).json();
+    let backup_summary = owner.run("master backup file --json").ended_with(0).json();
     owner.output("submit true");
     master.kill();
     fs::remove_dir_all(owner.master_dir("p")).unwrap();
-    let said = owner.output("master restore file");
+    let restore_output = owner.output("master restore file");
 
     assert_eq!(
-        ["submitted", "open", "undelivered", "files"].map(|field| &written[field]),
+        ["submitted", "open", "undelivered", "files"].map(|field| &backup_summary[field]),
         [3, 1, 1, 2]
     );
     assert!(
-        said.contains("3 submitted, the last is 3; 1 open, 2 ended, 1 with undelivered results"),
-        "{said}"
+        restore_output.contains("3 submitted, the last is 3; 1 open, 2 ended, 1 with undelivered results"),
+        "{restore_output}"
     );
     let master = owner.start(
         "restored",
-        said.rsplit_once("with: muster ").unwrap().1.trim(),
+        restore_output.rsplit_once("with: muster ").unwrap().1.trim(),
     );
     let _worker = owner.start("fresh", format!("worker {}", master.address));
     assert_eq!(owner.output("wait 2"), "");
@@ -58,8 +58,9 @@ fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history()
 
 #[test]
 fn a_result_that_comes_again_after_a_restore_replaces_no_newer_file() {
-    // `run` leaves no record of its submit on this computer.
-    for (submit, take) in [("submit", Some("wait 1")), ("run --on p", None)] {
+    // Test both commands, because `run` does not record its submit on this computer as `submit`
+    // does.
+    for (submit, wait_command) in [("submit", Some("wait 1")), ("run --on p", None)] {
         let hosts = Hosts::new();
         let owner = hosts.host("owner");
         let mut master = owner.start("p", "master --project p");
@@ -72,7 +73,7 @@ fn a_result_that_comes_again_after_a_restore_replaces_no_newer_file() {
         owner.output("master backup file");
         let mut worker = owner.start("worker", format!("worker {}", master.address));
         first.finish(LONG).ended_with(0);
-        take.map(|line| owner.output(line));
+        wait_command.map(|line| owner.output(line));
         owner.output(format!("submit --wait {outputs} {}", write("new")));
         worker.stop();
         master.kill();
@@ -100,7 +101,7 @@ fn a_damaged_backup_is_refused_and_no_other_file_or_state_is_replaced() {
     owner.output("submit --input input true");
     owner.output("master backup file");
     owner.output("master backup file");
-    let whole = fs::read(owner.home.join("file")).unwrap();
+    let backup = fs::read(owner.home.join("file")).unwrap();
 
     owner.run("master backup input").ended_with(1);
     assert_eq!(fs::metadata(owner.home.join("input")).unwrap().len(), 4_000);
@@ -114,13 +115,13 @@ fn a_damaged_backup_is_refused_and_no_other_file_or_state_is_replaced() {
     owner
         .run("master restore file --project q --state-dir new")
         .ended_with(1);
-    let changed = |at: usize| [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat();
-    let places = (0..whole.len())
-        .step_by(whole.len() / 12)
-        .chain([whole.len() - 1]);
-    for damaged in places
-        .flat_map(|at| [changed(at), whole[..at].to_vec()])
-        .chain([whole.repeat(2)])
+    let flip_byte = |offset: usize| [&backup[..offset], &[!backup[offset]], &backup[offset + 1..]].concat();
+    let offsets = (0..backup.len())
+        .step_by(backup.len() / 12)
+        .chain([backup.len() - 1]);
+    for damaged in offsets
+        .flat_map(|offset| [flip_byte(offset), backup[..offset].to_vec()])
+        .chain([backup.repeat(2)])
     {
         fs::write(owner.home.join("damaged"), damaged).unwrap();
 

@@ -1,4 +1,5 @@
-//! Runs the scenarios of `tests/network/campaign.py`: updates, budgets and the list of problems.
+//! Runs the scenarios in `tests/network/campaign.py`, which cover `muster update`, site budgets and
+//! problem reporting.
 
 use crate::far_campuses::run_story;
 

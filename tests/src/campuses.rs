@@ -1,4 +1,5 @@
-//! Hosts and people join a federation, and their access is revoked.
+//! Tests federations with several sites and people: joining by invitation, revocation, roles, site
+//! rules, and data that stays at a site.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +9,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran};
 use crate::wait::{LONG, SOON, until, until_true};
 
-/// A federation with a master.
+/// The host that owns the federation and issues invitations.
 struct Home {
     fixture: Fixture,
 }
@@ -48,8 +49,8 @@ fn a_campus_joins_and_is_shut_out() {
     assert!(joined.ended_with(0).stdout.contains("nd/foreman/nd"));
     home.use_token("nd").ended_with(0);
     let line = format!("join --keys {} --token-file nd.token", home.keys("other"));
-    let again = home.fixture.run(line, SOON).ended_with(1);
-    assert!(again.stderr.contains("used already"), "{}", again.stderr);
+    let reused = home.fixture.run(line, SOON).ended_with(1);
+    assert!(reused.stderr.contains("used already"), "{}", reused.stderr);
 
     let keys = home.keys("nd");
     let line = format!("foreman --site nd --name nd --keys {keys}");
@@ -61,8 +62,8 @@ fn a_campus_joins_and_is_shut_out() {
     for n in 1..=20 {
         home.fixture.write(&n.to_string(), format!("input {n}\n"));
     }
-    let ran = home.fixture.run(tasks, LONG).ended_with(0);
-    assert_eq!(ran.stdout.matches("input").count(), 20);
+    let result = home.fixture.run(tasks, LONG).ended_with(0);
+    assert_eq!(result.stdout.matches("input").count(), 20);
     // The site's keys may read the status, but may not submit tasks.
     let status = format!("status --master {address} --keys {keys}");
     home.fixture.run(&*status, SOON).ended_with(0);
@@ -74,7 +75,7 @@ fn a_campus_joins_and_is_shut_out() {
         refused.stderr
     );
 
-    let words = [
+    let args = [
         "key",
         "revoke",
         "nd",
@@ -83,7 +84,7 @@ fn a_campus_joins_and_is_shut_out() {
         "--project",
         "p",
     ];
-    home.fixture.run(&words[..], SOON).ended_with(0);
+    home.fixture.run(&args[..], SOON).ended_with(0);
     until("its links end", SOON, || {
         let status = home.fixture.status("--project p");
         status["links"]
@@ -141,22 +142,22 @@ fn secrets_are_in_their_files_only() {
     );
     let _worker = Daemon::mute(&home.fixture, "worker", line);
     let token = home.fixture.read("nd.token");
-    let seen = home
+    let task_environment = home
         .fixture
         .run("submit --project p --wait -- env", LONG)
         .ended_with(0)
         .stdout;
     assert!(
-        seen.contains("PATH=") && !seen.contains(token.trim()),
-        "{seen}"
+        task_environment.contains("PATH=") && !task_environment.contains(token.trim()),
+        "{task_environment}"
     );
     let processes = fs::read_dir("/proc").expect("it is mounted").flatten();
-    let words = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
-    let words: Vec<String> = words
-        .map(|words| String::from_utf8_lossy(&words).replace('\0', " "))
+    let args = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
+    let args: Vec<String> = args
+        .map(|args| String::from_utf8_lossy(&args).replace('\0', " "))
         .collect();
-    let words = words.join("\n");
-    assert!(words.contains("foreman --site nd") && !words.contains(token.trim()));
+    let args = args.join("\n");
+    assert!(args.contains("foreman --site nd") && !args.contains(token.trim()));
     fs::remove_file(home.fixture.work().join("nd.token")).expect("it is there");
     let files = files_below(&home.fixture.path(""));
     let contains = |contents: &[u8], text: &str| {
@@ -164,8 +165,8 @@ fn secrets_are_in_their_files_only() {
             .windows(text.len())
             .any(|part| part == text.as_bytes())
     };
-    let own = fs::read_to_string(home.fixture.path("nd/identity.pem")).expect("its keys");
-    let key = own.split("PRIVATE KEY-----\n").nth(1).expect("a key");
+    let identity_pem = fs::read_to_string(home.fixture.path("nd/identity.pem")).expect("its keys");
+    let key = identity_pem.split("PRIVATE KEY-----\n").nth(1).expect("a key");
     let key = key.lines().next().expect("a line");
     let mut with_key: Vec<&str> = Vec::new();
     for (path, contents) in &files {
@@ -173,8 +174,8 @@ fn secrets_are_in_their_files_only() {
         if contains(contents, key) {
             with_key.push(path);
         }
-        let signs = path.ends_with("authority.key");
-        assert_eq!(path.contains("/keys/authority.key"), signs, "{path}");
+        let is_signing_key = path.ends_with("authority.key");
+        assert_eq!(path.contains("/keys/authority.key"), is_signing_key, "{path}");
     }
     assert_eq!(
         with_key,
@@ -211,7 +212,7 @@ fn s3_a_colleague_does_not_wait_for_the_whole_queue_and_views_count_each_person(
 
     let hours = people(&address)[1]["core_hours"].take();
     assert!(hours.as_f64() >= Some(0.2 / 3_600.0), "{hours}");
-    // The master answers this query only after the task is in the event log.
+    // This query flushes the event log, which `report` reads.
     run(format!("status --master {address} --tasks done"));
     let report = run(format!("report {}", master.state_dir().display()));
     let has_row = |cells: &[&str]| {
@@ -247,27 +248,27 @@ fn people_may_do_what_their_role_says() {
         home.join(&address, name, &format!("--role {role} --name {name}"))
             .ended_with(0);
     }
-    let run = |who: &str, line: &str| {
-        let keys = home.keys(who);
+    let run = |person: &str, line: &str| {
+        let keys = home.keys(person);
         let (command, rest) = line.split_once(' ').expect("its arguments");
         let line = format!("{command} --master {address} --keys {keys} {rest}");
         home.fixture.run(line, SOON)
     };
     let _worker = Daemon::worker(&home.fixture, "w", &address, 1);
-    let of_carol = run("carol", "submit sleep 300").ended_with(0).stdout;
-    let of_carol = of_carol.trim();
-    let spared = run("dave", &format!("cancel {of_carol}")).ended_with(0);
-    assert_eq!(spared.stdout, "0\n");
+    let carols_task = run("carol", "submit sleep 300").ended_with(0).stdout;
+    let carols_task = carols_task.trim();
+    let denied_cancel = run("dave", &format!("cancel {carols_task}")).ended_with(0);
+    assert_eq!(denied_cancel.stdout, "0\n");
     assert!(
-        spared.stderr.contains("only their own tasks"),
+        denied_cancel.stderr.contains("only their own tasks"),
         "{}",
-        spared.stderr
+        denied_cancel.stderr
     );
-    let history = run("eve", &format!("explain {of_carol}"))
+    let wait_for_first_task = run("eve", &format!("explain {carols_task}"))
         .ended_with(0)
         .stdout;
     for line in ["submitted by carol", "dave may not cancel the task"] {
-        assert!(history.contains(line), "{history}");
+        assert!(wait_for_first_task.contains(line), "{wait_for_first_task}");
     }
     assert!(
         run("eve", "cancel 1")
@@ -276,7 +277,7 @@ fn people_may_do_what_their_role_says() {
             .contains("observer")
     );
     assert_eq!(
-        run("olga", &format!("cancel {of_carol}"))
+        run("olga", &format!("cancel {carols_task}"))
             .ended_with(0)
             .stdout,
         "1\n"
@@ -299,7 +300,7 @@ fn a_site_stops_by_itself_and_its_tasks_run_elsewhere() {
     let line = format!("worker {} --site campus --cores 8", foreman.address());
     let _worker = Daemon::mute(&fixture, "worker-campus", line);
     let dir = foreman.state_dir();
-    let has_slots = |slots: u64| {
+    let wait_for_slots = |slots: u64| {
         until_true("the site offers what it may", SOON, || {
             let links = fixture.status("--project p")["links"].clone();
             links
@@ -307,27 +308,27 @@ fn a_site_stops_by_itself_and_its_tasks_run_elsewhere() {
                 .is_some_and(|links| links.iter().any(|link| link["slots"] == slots))
         });
     };
-    has_slots(8);
+    wait_for_slots(8);
     fs::write(
         dir.join("site.toml"),
         "cores = 3\ncontact = 'help@campus'\n",
     )
     .expect("a disk");
-    has_slots(3);
+    wait_for_slots(3);
     let tasks = fixture.run("submit --project p --array 1-3 sleep 300", SOON);
     tasks.ended_with(0);
-    let running = |expected: u64| {
+    let wait_for_running = |expected: u64| {
         until_true("tasks run", SOON, || {
             fixture.status("--project p")["tasks"]["leased"] == expected
         });
     };
-    running(3);
+    wait_for_running(3);
     let stop = format!(
         "site stop --now --reason 'power cut' --state-dir {}",
         dir.display()
     );
     fixture.run(stop, SOON).ended_with(0);
-    running(0);
+    wait_for_running(0);
     let status = fixture.run("status --project p", SOON).stdout;
     assert!(
         status.contains("stopped by the site: power cut; ask help@campus"),
@@ -335,11 +336,11 @@ fn a_site_stops_by_itself_and_its_tasks_run_elsewhere() {
     );
     assert_eq!(fixture.status("--project p")["tasks"]["waiting"], 3);
     let _elsewhere = Daemon::worker(&fixture, "other", &address, 1);
-    running(1);
+    wait_for_running(1);
     fixture
         .run(format!("site start --state-dir {}", dir.display()), SOON)
         .ended_with(0);
-    running(3);
+    wait_for_running(3);
     fs::write(dir.join("site.toml"), "banned_projects = 'p'\n").expect("a disk");
     until_true("the project is not served", SOON, || {
         foreman
@@ -364,13 +365,13 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
     master.start();
     assert_eq!(master.address(), first);
     let second = muster_testkit::reserve_address();
-    // Both addresses are those of one master, as far as the foreman knows.
+    // The foreman dials both addresses, so it sees the original master and its copy.
     let _foreman = Daemon::foreman(&fixture, "campus", &[first.clone(), second.clone()]);
-    let linked = |address: &str| {
+    let has_links = |address: &str| {
         let links = fixture.status(&format!("--master {address}"))["links"].clone();
         links.as_array().is_some_and(|links| !links.is_empty())
     };
-    until_true("the master is linked", SOON, || linked(&first));
+    until_true("the master is linked", SOON, || has_links(&first));
     let start = |name: &str, option: &str| {
         let state = copy.display();
         let line = format!("master --project p --listen {second} --state-dir {state} {option}");
@@ -380,11 +381,11 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
     until_true("the copy is refused", LONG, || {
         other.log().contains("--take-over")
     });
-    assert!(linked(&first));
+    assert!(has_links(&first));
     master.kill();
     drop(other);
     let _taken_over = start("copy-2", "--take-over");
-    until_true("it has taken over", LONG, || linked(&second));
+    until_true("it has taken over", LONG, || has_links(&second));
 }
 
 #[test]
@@ -435,7 +436,7 @@ fn data_of_a_site_stay_there_and_their_tasks_go_to_them() {
     fixture
         .run("data push nd:genomes/hg38.fa --to lab --project p", LONG)
         .ended_with(0);
-    for (input, why) in [
+    for (input, reason) in [
         ("nd:others/x", "offers no directory"),
         ("nd:genomes/x", "no such file"),
         ("moon:genomes/x", "no foreman"),
@@ -443,7 +444,7 @@ fn data_of_a_site_stay_there_and_their_tasks_go_to_them() {
         let refused = fixture
             .run(format!("submit --project p --input {input} -- true"), SOON)
             .ended_with(2);
-        assert!(refused.stderr.contains(why), "{}", refused.stderr);
+        assert!(refused.stderr.contains(reason), "{}", refused.stderr);
     }
 }
 
@@ -455,8 +456,8 @@ fn workers_and_sites_say_whose_tasks_they_run() {
     let invitation = "--role submitter --name carol";
     home.join(&address, "carol", invitation).ended_with(0);
     let carol = home.keys("carol");
-    let submit = |who: &str| {
-        let (keys, wait) = match who {
+    let submit = |person: &str| {
+        let (keys, wait) = match person {
             "carol" => (format!("--keys {carol}"), "--wait"),
             _ => (String::new(), ""),
         };
@@ -470,21 +471,21 @@ fn workers_and_sites_say_whose_tasks_they_run() {
         "worker {} --site campus --cores 2 --for carol",
         foreman.address()
     );
-    let _hers = Daemon::mute(&home.fixture, "worker-campus", line);
+    let _carols_worker = Daemon::mute(&home.fixture, "worker-campus", line);
     submit("owner");
-    let ran = submit("carol").last_json();
-    assert_eq!(ran["site"], "campus");
+    let result = submit("carol").last_json();
+    assert_eq!(result["site"], "campus");
     let explain = format!("explain --master {address} 1");
-    let why = home.fixture.run(explain, SOON).ended_with(0).stdout;
-    assert!(why.contains("runs tasks of its submitter"), "{why}");
+    let reason = home.fixture.run(explain, SOON).ended_with(0).stdout;
+    assert!(reason.contains("runs tasks of its submitter"), "{reason}");
     let rules = foreman.state_dir().join("site.toml");
     fs::write(&rules, "banned_people = ['carol']\n").expect("a disk");
     let _other = Daemon::worker(&home.fixture, "other", &address, 1);
-    let history = || {
+    let wait_for_first_task = || {
         let line = format!("wait --master {address} --json 1");
         home.fixture.run(line, LONG).ended_with(0).last_json()
     };
-    assert_eq!(history()["site"], "home");
+    assert_eq!(wait_for_first_task()["site"], "home");
     until_true("the site runs nothing of carol's", LONG, || {
         submit("carol").last_json()["site"] == "home"
     });

@@ -1,5 +1,7 @@
-//! Kills, pauses, disconnects and wipes replicas of the catalog while clients work, and checks that
-//! the history of each key is linearizable.
+//! Kills, pauses, disconnects and wipes catalog replicas under client load, and checks that each
+//! key's history is linearizable.
+//!
+//! Labels such as C1 refer to `docs/reference/guarantees.md`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,15 +34,15 @@ impl<'a> Replicas<'a> {
         Replicas::start_at(fixture, count, |_| ("127.0.0.1".to_owned(), Vec::new()))
     }
 
-    /// Starts `count` replicas on the given hosts, and waits until all are voters. `at` returns a
-    /// host's address and the prefix that runs a command on that host.
+    /// Starts `count` replicas, and waits until all are voters. `host_of` maps a replica's index to
+    /// its IP address and the command prefix that runs a process there.
     fn start_at(
         fixture: &'a Fixture,
         count: usize,
-        at: impl Fn(usize) -> (String, Vec<String>),
+        host_of: impl Fn(usize) -> (String, Vec<String>),
     ) -> Replicas<'a> {
-        let (host, before) = at(0);
-        let mut founder = Daemon::catalog_at(fixture, "c0", &[], host, before);
+        let (host, prefix) = host_of(0);
+        let mut founder = Daemon::catalog_at(fixture, "c0", &[], host, prefix);
         let first = founder.address();
         let mut replicas = Replicas {
             fixture,
@@ -49,8 +51,8 @@ impl<'a> Replicas<'a> {
         };
         for n in 1..count {
             let join = std::slice::from_ref(&first);
-            let (host, before) = at(n);
-            let mut other = Daemon::catalog_at(fixture, &format!("c{n}"), join, host, before);
+            let (host, prefix) = host_of(n);
+            let mut other = Daemon::catalog_at(fixture, &format!("c{n}"), join, host, prefix);
             replicas.addresses.push(other.address());
             replicas.all.push(other);
         }
@@ -88,8 +90,8 @@ impl<'a> Replicas<'a> {
     /// Waits until a write succeeds, and returns how long that took.
     fn wait_until_writable(&self) -> Duration {
         let clock = Clock::start();
-        let ran = self.run("put healed 1 --timeout 30");
-        ran.ended_with(0);
+        let result = self.run("put healed 1 --timeout 30");
+        result.ended_with(0);
         Duration::from_micros(clock.now().0)
     }
 }
@@ -116,11 +118,11 @@ impl Work<'_> {
     /// Makes random calls until `is_over` is set, and returns the calls with their keys.
     fn client(&self, mut rng: Rng) -> Vec<(u64, Call)> {
         let mut calls = Vec::new();
-        let mut seen: BTreeMap<u64, u64> = BTreeMap::new();
+        let mut last_versions: BTreeMap<u64, u64> = BTreeMap::new();
         while !self.is_over.load(Ordering::Relaxed) {
             let key = rng.below(KEYS);
             let value = self.next.fetch_add(1, Ordering::Relaxed);
-            let version = seen.get(&key).copied().unwrap_or_default();
+            let version = last_versions.get(&key).copied().unwrap_or_default();
             let operation = match rng.below(20) {
                 0..9 => Operation::Get,
                 9..15 => Operation::Put {
@@ -135,7 +137,7 @@ impl Work<'_> {
             };
             if let Some(call) = self.call(key, operation) {
                 if let Some((_, outcome)) = call.ended {
-                    seen.insert(key, version_after(outcome));
+                    last_versions.insert(key, version_after(outcome));
                 }
                 calls.push((key, call));
             }
@@ -160,8 +162,8 @@ impl Work<'_> {
             Operation::Delete { .. } => format!("del {key}"),
         };
         let begun = self.clock.now().0;
-        let ran = ask(self.fixture, &self.addresses, &format!("{line} --json"));
-        let at = self.clock.now().0;
+        let result = ask(self.fixture, &self.addresses, &format!("{line} --json"));
+        let ended_at = self.clock.now().0;
         let call = |ended| {
             Some(Call {
                 operation,
@@ -169,39 +171,39 @@ impl Work<'_> {
                 ended,
             })
         };
-        let told = |outcome| call(Some((at, outcome)));
-        if ran.code == Some(3) {
+        let completed = |outcome| call(Some((ended_at, outcome)));
+        if result.code == Some(3) {
             return call(None);
         }
-        // A get that failed prints nothing.
-        if ran.stdout.is_empty() {
+        // Empty output means a failed `get`, which is left out of the history.
+        if result.stdout.is_empty() {
             assert!(
-                ran.stderr.contains("MU0703") || ran.stderr.contains("MU0702"),
-                "{ran:?}"
+                result.stderr.contains("MU0703") || result.stderr.contains("MU0702"),
+                "{result:?}"
             );
             return None;
         }
-        let json = ran.json();
+        let json = result.json();
         let version = json["version"].as_u64().unwrap_or_default();
         if matches!(operation, Operation::Get) {
-            return told(CallResult::Got(state(&json, version)));
+            return completed(CallResult::Got(state(&json, version)));
         }
-        match (ran.code, json["error"].as_str()) {
-            (Some(0), None) => told(CallResult::Done(version)),
+        match (result.code, json["error"].as_str()) {
+            (Some(0), None) => completed(CallResult::Done(version)),
             (Some(1), Some(error)) if error.contains("version") => {
-                told(CallResult::Mismatch(version))
+                completed(CallResult::Mismatch(version))
             }
             (Some(1), Some(error)) if error.contains("there is no such name") => {
-                told(CallResult::Absent)
+                completed(CallResult::Absent)
             }
             (Some(1), Some(error)) => {
-                let is_void = error.contains("quorum")
+                let had_no_effect = error.contains("quorum")
                     || error.contains("no catalog can be reached")
                     || error.contains("busy");
-                assert!(is_void, "{error}");
+                assert!(had_no_effect, "{error}");
                 None
             }
-            other => panic!("{other:?}: {ran:?}"),
+            other => panic!("{other:?}: {result:?}"),
         }
     }
 }
@@ -236,15 +238,15 @@ fn check_histories(
     let mut by_key: BTreeMap<u64, Vec<Call>> = BTreeMap::new();
     thread::scope(|scope| {
         let work = &work;
-        let at_work: Vec<_> = (0..clients)
+        let client_threads: Vec<_> = (0..clients)
             .map(|n| scope.spawn(move || work.client(Rng::from_env_or(100 + n))))
             .collect();
         let checked = catch_unwind(AssertUnwindSafe(|| {
             inject(replicas);
-            let healed = replicas.wait_until_writable();
+            let recovery_time = replicas.wait_until_writable();
             assert!(
-                healed < Duration::from_secs(5),
-                "writes resume after {healed:?}"
+                recovery_time < Duration::from_secs(5),
+                "writes resume after {recovery_time:?}"
             );
             until_true("clients have made calls", SOON, || {
                 work.next.load(Ordering::Relaxed) > 100
@@ -253,7 +255,7 @@ fn check_histories(
         // Stop the clients even after a panic, because the scope joins them.
         work.is_over.store(true, Ordering::Relaxed);
         checked.unwrap_or_else(|panic| resume_unwind(panic));
-        for client in at_work {
+        for client in client_threads {
             for (key, call) in client.join().expect("no client panics") {
                 by_key.entry(key).or_default().push(call);
             }
@@ -271,7 +273,7 @@ fn check_histories(
     count
 }
 
-/// C1, C2: the history of each key is linearizable while replicas are killed and paused.
+/// Reads and writes stay linearizable, and no acknowledged write is lost (guarantees C1 and C2).
 #[test]
 fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
     let fixture = Fixture::new();
@@ -286,13 +288,13 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
                 0 => replicas.leader(),
                 _ => usize::try_from(rng.below(3)).expect("few replicas"),
             };
-            let down = Duration::from_millis(200 + rng.below(1_800));
+            let downtime = Duration::from_millis(200 + rng.below(1_800));
             if n % 2 == 0 {
                 replicas.all[victim].kill();
-                pass(down);
+                pass(downtime);
                 replicas.all[victim].start();
             } else {
-                replicas.all[victim].pause(down);
+                replicas.all[victim].pause(downtime);
             }
         }
     });
@@ -303,14 +305,14 @@ fn histories_are_linearizable_while_replicas_are_killed_and_paused() {
     assert_replicas_agree(&replicas, 3);
 }
 
-/// The contract of settings: JSON with its schema, and exit codes.
+/// Checks the JSON output and exit codes of the settings commands.
 #[test]
 fn settings_have_versions_and_watchers() {
     let fixture = Fixture::new();
     let replicas = Replicas::start(&fixture, 1);
-    let none = replicas.run("get a --json").ended_with(1).json();
+    let missing = replicas.run("get a --json").ended_with(1).json();
     assert_eq!(
-        (&none["found"], &none["version"]),
+        (&missing["found"], &missing["version"]),
         (&json!(false), &json!(0))
     );
     let put = replicas.run("put a 'x y' --json").ended_with(0).json();
@@ -333,7 +335,7 @@ fn settings_have_versions_and_watchers() {
     assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
     let watch = format!("watch --since {first} --count 4 --json");
     let changes = replicas.run(&watch).ended_with(0).json_lines();
-    let told: Vec<(&str, Option<&str>)> = changes
+    let observed: Vec<(&str, Option<&str>)> = changes
         .iter()
         .map(|change| {
             (
@@ -342,16 +344,16 @@ fn settings_have_versions_and_watchers() {
             )
         })
         .collect();
-    let wanted = [
+    let expected = [
         ("a", Some("x y")),
         ("a", Some("z")),
         ("b", Some("new")),
         ("a", None),
     ];
-    assert_eq!(told, wanted);
+    assert_eq!(observed, expected);
 }
 
-/// Weights are checked, a catalog that cannot be reached is reported, and the journal of a replica can be exported.
+/// Also checks the error for an unreachable catalog.
 #[test]
 fn weights_are_numbers_and_journals_can_be_read() {
     let fixture = Fixture::new();
@@ -376,7 +378,7 @@ fn weights_are_numbers_and_journals_can_be_read() {
     assert!(export.json_lines()[0]["event"]["born"].is_array());
 }
 
-/// C2: a single replica that is killed repeatedly loses no acknowledged write.
+/// Checks guarantee C2.
 #[test]
 fn a_single_replica_that_is_killed_loses_no_acknowledged_write() {
     let fixture = Fixture::new();
@@ -391,7 +393,7 @@ fn a_single_replica_that_is_killed_loses_no_acknowledged_write() {
     });
 }
 
-/// C1, C2: the history of each key is linearizable while hosts are disconnected.
+/// Checks guarantees C1 and C2 under network partitions.
 #[test]
 fn histories_are_linearizable_while_replicas_are_disconnected() {
     let Some(net) = Net::create_or_skip(3) else {
@@ -419,7 +421,8 @@ fn histories_are_linearizable_while_replicas_are_disconnected() {
     assert_replicas_agree(&replicas, 3);
 }
 
-/// C2, C3: five replicas continue without two of them; without three, commands fail before their deadline.
+/// Five replicas tolerate two failures (guarantee C2). After three, commands fail before their
+/// deadline (guarantee C3).
 #[test]
 fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
     let fixture = Fixture::new();
@@ -429,10 +432,10 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
         let other = (leader + 1) % 5;
         replicas.all[leader].kill();
         replicas.all[other].kill();
-        let healed = replicas.wait_until_writable();
+        let recovery_time = replicas.wait_until_writable();
         assert!(
-            healed < Duration::from_secs(5),
-            "writes resume after {healed:?}"
+            recovery_time < Duration::from_secs(5),
+            "writes resume after {recovery_time:?}"
         );
         pass(Duration::from_secs(if is_soak() { 20 } else { 1 }));
         replicas.all[leader].start();
@@ -442,8 +445,8 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
         replicas.all[n].kill();
     }
     let clock = Clock::start();
-    let ran = replicas.run("get healed --timeout 4").ended_with(1);
-    assert!(ran.stderr.contains("MU0703"), "{ran:?}");
+    let result = replicas.run("get healed --timeout 4").ended_with(1);
+    assert!(result.stderr.contains("MU0703"), "{result:?}");
     assert!(clock.now().0 < span(Duration::from_millis(5_000)).0);
     let put = replicas.run("put healed 2 --timeout 3");
     assert!(matches!(put.code, Some(1 | 3)), "{put:?}");
@@ -459,7 +462,7 @@ fn five_replicas_continue_without_two_and_a_minority_reports_no_quorum() {
     assert_replicas_agree(&replicas, 5);
 }
 
-/// C1: a leader that was paused while another was elected returns no outdated value.
+/// A leader that was paused while another was elected must not serve a stale read (guarantee C1).
 #[test]
 fn a_paused_leader_returns_no_outdated_value() {
     let fixture = Fixture::new();
@@ -480,17 +483,17 @@ fn a_paused_leader_returns_no_outdated_value() {
         .ended_with(0);
         // Send the request before the old leader resumes.
         let old = std::slice::from_ref(&replicas.addresses[leader]);
-        let asked = thread::scope(|scope| {
-            let asked = scope.spawn(|| ask(&fixture, old, "get x --timeout 10"));
+        let read = thread::scope(|scope| {
+            let read = scope.spawn(|| ask(&fixture, old, "get x --timeout 10"));
             pass(Duration::from_millis(100));
             replicas.all[leader].signal(Signal::CONT);
-            asked.join().expect("no panic")
+            read.join().expect("no panic")
         });
-        assert_eq!(asked.ended_with(0).stdout, format!("new-{round}\n"));
+        assert_eq!(read.ended_with(0).stdout, format!("new-{round}\n"));
     }
 }
 
-/// C4: a replica that has lost its disk returns as a new member, which replaces the old one.
+/// A replica that has lost its disk rejoins as a new member (guarantee C4).
 #[test]
 fn a_wiped_replica_replaces_its_old_member() {
     let fixture = Fixture::new();
@@ -548,13 +551,14 @@ fn nodes(replicas: &Replicas<'_>) -> Vec<String> {
     members.iter().filter_map(node).collect()
 }
 
-/// Waits until `count` replicas have applied the same entries, and checks that their states are equal (C7).
+/// Waits until `count` replicas have applied the same entries, and checks that their states are
+/// equal (guarantee C7).
 fn assert_replicas_agree(replicas: &Replicas<'_>, count: usize) {
     let all = until("all have applied the same entries", SOON, || {
         let status = replicas.status();
         let applied: Vec<&Value> = status.iter().map(|replica| &replica["applied"]).collect();
         let is_same =
-            applied.len() == count && applied.iter().all(|one| one.is_u64() && *one == applied[0]);
+            applied.len() == count && applied.iter().all(|index| index.is_u64() && *index == applied[0]);
         is_same.then_some(status)
     });
     for replica in &all {

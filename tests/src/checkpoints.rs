@@ -1,4 +1,7 @@
-//! Interrupted tasks resume from their checkpoints.
+//! Tests that interrupted tasks resume from their checkpoints.
+//!
+//! With `--checkpoint`, Muster takes a snapshot of a task's files when the program exits with
+//! status 85 or is stopped with SIGTERM. The next attempt starts from that snapshot.
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -41,8 +44,8 @@ fn a_task_saves_its_state_when_its_worker_leaves_and_goes_on_at_another() {
     let _second = Daemon::worker(&fixture, "w2", &address, 1);
     let ended = fixture.run("wait --project p last", SOON).ended_with(0);
     assert!(ended.stdout.contains("resumed at 7"), "{ended:?}");
-    let story = fixture.run("explain --project p 1", SOON).stdout;
-    assert!(story.contains("was interrupted"), "{story}");
+    let history = fixture.run("explain --project p 1", SOON).stdout;
+    assert!(history.contains("was interrupted"), "{history}");
 }
 
 /// A script prefix that sets `n` to the number of this attempt, and saves it in `state`.
@@ -60,15 +63,15 @@ fn outputs_of_every_kind_and_both_streams_outlast_interruptions() {
         sh(&script)
     );
 
-    let ran = fixture.run(line, SOON).ended_with(0);
+    let result = fixture.run(line, SOON).ended_with(0);
 
     assert_eq!(
-        ran.stdout,
+        result.stdout,
         (1000..4000)
             .map(|n| n.to_string() + "\n")
             .collect::<String>()
     );
-    assert!(ran.stderr.contains("e1\ne2\ne3\n"), "{}", ran.stderr);
+    assert!(result.stderr.contains("e1\ne2\ne3\n"), "{}", result.stderr);
     assert_eq!(
         ["part1", "part2", "part3", "good"].map(|name| fixture.read(name)),
         ["1\n", "2\n", "3\n", "1\n2\n3\n"]
@@ -124,11 +127,11 @@ fn an_old_input_is_no_output_of_a_continued_task() {
         sh(&script)
     );
 
-    let ran = fixture.run(line, SOON).ended_with(1);
+    let result = fixture.run(line, SOON).ended_with(1);
 
     assert!(
-        ran.stderr.contains("did not write its output result"),
-        "{ran:?}"
+        result.stderr.contains("did not write its output result"),
+        "{result:?}"
     );
 }
 
@@ -138,11 +141,11 @@ fn code_85_without_a_new_checkpoint_fails_and_names_the_pattern() {
     let starts = fixture.work().join("starts");
     let script = format!("echo >> {}; echo same > a.chk; exit 85", starts.display());
 
-    let ran = fixture
+    let result = fixture
         .run(format!("run --checkpoint '*.chk' -- {}", sh(&script)), SOON)
         .ended_with(1);
 
-    assert!(ran.stderr.contains("checkpoint *.chk"), "{ran:?}");
+    assert!(result.stderr.contains("checkpoint *.chk"), "{result:?}");
     assert_eq!(
         fixture.read("starts").len(),
         7,
@@ -155,10 +158,10 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    let mark = fixture.work().join("mark");
+    let marker = fixture.work().join("mark");
     let script = format!(
         "{COUNT}; echo $n; [ $n = 1 ] && exit 85; [ -e {0} ] && exit; trap '' TERM; echo torn > state; touch {0}; sleep 2000",
-        mark.display()
+        marker.display()
     );
     fixture
         .run(
@@ -166,7 +169,7 @@ fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
             SOON,
         )
         .ended_with(0);
-    until_true("it has written half of its state", SOON, || mark.exists());
+    until_true("it has written half of its state", SOON, || marker.exists());
 
     assert!(first.leave().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
@@ -182,10 +185,10 @@ fn a_leaving_worker_waits_for_a_long_save_below_a_shell() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    let mark = fixture.work().join("mark");
+    let marker = fixture.work().join("mark");
     let program = format!(
         "[ -e state ] && exec cat state; trap 'sleep 11; echo saved > state; exit' TERM; touch {}; while :; do sleep 0.05; done",
-        mark.display()
+        marker.display()
     );
     fixture.write("program", program);
     fixture
@@ -197,7 +200,7 @@ fn a_leaving_worker_waits_for_a_long_save_below_a_shell() {
             SOON,
         )
         .ended_with(0);
-    until_true("it runs", SOON, || mark.exists());
+    until_true("it runs", SOON, || marker.exists());
 
     assert!(first.leave().success());
     let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
@@ -388,7 +391,7 @@ fn a_continued_task_finds_its_directory_as_it_left_it() {
             "touch o/2/s r",
         ),
     ] {
-        let seen = ["true 85", "exit 85"].map(|end| {
+        let listings = ["true 85", "exit 85"].map(|end| {
             let fixture = Fixture::new();
             std::fs::create_dir(fixture.work().join("todo")).unwrap();
             for name in ["f", "todo/a", "todo/b"] {
@@ -404,7 +407,7 @@ fn a_continued_task_finds_its_directory_as_it_left_it() {
             let line = format!("run --quiet --checkpoint st {options} -- sh s");
             fixture.run(line, SOON).ended_with(0).stdout
         });
-        assert_eq!(seen[0], seen[1], "{before}");
+        assert_eq!(listings[0], listings[1], "{before}");
     }
 }
 
@@ -438,10 +441,10 @@ fn a_leaving_worker_hands_its_snapshot_to_a_parent_that_returns() {
 fn the_user_gets_the_last_whole_save_and_a_follower_each_line_once() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let up = fixture.work().join("up");
+    let started_marker = fixture.work().join("up");
     let script = format!(
         "{COUNT}; echo $n; [ $n = 3 ] || {{ sleep 0.5; exit 85; }}; trap '' TERM; touch {}; sleep 2000",
-        up.display()
+        started_marker.display()
     );
     fixture
         .run(
@@ -451,7 +454,7 @@ fn the_user_gets_the_last_whole_save_and_a_follower_each_line_once() {
         .ended_with(0);
     let follower = crate::fixture::Running::start(fixture.muster("logs --follow 1"));
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
-    until_true("the third attempt runs", SOON, || up.exists());
+    until_true("the third attempt runs", SOON, || started_marker.exists());
 
     fixture.run("cancel 1", SOON).ended_with(0);
 
@@ -516,19 +519,20 @@ fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
-    let mark = fixture.work().join("mark");
+    let marker = fixture.work().join("mark");
     let program = format!(
         "[ -e state ] && exit; [ -e {0} ] && exec echo line; touch {0}; trap '' PIPE; trap 'touch state; echo line; exit' TERM; \
          sleep 2; echo $1 -$(cut -d' ' -f5 /proc/$$/stat) > {0}; sleep 2000",
-        mark.display()
+        marker.display()
     );
     fixture.write("program", program);
     let script = sh("sh program $PPID | cat >> log");
     let line = format!("submit --input program --checkpoint state --output log -- {script}");
     fixture.run(line, SOON).ended_with(0);
 
-    // A batch system signals the supervisor and the task's group. The task itself may not do that.
-    let processes = || std::fs::read_to_string(&mark).unwrap_or_default();
+    // Imitate a batch system, which signals both the task's supervisor and its process group. The
+    // test sends the signal, because the task is not allowed to.
+    let processes = || std::fs::read_to_string(&marker).unwrap_or_default();
     until_true("the task has named its processes", SOON, || {
         processes().ends_with('\n')
     });
@@ -575,12 +579,12 @@ fn the_run_time_of_a_continued_task_has_all_stretches_and_the_site_counts_one_ta
     let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 1);
     let script = format!("{COUNT}; [ $n = 3 ] && exit; sleep 0.5; exit 85");
 
-    let ran = fixture.run(
+    let result = fixture.run(
         format!("submit --wait --json --checkpoint state -- {}", sh(&script)),
         SOON,
     );
 
-    assert!(ran.ended_with(0).last_json()["seconds"].as_f64() >= Some(1.0));
+    assert!(result.ended_with(0).last_json()["seconds"].as_f64() >= Some(1.0));
     assert!(foreman.leave().success());
     let usage = fixture
         .run(
@@ -598,7 +602,7 @@ fn a_task_that_changes_an_input_above_its_directory_is_not_continued_without_tha
     std::fs::write(fixture.path("above"), "0\n").unwrap();
     let script = format!("{COUNT}; echo $n >> ../above; [ $n = 3 ] || exit 85");
 
-    let ran = fixture.run(
+    let result = fixture.run(
         format!(
             "run --quiet --checkpoint state --input ../above -- {}",
             sh(&script)
@@ -606,5 +610,5 @@ fn a_task_that_changes_an_input_above_its_directory_is_not_continued_without_tha
         SOON,
     );
 
-    assert!(ran.ended_with(1).stderr.contains("state"));
+    assert!(result.ended_with(1).stderr.contains("state"));
 }

@@ -13,7 +13,7 @@ use crate::wait::SOON;
 
 const PAGE: &str = include_str!("../../docs/start/coming-from.md");
 
-/// The pairs of commands in the first table.
+/// Returns the rows of the page's first table: the other tool's command and Muster's equivalent.
 fn pairs() -> Vec<(String, String)> {
     let rows = PAGE.lines().skip_while(|line| !line.starts_with("|---"));
     let rows = rows.skip(1).take_while(|line| line.starts_with('|'));
@@ -54,7 +54,7 @@ pub fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         if entry.path().is_dir() {
             files(&entry.path())
                 .into_iter()
-                .map(|(below, contents)| (name.join(below), contents))
+                .map(|(relative_path, contents)| (name.join(relative_path), contents))
                 .collect()
         } else {
             vec![(name, fs::read(entry.path()).expect("a file"))]
@@ -63,7 +63,8 @@ pub fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found.collect()
 }
 
-/// Returns whether a program can be used. `sbatch` needs a cluster that `SLURM_CONF` names.
+/// Returns whether `program` is available, and records a skip otherwise. `sbatch` also needs
+/// `SLURM_CONF` to point to a cluster.
 fn is_usable_or_skip(program: &str) -> bool {
     if program == "sbatch" && std::env::var_os("SLURM_CONF").is_none() {
         skip(program, "SLURM_CONF names no Slurm cluster");
@@ -92,8 +93,8 @@ fn both_commands_of_a_line_do_the_same() {
                 .replace("exec sh'", "exec sh\"");
             let mut command = script(&fixture, &text);
             command.current_dir(&dir).env("HOME", fixture.path("home"));
-            let ran = finished(command, SOON).ended_with(0);
-            let mut lines: Vec<String> = ran.stdout.lines().map(str::to_owned).collect();
+            let result = finished(command, SOON).ended_with(0);
+            let mut lines: Vec<String> = result.stdout.lines().map(str::to_owned).collect();
             lines.sort();
             (lines, files(&dir))
         };

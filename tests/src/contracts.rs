@@ -15,7 +15,7 @@ use crate::wait::{LONG, SOON, until_true};
 #[test]
 fn the_exit_code_of_run_shows_its_result() {
     let fixture = Fixture::new();
-    for (code, said, line) in [
+    for (code, message, line) in [
         (0, "", "--array 1-3 -- true"),
         (0, "", "-- true :::"),
         (
@@ -37,10 +37,10 @@ fn the_exit_code_of_run_shows_its_result() {
         (7, "cores", "--cores 100000 -- true"),
         (8, "--max-fails", "--max-fails 1 --array 1-100 -- false"),
     ] {
-        let ran = fixture.run(format!("run --workers 2 {line}"), SOON);
-        assert_eq!(ran.code, Some(code), "{line}: {ran:#?}");
-        assert!(ran.stderr.contains(said), "{line}: {ran:#?}");
-        assert_eq!(ran.stdout, "", "{line}: the tasks print nothing");
+        let result = fixture.run(format!("run --workers 2 {line}"), SOON);
+        assert_eq!(result.code, Some(code), "{line}: {result:#?}");
+        assert!(result.stderr.contains(message), "{line}: {result:#?}");
+        assert_eq!(result.stdout, "", "{line}: the tasks print nothing");
     }
 }
 
@@ -81,8 +81,8 @@ fn cancelled_tasks_are_killed_and_wait_reports_them() {
     until_true("one runs", SOON, || ledger.starts().len() == 1);
     let cancelled = fixture.run("cancel --project p all", SOON).ended_with(0);
     assert_eq!(cancelled.stdout, "3\n");
-    let waited = fixture.run("wait --project p --json", SOON).ended_with(5);
-    let tasks: Vec<Value> = waited.json_lines();
+    let wait_result = fixture.run("wait --project p --json", SOON).ended_with(5);
+    let tasks: Vec<Value> = wait_result.json_lines();
     assert_eq!(tasks.len(), 3, "{tasks:#?}");
     assert!(ledger.ends().is_empty(), "the running task was killed");
 }
@@ -125,7 +125,8 @@ fn a_second_process_with_the_same_state_directory_is_refused() {
     let foreman = Daemon::foreman(&fixture, "s", &[master.address()]);
     let worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     let address = master.address();
-    // The worker does not report when it has opened its state.
+    // A worker has no port file, so wait for its connection to know that it has locked its state
+    // directory.
     until_true("the worker is connected", SOON, || links(&fixture) == 2);
     for (first, line) in [
         (&master, "master --project p".to_owned()),
@@ -134,11 +135,11 @@ fn a_second_process_with_the_same_state_directory_is_refused() {
     ] {
         let state = first.state_dir().display().to_string();
         let line = format!("{line} --listen 127.0.0.1:0 --state-dir {state}");
-        let ran = fixture.run(line, SOON).ended_with(1);
-        let said = ran.stderr.lines().last().unwrap_or_default();
+        let result = fixture.run(line, SOON).ended_with(1);
+        let message = result.stderr.lines().last().unwrap_or_default();
         assert!(
-            said.starts_with("muster: ") && said.contains(&state),
-            "{ran:#?}"
+            message.starts_with("muster: ") && message.contains(&state),
+            "{result:#?}"
         );
     }
     assert_eq!(links(&fixture), 2, "the first processes stay connected");
@@ -166,10 +167,10 @@ fn journals_are_verified() {
     drop(worker);
     assert!(master.leave().success());
     let state = master.state_dir();
-    let shown = state.display().to_string();
-    let verify = || fixture.run(format!("journal verify {shown}"), SOON);
+    let state_path = state.display().to_string();
+    let verify = || fixture.run(format!("journal verify {state_path}"), SOON);
     verify().ended_with(0);
-    let export = fixture.run(format!("journal export {shown}"), SOON);
+    let export = fixture.run(format!("journal export {state_path}"), SOON);
     let delivered = export
         .ended_with(0)
         .json_lines()
@@ -184,8 +185,8 @@ fn journals_are_verified() {
     let used = 1 + bytes.iter().rposition(|byte| *byte != 0).expect("records");
     bytes[used + GAP..used + GAP + 13].fill(0x55);
     fs::write(&segment, bytes).expect("the segment is written");
-    let ran = verify().ended_with(0);
-    assert!(ran.stdout.contains("unacknowledged"), "{ran:#?}");
+    let result = verify().ended_with(0);
+    assert!(result.stdout.contains("unacknowledged"), "{result:#?}");
     master.start();
     assert!(
         master.log().contains("removed an incomplete write"),
@@ -200,12 +201,12 @@ fn journals_are_verified() {
     let mut bytes = fs::read(&segment).expect("a segment");
     bytes[used / 2] ^= 0x40;
     fs::write(&segment, bytes).expect("the segment is written");
-    let ran = verify().ended_with(4);
+    let result = verify().ended_with(4);
     assert!(
-        ran.stderr.contains(&segment.display().to_string()),
-        "{ran:#?}"
+        result.stderr.contains(&segment.display().to_string()),
+        "{result:#?}"
     );
-    let line = format!("master --project p --listen 127.0.0.1:0 --state-dir {shown}");
+    let line = format!("master --project p --listen 127.0.0.1:0 --state-dir {state_path}");
     let again = fixture.run(line, SOON);
     assert_ne!(again.code, Some(0), "{again:#?}");
     assert!(
@@ -234,8 +235,8 @@ fn chaos_reports_have_their_fields() {
 #[test]
 fn bench_reports_have_their_fields() {
     let fixture = Fixture::new();
-    let bench = |more| {
-        let line = format!("bench dispatch --tasks 200 --json {more}");
+    let bench = |extra_options| {
+        let line = format!("bench dispatch --tasks 200 --json {extra_options}");
         fixture.run(line, LONG).ended_with(0).json()
     };
     let (null, real) = (bench("--null"), bench(""));
@@ -292,9 +293,9 @@ fn segment(state: &Path) -> PathBuf {
         .expect("a journal")
         .flatten();
     let files = entries.map(|entry| entry.path());
-    let filled = files.filter(|path| fs::metadata(path).is_ok_and(|file| file.len() > 100));
-    filled.max().expect("a segment")
+    let non_empty = files.filter(|path| fs::metadata(path).is_ok_and(|file| file.len() > 100));
+    non_empty.max().expect("a segment")
 }
 
-/// The distance from the last nonzero byte to the place where the next record may begin, since records may end in zeros.
+/// Bytes to skip after the last nonzero byte to get past the last record, which may end in zeros.
 const GAP: usize = 16;

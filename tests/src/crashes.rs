@@ -1,5 +1,8 @@
-//! Kills masters, foremen and workers at random moments: every task has exactly one outcome, which
-//! does not change.
+//! Kills masters, foremen and workers at random moments, and checks that every task gets exactly
+//! one outcome.
+//!
+//! Tasks append their starts and ends to a `Ledger` file, so the checks do not rely on Muster's own
+//! counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,21 +31,22 @@ fn every_task_has_one_outcome_although_processes_are_killed() {
         scenario.inject(kind, &mut rng);
     }
     scenario.end(tasks, |ledger, accounted| {
-        let known = accounted.iter().any(|(_, tasks)| !tasks.is_empty());
-        assert!(known, "some tasks had ended before a kill");
-        for (note, before) in accounted {
-            let again = started_after(ledger, note);
-            let twice: Vec<&u64> = again.intersection(before).collect();
+        let any_finished = accounted.iter().any(|(_, tasks)| !tasks.is_empty());
+        assert!(any_finished, "some tasks had ended before a kill");
+        for (note, finished) in accounted {
+            let started_later = started_after(ledger, note);
+            let repeated: Vec<&u64> = started_later.intersection(finished).collect();
             assert!(
-                twice.is_empty(),
-                "accounted before {note}, and started after it: {twice:?}"
+                repeated.is_empty(),
+                "accounted before {note}, and started after it: {repeated:?}"
             );
         }
         assert_eq!(ledger.ends().len() as u64, tasks, "each task ended");
     });
 }
 
-/// M7, F4: workers and foremen keep tasks and results while their parent is away.
+/// Workers and foremen keep their tasks and results while their parent is down (guarantees M7 and
+/// F4).
 #[test]
 fn no_task_runs_twice_when_masters_and_foremen_are_killed_or_paused() {
     let fixture = Fixture::new();
@@ -62,7 +66,7 @@ fn no_task_runs_twice_when_masters_and_foremen_are_killed_or_paused() {
     scenario.end(tasks, |ledger, _| ledger.assert_each_once(tasks));
 }
 
-/// M1: tasks are durable when `submit` returns.
+/// Tasks are on disk when `submit` returns (guarantee M1).
 #[test]
 fn submitted_tasks_survive_a_kill_of_the_master() {
     let fixture = Fixture::new();
@@ -106,9 +110,9 @@ impl<'a> Scenario<'a> {
     fn begin(fixture: &'a Fixture, tasks: u64) -> Scenario<'a> {
         let ledger = Ledger::new(fixture);
         let mut master = Daemon::master(fixture, "p");
-        let above = [master.address()];
+        let parents = [master.address()];
         let mut foremen: Vec<Daemon<'_>> = ["a", "b"]
-            .map(|site| Daemon::foreman(fixture, site, &above))
+            .map(|site| Daemon::foreman(fixture, site, &parents))
             .into();
         let mut workers = Vec::new();
         for n in 0..4 {
@@ -138,21 +142,21 @@ impl<'a> Scenario<'a> {
         }
     }
 
-    /// Checks the task counts of the status repeatedly for `time`.
+    /// Repeatedly checks that the status counts add up, for the duration `time`.
     fn check_status_for(&self, time: Duration) {
         let clock = Clock::start();
         let end = clock.now() + span(time);
         while clock.now() < end {
-            // A master that has just started may not reply yet.
-            let asked = self.fixture.run("status --project p --json", SOON);
-            if asked.code == Some(0) {
-                assert_sums(&asked.json());
+            // Ignore a failed request, because a master that has just started may not reply yet.
+            let result = self.fixture.run("status --project p --json", SOON);
+            if result.code == Some(0) {
+                assert_sums(&result.json());
             }
             pass(Duration::from_millis(50));
         }
     }
 
-    /// Injects a fault, and lets the process continue or restarts it.
+    /// Pauses a process, or kills and restarts it.
     fn inject(&mut self, fault: Fault, rng: &mut Rng) {
         let pause = Duration::from_millis(500 + rng.below(1_000));
         let (foreman, worker) = (rng.below(2) as usize, rng.below(4) as usize);
@@ -164,7 +168,8 @@ impl<'a> Scenario<'a> {
         match fault {
             Fault::KillMaster => {
                 self.master.kill();
-                // Tasks that started before this second note were assigned before the kill.
+                // Write a second note now that the master is dead. Only task starts after this note
+                // count as repeats.
                 let note = format!("{note}, dead");
                 self.ledger.note(&note);
                 self.accounted.push((note, self.journaled()));
@@ -194,8 +199,9 @@ impl<'a> Scenario<'a> {
             .collect()
     }
 
-    /// Waits for all tasks, checks that each has exactly one outcome, and lets `judge` check the ledger.
-    fn end(mut self, tasks: u64, judge: impl FnOnce(&Ledger, &[(String, BTreeSet<u64>)])) {
+    /// Waits for all tasks, checks that each has exactly one outcome, and then calls
+    /// `check_ledger`.
+    fn end(mut self, tasks: u64, check_ledger: impl FnOnce(&Ledger, &[(String, BTreeSet<u64>)])) {
         let waited = self.waiting.finish(LONG).ended_with(0);
         let mut outcomes: BTreeMap<u64, u64> = BTreeMap::new();
         for outcome in waited.json_lines() {
@@ -204,8 +210,8 @@ impl<'a> Scenario<'a> {
                 .entry(outcome["task"].as_u64().expect("a task"))
                 .or_default() += 1;
         }
-        let once: BTreeMap<u64, u64> = (1..=tasks).map(|task| (task, 1)).collect();
-        assert_eq!(outcomes, once, "one outcome for each task");
+        let expected: BTreeMap<u64, u64> = (1..=tasks).map(|task| (task, 1)).collect();
+        assert_eq!(outcomes, expected, "one outcome for each task");
         let status = self.fixture.status("--project p");
         assert_sums(&status);
         let count = |name: &str| status["tasks"][name].as_u64();
@@ -214,12 +220,12 @@ impl<'a> Scenario<'a> {
             (Some(tasks), Some(tasks)),
             "{status}"
         );
-        judge(&self.ledger, &self.accounted);
+        check_ledger(&self.ledger, &self.accounted);
         assert!(self.master.leave().success());
     }
 }
 
-/// M2: the task counts add up at any moment.
+/// Checks that the task counts add up, as they must at any moment (guarantee M2).
 fn assert_sums(status: &Value) {
     let count = |name: &str| status["tasks"][name].as_u64().expect("a count");
     assert_eq!(

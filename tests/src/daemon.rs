@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::fixture::{CommandLine, Fixture};
 use crate::wait::{SOON, pass, until};
 
-/// A master, foreman or worker with a state directory of its own.
+/// A daemon process with its own state directory. It is killed on drop.
 pub struct Daemon<'a> {
     fixture: &'a Fixture,
     name: String,
@@ -35,14 +35,14 @@ impl<'a> Daemon<'a> {
         Daemon::listening(fixture, &format!("master-{project}"), line)
     }
 
-    /// Starts a foreman of `site` below `parents` and waits until it can be reached.
+    /// Starts a foreman for `site` that connects to `parents`, and waits until it is ready.
     pub fn foreman(fixture: &'a Fixture, site: &str, parents: &[String]) -> Daemon<'a> {
         let parents = parents.join(",");
         let line = format!("foreman --site {site} --name {site} --parent {parents}");
         Daemon::listening(fixture, &format!("foreman-{site}"), line)
     }
 
-    /// Starts a worker below `parent`, for `cores` tasks at once.
+    /// Starts a worker with `cores` cores that connects to `parent`.
     pub fn worker(fixture: &'a Fixture, name: &str, parent: &str, cores: u32) -> Daemon<'a> {
         Daemon::worker_with(fixture, name, parent, cores, &[])
     }
@@ -89,7 +89,7 @@ impl<'a> Daemon<'a> {
         daemon
     }
 
-    /// Starts a process that does not listen.
+    /// Starts a daemon that has no port file, such as a worker, without waiting for it.
     pub fn mute(fixture: &'a Fixture, name: &str, line: impl CommandLine) -> Daemon<'a> {
         let mut daemon = Daemon::new(fixture, name, line);
         daemon.start();
@@ -104,7 +104,7 @@ impl<'a> Daemon<'a> {
         daemon
     }
 
-    /// Starts a process that does not listen, with the command prefix `prefix`.
+    /// Like `mute`, but runs the daemon under the command prefix `prefix`.
     pub fn mute_at(
         fixture: &'a Fixture,
         name: &str,
@@ -141,8 +141,8 @@ impl<'a> Daemon<'a> {
 
     /// Starts the daemon with its existing state. Waits until a listening daemon is ready.
     pub fn start(&mut self) {
-        let words: Vec<&str> = self.words.iter().map(String::as_str).collect();
-        let mut command = self.fixture.muster_within(&self.prefix, &words);
+        let args: Vec<&str> = self.words.iter().map(String::as_str).collect();
+        let mut command = self.fixture.muster_within(&self.prefix, &args);
         if !self.has_state_dir_option {
             command.arg("--state-dir").arg(self.state_dir());
         }
@@ -150,9 +150,9 @@ impl<'a> Daemon<'a> {
             command.env(name, value);
         }
         if self.listens {
-            // A killed process leaves a stale port file.
+            // Remove the stale port file that a killed process leaves behind.
             let _removed = fs::remove_file(self.port_file());
-            // With port 0, a daemon takes the port of its previous start again.
+            // On a restart, pass port 0, which makes the daemon reuse its previous port.
             let has_port = self.state_dir().join("port").exists();
             let port = if has_port { 0 } else { reserve_port() };
             command

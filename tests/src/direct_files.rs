@@ -1,5 +1,6 @@
-//! Tests the file transfers of `muster run` that bypass the content stores. The oracle is a run
-//! with two sites, which uses the stores.
+//! Tests the fast path of a local, single-site `muster run`, which moves files directly instead of
+//! through the content-addressed stores. A two-site run, which uses the stores, provides the
+//! expected results.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -23,14 +24,14 @@ fn an_output_is_renamed_to_its_place() {
     let fixture = Fixture::new();
     let script = sh("echo x > out; stat -c %i out");
 
-    let ran = fixture
+    let result = fixture
         .run(format!("run -q --output out -- {script}"), SOON)
         .ended_with(0);
 
-    let found = fixture.work().join("out").metadata().expect("an output");
+    let metadata = fixture.work().join("out").metadata().expect("an output");
     assert_eq!(
-        (ran.stdout.trim(), found.nlink()),
-        (&*found.ino().to_string(), 1)
+        (result.stdout.trim(), metadata.nlink()),
+        (&*metadata.ino().to_string(), 1)
     );
 }
 
@@ -93,15 +94,16 @@ fn a_task_reads_its_input_as_it_was_at_the_submit() {
         "cd_to={work}; echo edited > $cd_to/b; rm -f $cd_to/c; cat {{}}"
     ));
 
-    let ran = fixture.run(
+    let result = fixture.run(
         format!("run -q -j 1 --keep-order -- {script} ::: a b c"),
         SOON,
     );
 
-    assert_eq!(ran.ended_with(0).stdout, "a\nb\nc\n");
+    assert_eq!(result.ended_with(0).stdout, "a\nb\nc\n");
 }
 
-/// Runs tasks that look at, change and copy their inputs. Returns what they print, and the user's files.
+/// Runs randomly generated tasks that inspect, modify and copy their inputs. Returns their output,
+/// and a description of each resulting file.
 fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
     let (fixture, mut rng) = (Fixture::new(), Rng::new(seed));
     let names = Vec::from_iter((0..12).map(|number| format!("d{}/f{number}", number % 3)));
@@ -130,22 +132,22 @@ fn run_generated(seed: u64, sites: u32) -> (String, Vec<String>) {
     );
     let options = format!("-q --keep-order --sites {sites} --workers 2 --output {{}}.o");
     let line = format!("run {options} -- {} ::: {}", sh(&script), names.join(" "));
-    let printed = fixture.run(line, SOON).ended_with(0).stdout;
+    let stdout = fixture.run(line, SOON).ended_with(0).stdout;
     let describe = |name: String| {
         let path = fixture.work().join(&name);
-        let (found, contents) = (path.metadata().expect(&name), fs::read(&path).expect(&name));
+        let (metadata, contents) = (path.metadata().expect(&name), fs::read(&path).expect(&name));
         let sum: u64 = contents.iter().copied().map(u64::from).sum();
         format!(
             "{name} {:o} {} {} {sum}",
-            found.mode(),
-            found.nlink(),
-            found.len()
+            metadata.mode(),
+            metadata.nlink(),
+            metadata.len()
         )
     };
     let all = names
         .iter()
         .flat_map(|name| [name.clone(), format!("{name}.o")]);
-    (printed, all.map(describe).collect())
+    (stdout, all.map(describe).collect())
 }
 
 /// Waits for the file system's clock to advance, because a recently modified input is transferred

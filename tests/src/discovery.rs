@@ -1,4 +1,5 @@
-//! Processes that know only the address of the catalog find each other.
+//! Tests that masters, foremen and workers find each other when they know only the catalog's
+//! address.
 
 use std::time::Duration;
 
@@ -25,16 +26,16 @@ fn worker<'a>(fixture: &'a Fixture, name: &str, site: &str, catalog: &str) -> Da
     Daemon::mute(fixture, &format!("worker-{name}"), line)
 }
 
-/// Returns the slots of a project, by the names of the foremen and workers that are connected to its master.
+/// Returns the name and slot count of each foreman or worker connected to the project's master.
 fn slots(fixture: &Fixture, project: &str, catalog: &str) -> Vec<(String, u64)> {
-    let ran = fixture.run(
+    let result = fixture.run(
         format!("status --project {project} --catalog {catalog} --json"),
         SOON,
     );
-    if ran.code != Some(0) {
+    if result.code != Some(0) {
         return Vec::new();
     }
-    let json = ran.json();
+    let json = result.json();
     let links = json["links"].as_array().expect("a list");
     let row = |link: &Value| {
         let name = link["peer"].as_str().unwrap_or_default().to_owned();
@@ -49,7 +50,7 @@ fn sites(count: u64) -> Vec<(String, u64)> {
     ["a", "b"].map(|site| (site.to_owned(), count)).into()
 }
 
-/// Q1: foremen use a project's weight from the catalog, unless the site overrides it.
+/// Foremen share their site among projects according to the weights in the catalog (guarantee Q1).
 #[test]
 fn weights_in_the_catalog_divide_the_sites() {
     let fixture = Fixture::new();
@@ -79,7 +80,8 @@ fn weights_in_the_catalog_divide_the_sites() {
 fn processes_find_each_other_by_name_in_any_order_of_starts() {
     for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1]] {
         let fixture = Fixture::new();
-        // The address of the catalog is known before it runs.
+        // Start and kill the catalog once to learn its address, so that other processes can start
+        // before it.
         let mut catalog = Daemon::catalog(&fixture, "c", &[]);
         let address = catalog.address();
         catalog.kill();
@@ -113,7 +115,6 @@ fn processes_find_each_other_by_name_in_any_order_of_starts() {
     }
 }
 
-/// Foremen follow a project that restarts at another port or under another name.
 #[test]
 fn foremen_follow_a_project_to_another_port_and_name() {
     let fixture = Fixture::new();
@@ -122,11 +123,11 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     let mut first = master(&fixture, "p1", &address);
     let _foreman = foreman(&fixture, "a", &address, "p.*");
     let _worker = worker(&fixture, "a", "a", &address);
-    let one = vec![("a".to_owned(), 1)];
+    let expected_slots = vec![("a".to_owned(), 1)];
     until_true("it is served", SOON, || {
-        slots(&fixture, "p1", &address) == one
+        slots(&fixture, "p1", &address) == expected_slots
     });
-    let before = first.address();
+    let old_address = first.address();
     assert!(first.leave().success());
     until_true("it is removed", SOON, || {
         projects(&fixture, &address).is_empty()
@@ -134,11 +135,11 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     // Prevent the master from reusing its previous port.
     std::fs::remove_file(first.state_dir().join("port")).expect("it had a port");
     first.start();
-    assert_ne!(first.address(), before);
+    assert_ne!(first.address(), old_address);
     until_true("it is served again", SOON, || {
-        slots(&fixture, "p1", &address) == one
+        slots(&fixture, "p1", &address) == expected_slots
     });
-    // The same queue under another name.
+    // Restart the same state directory under another project name.
     assert!(first.leave().success());
     let state = first.state_dir().display().to_string();
     let mut renamed = fixture.muster(format!(
@@ -147,21 +148,21 @@ fn foremen_follow_a_project_to_another_port_and_name() {
     renamed.args(["--listen", "127.0.0.1:0"]);
     let mut renamed = crate::fixture::Running::start(renamed);
     until_true("it is served by its new name", SOON, || {
-        slots(&fixture, "p9", &address) == one
+        slots(&fixture, "p9", &address) == expected_slots
     });
     assert_eq!(projects(&fixture, &address), ["p9"]);
     renamed.child().kill().expect("it runs");
 }
 
 fn projects(fixture: &Fixture, catalog: &str) -> Vec<String> {
-    let ran = fixture.run(format!("projects --catalog {catalog} --json"), SOON);
-    let json = ran.ended_with(0).json();
+    let result = fixture.run(format!("projects --catalog {catalog} --json"), SOON);
+    let json = result.ended_with(0).json();
     let projects = json["projects"].as_array().expect("a list").clone();
     let name = |project: &Value| project["project"].as_str().map(ToOwned::to_owned);
     projects.iter().filter_map(name).collect()
 }
 
-/// C8: work continues without the catalog, and processes that restart meanwhile reconnect.
+/// Work continues while the catalog is down, even across a master restart (guarantee C8).
 #[test]
 fn work_continues_without_the_catalog() {
     let fixture = Fixture::new();
@@ -170,25 +171,25 @@ fn work_continues_without_the_catalog() {
     let mut master = master(&fixture, "p", &address);
     let _foreman = foreman(&fixture, "a", &address, ".*");
     let _worker = worker(&fixture, "a", "a", &address);
-    let one = vec![("a".to_owned(), 1)];
+    let expected_slots = vec![("a".to_owned(), 1)];
     until_true("it is served", SOON, || {
-        slots(&fixture, "p", &address) == one
+        slots(&fixture, "p", &address) == expected_slots
     });
     catalog.kill();
-    let here = master.address();
-    let work = |count: &str| {
+    let master_address = master.address();
+    let run_tasks = |count: &str| {
         fixture
-            .run(format!("run --master {here} --array {count} -- true"), LONG)
+            .run(format!("run --master {master_address} --array {count} -- true"), LONG)
             .ended_with(0);
     };
-    work("1-50");
-    // A restarted master has the same address.
+    run_tasks("1-50");
+    // The foreman can reconnect without the catalog, because the master keeps its address.
     master.kill_and_start();
-    work("1-50");
+    run_tasks("1-50");
     pass(Duration::from_millis(500));
     catalog.start();
     until_true("all are registered again", SOON, || {
-        slots(&fixture, "p", &address) == one
+        slots(&fixture, "p", &address) == expected_slots
     });
     let sites = fixture.run(format!("sites --catalog {address} --json"), SOON);
     assert_eq!(sites.ended_with(0).json()["sites"][0]["site"], "a");
@@ -203,14 +204,14 @@ fn a_worker_without_a_foreman_works_for_a_master() {
     let address = catalog.address();
     let _worker = worker(&fixture, "w", "lonely", &address);
     let mut first = master(&fixture, "p1", &address);
-    let alone = vec![("w".to_owned(), 1)];
+    let expected_slots = vec![("w".to_owned(), 1)];
     until_true("it works for the first master", SOON, || {
-        slots(&fixture, "p1", &address) == alone
+        slots(&fixture, "p1", &address) == expected_slots
     });
     let _second = master(&fixture, "p2", &address);
     assert!(first.leave().success());
     until_true("it works for the second master", SOON, || {
-        slots(&fixture, "p2", &address) == alone
+        slots(&fixture, "p2", &address) == expected_slots
     });
 }
 
@@ -223,30 +224,29 @@ fn a_process_without_a_parent_or_catalog_is_refused() {
         for catalog in [None, Some("")] {
             let mut command = fixture.muster(line);
             command.envs(catalog.map(|catalog| ("MUSTER_CATALOG", catalog)));
-            let ran = finished(command, SOON).ended_with(2);
-            assert!(ran.stderr.contains("MU0714"), "{ran:?}");
+            let result = finished(command, SOON).ended_with(2);
+            assert!(result.stderr.contains("MU0714"), "{result:?}");
         }
     }
-    let ran = fixture.run("projects", SOON).ended_with(2);
-    assert!(ran.stderr.contains("MU0701"), "{ran:?}");
+    let result = fixture.run("projects", SOON).ended_with(2);
+    assert!(result.stderr.contains("MU0701"), "{result:?}");
 }
 
-/// `net check` reports the first failing step of a connection to a master.
 #[test]
 fn net_check_reports_the_failing_step() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let check = |command: &str, code| {
-        let ran = fixture.run(command, SOON).ended_with(code).json();
-        let steps = ran["steps"].as_array().expect("a list").clone();
+        let result = fixture.run(command, SOON).ended_with(code).json();
+        let steps = result["steps"].as_array().expect("a list").clone();
         let last = steps.last().expect("a step").clone();
         (last["step"].to_string(), last["text"].to_string())
     };
     let line = format!("net check --json {address}");
     assert_eq!(check(&line, 0).0, "\"packet size\"");
-    let others = fixture.path("other-keys");
-    let (step, text) = check(&format!("{line} --keys {}", others.display()), 1);
+    let other_keys = fixture.path("other-keys");
+    let (step, text) = check(&format!("{line} --keys {}", other_keys.display()), 1);
     assert_eq!(step, "\"certificate\"");
     assert!(text.contains("another federation"), "{text}");
     master.leave();
@@ -283,9 +283,9 @@ fn a_worker_whose_foreman_cannot_be_reached_works_for_a_master() {
     });
     let _worker = worker(&fixture, "w", "far", &address);
     let _master = master(&fixture, "p", &address);
-    let both = vec![("far".to_owned(), 0), ("w".to_owned(), 1)];
+    let expected_slots = vec![("far".to_owned(), 0), ("w".to_owned(), 1)];
     until_true("it works for the master", SOON, || {
-        slots(&fixture, "p", &address) == both
+        slots(&fixture, "p", &address) == expected_slots
     });
 }
 
@@ -307,14 +307,14 @@ fn the_list_of_projects_is_served_over_http() {
     let http = line
         .and_then(|line| line.split("address=").nth(1))
         .expect("the log has the address");
-    let ask = |request: &str| {
+    let send_request = |request: &str| {
         let mut stream = std::net::TcpStream::connect(http.trim()).expect("it listens");
         stream.write_all(request.as_bytes()).expect("it reads");
         let mut text = String::new();
         stream.read_to_string(&mut text).expect("it answers");
         text
     };
-    let answer = ask("GET /query.json HTTP/1.1\r\nHost: x\r\n\r\n");
+    let answer = send_request("GET /query.json HTTP/1.1\r\nHost: x\r\n\r\n");
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
     let records: Value = serde_json::from_str(body).expect("it is JSON");
@@ -330,25 +330,26 @@ fn the_list_of_projects_is_served_over_http() {
     ] {
         assert!(!records[0][field].is_null(), "{field}: {records}");
     }
-    let filter = |encoded: &str| ask(&format!("GET /query/{encoded} HTTP/1.1\r\nHost: x\r\n\r\n"));
-    // true and (type=="wq_manager" or type=="wq_master"), as work_queue_status sends it
+    let filter = |encoded: &str| send_request(&format!("GET /query/{encoded} HTTP/1.1\r\nHost: x\r\n\r\n"));
+    // Base64 for `true and (type=="wq_manager" or type=="wq_master")`, the filter that
+    // `work_queue_status` sends.
     let masters = filter("dHJ1ZSBhbmQgKHR5cGU9PSJ3cV9tYW5hZ2VyIiBvciB0eXBlPT0id3FfbWFzdGVyIik=");
     let (head, body) = masters.split_once("\r\n\r\n").expect("a head and a body");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
     let filtered: Vec<Value> = serde_json::from_str(body).expect("it is a JSON list");
     assert_eq!(filtered.len(), 1, "{body}");
     assert_eq!(filtered[0]["project"], "shown");
-    // project=="other"
+    // Base64 for `project=="other"`.
     assert!(filter("cHJvamVjdD09Im90aGVyIg==").ends_with("\r\n\r\n[]\n"));
     // The filter `port+1`, and invalid base64.
     for refused in ["cG9ydCsx", "!"] {
         assert!(filter(refused).starts_with("HTTP/1.1 400"), "{refused}");
     }
-    assert!(ask("GET /../etc/passwd HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 404"));
-    assert!(ask("DELETE /query.json HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 405"));
-    assert!(ask("no http\r\n\r\n").starts_with("HTTP/1.1 400"));
+    assert!(send_request("GET /../etc/passwd HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 404"));
+    assert!(send_request("DELETE /query.json HTTP/1.1\r\nHost: x\r\n\r\n").starts_with("HTTP/1.1 405"));
+    assert!(send_request("no http\r\n\r\n").starts_with("HTTP/1.1 400"));
     until_true("it still replies", SOON, || {
-        ask("GET / HTTP/1.1\r\nHost: x\r\n\r\n").contains("shown")
+        send_request("GET / HTTP/1.1\r\nHost: x\r\n\r\n").contains("shown")
     });
 }
 

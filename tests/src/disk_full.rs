@@ -1,6 +1,7 @@
-//! M6, W4, X7, X11: work continues when a full disk has space again.
+//! Tests that a full disk loses or truncates nothing, and that work resumes when space is freed.
 //!
-//! The disk is a small tmpfs. Only root may mount one.
+//! Each test mounts a small tmpfs, which requires root. Labels such as M6 refer to
+//! `docs/reference/guarantees.md`.
 
 use std::fs;
 
@@ -15,7 +16,8 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, finished, sh};
 use crate::wait::{LONG, SOON, until_true};
 
-/// M6: while the master's disk is full, running tasks continue and results wait; then all arrive, and no task runs twice.
+/// While the master's disk is full, running tasks continue and their results wait. Afterwards, all
+/// results arrive and no task has run twice (guarantee M6).
 #[test]
 fn a_master_with_a_full_disk_loses_no_result() {
     let fixture = Fixture::new();
@@ -39,13 +41,13 @@ fn a_master_with_a_full_disk_loses_no_result() {
         ))
         .spawn()
         .expect("the program starts");
-    let begun = || {
+    let started_count = || {
         fs::read_to_string(&ledger)
             .unwrap_or_default()
             .lines()
             .count()
     };
-    until_true("both tasks run", SOON, || begun() == 2);
+    until_true("both tasks run", SOON, || started_count() == 2);
     disk.fill();
     fs::write(ledger.with_extension("go"), "").expect("a sign");
     let note = "the disk is full";
@@ -66,12 +68,13 @@ fn a_master_with_a_full_disk_loses_no_result() {
             format!("result {task}")
         );
     }
-    assert_eq!(begun(), 2, "no task has run twice");
+    assert_eq!(started_count(), 2, "no task has run twice");
     let status = fixture.run(format!("status --master {address}"), SOON);
     assert!(!status.stdout.contains(note), "{}", status.stdout);
 }
 
-/// M6: a master whose journal cannot grow refuses submits, shows why, and accepts them when there is space.
+/// A master that cannot write its journal rejects submits with a reason, and accepts them again
+/// once there is space (guarantee M6).
 #[test]
 fn a_master_whose_journal_is_full_refuses_submits() {
     let fixture = Fixture::new();
@@ -81,10 +84,10 @@ fn a_master_whose_journal_is_full_refuses_submits() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     disk.fill();
-    // The submit is larger than the journal's reserved space.
+    // Make the submit larger than the journal's preallocated space.
     let long = "x".repeat(20_000);
-    let many = format!("submit --master {address} --array 1-4000 -- echo {{}} {long}");
-    let first = Running::start(fixture.muster(many));
+    let large_submit = format!("submit --master {address} --array 1-4000 -- echo {{}} {long}");
+    let first = Running::start(fixture.muster(large_submit));
     let note = "the journal cannot be written";
     let status = || {
         fixture
@@ -92,16 +95,16 @@ fn a_master_whose_journal_is_full_refuses_submits() {
             .stdout
     };
     until_true("the state is shown", LONG, || status().contains(note));
-    let one = format!("submit --master {address} -- true");
+    let small_submit = format!("submit --master {address} -- true");
     let clock = Clock::start();
-    let refused = fixture.run(one.as_str(), SOON).ended_with(1);
+    let refused = fixture.run(small_submit.as_str(), SOON).ended_with(1);
     assert!(refused.stderr.contains("MU0304"), "{refused:?}");
     assert!(clock.now() < Time(2_000_000), "it is refused at once");
     disk.free();
-    // The first submit waited, and succeeds.
+    // The large submit was blocked all this time, and now succeeds.
     first.finish(LONG).ended_with(0);
     until_true("there is space", SOON, || !status().contains(note));
-    fixture.run(one.as_str(), SOON).ended_with(0);
+    fixture.run(small_submit.as_str(), SOON).ended_with(0);
     let all = fixture.status(&format!("--master {address}"));
     assert_eq!(all["tasks"]["submitted"], 4_001);
     master.kill_and_start();
@@ -110,7 +113,8 @@ fn a_master_whose_journal_is_full_refuses_submits() {
     assert_eq!(all["tasks"]["submitted"], 4_001);
 }
 
-/// M6: a foreman whose journal cannot grow keeps results, shows why, and sends them when there is space.
+/// A foreman that cannot write its journal reports the problem, and forwards all results once there
+/// is space (guarantee M6).
 #[test]
 fn a_foreman_whose_journal_is_full_loses_no_result() {
     let fixture = Fixture::new();
@@ -145,12 +149,12 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
     let ended = fixture.run(format!("wait --master {address} all --json"), LONG);
     let ended = ended.ended_with(0).json_lines();
     assert_eq!(ended.len(), tasks);
-    let once = |outcome: &Value| outcome["attempts"] == 1;
-    assert!(ended.iter().all(once), "no task has run twice");
+    let ran_once = |outcome: &Value| outcome["attempts"] == 1;
+    assert!(ended.iter().all(ran_once), "no task has run twice");
     until_true("there is space", SOON, || !status().contains(note));
 }
 
-/// X7: eight inputs of 8 MiB are processed by a site with 24 MiB.
+/// A site with a 24 MiB disk processes eight 8 MiB inputs in turn (guarantee X7).
 #[test]
 fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
     let fixture = Fixture::new();
@@ -164,8 +168,8 @@ fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
     read_eight_inputs(&fixture, &address);
 }
 
-/// W4, X7: a worker processes eight inputs although it has space for only three, including the copy
-/// in the sandbox.
+/// A worker processes eight inputs although its disk holds only three, including the sandbox copy
+/// (guarantees W4 and X7).
 #[test]
 fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
     let fixture = Fixture::new();
@@ -181,7 +185,8 @@ fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
     assert_eq!(losses["no_space"].as_u64().unwrap_or(0), 0, "{losses}");
 }
 
-/// W4: an input that exceeds the disk of a worker is not sent to it, and its task runs at another worker.
+/// An input that is too large for a worker's disk is not sent there, and the task runs on another
+/// worker (guarantee W4).
 #[test]
 fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
     let fixture = Fixture::new();
@@ -204,12 +209,13 @@ fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
     let sent = status()["links"][0]["sent_bytes"].as_u64();
     assert!(sent.is_some_and(|sent| sent < 1 << 20), "{sent:?}");
     let _large = Daemon::worker(&fixture, "large", &address, 1);
-    let ran = running.finish(LONG).ended_with(0);
-    assert_eq!(ran.stdout, fixture.sum_of("in"));
-    assert!(ran.stderr.contains("1 retried"), "{ran:?}");
+    let result = running.finish(LONG).ended_with(0);
+    assert_eq!(result.stdout, fixture.sum_of("in"));
+    assert!(result.stderr.contains("1 retried"), "{result:?}");
 }
 
-/// W4, X11: the program ignores write errors, and its outputs together exceed the worker's disk.
+/// The tasks ignore write errors, and their outputs together exceed the worker's disk (guarantees
+/// W4 and X11).
 #[test]
 fn no_output_is_cut_short_on_a_small_disk() {
     let fixture = Fixture::new();
@@ -242,9 +248,9 @@ fn a_task_for_which_no_worker_has_room_fails_and_says_what_it_needs() {
     fixture.write("20M.out", "good");
 
     let line = "run --on p --output {}.out 'yes | head -c {} > {}.out; true' ::: 20M 1M";
-    let ran = fixture.run(line, LONG).ended_with(1);
+    let result = fixture.run(line, LONG).ended_with(1);
 
-    assert!(ran.stderr.contains("needs at least 1"), "{ran:?}");
+    assert!(result.stderr.contains("needs at least 1"), "{result:?}");
     assert_eq!(fixture.read("20M.out"), "good");
     assert_eq!(fixture.read("1M.out").len(), 1 << 20);
 }
@@ -260,12 +266,12 @@ fn a_task_in_place_that_fills_its_disk_fails() {
     command.current_dir(fixture.work().join("study"));
     fixture.write("study/out", "");
 
-    let ran = finished(command, SOON).ended_with(1);
+    let result = finished(command, SOON).ended_with(1);
 
-    assert!(ran.stderr.contains("may be truncated"), "{ran:?}");
+    assert!(result.stderr.contains("may be truncated"), "{result:?}");
 }
 
-/// W4, X11: the master, the foreman and two workers of a run share one disk.
+/// The master, foreman and workers of a local run share one small disk (guarantees W4 and X11).
 #[test]
 fn a_run_whose_files_together_exceed_its_disk_is_right() {
     let fixture = Fixture::new();
@@ -278,17 +284,17 @@ fn a_run_whose_files_together_exceed_its_disk_is_right() {
     }
     fixture.write("large", contents(9).repeat(6));
 
-    let ran = fixture
+    let result = fixture
         .run(format!("run -k cksum ::: {} large", names.join(" ")), LONG)
         .ended_with(1);
     assert_eq!(
-        ran.stdout,
+        result.stdout,
         String::from_iter(names.iter().map(|name| fixture.sum_of(name)))
     );
     let refusal = ClientError::NoRoom {
         path: "large".into(),
     };
-    assert!(ran.stderr.contains(&refusal.to_string()), "{ran:?}");
+    assert!(result.stderr.contains(&refusal.to_string()), "{result:?}");
 
     let line = "run --workers 2 --array 1-4 --output {}.out 'yes {} | head -c 12M > {}.out; true'";
     fixture.run(line, LONG).ended_with(0);
@@ -310,10 +316,10 @@ fn a_task_that_fills_the_disk_with_temporary_files_or_its_stream_fails() {
         "seq 3000000 | sort -S 1M | wc -l",
         "yes | head -c 20M; true",
     ] {
-        let ran = fixture
+        let result = fixture
             .run(format!("run --on p '{command}'"), LONG)
             .ended_with(1);
-        assert!(ran.stderr.contains("disk space"), "{ran:?}");
+        assert!(result.stderr.contains("disk space"), "{result:?}");
     }
 }
 
@@ -325,12 +331,12 @@ fn a_local_rule_that_fills_its_disk_fails() {
     };
     fixture.write("Makeflow", "a:\n\tyes > a 2>&1; true\n");
 
-    let ran = fixture.run("makeflow", SOON).ended_with(1);
+    let result = fixture.run("makeflow", SOON).ended_with(1);
 
-    assert!(ran.stderr.contains("may be truncated"), "{ran:?}");
+    assert!(result.stderr.contains("may be truncated"), "{result:?}");
 }
 
-/// X11: the intermediate files of a workflow together exceed the site's disk.
+/// Outputs kept at a site together exceed its disk, and work still continues (guarantee X11).
 #[test]
 fn site_outputs_go_home_from_a_full_site() {
     let fixture = Fixture::new();
@@ -360,16 +366,16 @@ fn read_eight_inputs(fixture: &Fixture, master: &str) {
     for (n, name) in (0..).zip(&names) {
         fixture.write(name, contents(n));
     }
-    let wanted: String = names.iter().map(|name| fixture.sum_of(name)).collect();
+    let expected: String = names.iter().map(|name| fixture.sum_of(name)).collect();
     let names = names.join(" ");
     let line = format!("run --quiet --keep-order --master {master} -- cksum {{}} ::: {names}");
-    let ran = fixture.run(line, LONG).ended_with(0);
-    assert_eq!(ran.stdout, wanted);
+    let result = fixture.run(line, LONG).ended_with(0);
+    assert_eq!(result.stdout, expected);
 }
 
 /// Returns 8 MiB that differ for each `n`.
 fn contents(n: u8) -> Vec<u8> {
     (0..8_u32 << 20)
-        .map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8 ^ n)
+        .map(|offset| (offset.wrapping_mul(2_654_435_761) >> 24) as u8 ^ n)
         .collect()
 }

@@ -11,7 +11,7 @@ use crate::fixture::{Fixture, Running, sh};
 use crate::rng::Rng;
 use crate::wait::{LONG, SOON, until_true};
 
-/// A master, and a site of four slots that is 20 ms away.
+/// A master and a four-slot site, with a 20 ms round trip between them.
 struct Federation<'a> {
     _master: Daemon<'a>,
     link: UdpProxy,
@@ -67,7 +67,7 @@ fn open_gate(fixture: &Fixture) {
     fs::write(fixture.path("gate"), "").unwrap();
 }
 
-/// Covers guarantee F8.
+/// A site that is disconnected from its master continues chains of dependent tasks (guarantee F8).
 #[test]
 fn a_site_that_is_cut_off_after_step_2_finishes_its_chains_and_nothing_runs_again() {
     let fixture = Fixture::new();
@@ -156,8 +156,8 @@ fn intermediate_files_of_a_workflow_stay_at_the_site_and_a_later_run_takes_them_
     assert_eq!(fixture.read("size"), "6000000 750\n");
     assert_eq!(runs(&fixture), ["a", "b", "c", "c"]);
     assert!(!fixture.work().join("b").exists());
-    let passed = federation.link.passed();
-    assert!(passed.up + passed.down < 1 << 20, "{passed:?}");
+    let traffic = federation.link.passed();
+    assert!(traffic.up + traffic.down < 1 << 20, "{traffic:?}");
 }
 
 #[test]
@@ -262,9 +262,9 @@ fn a_reader_gets_the_files_of_one_run_if_a_lost_directory_comes_back_with_other_
             "submit --wait --input-from 1:d -- {}",
             sh("ls d; cat d/index")
         );
-        let ran = fixture.run(line, LONG).ended_with(0);
+        let result = fixture.run(line, LONG).ended_with(0);
 
-        assert_eq!(ran.stdout, "2\nindex\npart3\npart3\n");
+        assert_eq!(result.stdout, "2\nindex\npart3\npart3\n");
     }
 }
 
@@ -308,9 +308,9 @@ fn the_wide_area_benchmark_measures_and_simulates_a_shape() {
     let bench = fixture.run(line, LONG).ended_with(0).json();
 
     assert_eq!(bench["schema"], "muster.bench.wide-area/1");
-    let least = bench["least_seconds"].as_f64().unwrap();
+    let lower_bound = bench["least_seconds"].as_f64().unwrap();
     for field in ["seconds", "simulated_seconds"] {
-        assert!(bench[field].as_f64() > Some(least), "{field}: {bench}");
+        assert!(bench[field].as_f64() > Some(lower_bound), "{field}: {bench}");
     }
 }
 

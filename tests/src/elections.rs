@@ -1,6 +1,6 @@
-//! Commands that start while the catalog has no leader.
+//! Tests commands that start while the catalog has no leader.
 //!
-//! Pausing two of three replicas makes the election last as long as a test wants.
+//! The tests pause two of the three replicas, so they control how long the election lasts.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::fixture::Running;
 use crate::hosts::{Host, Hosts, Process};
 use crate::wait::{LONG, SOON, pass, until_true};
 
-/// An election between distant campuses can take this long.
+/// Duration of the simulated election. A real election between distant sites can take this long.
 const ELECTION_TIME: Duration = Duration::from_secs(14);
 
 #[test]
@@ -18,7 +18,7 @@ fn commands_wait_for_the_election() {
     let hosts = Hosts::new();
     let (owner, replicas) = start_catalog(&hosts);
     let colleague = hosts.host("colleague");
-    // The token names only the catalog, because no master runs yet.
+    // Invite before starting the master, so that the token contains only the catalog's address.
     owner.invite(&colleague, "--role submitter --name colleague");
     let master = owner.start_registered("p");
     let _worker = owner.start("worker", format!("worker {} --cores 2", master.address));

@@ -1,4 +1,4 @@
-//! `muster run` on an embedded federation gives the same results as local commands.
+//! Tests that a local `muster run` gives the same results as running the commands directly.
 
 use std::fs;
 use std::process::Command;
@@ -25,8 +25,8 @@ fn checksums_from_two_sites_equal_local_ones() {
     let line = "run --quiet --sites 2 --workers 4 --output {/}.sum -- sh -c \"sha256sum '{}' > '{/}.sum'\" :::";
     let mut command = fixture.muster(line);
     command.args(&names);
-    let ran = finished(command, LONG).ended_with(0);
-    assert_eq!((ran.stdout.as_str(), ran.stderr.as_str()), ("", ""));
+    let result = finished(command, LONG).ended_with(0);
+    assert_eq!((result.stdout.as_str(), result.stderr.as_str()), ("", ""));
 
     let local = Command::new("sha256sum")
         .args(&names)
@@ -50,12 +50,12 @@ fn the_output_of_tasks_keeps_the_order_of_their_arguments() {
     let fixture = Fixture::new();
     let script = sh("sleep 0.0$((20 - {})); echo {}; echo to {} >&2");
     let line = format!("run --quiet --workers 2 --keep-order --array 1-20 -- {script}");
-    let ran = fixture.run(line, LONG).ended_with(0);
+    let result = fixture.run(line, LONG).ended_with(0);
     let numbers = |prefix: &str| {
         (1..=20)
             .map(|n| format!("{prefix}{n}\n"))
             .collect::<String>()
     };
-    assert_eq!(ran.stdout, numbers(""));
-    assert_eq!(ran.stderr, numbers("to "));
+    assert_eq!(result.stdout, numbers(""));
+    assert_eq!(result.stderr, numbers("to "));
 }

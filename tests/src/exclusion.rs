@@ -1,4 +1,4 @@
-//! `--exclude` keeps tasks away from hosts, workers and sites.
+//! Tests that `--exclude` keeps tasks off the named hosts, workers and sites.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ fn tasks_stay_away_from_an_excluded_site_and_from_a_worker_behind_a_foreman() {
         let line = format!("foreman --site {site} --parent {}", master.address);
         (site, host.start(site, line))
     });
-    let _workers = [(0, "node1"), (0, "node2"), (1, "node3")].map(|(at, name)| {
-        let (site, foreman) = &foremen[at];
+    let _workers = [(0, "node1"), (0, "node2"), (1, "node3")].map(|(site_index, name)| {
+        let (site, foreman) = &foremen[site_index];
         let options = format!("--site {site} --name {name} --cores 1");
         host.start(name, format!("worker {} {options}", foreman.address))
     });
@@ -33,9 +33,9 @@ fn tasks_stay_away_from_an_excluded_site_and_from_a_worker_behind_a_foreman() {
         workers_of(&run("--exclude south --exclude node1")),
         ["node2"]
     );
-    let listed = run("--exclude node[2-3]");
-    assert_eq!(workers_of(&listed), ["node1"]);
-    assert!(!listed.stderr.contains("warning"), "{listed:?}");
+    let with_range = run("--exclude node[2-3]");
+    assert_eq!(workers_of(&with_range), ["node1"]);
+    assert!(!with_range.stderr.contains("warning"), "{with_range:?}");
     let misspelt = run("--exclude nroth");
     assert!(
         misspelt.stderr.contains("did you mean north?"),
@@ -54,11 +54,11 @@ fn an_embedded_run_is_refused_if_it_excludes_all_its_workers() {
     let name = rustix::system::uname();
 
     for names in [&*name.nodename().to_string_lossy(), "site-a,site-b"] {
-        let ran = host.run(format!("run --sites 2 --exclude {names} -- true"));
-        assert!(ran.stderr.contains("MU0501"), "{ran:?}");
+        let result = host.run(format!("run --sites 2 --exclude {names} -- true"));
+        assert!(result.stderr.contains("MU0501"), "{result:?}");
     }
-    let ran = host.run("run --sites 2 --exclude site-a --json --array 1-6 -- true");
-    let outcomes = ran.ended_with(0).json_lines();
+    let result = host.run("run --sites 2 --exclude site-a --json --array 1-6 -- true");
+    let outcomes = result.ended_with(0).json_lines();
     assert!(outcomes.len() == 6 && outcomes.iter().all(|outcome| outcome["site"] == "site-b"));
 }
 
@@ -74,8 +74,8 @@ fn a_resumed_run_with_other_exclusions_keeps_its_results() {
     );
 }
 
-fn workers_of(ran: &Ran) -> Vec<String> {
-    let outcomes = ran.json_lines();
+fn workers_of(result: &Ran) -> Vec<String> {
+    let outcomes = result.json_lines();
     let names = outcomes
         .iter()
         .map(|outcome| outcome["worker"].as_str().unwrap());

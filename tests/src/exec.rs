@@ -1,4 +1,4 @@
-//! `muster exec`, and tasks that run in the user's own directory.
+//! Tests `muster exec`, and `--in-place` tasks, which run in the user's own directory.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, finished, sh};
 use crate::wait::{SOON, until_true};
 
-/// Runs a shell script that finds the program under test as `$MUSTER`.
+/// Builds a command that runs a shell script, with the executable under test in `$MUSTER`.
 pub fn script(fixture: &Fixture, text: &str) -> Command {
     let muster = fixture.muster("");
     let mut command = Command::new("sh");
@@ -38,11 +38,11 @@ fn streams_and_exit_codes_are_those_of_the_command() {
         $MUSTER exec --no-such-option 2> /dev/null; echo $?
         $MUSTER exec --sandbox --input in.txt --output copy -- cp in.txt copy; cmp in.txt copy && echo same
     ";
-    let ran = finished(script(&fixture, text), SOON).ended_with(0);
-    let wanted = "x\ny\na\nb\n1\n2\n3\n4\n5\n7\n137\n127\n125\nsame\n";
+    let result = finished(script(&fixture, text), SOON).ended_with(0);
+    let expected = "x\ny\na\nb\n1\n2\n3\n4\n5\n7\n137\n127\n125\nsame\n";
     assert_eq!(
-        (ran.stdout.as_str(), ran.stderr.as_str()),
-        (wanted, "wrong\n")
+        (result.stdout.as_str(), result.stderr.as_str()),
+        (expected, "wrong\n")
     );
 }
 
@@ -56,9 +56,9 @@ fn tasks_of_a_running_master_run_in_the_directory_of_the_user() {
         $MUSTER run -q --in-place --master $MASTER -- sh -c 'echo $OWN > {}; umask >> {}; pwd' ::: a b";
     let mut command = script(&fixture, text);
     command.env("MASTER", &address);
-    let ran = finished(command, SOON).ended_with(0);
+    let result = finished(command, SOON).ended_with(0);
     let work = fixture.work().canonicalize().expect("it exists");
-    assert_eq!(ran.stdout, format!("{0}\n{0}\n", work.display()));
+    assert_eq!(result.stdout, format!("{0}\n{0}\n", work.display()));
     for name in ["a", "b"] {
         assert_eq!(fixture.read(name), "mine\n0027\n");
     }
@@ -83,7 +83,7 @@ fn an_interrupted_run_returns_what_its_tasks_save() {
     });
     let pid = rustix::process::Pid::from_child(running.child());
     rustix::process::kill_process(pid, Signal::INT).expect("it runs");
-    let ran = running.finish(SOON).ended_with(130);
-    assert!(ran.stderr.contains("1 cancelled"), "{ran:?}");
+    let result = running.finish(SOON).ended_with(130);
+    assert!(result.stderr.contains("1 cancelled"), "{result:?}");
     assert_eq!(fixture.read("a.saved"), "a\n");
 }

@@ -1,4 +1,5 @@
-//! Scheduling under contention: wide tasks among small tasks, and masters that share a site.
+//! Tests scheduling under contention: a multi-core ("wide") task among single-core tasks, and
+//! masters that share a site.
 //!
 //! The tests check the number and order of executed tasks, not their timing.
 
@@ -8,17 +9,18 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
 use crate::wait::{LONG, SOON, until_true};
 
-/// Returns the lines of the file `ran`, to which each task appends a word.
+/// Returns the labels of the finished tasks in order. Each task appends its label to the file
+/// `ran`.
 fn lines(fixture: &Fixture) -> Vec<String> {
     let text = fs::read_to_string(fixture.path("ran")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
-fn submit(fixture: &Fixture, project: &str, options: &str, word: &str, seconds: f64) {
-    let ran = fixture.path("ran");
+fn submit(fixture: &Fixture, project: &str, options: &str, label: &str, seconds: f64) {
+    let log_path = fixture.path("ran");
     let script = sh(&format!(
-        "sleep {seconds}; echo {word} >> {}",
-        ran.display()
+        "sleep {seconds}; echo {label} >> {}",
+        log_path.display()
     ));
     let line = format!("submit --project {project} {options} -- {script}");
     fixture.run(line, SOON).ended_with(0);
@@ -41,14 +43,15 @@ fn a_task_for_a_whole_worker_starts_after_the_small_ones_that_run() {
     until_true("the wide task has run", LONG, || {
         lines(&fixture).contains(&"wide".to_owned())
     });
-    let before = lines(&fixture).iter().position(|word| word == "wide");
+    let wide_position = lines(&fixture).iter().position(|label| label == "wide");
     assert!(
-        before.is_some_and(|before| before < 30),
-        "{before:?} of 100"
+        wide_position.is_some_and(|wide_position| wide_position < 30),
+        "{wide_position:?} of 100"
     );
 }
 
-/// Q1: shares are measured in run time, not in the number of tasks.
+/// Masters get weighted shares of a site, measured in run time instead of task count (guarantee
+/// Q1).
 #[test]
 fn masters_share_a_site_by_weight_whatever_their_tasks_take() {
     // The two masters' weights, and their tasks' durations in tenths of a second.
@@ -74,17 +77,17 @@ fn masters_share_a_site_by_weight_whatever_their_tasks_take() {
             );
         }
         let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 8);
-        let used = || {
-            let ran = lines(&fixture);
-            let count = |project: &str| ran.iter().filter(|word| *word == project).count() as u32;
+        let used_tenths = || {
+            let labels = lines(&fixture);
+            let count = |project: &str| labels.iter().filter(|label| *label == project).count() as u32;
             [count("a") * tenths[0], count("b") * tenths[1]]
         };
         until_true("they have used 80 seconds", LONG, || {
-            used().iter().sum::<u32>() >= 800
+            used_tenths().iter().sum::<u32>() >= 800
         });
-        let [a, b] = used();
-        let due = f64::from(weights[0]) / f64::from(weights[0] + weights[1]);
-        let share = f64::from(a) / f64::from(a + b) / due;
+        let [a, b] = used_tenths();
+        let fair_share = f64::from(weights[0]) / f64::from(weights[0] + weights[1]);
+        let share = f64::from(a) / f64::from(a + b) / fair_share;
         println!("{weights:?}, {tenths:?}: {share:.2} of its share");
         assert!((0.7..1.3).contains(&share), "{a} and {b}");
     }

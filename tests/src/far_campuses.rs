@@ -1,5 +1,5 @@
-//! Two campuses behind NAT, 40 ms and 120 ms away. One blocks UDP for a while, the other has only a
-//! proxy.
+//! Tests federations across emulated wide-area networks, which the scripts in `tests/network` build
+//! from network namespaces. The tests need root.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -11,7 +11,8 @@ use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running};
 use crate::wait::{LONG, SOON, until_true};
 
-/// The networks; see `tests/network/campuses.py`.
+/// Two campus networks behind NAT, 40 ms and 120 ms from the master. The first can block UDP, and
+/// the second has only an HTTP proxy. `tests/network/campuses.py` creates them.
 struct Campuses {
     number: u32,
     script: Child,
@@ -40,14 +41,14 @@ impl Campuses {
             input,
             output,
         };
-        let is_made = campuses.answer() == "ready\n";
-        if !is_made {
+        let is_ready = campuses.answer() == "ready\n";
+        if !is_ready {
             skip(
                 "creating networks",
                 "it needs network namespaces, iproute2 and nftables",
             );
         }
-        is_made.then_some(campuses)
+        is_ready.then_some(campuses)
     }
 
     fn answer(&mut self) -> String {
@@ -56,17 +57,17 @@ impl Campuses {
         line
     }
 
-    /// Blocks or opens UDP at the first campus.
-    fn set_udp(&mut self, wanted: &str) {
+    /// Sets the first campus's UDP firewall to `block` or `open`.
+    fn set_udp(&mut self, state: &str) {
         let mut input = self.input.as_ref().expect("it is open");
-        writeln!(input, "{wanted}").expect("it listens");
+        writeln!(input, "{state}").expect("it listens");
         assert_eq!(self.answer(), "done\n");
     }
 
-    /// Returns the prefix that runs a command in the network namespace of `place`.
-    fn at(&self, place: &str) -> Vec<String> {
-        let space = format!("far{}-{place}", self.number);
-        ["ip", "netns", "exec", &space].map(str::to_owned).into()
+    /// Returns the prefix that runs a command in the network namespace of `campus`.
+    fn at(&self, campus: &str) -> Vec<String> {
+        let namespace = format!("far{}-{campus}", self.number);
+        ["ip", "netns", "exec", &namespace].map(str::to_owned).into()
     }
 }
 
@@ -86,12 +87,12 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
     let mut fixture = Fixture::with_idle_timeout(Duration::from_secs(2));
     let number = campuses.number;
     let proxy = format!("https_proxy=http://10.{}.2.1:8888", number + 1);
-    let two = [campuses.at("two"), vec!["env".to_owned(), proxy]].concat();
+    let proxied_prefix = [campuses.at("two"), vec!["env".to_owned(), proxy]].concat();
     fixture.set_prefix(campuses.at("home"));
     let line = "master --project p --listen 0.0.0.0:9123 --listen-tcp 0.0.0.0:443";
     let master = Daemon::mute(&fixture, "master", line);
     let mut daemons = Vec::new();
-    for (name, port, at) in [("one", 9_123, campuses.at("one")), ("two", 443, two)] {
+    for (name, port, prefix) in [("one", 9_123, campuses.at("one")), ("two", 443, proxied_prefix)] {
         let campus = if name == "one" { 1 } else { 2 };
         let address = format!("10.{number}.{campus}.1:{port}");
         let invite = format!("key invite --role foreman --site {name} --address {address}");
@@ -102,7 +103,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
         fixture.write(name, token);
         let keys = fixture.path(&format!("keys-{name}")).display().to_string();
         let join = format!("join --keys {keys} --token-file {name}");
-        let mut join = fixture.muster_within(&at, join);
+        let mut join = fixture.muster_within(&prefix, join);
         assert!(join.status().expect("it runs").success());
         for line in [
             format!("foreman --site {name} --keys {keys}"),
@@ -113,7 +114,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
                 &fixture,
                 &format!("{process}-{name}"),
                 line,
-                at.clone(),
+                prefix.clone(),
             ));
         }
     }
@@ -123,7 +124,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
         links.iter().filter(|link| link["slots"] == 4).count() == 2
     });
     let ledger = fixture.path("ledger").display().to_string();
-    let begun = || {
+    let started_count = || {
         std::fs::read_to_string(&ledger)
             .unwrap_or_default()
             .lines()
@@ -136,7 +137,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
          'echo {{}} >> {ledger}; sleep 0.03; cat data > {{}}.out' :::{numbers}"
     );
     let running = Running::start(fixture.muster(line));
-    until_true("tasks run", SOON, || begun() > 200);
+    until_true("tasks run", SOON, || started_count() > 200);
     campuses.set_udp("block");
     until_true("the firewall is avoided", LONG, || {
         let status = fixture.run("status --project p", SOON).stdout;
@@ -146,7 +147,7 @@ fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
     campuses.set_udp("open");
     running.finish(LONG).ended_with(0);
     assert_eq!(fixture.read("out/1000.out"), "some input");
-    assert_eq!(begun(), 1_000, "each task has run once");
+    assert_eq!(started_count(), 1_000, "each task has run once");
 }
 
 /// The scenario is in `tests/network/federation.py`. `cargo xtask soak campuses` runs its long
@@ -159,13 +160,13 @@ fn c11_a_federation_grows_and_survives_the_loss_of_its_first_host() {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/federation.py");
     let is_long = std::env::var("MUSTER_SOAK").is_ok_and(|name| name == "campuses");
 
-    let ended = Command::new("python3")
+    let status = Command::new("python3")
         .args(["-B", script])
         .arg(Fixture::binary())
         .args(is_long.then_some("--long"))
         .status();
 
-    assert!(ended.expect("Python runs").success());
+    assert!(status.expect("Python runs").success());
 }
 
 /// The scenario is in `tests/network/book.py`. `cargo xtask soak campuses` runs ten seeds.
@@ -180,13 +181,13 @@ fn c11_the_commands_of_the_book_build_a_federation_that_survives_its_upkeep() {
     // Seed 159 adds members first and removes a site last, so that the other steps run on the full
     // federation.
     for seed in if is_long { 1..=10 } else { 159..=159 } {
-        let ended = Command::new("unshare")
+        let status = Command::new("unshare")
             .args(["--mount", "python3", "-B", script])
             .arg(Fixture::binary())
             .arg(seed.to_string())
             .status();
 
-        assert!(ended.expect("Python runs").success(), "seed {seed}");
+        assert!(status.expect("Python runs").success(), "seed {seed}");
     }
 }
 
@@ -220,16 +221,16 @@ fn ssh_deputy_works_until_the_first_host_is_replaced() {
     run_story("routes.py", "replace_server");
 }
 
-/// Runs the scenario `story` of a script in `tests/network`.
-pub(crate) fn run_story(script: &str, story: &str) {
+/// Runs one `scenario` from a script in `tests/network`.
+pub(crate) fn run_story(script: &str, scenario: &str) {
     if !require_root("creating networks") {
         return;
     }
     let script = &format!("{}/network/{script}", env!("CARGO_MANIFEST_DIR"));
-    let ended = Command::new("unshare")
+    let status = Command::new("unshare")
         .args(["--mount", "python3", "-B", script])
         .arg(Fixture::binary())
-        .arg(story)
+        .arg(scenario)
         .status();
-    assert!(ended.expect("Python runs").success());
+    assert!(status.expect("Python runs").success());
 }

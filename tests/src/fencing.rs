@@ -9,7 +9,7 @@ use crate::fixture::{Running, sh};
 use crate::hosts::{Host, Hosts, Process};
 use crate::wait::{LONG, SOON, until_true};
 
-/// Stops the master of `p`, and copies its state to `copy`.
+/// Stops the master of project `p`, and copies its state to the directory `copy`.
 fn copy_state(host: &Host<'_>, master: &mut Process<'_>) {
     master.stop();
     let mut copy = Command::new("cp");
@@ -52,7 +52,8 @@ fn the_catalog_refuses_an_older_copy_after_the_name_is_free_and_takes_a_new_proj
     let mut master = owner.start_registered("p");
     copy_state(&owner, &mut master);
     master.start();
-    // A standby is accepted only when the catalog has the record of this start.
+    // Start a standby only to wait until the catalog has recorded the master's new epoch, because
+    // no standby is accepted before that.
     let mut standby = owner.start("standby", "master --project p --state-dir mirror --standby");
     until_true("it is in sync", LONG, || {
         owner
@@ -92,10 +93,10 @@ fn a_foreman_with_both_addresses_leaves_a_replaced_master_and_tells_it() {
                 master.address, successor.address
             ),
         );
-        let at = format!("--master {}", master.address);
+        let master_option = format!("--master {}", master.address);
         until_true("the site is linked", SOON, || {
             owner
-                .output(format!("status --verbose {at}"))
+                .output(format!("status --verbose {master_option}"))
                 .contains("lab/")
         });
 

@@ -1,4 +1,5 @@
-//! Runs the scenarios of `tests/network/file_costs.py`: interrupted transfers and many small files.
+//! Runs the scenarios in `tests/network/file_costs.py`. They check that interrupted transfers
+//! resume (guarantee X3), and that many small files do not fill a disk (guarantee X11).
 
 use crate::far_campuses::run_story;
 

@@ -1,4 +1,5 @@
-//! X1, X5, X6: a file crosses each network link once, and no task receives a corrupt copy.
+//! Tests that a file crosses each network link only once (guarantee X6), and that no task receives
+//! a corrupt copy (guarantees X1 and X5).
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::os::unix::fs::{FileExt, PermissionsExt};
@@ -18,7 +19,7 @@ use crate::wait::{LONG, SOON, until_true};
 use crate::web::{Page, Web};
 
 const BYTES: usize = 16 << 20;
-/// The number of bytes that are verified together.
+/// Size of the chunks in which a transfer is verified.
 const GROUP: usize = 16 << 10;
 
 /// A master and a foreman, and a large input with its checksum.
@@ -36,7 +37,7 @@ impl<'a> Site<'a> {
         let address = master.address();
         let foreman = Daemon::foreman(fixture, "campus", std::slice::from_ref(&address));
         let contents: Vec<u8> = (0..BYTES as u32)
-            .map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8)
+            .map(|offset| (offset.wrapping_mul(2_654_435_761) >> 24) as u8)
             .collect();
         fixture.write("large", contents);
         let mut sum = Command::new("cksum");
@@ -57,8 +58,8 @@ impl<'a> Site<'a> {
             "run --quiet --master {} --array 1-{count} --input large -- sh -c 'cksum large; : {{}}'",
             self.address
         );
-        let ran = self.fixture.run(line, LONG).ended_with(0);
-        assert_eq!(ran.stdout, self.sum.repeat(count));
+        let result = self.fixture.run(line, LONG).ended_with(0);
+        assert_eq!(result.stdout, self.sum.repeat(count));
     }
 
     fn status(&self) -> Value {
@@ -72,7 +73,7 @@ impl<'a> Site<'a> {
 fn damage(dir: &Path) -> usize {
     let mut damaged = 0;
     for path in below(dir) {
-        if fs::symlink_metadata(&path).is_ok_and(|found| found.len() == BYTES as u64) {
+        if fs::symlink_metadata(&path).is_ok_and(|metadata| metadata.len() == BYTES as u64) {
             fs::set_permissions(&path, Permissions::from_mode(0o600)).expect("ours");
             let file = OpenOptions::new().read(true).write(true).open(&path);
             let file = file.expect("ours");
@@ -88,22 +89,22 @@ fn damage(dir: &Path) -> usize {
 
 /// Lists the files under `dir` recursively, ignoring files that are deleted during the walk.
 fn below(dir: &Path) -> Vec<PathBuf> {
-    let (mut files, mut left) = (Vec::new(), vec![dir.to_owned()]);
-    while let Some(path) = left.pop() {
-        let Ok(found) = fs::symlink_metadata(&path) else {
+    let (mut files, mut pending) = (Vec::new(), vec![dir.to_owned()]);
+    while let Some(path) = pending.pop() {
+        let Ok(metadata) = fs::symlink_metadata(&path) else {
             continue;
         };
-        if found.is_dir() {
+        if metadata.is_dir() {
             let entries = fs::read_dir(&path).expect("a directory");
-            left.extend(entries.map(|entry| entry.expect("an entry").path()));
-        } else if found.is_file() {
+            pending.extend(entries.map(|entry| entry.expect("an entry").path()));
+        } else if metadata.is_file() {
             files.push(path);
         }
     }
     files
 }
 
-/// X6: a file is sent once to a site, and once to a host.
+/// A file is sent once per site, and once per host.
 #[test]
 fn a_large_file_is_fetched_once_for_all_workers_of_a_host() {
     let fixture = Fixture::new();
@@ -115,12 +116,12 @@ fn a_large_file_is_fetched_once_for_all_workers_of_a_host() {
     site.read_input(12);
     let status = site.status();
     for bytes in ["sent_bytes", "fetched_bytes"] {
-        let place = if bytes == "sent_bytes" {
+        let section = if bytes == "sent_bytes" {
             &status
         } else {
             &status["cache"]
         };
-        let moved = place[bytes].as_u64().expect("a number");
+        let moved = section[bytes].as_u64().expect("a number");
         assert!(
             (BYTES as u64..BYTES as u64 * 3 / 2).contains(&moved),
             "{bytes} {moved}: {status}"
@@ -128,8 +129,8 @@ fn a_large_file_is_fetched_once_for_all_workers_of_a_host() {
     }
 }
 
-/// Workers that do not share a disk send a large file to each other, and the foreman sends two copies. A worker that starts when
-/// they have ended gets the file from the foreman.
+/// Six workers without a shared disk fetch a large file from each other, so the foreman sends only
+/// two copies. After they exit, a new worker gets the file from the foreman.
 #[test]
 fn workers_of_a_site_take_a_large_file_from_each_other() {
     let fixture = Fixture::new();
@@ -140,33 +141,33 @@ fn workers_of_a_site_take_a_large_file_from_each_other() {
         Daemon::mute(&fixture, name, line)
     };
     let workers = ["w1", "w2", "w3", "w4", "w5", "w6"].map(worker);
-    let is_there = || site.status()["slots"] == workers.len();
-    until_true("all workers are connected", SOON, is_there);
+    let all_connected = || site.status()["slots"] == workers.len();
+    until_true("all workers are connected", SOON, all_connected);
     // Each task occupies its worker until all have started.
-    let meet = fixture.path("meet");
-    fs::create_dir(&meet).expect("a directory");
+    let barrier_dir = fixture.path("meet");
+    fs::create_dir(&barrier_dir).expect("a directory");
     let task = format!(
         "cksum large > sum; touch {0}/{{}}; until [ $(ls {0} | wc -l) -ge 6 ]; do sleep 0.02; done; cat sum",
-        meet.display()
+        barrier_dir.display()
     );
     let line = format!(
         "run --quiet --master {} --array 1-6 --input large -- {}",
         site.address,
         sh(&task)
     );
-    let ran = fixture.run(line, LONG).ended_with(0);
-    assert_eq!(ran.stdout, site.sum.repeat(6));
-    // The status counts the bytes of open connections.
+    let result = fixture.run(line, LONG).ended_with(0);
+    assert_eq!(result.stdout, site.sum.repeat(6));
+    // The status counts only open connections, so this number restarts when the workers exit.
     let copies = || site.status()["sent_bytes"].as_f64().expect("a number") / BYTES as f64;
-    let of_six = copies();
-    assert!((2.0..2.5).contains(&of_six), "{of_six} copies");
+    let copies_for_six = copies();
+    assert!((2.0..2.5).contains(&copies_for_six), "{copies_for_six} copies");
     for mut worker in workers {
         assert!(worker.leave().success());
     }
     let _late = worker("late");
     site.read_input(1);
-    let of_one = copies();
-    assert!((1.0..1.2).contains(&of_one), "{of_one} copies");
+    let copies_for_one = copies();
+    assert!((1.0..1.2).contains(&copies_for_one), "{copies_for_one} copies");
 }
 
 /// Submits a script and waits for its outcome.
@@ -176,7 +177,8 @@ fn submit(fixture: &Fixture, address: &str, options: &str, script: &str) -> Valu
     fixture.run(line, LONG).ended_with(0).last_json()
 }
 
-/// An output that stays at its site crosses no link for a task at that site, and is sent for a task at another one.
+/// An `--output-at-site` file is not transferred for a task at the same site, but is transferred
+/// for a task at another site.
 #[test]
 fn an_output_that_stays_at_its_site_is_an_input_at_any_site() {
     let fixture = Fixture::new();
@@ -190,33 +192,33 @@ fn an_output_that_stays_at_its_site_is_an_input_at_any_site() {
         Daemon::mute(&fixture, &format!("worker-{site}"), line)
     });
     let status = || fixture.status(&format!("--master {address}"));
-    let is_there = || {
+    let all_connected = || {
         let sites = status()["sites"].clone();
         [0, 1].iter().all(|site| sites[site]["slots"] == 1)
     };
-    until_true("both sites have a worker", SOON, is_there);
+    until_true("both sites have a worker", SOON, all_connected);
     let submit = |options: &str, script| submit(&fixture, &address, options, script);
     let make = "head -c 9000000 /dev/urandom > large; cksum < large";
-    let made = submit("--prefer b --output-at-site large", make);
-    let input = format!("{}=in", made["staying"]["large"].as_str().expect("a name"));
-    let near = submit(&format!("--input {input}"), "cksum < in");
+    let producer = submit("--prefer b --output-at-site large", make);
+    let input = format!("{}=in", producer["staying"]["large"].as_str().expect("a name"));
+    let same_site = submit(&format!("--input {input}"), "cksum < in");
     assert_eq!(
-        (&near["site"], &near["stdout"]),
-        (&made["site"], &made["stdout"])
+        (&same_site["site"], &same_site["stdout"]),
+        (&producer["site"], &producer["stdout"])
     );
-    let crossed = || {
+    let transferred = || {
         let links = status()["links"].clone();
         let links = links.as_array().expect("a list").iter();
         let bytes = links.filter_map(|link| link["received_bytes"].as_u64());
         bytes.sum::<u64>()
     };
-    assert!(crossed() < 1_000_000, "{}", status());
-    let far = submit(&format!("--input {input} --prefer a"), "cksum < in");
+    assert!(transferred() < 1_000_000, "{}", status());
+    let other_site = submit(&format!("--input {input} --prefer a"), "cksum < in");
     assert_eq!(
-        (far["site"].as_str(), &far["stdout"]),
-        (Some("a"), &made["stdout"])
+        (other_site["site"].as_str(), &other_site["stdout"]),
+        (Some("a"), &producer["stdout"])
     );
-    assert!(crossed() > 9_000_000, "{}", status());
+    assert!(transferred() > 9_000_000, "{}", status());
 }
 
 /// An output that its site has lost is computed again for the task that needs it.
@@ -229,8 +231,8 @@ fn a_lost_output_of_a_site_is_computed_again() {
     let worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
     let submit = |options: &str, script| submit(&fixture, &address, options, script);
     let script = "seq 300000 > numbers; cksum < numbers";
-    let made = submit("--output-at-site numbers", script);
-    let name = made["staying"]["numbers"].as_str().expect("a name");
+    let producer = submit("--output-at-site numbers", script);
+    let name = producer["staying"]["numbers"].as_str().expect("a name");
     let digest = name.split(':').nth(1).expect("its digest");
     let mut lost = 0;
     for process in [&foreman, &worker] {
@@ -243,7 +245,7 @@ fn a_lost_output_of_a_site_is_computed_again() {
     }
     assert!(lost > 0, "it existed");
     let read = submit(&format!("--input {name}=in"), "cksum < in");
-    assert_eq!(read["stdout"], made["stdout"]);
+    assert_eq!(read["stdout"], producer["stdout"]);
     let tasks = fixture.status(&format!("--master {address}"))["tasks"].clone();
     assert_eq!(
         tasks["submitted"], 3,
@@ -251,7 +253,7 @@ fn a_lost_output_of_a_site_is_computed_again() {
     );
 }
 
-/// X5: a damaged file in the cache of a site or worker reaches no task, and is counted.
+/// A damaged file in a site's or worker's cache is detected, counted and fetched again.
 #[test]
 fn damaged_files_of_a_cache_reach_no_task() {
     let fixture = Fixture::new();
@@ -287,23 +289,23 @@ fn a_site_downloads_a_large_input_from_its_url() {
     let mut rng = Rng::new(11);
     let mut contents = || Arc::new(rng.bytes(BYTES as u64));
     let mut sent = 0;
-    // `asked` lists the expected start offsets of the HTTP requests. `rest` is the number of bytes
-    // that the master has to send.
-    let mut case = |whole: &Arc<Vec<u8>>, then: Vec<Page>, asked: &[usize], rest: usize| {
-        let pages = [vec![Page::Whole(Arc::clone(whole))], then].concat();
+    // `expected_offsets` lists the start offsets of the HTTP requests. `from_master` is the number
+    // of bytes that the master has to send.
+    let mut case = |file_contents: &Arc<Vec<u8>>, later_responses: Vec<Page>, expected_offsets: &[usize], from_master: usize| {
+        let pages = [vec![Page::Whole(Arc::clone(file_contents))], later_responses].concat();
         let web = Web::serve(pages);
-        fixture.write("data", whole.as_slice());
+        fixture.write("data", file_contents.as_slice());
         let line = read_url(&address, &web);
-        let ran = fixture.run(line, LONG).ended_with(0);
-        assert_eq!(ran.stdout, fixture.sum_of("data"));
-        assert_eq!(web.asked(), asked);
+        let result = fixture.run(line, LONG).ended_with(0);
+        assert_eq!(result.stdout, fixture.sum_of("data"));
+        assert_eq!(web.asked(), expected_offsets);
         let before = sent;
         sent = status()["links"][0]["sent_bytes"]
             .as_u64()
             .expect("a number");
-        let crossed = sent - before;
-        let beside = crossed.saturating_sub(rest as u64);
-        assert!((1..500_000).contains(&beside), "{crossed} bytes were sent");
+        let transferred = sent - before;
+        let overhead = transferred.saturating_sub(from_master as u64);
+        assert!((1..500_000).contains(&overhead), "{transferred} bytes were sent");
     };
     let (good, cut, short) = (contents(), contents(), contents());
     let (changed, gone) = (contents(), contents());
@@ -312,11 +314,11 @@ fn a_site_downloads_a_large_input_from_its_url() {
         Page::Cut(Arc::clone(&cut), 9_000_000),
         Page::Whole(Arc::clone(&cut)),
     ];
-    // The next request begins with the first incomplete group.
-    let left = 9_000_000 / GROUP * GROUP;
-    case(&cut, cut_once, &[0, 0, left], 0);
+    // The download resumes at the first chunk that was not verified.
+    let resume_offset = 9_000_000 / GROUP * GROUP;
+    case(&cut, cut_once, &[0, 0, resume_offset], 0);
     let cut_off = vec![Page::Cut(Arc::clone(&short), 9_000_000), Page::Missing];
-    case(&short, cut_off, &[0, 0, left], BYTES - left);
+    case(&short, cut_off, &[0, 0, resume_offset], BYTES - resume_offset);
     case(&changed, vec![Page::Whole(contents())], &[0, 0], BYTES);
     case(&gone, vec![Page::Missing], &[0, 0], BYTES);
 }
@@ -327,7 +329,6 @@ fn read_url(master: &str, web: &Web) -> String {
     format!("run --quiet --master {master} --url 'data={url}' -- cksum data")
 }
 
-/// X6: workers receive an input while their site still downloads it.
 #[test]
 fn workers_receive_an_input_while_its_site_downloads_it() {
     let fixture = Fixture::new();
@@ -335,16 +336,16 @@ fn workers_receive_an_input_while_its_site_downloads_it() {
     let address = master.address();
     let mut foreman = foreman_without_share(&fixture, &address);
     let worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
-    let whole = Arc::new(Rng::new(12).bytes(BYTES as u64));
+    let file_contents = Arc::new(Rng::new(12).bytes(BYTES as u64));
     let gate = Arc::new(Barrier::new(2));
-    let halted = Page::Halted(Arc::clone(&whole), BYTES / 2, Arc::clone(&gate));
-    let web = Web::serve(vec![Page::Whole(Arc::clone(&whole)), halted]);
-    fixture.write("data", whole.as_slice());
+    let halted = Page::Halted(Arc::clone(&file_contents), BYTES / 2, Arc::clone(&gate));
+    let web = Web::serve(vec![Page::Whole(Arc::clone(&file_contents)), halted]);
+    fixture.write("data", file_contents.as_slice());
     let running = Running::start(fixture.muster(read_url(&address, &web)));
     wait_for_partial(&worker, BYTES as u64 / 4);
     gate.wait();
-    let ran = running.finish(LONG).ended_with(0);
-    assert_eq!(ran.stdout, fixture.sum_of("data"));
+    let result = running.finish(LONG).ended_with(0);
+    assert_eq!(result.stdout, fixture.sum_of("data"));
     let status = fixture.status(&format!("--master {address}"));
     let sent = status["links"][0]["sent_bytes"].as_u64();
     assert!(sent.is_some_and(|sent| sent < BYTES as u64 / 4), "{sent:?}");
@@ -369,14 +370,15 @@ fn file_transfers_respect_the_link_rate() {
     let clock = Clock::start();
     let line = format!("run --quiet --master {address} --array 1-10 {files} -- {script}");
     fixture.run(line, LONG).ended_with(0);
-    // 4 MB of inputs take 2 s and 3 MB of results 1.5 s; the first results are sent while the last inputs arrive.
-    let took = clock.now();
-    assert!(took >= Time(2_700_000), "it took {took:?}");
+    // At 2 MB/s, 4 MB of inputs take 2 s and 3 MB of results take 1.5 s. The bound is below the
+    // sum, because the two directions overlap.
+    let elapsed = clock.now();
+    assert!(elapsed >= Time(2_700_000), "it took {elapsed:?}");
     let large = fs::read(fixture.work().join("large")).expect("it is there");
     for n in 1..=10 {
         let read = |name: String| fs::read(fixture.work().join(name)).expect("it is there");
-        let wanted = [read(format!("small.{n}")), large.clone()].concat();
-        assert_eq!(read(format!("out.{n}")), wanted[..310_000], "out.{n}");
+        let expected = [read(format!("small.{n}")), large.clone()].concat();
+        assert_eq!(read(format!("out.{n}")), expected[..310_000], "out.{n}");
     }
 }
 
@@ -402,22 +404,21 @@ fn a_small_file_overtakes_large_ones() {
     fixture.run(line, LONG).ended_with(0);
     until_true("the large ones are sent", SOON, || sent() > 2 << 20);
     let line = format!("run --quiet --master {address} --input small -- cat small");
-    let ran = fixture.run(line, LONG);
-    assert_eq!(ran.ended_with(0).stdout, "here");
+    let result = fixture.run(line, LONG);
+    assert_eq!(result.ended_with(0).stdout, "here");
     let sent = sent();
     assert!(sent < 12 << 20, "{sent} bytes were sent before");
 }
 
-/// A rate that is too low or not a number is refused.
 #[test]
 fn an_invalid_link_rate_is_refused() {
     let fixture = Fixture::new();
-    for (rate, why) in [
+    for (rate, message) in [
         ("3", "the minimum is 16K per second"),
         ("fast", "expected a size"),
     ] {
-        let ran = fixture.run(format!("master --project p --link-rate {rate}"), SOON);
-        assert!(ran.ended_with(2).stderr.contains(why), "{rate}");
+        let result = fixture.run(format!("master --project p --link-rate {rate}"), SOON);
+        assert!(result.ended_with(2).stderr.contains(message), "{rate}");
     }
 }
 

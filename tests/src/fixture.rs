@@ -1,6 +1,8 @@
-//! The environment of one test: a directory with keys and state, in which the test runs `muster`.
+//! An isolated environment for one test: a temporary directory with its own keys and state, and
+//! helpers that run `muster` there.
 //!
-//! Command lines are written as typed: `fixture.run("wait --project p", SOON)`.
+//! Command lines are split as in a shell, and each run has a timeout: `fixture.run("wait --project
+//! p", SOON)`.
 
 use std::env;
 use std::fs;
@@ -17,10 +19,11 @@ use tempfile::TempDir;
 use crate::proc;
 use crate::wait::{SOON, until};
 
-/// A temporary directory for one test. Dropping it kills every process that was started in it, also after a panic.
+/// A temporary directory for one test. Dropping it kills every process that the test started, even
+/// after a panic.
 pub struct Fixture {
     dir: TempDir,
-    /// More variables for the environment of every process.
+    /// Extra environment variables for every process.
     environment: Vec<(&'static str, String)>,
     /// A prefix for every command, such as `ip netns exec NAME`.
     prefix: Vec<String>,
@@ -89,18 +92,18 @@ impl Fixture {
         self.muster_within(&[], line)
     }
 
-    /// Returns a `muster` command with the prefix `before`, such as `ip netns exec NAME`. An empty
-    /// `before` selects the fixture's prefix.
-    pub fn muster_within(&self, before: &[String], line: impl CommandLine) -> Command {
-        let before = match before {
+    /// Returns a `muster` command that runs under `prefix`, such as `ip netns exec NAME`. An empty
+    /// `prefix` selects the fixture's default.
+    pub fn muster_within(&self, prefix: &[String], line: impl CommandLine) -> Command {
+        let prefix = match prefix {
             [] => &self.prefix,
-            _ => before,
+            _ => prefix,
         };
-        let mut command = match before {
+        let mut command = match prefix {
             [] => Command::new(binary()),
-            [first, others @ ..] => {
+            [first, rest @ ..] => {
                 let mut command = Command::new(first);
-                command.args(others).arg(binary());
+                command.args(rest).arg(binary());
                 command
             }
         };
@@ -109,8 +112,7 @@ impl Fixture {
             .current_dir(self.work())
             .env("MUSTER_STATE", self.path("state"))
             .env("MUSTER_KEYS", self.keys())
-            // Killed processes leave temporary files behind, which are then deleted with the
-            // fixture.
+            // Keep temporary files inside the fixture, because killed processes do not delete them.
             .env("TMPDIR", self.path("tmp"))
             .env_remove("MUSTER_PROJECT")
             .env_remove("MUSTER_CATALOG")
@@ -138,14 +140,14 @@ impl Fixture {
         fs::write(path, contents).expect("the file is written");
     }
 
-    /// Returns what `cksum` prints for a file of the working directory.
+    /// Returns the `cksum` output for a file in the working directory.
     pub fn sum_of(&self, name: &str) -> String {
         let mut sum = Command::new("cksum");
         let sum = sum.arg(name).current_dir(self.work()).output();
         String::from_utf8_lossy(&sum.expect("POSIX has it").stdout).into_owned()
     }
 
-    /// Reads a file of the working directory.
+    /// Reads a file in the working directory.
     pub fn read(&self, name: &str) -> String {
         let path = self.work().join(name);
         fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
@@ -154,14 +156,14 @@ impl Fixture {
 
 impl Drop for Fixture {
     fn drop(&mut self) {
-        // A process that starts while the others are killed is found by the next search.
+        // Sweep several times, to catch processes that are forked during a sweep.
         for _ in 0..SWEEPS {
             proc::kill(&proc::with_mark(&self.mark()));
         }
     }
 }
 
-/// The arguments of a command: a line as typed in a shell, or a list of words.
+/// Command arguments, given either as a string with shell quoting or as a list.
 pub trait CommandLine {
     fn words(self) -> Vec<String>;
 }
@@ -196,13 +198,13 @@ impl CommandLine for &Vec<&str> {
     }
 }
 
-/// Returns the part of a command line that runs a shell script.
+/// Returns `sh -c SCRIPT`, quoted for use in a command line.
 pub fn sh(script: &str) -> String {
     let quoted = shlex::try_quote(script).expect("a script without NUL");
     format!("sh -c {quoted}")
 }
 
-/// The result of a command that has ended.
+/// The exit code and output of a finished command.
 #[derive(Debug)]
 pub struct Ran {
     /// The exit code, or `None` if a signal killed the process.
@@ -229,7 +231,8 @@ impl Ran {
         serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:#?}"))
     }
 
-    /// Parses the last line of standard output as JSON; the lines before it are numbers of submitted tasks.
+    /// Parses the last line of standard output as JSON, skipping the task numbers that `submit`
+    /// prints first.
     pub fn last_json(&self) -> Value {
         let last = self.stdout.lines().last().unwrap_or_default();
         serde_json::from_str(last).unwrap_or_else(|error| panic!("{error}: {self:#?}"))
@@ -251,12 +254,12 @@ pub fn is_soak() -> bool {
 
 /// Runs `command` to completion. Kills it and panics after `limit`.
 pub fn finished(mut command: Command, limit: Duration) -> Ran {
-    let words = format!("{command:?}");
+    let description = format!("{command:?}");
     let child = command
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn();
-    Running::new(child.expect("the program starts"), words).finish(limit)
+    Running::new(child.expect("the program starts"), description).finish(limit)
 }
 
 /// A running command; killed when dropped.
@@ -268,26 +271,26 @@ pub struct Running {
 
 impl Running {
     pub fn start(mut command: Command) -> Running {
-        let words = format!("{command:?}");
+        let description = format!("{command:?}");
         let child = command
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn();
-        Running::new(child.expect("the program starts"), words)
+        Running::new(child.expect("the program starts"), description)
     }
 
     /// Starts `command` with the stdout and stderr that the caller has configured.
     pub fn with_its_streams(mut command: Command) -> Running {
-        let words = format!("{command:?}");
-        Running::new(command.spawn().expect("the program starts"), words)
+        let description = format!("{command:?}");
+        Running::new(command.spawn().expect("the program starts"), description)
     }
 
-    fn new(mut child: Child, words: String) -> Running {
+    fn new(mut child: Child, description: String) -> Running {
         let stdout = child.stdout.take().map(spawn_reader);
         let stderr = child.stderr.take().map(spawn_reader);
         Running {
             child,
-            words,
+            words: description,
             streams: stdout.into_iter().chain(stderr).collect(),
         }
     }
@@ -339,11 +342,11 @@ fn binary() -> &'static Path {
 
 /// Builds the program in the profile of the tests and returns the path that cargo reports.
 ///
-/// Selecting the whole workspace and (absent) examples resolves the same features as a build of all tests, so that no dependency
-/// is built a second time.
+/// `--workspace --examples` makes cargo select the same features as for the test build, so that no
+/// dependency is compiled twice.
 fn built() -> PathBuf {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let words = [
+    let args = [
         "build",
         "--workspace",
         "--bin",
@@ -354,14 +357,14 @@ fn built() -> PathBuf {
     ];
     // Remove cargo's package variables, because a change in them reruns some build scripts and
     // rebuilds dependencies.
-    let describes =
+    let is_package_variable =
         |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     let mut build = Command::new(cargo);
-    for (name, _) in env::vars().filter(|(name, _)| describes(name)) {
+    for (name, _) in env::vars().filter(|(name, _)| is_package_variable(name)) {
         build.env_remove(name);
     }
     let built: Output = build
-        .args(words)
+        .args(args)
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         .stderr(Stdio::inherit())
         .output()
@@ -382,6 +385,6 @@ fn built() -> PathBuf {
         .expect("cargo names the program it has built")
 }
 
-/// The number of searches for leftover processes at the end of a test. The second search finds
-/// processes forked during the first, and the third is a safety margin.
+/// How often to search for and kill leftover processes. The second sweep catches forks during the
+/// first, and the third is a safety margin.
 const SWEEPS: usize = 3;

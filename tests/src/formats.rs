@@ -1,4 +1,4 @@
-//! JSON that other programs or later releases read keeps its field names.
+//! Tests that field names stay stable in JSON that other programs or later releases read.
 //!
 //! The golden files in `tests/golden/` are never changed. A missing one is written when
 //! `MUSTER_GOLDEN=write` is set.
@@ -15,7 +15,7 @@ use crate::daemon::Daemon;
 use crate::fixture::Fixture;
 use crate::wait::SOON;
 
-/// Writes a journal with the golden records of a role.
+/// Writes a journal from the named golden records in the crate for `role`.
 fn write_journal(dir: &Path, role: &str, records: &[&str]) {
     let limits = Limits {
         segment_bytes: 1 << 20,
@@ -30,12 +30,12 @@ fn write_journal(dir: &Path, role: &str, records: &[&str]) {
     journal.commit().expect("the records are durable");
 }
 
-fn assert_golden(name: &str, found: &str) {
+fn assert_golden(name: &str, actual: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("golden")
         .join(name);
     let advice = "programs read these names; keep them by #[serde(rename)]";
-    golden::assert_golden(&path, found, advice);
+    golden::assert_golden(&path, actual, advice);
 }
 
 #[test]
@@ -73,10 +73,10 @@ fn exported_journals_keep_their_names() {
         let dir = fixture.path(role);
         write_journal(&dir, role, records);
         let dir = dir.display().to_string();
-        let ran = fixture
+        let result = fixture
             .run(format!("journal export {dir}"), SOON)
             .ended_with(0);
-        assert_golden(&format!("{role}-journal.jsonl"), &ran.stdout);
+        assert_golden(&format!("{role}-journal.jsonl"), &result.stdout);
     }
 }
 
@@ -112,8 +112,8 @@ fn reports_of_the_simulator_keep_their_fields() {
     let simulated = fixture.run("sim run small.toml --json", SOON);
     let chaos = fixture.run("sim chaos --seeds 1 --json", SOON);
     let mut fields = BTreeSet::new();
-    for (name, ran) in [("run", simulated), ("storm", chaos)] {
-        collect_fields(name, &ran.ended_with(0).last_json(), &mut fields);
+    for (name, result) in [("run", simulated), ("storm", chaos)] {
+        collect_fields(name, &result.ended_with(0).last_json(), &mut fields);
     }
     let lines: Vec<String> = fields.into_iter().map(|field| field + "\n").collect();
     assert_golden("sim-fields.txt", &lines.concat());

@@ -1,4 +1,5 @@
-//! Each hostile peer is refused with one line in the log, and the next peer is served.
+//! Tests that a master rejects each hostile peer, logs exactly one line about it, and keeps serving
+//! other peers.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,32 +28,32 @@ fn peers_without_a_valid_certificate_are_refused() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address().parse().expect("an address");
-    let alien_keys = fixture.path("alien");
-    let alien = Authority::open_or_create(&alien_keys).expect("another authority");
+    let foreign_keys = fixture.path("alien");
+    let foreign_authority = Authority::open_or_create(&foreign_keys).expect("another authority");
     let mut refusals = RefusalLog::new(&fixture, &master);
-    for (what, shown) in [
+    for (case, certificate) in [
         ("no certificate", None),
         (
             "a certificate of another authority",
-            Some(alien.issue(&user()).expect("a certificate")),
+            Some(foreign_authority.issue(&user()).expect("a certificate")),
         ),
     ] {
-        let ending = wait_for(dial_with(&fixture, address, shown.as_ref()));
+        let close_reason = wait_for(dial_with(&fixture, address, certificate.as_ref()));
         assert!(
-            matches!(ending, CloseReason::Refused { .. }),
-            "{what}: {ending:?}"
+            matches!(close_reason, CloseReason::Refused { .. }),
+            "{case}: {close_reason:?}"
         );
-        refusals.assert_one_more(what, "refused a peer");
+        refusals.assert_one_more(case, "refused a peer");
     }
     // Catalog replicas have valid certificates, but may not connect to masters.
     let catalog = issue(&fixture, Role::Catalog);
-    let ending = wait_for(async {
+    let close_reason = wait_for(async {
         let link = dial(address, &catalog, LinkKind::Control, &[Role::Master])
             .await
             .expect("a handshake");
         link.closed().await
     });
-    assert_eq!(ending, CloseReason::Closed(CloseCode::WrongRole));
+    assert_eq!(close_reason, CloseReason::Closed(CloseCode::WrongRole));
     refusals.assert_one_more("a catalog", "may not connect here");
 }
 
@@ -64,15 +65,16 @@ fn peers_that_break_the_protocol_are_disconnected() {
     let mut refusals = RefusalLog::new(&fixture, &master);
     for breach in breaches().into_iter().chain(escapes()) {
         let credentials = issue(&fixture, breach.role);
-        let ending = wait_for(send(address, &credentials, &breach.bytes));
-        let what = breach.what;
-        // A peer that keeps sending after the close may get a stateless reset instead.
-        let is_cut = matches!(
-            ending,
+        let close_reason = wait_for(send(address, &credentials, &breach.bytes));
+        let case = breach.what;
+        // Also accept `Restarted`, because a peer that keeps sending after the close may get a QUIC
+        // stateless reset.
+        let is_disconnected = matches!(
+            close_reason,
             CloseReason::Closed(CloseCode::Protocol) | CloseReason::Restarted
         );
-        assert!(is_cut, "{what}: {ending:?}");
-        refusals.assert_one_more(what, "");
+        assert!(is_disconnected, "{case}: {close_reason:?}");
+        refusals.assert_one_more(case, "");
     }
     let status = fixture.status("--project p");
     assert_eq!(
@@ -88,9 +90,9 @@ fn a_peer_that_never_reads_delays_no_other() {
     let address: SocketAddr = master.address().parse().expect("an address");
     let credentials = issue(&fixture, Role::User);
     std::thread::scope(|scope| {
-        let asking =
+        let send_flood =
             || wait_for(async { timeout(FLOOD, send_and_never_read(address, &credentials)).await });
-        let flood = scope.spawn(asking);
+        let flood = scope.spawn(send_flood);
         while !flood.is_finished() {
             let status = fixture.run("status --project p --json", STATUS_TIMEOUT);
             let rss_bytes = status.ended_with(0).json()["rss_bytes"].as_u64();
@@ -99,21 +101,23 @@ fn a_peer_that_never_reads_delays_no_other() {
                 "memory: {rss_bytes:?}"
             );
         }
-        // The master may disconnect the peer or stop reading from it.
+        // Ignore the result, because the master may either disconnect the peer or just stop
+        // reading.
         drop(flood.join().expect("no panic"));
     });
 }
 
-/// A valid certificate, and bytes that break the protocol.
+/// A protocol violation: the bytes to send, and the role of the valid certificate to send them
+/// with.
 struct Breach {
     what: &'static str,
     role: Role,
     bytes: Vec<u8>,
 }
 
-fn breach(what: &'static str, role: Role, bytes: &[&[u8]]) -> Breach {
+fn breach(case: &'static str, role: Role, bytes: &[&[u8]]) -> Breach {
     Breach {
-        what,
+        what: case,
         role,
         bytes: bytes.concat(),
     }
@@ -171,10 +175,10 @@ fn escapes() -> Vec<Breach> {
         ("an output with a newline", "out.put", "out\nput"),
         ("an output that is a directory itself", "out/a", "out/."),
     ];
-    let escape = |(what, good, bad): (&'static str, &str, &str)| {
+    let escape = |(case, good, bad): (&'static str, &str, &str)| {
         let mut bytes = encoded(submit(good));
         replace(&mut bytes, good.as_bytes(), bad.as_bytes());
-        breach(what, Role::User, &[&hello(), &bytes])
+        breach(case, Role::User, &[&hello(), &bytes])
     };
     cases.map(escape).into()
 }
@@ -195,21 +199,22 @@ impl<'a> RefusalLog<'a> {
         }
     }
 
-    /// Checks that `what` has caused one more line, which contains `said`, and that the master still serves users.
-    fn assert_one_more(&mut self, what: &str, said: &str) {
-        let line = until(&format!("a line for {what}"), SOON, || {
+    /// Checks that `case` logged exactly one new warning, which contains `expected_text`, and that
+    /// the master still serves users.
+    fn assert_one_more(&mut self, case: &str, expected_text: &str) {
+        let line = until(&format!("a line for {case}"), SOON, || {
             self.lines().get(self.warnings).cloned()
         });
         assert!(
-            line.contains(said) && line.contains("peer="),
-            "{what}: {line}"
+            line.contains(expected_text) && line.contains("peer="),
+            "{case}: {line}"
         );
         self.fixture.run("status --project p", SOON).ended_with(0);
         self.warnings += 1;
         assert_eq!(
             self.lines().len(),
             self.warnings,
-            "one line for {what}: {:#?}",
+            "one line for {case}: {:#?}",
             self.lines()
         );
     }
@@ -238,7 +243,7 @@ fn peer(role: Role) -> Peer {
     }
 }
 
-/// Issues a certificate of the federation's authority.
+/// Issues a valid certificate for `role`.
 fn issue(fixture: &Fixture, role: Role) -> Credentials {
     let authority = Authority::open_or_create(&fixture.keys()).expect("the authority");
     authority.issue(&peer(role)).expect("a certificate")
@@ -253,27 +258,27 @@ async fn control(address: SocketAddr, credentials: &Credentials) -> Link {
 /// Opens the control stream, sends `bytes`, and returns how the connection ended.
 async fn send(address: SocketAddr, credentials: &Credentials, bytes: &[u8]) -> CloseReason {
     let link = control(address, credentials).await;
-    let (mut sending, _receiving) = link.open().await.expect("the stream");
+    let (mut send_stream, _receiving) = link.open().await.expect("the stream");
     // The master may close the connection before all bytes are sent.
-    let _sent = sending.write_all(bytes).await.is_ok();
+    let _sent = send_stream.write_all(bytes).await.is_ok();
     link.closed().await
 }
 
 /// Sends requests without reading replies, until the connection is closed.
 async fn send_and_never_read(address: SocketAddr, credentials: &Credentials) -> CloseReason {
     let link = control(address, credentials).await;
-    let (mut sending, _unread) = link.open().await.expect("the stream");
-    sending.write_all(&hello()).await.expect("it is sent");
-    let many = encoded(Status {}).repeat(4_096);
-    while sending.write_all(&many).await.is_ok() {}
+    let (mut send_stream, _unread) = link.open().await.expect("the stream");
+    send_stream.write_all(&hello()).await.expect("it is sent");
+    let requests = encoded(Status {}).repeat(4_096);
+    while send_stream.write_all(&requests).await.is_ok() {}
     link.closed().await
 }
 
-/// Dials with the certificate `shown`, or without one, and returns how the connection ended.
+/// Dials with an optional `certificate`, and returns why the connection was closed.
 async fn dial_with(
     fixture: &Fixture,
     address: SocketAddr,
-    shown: Option<&Credentials>,
+    certificate: Option<&Credentials>,
 ) -> CloseReason {
     let trusted =
         fs::read(fixture.keys().join("authority.pem")).expect("the authority's certificate");
@@ -286,7 +291,7 @@ async fn dial_with(
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("a version")
         .with_root_certificates(roots);
-    let mut crypto = match shown {
+    let mut crypto = match certificate {
         Some(credentials) => {
             let pem = credentials.to_pem();
             let leaf = CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate");
@@ -312,11 +317,11 @@ async fn dial_with(
     }
 }
 
-fn wait_for<T>(what: impl Future<Output = T>) -> T {
+fn wait_for<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    let limited = async { timeout(REPLY_TIMEOUT, what).await };
+    let limited = async { timeout(REPLY_TIMEOUT, future).await };
     runtime
         .expect("a runtime")
         .block_on(limited)
@@ -371,11 +376,11 @@ fn submit(output: &str) -> Submit {
 
 /// Replaces `good` by `bad` in a frame.
 fn replace(bytes: &mut [u8], good: &[u8], bad: &[u8]) {
-    let at = bytes
+    let offset = bytes
         .windows(good.len())
         .position(|window| window == good)
         .expect("the bytes are there");
-    bytes[at..at + good.len()].copy_from_slice(bad);
+    bytes[offset..offset + good.len()].copy_from_slice(bad);
 }
 
 /// The time in which a hostile peer must be disconnected.

@@ -14,11 +14,11 @@ use serde_json::Value;
 use crate::fixture::{CommandLine, Fixture, Ran, finished};
 use crate::wait::{SOON, pass, until, until_true};
 
-/// The hosts of one test.
+/// The simulated hosts in one test.
 pub struct Hosts {
     fixture: Fixture,
     program: PathBuf,
-    /// libfaketime, if the test sets the clock.
+    /// Path to libfaketime, if the test controls the clock.
     clock_library: Option<PathBuf>,
 }
 
@@ -53,7 +53,7 @@ impl Hosts {
         }
     }
 
-    /// Makes hosts whose date the test sets. Skips the test without libfaketime.
+    /// Creates hosts whose date the test controls. Skips the test if libfaketime is missing.
     pub fn with_clock_or_skip() -> Option<Hosts> {
         let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
         let mut libraries = dirs.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
@@ -85,9 +85,9 @@ impl Hosts {
     }
 
     fn write_day(&self, day: u64) {
-        let draft = self.fixture.path("clock.new");
-        fs::write(&draft, format!("+{day}d\n")).unwrap();
-        fs::rename(draft, self.fixture.path("clock")).unwrap();
+        let temporary = self.fixture.path("clock.new");
+        fs::write(&temporary, format!("+{day}d\n")).unwrap();
+        fs::rename(temporary, self.fixture.path("clock")).unwrap();
     }
 
     /// Returns a host whose commands run as the current user.
@@ -156,7 +156,7 @@ impl<'a> Host<'a> {
         command
     }
 
-    /// Runs a command to its end.
+    /// Runs `muster` to completion.
     pub fn run(&self, line: impl CommandLine) -> Ran {
         finished(self.muster(line), SOON)
     }
@@ -168,8 +168,8 @@ impl<'a> Host<'a> {
 
     /// Returns the status of a project, if its master answers.
     pub fn status(&self, project: &str) -> Option<Value> {
-        let ran = self.run(format!("status --project {project} --json"));
-        (ran.code == Some(0)).then(|| ran.json())
+        let result = self.run(format!("status --project {project} --json"));
+        (result.code == Some(0)).then(|| result.json())
     }
 
     /// Writes a file into the home directory.
@@ -186,7 +186,7 @@ impl<'a> Host<'a> {
         other.output("join --token-file token")
     }
 
-    /// Starts the master of a project, and waits until the catalog has it.
+    /// Starts a project's master, and waits until it is registered in the catalog.
     pub fn start_registered(&self, project: &str) -> Process<'a> {
         let master = self.start(project, format!("master --project {project}"));
         until_true("it is registered", SOON, || {

@@ -1,5 +1,8 @@
-//! Tests that a workflow produces the same files after edits, failures and interruptions as it does
-//! when run from scratch.
+//! Tests that `muster makeflow` produces the same files after edits, failures and interruptions as
+//! in a run from scratch.
+//!
+//! Files named `notes` represent the user's own files inside output directories, which Muster must
+//! never delete.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -78,27 +81,27 @@ fn add_rule(rng: &mut Rng, rules: &mut Vec<Rule>) {
 
 /// Returns the contents of the files under `dir`, except for Makeflow's files and the user's notes.
 fn results(dir: &Path) -> BTreeMap<String, String> {
-    let mut found = BTreeMap::new();
+    let mut files = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().flatten() {
         let name = entry.file_name().into_string().unwrap();
         if name.to_lowercase().starts_with("makeflow") || name == "notes" {
             continue;
         }
         if entry.path().is_dir() {
-            found.extend(
+            files.extend(
                 results(&entry.path())
                     .into_iter()
-                    .map(|(below, text)| (format!("{name}/{below}"), text)),
+                    .map(|(relative_path, text)| (format!("{name}/{relative_path}"), text)),
             );
         } else {
-            found.insert(name, fs::read_to_string(entry.path()).unwrap());
+            files.insert(name, fs::read_to_string(entry.path()).unwrap());
         }
     }
-    found
+    files
 }
 
 fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> Ran {
-    // The newest rule comes first, so the numbers of all others shift.
+    // Write the newest rule first, so that adding a rule renumbers all the others.
     fs::write(
         dir.join("Makeflow"),
         String::from_iter(rules.iter().rev().map(Rule::text)),
@@ -109,14 +112,14 @@ fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> Ran {
     finished(command, LONG)
 }
 
-/// Makes one random change, or returns the path at which the caller should add a user's file.
+/// Makes one random change, or returns a path at which the caller should create a `notes` file.
 fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
-    let at = rng.below(rules.len() as u64) as usize;
-    let (name, output) = (rules[at].name, dir.join(rules[at].output()));
+    let index = rng.below(rules.len() as u64) as usize;
+    let (name, output) = (rules[index].name, dir.join(rules[index].output()));
     match rng.below(9) {
-        // Few values, so that edits are also undone.
-        0 => rules[at].version = rng.below(3),
-        1 => rules[at].variable = rng.below(3),
+        // Draw from few values, so that some edits undo earlier edits.
+        0 => rules[index].version = rng.below(3),
+        1 => rules[index].variable = rng.below(3),
         2 => fs::write(
             dir.join(format!("source{}", rng.below(2))),
             "x".repeat(rng.below(99) as usize),
@@ -124,7 +127,7 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
         .unwrap(),
         3 => add_rule(rng, rules),
         4 => drop(
-            fs::remove_file(output.join(format!("part{}", rules[at].version)))
+            fs::remove_file(output.join(format!("part{}", rules[index].version)))
                 .or_else(|_| fs::remove_file(output)),
         ),
         5 if output.is_file() => fs::write(output, "edited").unwrap(),
@@ -132,7 +135,7 @@ fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
         7 => fs::write(dir.join(format!("kill{name}")), "").unwrap(),
         _ => {
             return Some(format!("own{name}/notes"))
-                .filter(|_| rules[at].kind == 2)
+                .filter(|_| rules[index].kind == 2)
                 .or(Some(format!("d{name}/notes")));
         }
     }
@@ -252,18 +255,18 @@ fn more_memory_repeats_no_rule_and_a_second_run_at_once_is_refused() {
 fn a_cctools_makeflow_log_is_trusted_until_a_rule_is_edited() {
     let fixture = Fixture::new();
     fixture.write("a", "theirs");
-    let at = muster_transport::clock::wall_ms() * 1_000 + 1;
+    let timestamp = muster_transport::clock::wall_ms() * 1_000 + 1;
     let log = format!(
-        "# STARTED {at}\n# FILE {at} a 1 0\n{at} 0 1 9 0 1 0 0 0 1\n# FILE {at} a 2 6\n{at} 0 2 9 0 0 1 0 0 1\n"
+        "# STARTED {timestamp}\n# FILE {timestamp} a 1 0\n{timestamp} 0 1 9 0 1 0 0 0 1\n# FILE {timestamp} a 2 6\n{timestamp} 0 2 9 0 0 1 0 0 1\n"
     );
     fixture.write("Makeflow.makeflowlog", log);
-    for (word, wanted) in [("one", "theirs"), ("one", "theirs"), ("two", "two")] {
+    for (word, expected) in [("one", "theirs"), ("one", "theirs"), ("two", "two")] {
         fixture.write(
             "Makeflow",
             format!("b: a\n\tcat a > b\na:\n\tprintf {word} >> a\n"),
         );
         fixture.run("makeflow", LONG).ended_with(0);
-        assert_eq!(fixture.read("b"), wanted);
+        assert_eq!(fixture.read("b"), expected);
     }
 }
 
@@ -275,13 +278,13 @@ fn a_workflow_that_an_earlier_release_began_keeps_its_decimals_until_it_is_clean
         r#"{"rules": [{"command": "touch t" + t, "outputs": ["t" + t]} for t in [1.0]]}"#,
     );
     fixture.write("Makeflow.makeflowlog", "# STARTED 1700000000000000\n");
-    let made = |line: &str| {
+    let run_and_list_outputs = |line: &str| {
         fixture.run(line, LONG).ended_with(0);
         ["t1.0", "t1"].map(|name| fixture.work().join(name).exists())
     };
-    let seen = ["makeflow", "makeflow", "makeflow --clean", "makeflow"].map(made);
+    let outputs = ["makeflow", "makeflow", "makeflow --clean", "makeflow"].map(run_and_list_outputs);
     assert_eq!(
-        seen,
+        outputs,
         [[true, false], [true, false], [false, false], [false, true]]
     );
 }

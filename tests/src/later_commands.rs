@@ -1,4 +1,5 @@
-//! Tests how later commands use a run's record: logs, predecessors' files and reruns.
+//! Tests commands that rely on the record which the user's computer keeps of each run: `logs`,
+//! `explain`, `retry`, and submits that read their predecessors' outputs.
 
 use std::fs;
 
@@ -53,7 +54,7 @@ fn logs_and_explain_show_a_task_after_its_delivery() {
 
 #[test]
 fn a_step_reads_the_outputs_of_its_predecessors_and_not_older_files() {
-    for (first, second, wanted) in [
+    for (first, second, expected) in [
         (
             "--output {}.mid 'echo {} > {}.mid'",
             "--after-each last 'cat {}.mid' ::: a b",
@@ -95,11 +96,11 @@ fn a_step_reads_the_outputs_of_its_predecessors_and_not_older_files() {
             .ended_with(0);
         fixture.run(format!("submit {second}"), SOON).ended_with(0);
 
-        let printed = fixture.run("wait last", SOON).ended_with(0).stdout;
+        let stdout = fixture.run("wait last", SOON).ended_with(0).stdout;
 
-        let mut lines = Vec::from_iter(printed.split_inclusive('\n'));
+        let mut lines = Vec::from_iter(stdout.split_inclusive('\n'));
         lines.sort_unstable();
-        assert_eq!(lines.concat(), wanted, "{second}");
+        assert_eq!(lines.concat(), expected, "{second}");
     }
 }
 
@@ -120,46 +121,46 @@ fn a_later_task_reads_the_local_copy_of_a_delivered_output() {
     fixture.run("wait 1", SOON).ended_with(0);
     fixture.write("x", "edited");
 
-    let ran = fixture
+    let result = fixture
         .run("run --on p --after 1 cat x", SOON)
         .ended_with(0);
 
-    assert_eq!(ran.stdout, "edited");
+    assert_eq!(result.stdout, "edited");
 }
 
 #[test]
 fn the_files_of_a_failed_task_with_a_checkpoint_reach_its_repeat_together_or_not_at_all() {
-    for (named, is_trace_deleted) in [("state", false), ("trace", false), ("state", true)] {
+    for (mentioned_file, is_trace_deleted) in [("state", false), ("trace", false), ("state", true)] {
         let fixture = Fixture::new();
         write_steps(&fixture, "exit 1");
-        let line = format!("run --checkpoint state --output trace sh steps {named}");
+        let line = format!("run --checkpoint state --output trace sh steps {mentioned_file}");
         fixture.run(line.clone(), SOON).ended_with(1);
         fixture.write("repaired", "");
         if is_trace_deleted {
             fs::remove_file(fixture.work().join("trace")).expect("a file");
         }
 
-        let ran = fixture.run(line, SOON).ended_with(0);
+        let result = fixture.run(line, SOON).ended_with(0);
 
-        assert_eq!(fixture.read("trace"), "1\n2\n3\n4\n", "{named}");
-        assert_eq!(ran.stderr.contains("state is not sent"), is_trace_deleted);
+        assert_eq!(fixture.read("trace"), "1\n2\n3\n4\n", "{mentioned_file}");
+        assert_eq!(result.stderr.contains("state is not sent"), is_trace_deleted);
     }
 }
 
 #[test]
 fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
-    for (end, selection) in [("--time-limit 1", "failed"), ("", "cancelled")] {
+    for (limit_option, selection) in [("--time-limit 1", "failed"), ("", "cancelled")] {
         let fixture = Fixture::new();
         let _daemons = start(&fixture, "");
         write_steps(&fixture, "trap 'exit 85' TERM; sleep 600 & wait");
         fixture
             .run(
-                format!("submit {end} --checkpoint state --output trace sh steps"),
+                format!("submit {limit_option} --checkpoint state --output trace sh steps"),
                 SOON,
             )
             .ended_with(0);
         let ledger = || fs::read_to_string(fixture.path("ledger")).unwrap_or_default();
-        if end.is_empty() {
+        if limit_option.is_empty() {
             until_true("two steps are made", SOON, || ledger() == "1\n2\n");
             fixture.run("cancel 1", SOON).ended_with(0);
         }
@@ -269,9 +270,9 @@ fn a_stopped_project_is_named_with_its_waiting_tasks() {
     for line in ["status", "status --on p"] {
         let mut command = fixture.muster(line);
         command.env("MUSTER_STATE", &state);
-        let said = finished(command, SOON).stderr;
-        assert!(said.contains("p (3 waiting tasks)"), "{said}");
-        assert!(said.contains("muster master --project p"), "{said}");
+        let stderr = finished(command, SOON).stderr;
+        assert!(stderr.contains("p (3 waiting tasks)"), "{stderr}");
+        assert!(stderr.contains("muster master --project p"), "{stderr}");
     }
 }
 
@@ -280,7 +281,8 @@ fn start<'a>(fixture: &'a Fixture, options: &str) -> [Daemon<'a>; 2] {
     [Daemon::worker(fixture, "w", &master.address(), 2), master]
 }
 
-/// Writes a program of four steps that runs `stop` after the second, until there is a file `repaired`.
+/// Writes a four-step script that saves its progress. After step two it runs the command `stop`,
+/// unless the file `repaired` exists.
 fn write_steps(fixture: &Fixture, stop: &str) {
     let (ledger, repaired) = (fixture.path("ledger"), fixture.work().join("repaired"));
     let (ledger, repaired) = (ledger.display(), repaired.display());

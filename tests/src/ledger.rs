@@ -1,5 +1,5 @@
-//! A record of attempts that does not depend on Muster: a file to which each attempt appends a line
-//! at its start and its end.
+//! A log of task attempts that does not depend on Muster. Each attempt appends one line when it
+//! starts and one when it ends.
 //!
 //! Each line is appended in one write, so the lines are in the order of events. Tests append notes
 //! between them.
@@ -21,9 +21,9 @@ pub struct Ledger {
 pub enum Line {
     /// An attempt of a task started.
     Start { task: u64, attempt: String },
-    /// An attempt ended by itself.
+    /// An attempt ran to completion.
     End { task: u64, attempt: String },
-    /// A note of the test.
+    /// A note written by the test itself.
     Driver(String),
 }
 
@@ -35,21 +35,21 @@ impl Ledger {
         Ledger { path }
     }
 
-    /// Returns a shell script that runs `what` between the lines for its start and its end.
-    pub fn script(&self, what: &str) -> String {
+    /// Returns a shell script that logs its start, runs `command`, and logs its end.
+    pub fn script(&self, command: &str) -> String {
         let path = self.path.display();
         format!(
-            "echo \"$MUSTER_TASK_ID $MUSTER_ATTEMPT start\" >> {path}; {what}; echo \"$MUSTER_TASK_ID $MUSTER_ATTEMPT end\" >> {path}"
+            "echo \"$MUSTER_TASK_ID $MUSTER_ATTEMPT start\" >> {path}; {command}; echo \"$MUSTER_TASK_ID $MUSTER_ATTEMPT end\" >> {path}"
         )
     }
 
     /// Appends a note.
-    pub fn note(&self, what: &str) {
+    pub fn note(&self, text: &str) {
         let mut file = OpenOptions::new()
             .append(true)
             .open(&self.path)
             .expect("the ledger");
-        file.write_all(format!("driver {what}\n").as_bytes())
+        file.write_all(format!("driver {text}\n").as_bytes())
             .expect("a line is written");
     }
 
@@ -59,7 +59,7 @@ impl Ledger {
         text.lines().map(line).collect()
     }
 
-    /// Returns the number of starts of each task.
+    /// Returns how often each task started.
     pub fn starts(&self) -> BTreeMap<u64, u64> {
         count(self.lines(), |line| match line {
             Line::Start { task, .. } => Some(task),
@@ -67,7 +67,7 @@ impl Ledger {
         })
     }
 
-    /// Returns the number of ends of each task.
+    /// Returns how often each task ran to completion.
     pub fn ends(&self) -> BTreeMap<u64, u64> {
         count(self.lines(), |line| match line {
             Line::End { task, .. } => Some(task),
@@ -91,17 +91,18 @@ impl Ledger {
         );
     }
 
-    /// Lists the notes and the lines of tasks whose counts in `wanted` and `found` differ.
-    fn explain(&self, wanted: &BTreeMap<u64, u64>, found: &BTreeMap<u64, u64>) -> String {
-        let differs = |task: &u64| wanted.get(task) != found.get(task);
+    /// Formats a failure message with all notes, and the lines for tasks whose `expected` and
+    /// `actual` counts differ.
+    fn explain(&self, expected: &BTreeMap<u64, u64>, actual: &BTreeMap<u64, u64>) -> String {
+        let differs = |task: &u64| expected.get(task) != actual.get(task);
         let lines = self.lines().into_iter().enumerate();
-        let told = lines.filter(|(_, line)| match line {
+        let relevant = lines.filter(|(_, line)| match line {
             Line::Start { task, .. } | Line::End { task, .. } => differs(task),
             Line::Driver(_) => true,
         });
-        let absent = wanted.keys().filter(|task| !found.contains_key(task));
+        let absent = expected.keys().filter(|task| !actual.contains_key(task));
         let absent = absent.map(|task| format!("task {task} is missing\n"));
-        told.map(|(at, line)| format!("{at}: {line:?}\n"))
+        relevant.map(|(index, line)| format!("{index}: {line:?}\n"))
             .chain(absent)
             .collect()
     }
@@ -127,9 +128,9 @@ fn number(text: &str) -> u64 {
         .unwrap_or_else(|_| panic!("invalid task: {text:?}"))
 }
 
-fn count(lines: Vec<Line>, of: impl Fn(Line) -> Option<u64>) -> BTreeMap<u64, u64> {
+fn count(lines: Vec<Line>, task_of: impl Fn(Line) -> Option<u64>) -> BTreeMap<u64, u64> {
     let mut counts = BTreeMap::new();
-    for task in lines.into_iter().filter_map(of) {
+    for task in lines.into_iter().filter_map(task_of) {
         *counts.entry(task).or_default() += 1;
     }
     counts

@@ -1,11 +1,13 @@
 //! End-to-end tests that start real `muster` processes, kill them, cut their network, and check
 //! Muster's guarantees.
 //!
-//! Tests can run in parallel because each test has its own keys and state (`fixture`), listens on
-//! loopback ports that the system chooses, and leaves no process behind. Results are checked
-//! against independent evidence: a ledger that tasks append to, contents that the test computes, or
-//! `/proc`. `MUSTER_BIN` selects the binary under test; without it, the binary is built first. With
-//! `MUSTER_SOAK` set, the fault injection tests run for minutes.
+//! Tests can run in parallel because each test has its own keys, state and loopback ports (see
+//! `fixture`), and leaves no process behind. Results are checked against independent evidence: a
+//! log file that tasks append to (`ledger`), contents that the test computes, or `/proc`.
+//!
+//! `MUSTER_BIN` selects the binary under test; without it, the binary is built first. With
+//! `MUSTER_SOAK` set, the fault injection tests run for minutes. Name prefixes such as `u1_` refer
+//! to `docs/reference/guarantees.md`.
 //!
 //! Tests of a single process are next to that process's code.
 

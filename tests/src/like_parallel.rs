@@ -1,5 +1,5 @@
-//! U1: generated commands produce the same bytes as GNU parallel with bash, both in place and in a
-//! sandbox.
+//! Tests that generated commands produce the same bytes under Muster as under GNU parallel with
+//! bash, both with `--in-place` and in a sandbox (guarantee U1).
 //!
 //! For a known difference, Muster may instead give an error or warning that names the difference.
 //! Every other case must succeed without a warning. Set `MUSTER_SEED` to rerun a failed case first.
@@ -55,7 +55,7 @@ fn u1_generated_commands_give_the_bytes_of_gnu_parallel_or_name_the_difference()
     assert!(same >= 90.0);
 }
 
-/// Runs the case of `seed` with GNU parallel, with Muster in place, and with Muster in a sandbox.
+/// Generates the case for `seed`, and runs it with GNU parallel and in both Muster modes.
 fn compare(seed: u64) -> Verdict {
     let (fixture, case) = (Fixture::new(), Case::generate(seed));
     let mut parallel = Command::new("parallel");
@@ -65,26 +65,26 @@ fn compare(seed: u64) -> Verdict {
     parallel
         .env("PARALLEL_SHELL", "bash")
         .env("HOME", fixture.path("tmp"));
-    let (wanted, said) = run(parallel, &case, &fixture.path("parallel"));
+    let (expected, stderr) = run(parallel, &case, &fixture.path("parallel"));
     assert!(
-        wanted.code == Some(0) || case.difference.is_some(),
-        "seed {seed}: {case:#?}: {said}"
+        expected.code == Some(0) || case.difference.is_some(),
+        "seed {seed}: {case:#?}: {stderr}"
     );
 
-    let verdicts = ["--in-place", "--sites=1"].map(|place| {
-        let mut muster = fixture.muster(&["run", "-q", "-k", "--workers=1", place]);
-        for output in case.outputs.iter().filter(|_| place != "--in-place") {
+    let verdicts = ["--in-place", "--sites=1"].map(|mode| {
+        let mut muster = fixture.muster(&["run", "-q", "-k", "--workers=1", mode]);
+        for output in case.outputs.iter().filter(|_| mode != "--in-place") {
             muster.args(["--output", output]);
         }
         muster.args(case.arguments(&case.for_muster));
-        let (got, said) = run(muster, &case, &fixture.path(place));
-        let names_it = case.difference.is_some_and(|words| said.contains(words));
-        match got.code {
-            _ if got == wanted && (said.is_empty() || names_it) => Verdict::SameBytes,
-            Some(2) if names_it && got.stdout.is_empty() => Verdict::Refused,
-            _ if names_it && said.contains(" warning: ") => Verdict::Warned,
+        let (actual, stderr) = run(muster, &case, &fixture.path(mode));
+        let reports_difference = case.difference.is_some_and(|text| stderr.contains(text));
+        match actual.code {
+            _ if actual == expected && (stderr.is_empty() || reports_difference) => Verdict::SameBytes,
+            Some(2) if reports_difference && actual.stdout.is_empty() => Verdict::Refused,
+            _ if reports_difference && stderr.contains(" warning: ") => Verdict::Warned,
             _ => {
-                panic!("seed {seed}, {place}: {case:#?}\nwanted {wanted:#?}\ngot {got:#?}\n{said}")
+                panic!("seed {seed}, {mode}: {case:#?}\nwanted {expected:#?}\ngot {actual:#?}\n{stderr}")
             }
         }
     });
@@ -100,15 +100,15 @@ struct Effects {
 }
 
 /// Runs a command in a directory with the files of `case`. Returns its effects and standard error.
-fn run(mut command: Command, case: &Case, top: &Path) -> (Effects, String) {
-    let directory = top.join("here");
+fn run(mut command: Command, case: &Case, root: &Path) -> (Effects, String) {
+    let directory = root.join("here");
     for (name, contents) in &case.files {
         let path = directory.join(std::ffi::OsString::from_vec(name.clone()));
         fs::create_dir_all(path.parent().expect("a directory")).expect("it is made");
         fs::write(path, contents).expect("a file");
     }
     let before = files(&directory);
-    let [stdout, stderr] = ["stdout", "stderr"].map(|name| top.join(name));
+    let [stdout, stderr] = ["stdout", "stderr"].map(|name| root.join(name));
     command
         .current_dir(&directory)
         .env("LC_ALL", "C")

@@ -1,4 +1,6 @@
-//! Runs the scenarios of `tests/network/login_node.py`: stalled file systems and per-user limits.
+//! Runs the scenarios in `tests/network/login_node.py`, which imitate a cluster's login node with
+//! stalled file systems and per-user limits. The prefixes `d5_` and `w8_` refer to
+//! `docs/reference/guarantees.md`.
 
 use crate::far_campuses::run_story;
 

@@ -1,4 +1,4 @@
-//! `muster logs`: a task's output is readable while it runs and until its outcome is taken.
+//! Tests `muster logs` and `muster shell` on running and finished tasks.
 
 use std::fs;
 
@@ -13,10 +13,10 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
     let mut master = Daemon::master(&fixture, "p");
     let mut foreman = Daemon::foreman(&fixture, "s", &[master.address()]);
     let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 1);
-    let go = fixture.path("go");
+    let release_file = fixture.path("go");
     let script = format!(
         "echo one; echo draft > notes; until [ -e {} ]; do sleep 0.05; done; echo two",
-        go.display()
+        release_file.display()
     );
     let line = format!("submit --project p --output notes -- {}", sh(&script));
     fixture.run(line, SOON).ended_with(0);
@@ -28,7 +28,7 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
     assert_eq!(logs("--stderr").ended_with(0).stdout, "");
     logs("--file ../out").ended_with(2);
     logs("--file none").ended_with(1);
-    fs::write(&go, "").expect("a file can be made");
+    fs::write(&release_file, "").expect("a file can be made");
     assert_eq!(logs("--follow").ended_with(0).stdout, "one\ntwo\n");
     assert_eq!(logs("").ended_with(0).stdout, "one\ntwo\n");
     assert_eq!(logs("--file notes").ended_with(0).stdout, "draft\n");
@@ -49,7 +49,7 @@ fn a_shell_opens_in_the_directory_of_a_running_and_of_a_failed_task() {
         $MUSTER run -q --keep-failed 1h --env CODE=7 'echo partial > result; exit 3' 2> /dev/null
         $MUSTER shell 1 cat result; $MUSTER shell 1 -- sh -c 'exit $CODE'; echo $?
         $MUSTER shell 2; echo $?";
-    let ran = finished(script(&fixture, text), SOON);
-    assert!(ran.stdout.starts_with("here\n"), "{ran:?}");
-    assert!(ran.stdout.ends_with("partial\n7\n1\n"), "{ran:?}");
+    let result = finished(script(&fixture, text), SOON);
+    assert!(result.stdout.starts_with("here\n"), "{result:?}");
+    assert!(result.stdout.ends_with("partial\n7\n1\n"), "{result:?}");
 }

@@ -1,4 +1,4 @@
-//! Inputs that come from another task's outputs or from site storage.
+//! Tests inputs that come from another task's outputs (`--input-from`) or from a site's storage.
 
 use muster_proto::TaskId;
 use muster_proto::outcome::MixedInput;
@@ -27,13 +27,13 @@ fn directories_single_files_of_many_and_new_names_arrive_after_the_user_has_wait
     master.kill_and_start();
 
     let options = "--input-from 1:d/=e --input-from 1:d/99=last --input-from 1:r=r1 --input-from 2:r=r2 --input-from 2:T=300";
-    let ran = submit(
+    let result = submit(
         &fixture,
         options,
         "ls e | wc -l; cat e/98 last r1 r2 T=300; ls | wc -l",
     )
     .ended_with(0);
-    assert_eq!(ran.stdout, "3\n600\n98\n99\none\ntwo\nwarm\n5\n");
+    assert_eq!(result.stdout, "3\n600\n98\n99\none\ntwo\nwarm\n5\n");
     let missing = submit(&fixture, "--input-from 1:d/601", "true").ended_with(1);
     assert!(
         missing.stderr.contains("could not get its input d/601"),
@@ -59,13 +59,13 @@ fn a_directory_that_tasks_add_to_arrives_whole_and_the_user_gets_only_changes() 
     )
     .ended_with(0);
 
-    let ran = submit(
+    let result = submit(
         &fixture,
         "--input-from 2:d=e",
         "ls e | wc -l; cat e/2 e/99 e/link e/new",
     );
 
-    assert_eq!(ran.ended_with(0).stdout, "3\n601\n2\n99\n1\nnew\n");
+    assert_eq!(result.ended_with(0).stdout, "3\n601\n2\n99\n1\nnew\n");
     assert_eq!(fixture.read("d/2"), "edited\n");
 }
 
@@ -78,13 +78,13 @@ fn input_from_overrides_local_files_and_conflicts_are_refused() {
     submit(&fixture, "--output x", "echo new > x").ended_with(0);
     fixture.write("x", "old\n");
 
-    let ran = submit(
+    let result = submit(
         &fixture,
         "--input-from 1:x --input d --input-from 1:x=d/7",
         "cat x d/7 d/8",
     )
     .ended_with(0);
-    assert_eq!(ran.stdout, "2\nnew\nnew\nold\n");
+    assert_eq!(result.stdout, "2\nnew\nnew\nold\n");
     for options in [
         "--input x --input-from 1:x",
         "--input-from 1:x --input-from 2:x",
@@ -106,12 +106,12 @@ fn an_output_that_has_left_the_cache_is_named() {
     submit(&fixture, "--output a", "echo a > a").ended_with(0);
     submit(&fixture, "--output b", "echo b > b").ended_with(0);
 
-    let gone = submit(&fixture, "--input-from 1:a", "cat a").ended_with(1);
+    let evicted = submit(&fixture, "--input-from 1:a", "cat a").ended_with(1);
 
     assert!(
-        gone.stderr
+        evicted.stderr
             .contains("output a of t1, which the master does not have"),
-        "{gone:?}"
+        "{evicted:?}"
     );
     assert_eq!(
         submit(&fixture, "--input-from 2:b", "cat b")
@@ -193,15 +193,15 @@ fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
         format!("worker {} --feature late", master.address()),
     );
 
-    let ran = fixture.run("wait 2", SOON).ended_with(0);
+    let result = fixture.run("wait 2", SOON).ended_with(0);
 
-    assert_eq!(ran.stdout, "4\n");
+    assert_eq!(result.stdout, "4\n");
     let warning = MixedInput {
         producer: TaskId(1),
         earlier_reader: TaskId(3),
     }
     .to_string();
-    assert!(ran.stderr.contains(&warning), "{ran:?}");
+    assert!(result.stderr.contains(&warning), "{result:?}");
     master.kill_and_start();
     assert!(fixture.run("explain 1", SOON).stdout.contains(&warning));
 }
@@ -242,7 +242,7 @@ fn start<'a>(fixture: &'a Fixture, options: &str) -> (Daemon<'a>, Daemon<'a>) {
     (master, worker)
 }
 
-/// Submits a script and waits for it. The first line of the output is the number of its task.
+/// Submits a script and waits for it. The first line of standard output is the task's number.
 fn submit(fixture: &Fixture, options: &str, script: &str) -> Ran {
     fixture.run(format!("submit --wait {options} -- {}", sh(script)), SOON)
 }

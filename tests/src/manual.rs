@@ -1,5 +1,5 @@
-//! Runs the commands in the README and the book exactly as written. Each page is one shell session
-//! on its own simulated host, so that daemons can use their default ports.
+//! Runs the commands in the README and in `docs/` exactly as written. Each page is one shell
+//! session in its own network namespace, so that daemons can use their default ports.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -23,8 +23,8 @@ cargo() {
 }
 "#;
 
-/// Returns the contents of all blocks that are marked as shell commands, except those about Python, which the tests of the
-/// Python packages run.
+/// Extracts a page's `sh` code blocks. Skips blocks that use `pip`, because the Python packages'
+/// tests run them.
 fn commands(page: &str) -> String {
     let blocks = page.split("\n```sh\n").skip(1);
     let blocks = blocks.filter_map(|text| text.split("\n```").next());
@@ -33,8 +33,8 @@ fn commands(page: &str) -> String {
     blocks.join("\n")
 }
 
-/// Runs the commands of a page in `directory` of a tree that has the examples. Returns what they print.
-/// No command may warn.
+/// Copies the examples to a temporary tree, runs a page's commands in its subdirectory `directory`,
+/// and returns their output. Fails if any command warns.
 fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     let prefix = net::loopback_only_or_skip()?;
     let fixture = Fixture::new();
@@ -54,7 +54,8 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     fs::create_dir_all(&bin).expect("a directory");
     let muster = fixture.muster(&[]);
     symlink(muster.get_program(), bin.join("muster")).expect("a link");
-    // `muster up` must not find the service managers and batch systems of this host.
+    // Stub out this host's service managers and batch systems, so that `muster up` does not use
+    // them.
     for name in [
         "systemctl",
         "crontab",
@@ -77,27 +78,28 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
         .envs(variables.filter_map(|(name, value)| Some((name, value?))))
         .env("HOME", fixture.path("home"))
         .env("PATH", format!("{}:{path}", bin.display()));
-    let ran = finished(command, LONG).ended_with(0);
-    let is_note = |line: &&str| line.starts_with(" warning: ") || line.contains("; add --");
-    let notes = ran.stderr.lines().filter(is_note);
-    // The pages assume an installed program, which is optimised.
-    let notes = notes.filter(|line| !line.contains("unoptimised build"));
-    assert_eq!(Vec::from_iter(notes), [""; 0]);
-    Some(ran.stdout)
+    let result = finished(command, LONG).ended_with(0);
+    let is_warning = |line: &&str| line.starts_with(" warning: ") || line.contains("; add --");
+    let warnings = result.stderr.lines().filter(is_warning);
+    // Allow the warning about unoptimised builds, because the pages assume an installed release
+    // build.
+    let warnings = warnings.filter(|line| !line.contains("unoptimised build"));
+    assert_eq!(Vec::from_iter(warnings), [""; 0]);
+    Some(result.stdout)
 }
 
-/// Runs a page, and checks that its commands print the `count` blocks of text that it shows.
+/// Runs a page, and checks that the output contains each of the page's `count` `text` blocks.
 fn check_answers_or_skip(page: &str, directory: &str, count: usize) {
-    let Some(printed) = run_page_or_skip(page, directory) else {
+    let Some(stdout) = run_page_or_skip(page, directory) else {
         return;
     };
-    let answers = page.split("\n```text\n").skip(1);
-    let answers: Vec<&str> = answers
+    let expected_blocks = page.split("\n```text\n").skip(1);
+    let expected_blocks: Vec<&str> = expected_blocks
         .filter_map(|text| text.split("\n```").next())
         .collect();
-    assert_eq!(answers.len(), count);
-    for answer in answers {
-        assert!(printed.contains(answer), "not {answer}\nbut {printed}");
+    assert_eq!(expected_blocks.len(), count);
+    for expected in expected_blocks {
+        assert!(stdout.contains(expected), "not {expected}\nbut {stdout}");
     }
 }
 
@@ -106,7 +108,7 @@ fn the_readme_prints_what_it_shows() {
     check_answers_or_skip(include_str!("../../README.md"), ".", 2);
 }
 
-/// A new user types this command among all the other files of the repository.
+/// A new user runs this command in a checkout, whose other files must not trigger warnings.
 #[test]
 fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
     let readme = include_str!("../../README.md");
@@ -119,15 +121,15 @@ fn the_first_command_of_the_readme_prints_only_its_results_and_a_summary() {
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     symlink(repository.join(program), fixture.work().join(program)).unwrap();
 
-    let ran = fixture.run(line.unwrap(), LONG).ended_with(0);
+    let result = fixture.run(line.unwrap(), LONG).ended_with(0);
 
     assert!(
-        readme.contains(&format!("```text\n{}```", ran.stdout)),
-        "{ran:?}"
+        readme.contains(&format!("```text\n{}```", result.stdout)),
+        "{result:?}"
     );
-    // A slow host adds progress lines, but nothing may name a file or recommend an option.
+    // Standard error may have progress lines on a slow host, so check only for warnings and hints.
     for unwanted in ["README.md", "--input", "warning"] {
-        assert!(!ran.stderr.contains(unwanted), "{ran:?}");
+        assert!(!result.stderr.contains(unwanted), "{result:?}");
     }
 }
 
@@ -159,7 +161,7 @@ fn the_guides_about_local_runs_run_as_typed_twice() {
     run_page_or_skip(&pages.repeat(2), "examples/first-steps");
 }
 
-/// The later pages use the master that the first one starts.
+/// The other pages are spliced into `submit.md`, because they use the master that it starts.
 #[test]
 fn the_guides_about_a_running_master_run_as_typed() {
     let submit = include_str!("../../docs/guides/submit.md");
@@ -202,10 +204,10 @@ fn the_pages_about_steps_and_repeats_run_as_typed() {
         include_str!("../../docs/guides/steps.md"),
         include_str!("../../docs/guides/run-again.md")
     );
-    let Some(printed) = run_page_or_skip(pages, "examples/first-steps") else {
+    let Some(stdout) = run_page_or_skip(pages, "examples/first-steps") else {
         return;
     };
-    assert!(printed.contains("-1.9688\n-1.2500\n-0.5625\n"), "{printed}");
+    assert!(stdout.contains("-1.9688\n-1.2500\n-0.5625\n"), "{stdout}");
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! Tests shared directories, and tasks whose file list does not fit in one protocol frame.
+//! Tests tasks with many or large files: inputs that a worker shares between tasks through an
+//! overlay mount, and file or argument lists that exceed one protocol frame.
 
 use std::fs;
 
@@ -30,13 +31,13 @@ fn only_tasks_whose_copies_would_exceed_the_cache_get_a_user_namespace() {
 
         let mounts = if is_shared || is_root { "1\n" } else { "0\n" };
         assert_eq!([&large.stdout, &small.stdout], [mounts, "0\n"], "{options}");
-        let is_advised = |ran: &Ran| ran.stderr.contains("--overlay never");
+        let has_overlay_hint = |result: &Ran| result.stderr.contains("--overlay never");
         assert_eq!(
-            is_advised(&large),
+            has_overlay_hint(&large),
             is_shared && !is_root,
             "{options}: {large:?}"
         );
-        assert!(!is_advised(&small), "{options}: {small:?}");
+        assert!(!has_overlay_hint(&small), "{options}: {small:?}");
     }
 }
 
@@ -52,19 +53,20 @@ fn a_directory_from_another_task_has_the_permissions_that_it_had_there() {
         "submit --wait --output e -- {}",
         sh(&format!("{make}; {list}"))
     );
-    let made = fixture.run(line, SOON).ended_with(0);
+    let produced = fixture.run(line, SOON).ended_with(0);
 
     let line = format!("run --on p --input-from 1:e -- {}", sh(list));
-    let read = fixture.run(line, SOON).ended_with(0);
+    let consumer = fixture.run(line, SOON).ended_with(0);
 
-    assert_eq!(read.stdout.lines().count(), 3);
-    assert!(made.stdout.ends_with(&read.stdout), "{made:?} {read:?}");
+    assert_eq!(consumer.stdout.lines().count(), 3);
+    assert!(produced.stdout.ends_with(&consumer.stdout), "{produced:?} {consumer:?}");
 }
 
 #[test]
 fn outputs_beyond_the_result_limit_stay_sparse() {
     let fixture = Fixture::new();
-    // With long names, a result reaches its size limit well before its limit of 3072 files.
+    // Use long names, so that the result message reaches its size limit well before its limit of
+    // 3072 files.
     let dir = format!("frames/{0}/{0}/{0}/{0}/{0}/{0}", "d".repeat(250));
     let script = format!(
         "mkdir -p {dir}; cd {dir}; for n in $(seq 200); do echo $n > $n; done; truncate -s 1100000 *"
@@ -91,12 +93,12 @@ fn a_rule_at_a_project_merges_more_files_than_a_task_lists() {
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let names = Vec::from_iter((1..=4_200).map(|number| format!("p{number}")));
-    let (made, given) = names.split_at(3);
-    given
+    let (produced, existing) = names.split_at(3);
+    existing
         .iter()
         .for_each(|name| fixture.write(name, format!("{name}\n")));
     let rules = String::from_iter(
-        made.iter()
+        produced.iter()
             .map(|name| format!("{name}:\n\techo {name} > {name}\n")),
     );
     let merge = format!(
@@ -116,14 +118,14 @@ fn a_task_beyond_a_limit_is_refused_with_the_limit_and_its_value() {
     let _master = Daemon::master(&fixture, "p");
     let outputs = String::from_iter((0..4_100).map(|number| format!("--output o{number} ")));
 
-    let ran = fixture
+    let result = fixture
         .run(format!("submit --on p {outputs} true"), SOON)
         .ended_with(1);
 
     assert!(
-        ran.stderr.contains("4100 outputs; the limit is 4096"),
+        result.stderr.contains("4100 outputs; the limit is 4096"),
         "{}",
-        ran.stderr
+        result.stderr
     );
 }
 
@@ -144,7 +146,8 @@ fn a_command_has_a_megabyte_of_arguments_or_a_longer_line() {
 
     let arguments = format!("run -q --on p -- sh -c 'echo $#' sh {}", words.join(" "));
     let arguments = fixture.run(arguments, SOON).ended_with(0);
-    // Searching the command's 30 000 words for file names takes seconds of CPU time.
+    // Use the long timeout, because searching 30 000 words for file names takes seconds of CPU
+    // time.
     let line = fixture
         .run("run -q --on p -- sh -c {} :::: line", crate::wait::LONG)
         .ended_with(0);
@@ -184,7 +187,7 @@ fn the_status_names_what_the_copies_of_slots_cost() {
     let line = format!("worker {} --cores 4 --overlay never", master.address());
     let mut worker = Daemon::new(&fixture, "worker", line);
     worker.start();
-    // The file is below the size at which a root worker mounts an overlay.
+    // Keep the file small enough that even a root worker copies it instead of mounting an overlay.
     fixture.write("database", vec![1; 12 << 20]);
 
     let line = format!(

@@ -1,4 +1,5 @@
-//! Certificates, revocations and owners in a federation whose hosts have separate homes.
+//! Tests certificates, revocation and project ownership across hosts with separate home
+//! directories. Tests named `p7_` check that certificates are renewed automatically (guarantee P7).
 
 use std::fs;
 
@@ -20,7 +21,8 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
         .run("catalog put eve lost --kind revocation")
         .ended_with(2);
 
-    // The catalog is known from the tokens.
+    // Unset `MUSTER_CATALOG`, so that the owner must find the catalog from the invitations that it
+    // issued.
     owner.catalog = None;
     let revoked = owner.run("key revoke eve --reason stolen").ended_with(0);
 
@@ -61,10 +63,10 @@ fn a_project_belongs_to_its_creator_who_may_cancel_and_keeps_its_name() {
     assert_eq!(eve.status("fold").unwrap()["owner"], "bob");
     assert_eq!(eve.output("cancel --project fold 2"), "0\n");
     assert_eq!(bob.output("cancel 1"), "1\n");
-    let taken = eve
+    let name_conflict = eve
         .run("master --project fold --listen 127.0.0.1:0")
         .ended_with(1);
-    assert!(taken.stderr.contains("is in use"), "{taken:?}");
+    assert!(name_conflict.stderr.contains("is in use"), "{name_conflict:?}");
 
     master.kill();
     master.address = muster_testkit::reserve_address();
@@ -89,28 +91,28 @@ fn an_observer_follows_a_log_to_its_end_and_takes_no_result() {
     let mut follow = eve.muster("logs --follow 1");
     follow.stdout(fs::File::create(eve.home.join("seen")).unwrap());
     let follower = Running::with_its_streams(follow);
-    let seen = || fs::read_to_string(eve.home.join("seen")).unwrap();
-    until_true("it follows", SOON, || seen() == "first\n");
+    let followed_output = || fs::read_to_string(eve.home.join("seen")).unwrap();
+    until_true("it follows", SOON, || followed_output() == "first\n");
 
     owner.write("go", "");
 
     assert_eq!(owner.output("wait 1"), "first\nlast\n");
     follower.finish(SOON).ended_with(0);
-    assert_eq!(seen(), "first\nlast\n");
+    assert_eq!(followed_output(), "first\nlast\n");
 }
 
 #[test]
 fn p7_a_campus_that_is_invited_again_replaces_its_revoked_identities() {
     let hosts = Hosts::new();
-    let (owner, nd) = (hosts.host("owner"), hosts.host("nd"));
+    let (owner, campus) = (hosts.host("owner"), hosts.host("nd"));
     let _master = owner.start("p", "master --project p");
-    owner.invite(&nd, "--role foreman --site nd");
-    let foreman = nd.start("f", "foreman --site nd");
-    let _worker = nd.start("w", format!("worker {} --site nd", foreman.address));
+    owner.invite(&campus, "--role foreman --site nd");
+    let foreman = campus.start("f", "foreman --site nd");
+    let _worker = campus.start("w", format!("worker {} --site nd", foreman.address));
     owner.output("submit --wait true");
     owner.output("key revoke nd");
 
-    owner.invite(&nd, "--role foreman --site nd");
+    owner.invite(&campus, "--role foreman --site nd");
 
     assert_eq!(owner.output("submit --wait echo again"), "2\nagain\n");
 }
@@ -192,13 +194,13 @@ fn a_member_finds_replicas_that_were_added_after_it_joined() {
 fn a_revoked_host_cannot_join_again_with_its_token() {
     let hosts = Hosts::new();
     let (home, _catalog) = hosts.owner_with_catalog();
-    let (first, again) = (hosts.host("first"), hosts.host("again"));
+    let (first, second) = (hosts.host("first"), hosts.host("again"));
     let token = home.output("key invite --role foreman --site nd --uses 3");
     first.write("token", &token);
-    again.write("token", &token);
+    second.write("token", &token);
     first.output("join --token-file token");
     home.output("key revoke nd");
-    assert_ne!(again.run("join --token-file token").code, Some(0));
+    assert_ne!(second.run("join --token-file token").code, Some(0));
 }
 
 #[test]

@@ -17,38 +17,38 @@ impl Net {
         if !require_root("creating a network") {
             return None;
         }
-        // Tests that run at the same time have different networks.
+        // Derive names and addresses from the PID, so that concurrent tests get separate networks.
         let number = std::process::id() % 60_000;
         let net = Net { number, hosts };
-        let is_made = net.make();
-        if !is_made {
+        let is_created = net.make();
+        if !is_created {
             skip(
                 "creating a network",
                 "it needs network namespaces and iproute2",
             );
         }
-        is_made.then_some(net)
+        is_created.then_some(net)
     }
 
     fn make(&self) -> bool {
         let bridge = self.bridge();
-        let own = format!("{}/24", self.address(254));
+        let bridge_address = format!("{}/24", self.address(254));
         let mut lines = vec![
             format!("link add {bridge} type bridge"),
-            format!("addr add {own} dev {bridge}"),
+            format!("addr add {bridge_address} dev {bridge}"),
             format!("link set {bridge} up"),
         ];
         for host in 0..self.hosts {
-            let (space, port) = (self.space(host), self.port(host));
+            let (namespace, port) = (self.space(host), self.port(host));
             let address = format!("{}/24", self.address(host + 1));
             lines.extend([
-                format!("netns add {space}"),
-                format!("link add {port} type veth peer name eth0 netns {space}"),
+                format!("netns add {namespace}"),
+                format!("link add {port} type veth peer name eth0 netns {namespace}"),
                 format!("link set {port} master {bridge} up"),
-                format!("-n {space} link set lo up"),
-                format!("-n {space} addr add {address} dev eth0"),
-                format!("-n {space} link set eth0 up"),
-                format!("-n {space} route add default via {}", self.address(254)),
+                format!("-n {namespace} link set lo up"),
+                format!("-n {namespace} addr add {address} dev eth0"),
+                format!("-n {namespace} link set eth0 up"),
+                format!("-n {namespace} route add default via {}", self.address(254)),
             ]);
         }
         lines.iter().all(|line| ip(line))
@@ -71,7 +71,7 @@ impl Net {
         assert!(ip(&format!("link set {} down", self.port(host))));
     }
 
-    /// Connects a host again.
+    /// Reconnects a host.
     pub fn mend(&self, host: u8) {
         assert!(ip(&format!("link set {} up", self.port(host))));
     }
@@ -88,9 +88,9 @@ impl Net {
         format!("mstv{}-{host}", self.number)
     }
 
-    fn address(&self, last: u8) -> String {
+    fn address(&self, last_octet: u8) -> String {
         format!(
-            "10.{}.{}.{last}",
+            "10.{}.{}.{last_octet}",
             77 + self.number / 250 % 100,
             self.number % 250
         )
@@ -114,23 +114,25 @@ pub fn loopback_only_or_skip() -> Option<Vec<String>> {
     let line = if is_root {
         r#"unshare --net sh -c 'ip link set lo up && exec "$@"' sh"#
     } else {
-        // The command keeps its user id, and none of the capabilities of the user namespace.
+        // Use a user namespace, but keep the user ID and drop all capabilities before running the
+        // command.
         r#"unshare --net --map-current-user --keep-caps sh -c
            'ip link set lo up && exec setpriv --inh-caps=-all --ambient-caps=-all "$@"' sh"#
     };
-    let words = shlex::split(line).expect("each quote has its end");
-    let tried = Command::new(&words[0])
-        .args(&words[1..])
+    let prefix = shlex::split(line).expect("each quote has its end");
+    let probe = Command::new(&prefix[0])
+        .args(&prefix[1..])
         .arg("true")
         .output();
-    let is_possible = tried.is_ok_and(|tried| tried.status.success());
-    // Some hosts, for example with Ubuntu 24.04, deny user namespaces. Root then repeats the test.
+    let is_possible = probe.is_ok_and(|probe| probe.status.success());
+    // Some hosts, such as Ubuntu 24.04, forbid unprivileged user namespaces. `require_root` then
+    // makes `cargo xtask test` repeat the test as root.
     let case = "a host of its own";
     let is_last_try = (is_root || !is_possible) && require_root(case);
     if is_last_try && !is_possible {
         skip(case, "it needs network namespaces and iproute2");
     }
-    is_possible.then_some(words)
+    is_possible.then_some(prefix)
 }
 
 fn ip(line: &str) -> bool {

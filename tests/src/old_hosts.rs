@@ -1,8 +1,8 @@
-//! Muster on restricted hosts: old kernels, unprivileged containers, and file systems without
+//! Tests Muster on restricted hosts: old kernels, unprivileged containers, and file systems without
 //! locks.
 //!
-//! A filter makes system calls fail in the program under test and its descendants. It uses x86-64
-//! system call numbers.
+//! A seccomp filter makes selected system calls fail in `muster` and its descendants. It uses
+//! x86-64 system call numbers.
 
 use muster_testkit::{require_root, require_unprivileged};
 
@@ -87,20 +87,21 @@ fn exercise_core_features(fixture: &Fixture) {
 
 #[test]
 fn kernels_without_late_system_calls_run_tasks() {
-    // The system calls added since Linux 5.1, such as `pidfd_open`, `close_range` and `openat2`.
+    // Fail the calls added since Linux 5.1, such as `pidfd_open` and `openat2`, with `ENOSYS` (38).
     exercise_core_features(&Fixture::behind(filter("424-460=38")));
 }
 
 #[test]
 fn containers_that_refuse_system_calls_and_namespaces_run_tasks() {
-    // `clone3` must fail with `ENOSYS`, as on an old kernel, or no program can create threads.
+    // Fail new calls with `EPERM` (1), except `clone3` (435). It must fail with `ENOSYS` (38), or
+    // no program can create threads.
     let rules = "424-434=1,435-435=38,436-460=1,namespaces";
     exercise_core_features(&Fixture::behind(filter(rules)));
 }
 
 #[test]
 fn file_systems_without_locks_and_with_locks_of_one_host_are_good_enough() {
-    // `flock` either fails with `ENOLCK`, or succeeds without locking.
+    // `flock` either fails with `ENOLCK` (37), or succeeds without locking (0).
     for error in [37, 0] {
         exercise_core_features(&Fixture::behind(filter(&format!("{FLOCK}={error}"))));
     }

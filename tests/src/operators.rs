@@ -42,24 +42,24 @@ fn an_account_keeps_each_of_its_roles_until_it_replaces_them() {
         "worker",
         format!("worker {} --site nd {keys}", foreman.address()),
     );
-    let ran = fixture.run(
+    let result = fixture.run(
         format!("submit --master {address} {keys} --wait echo here"),
         LONG,
     );
 
-    assert_eq!(ran.ended_with(0).stdout, "1\nhere\n");
+    assert_eq!(result.ended_with(0).stdout, "1\nhere\n");
     fixture
         .run(
             format!("catalog status --catalog {} {keys}", replica.address()),
             SOON,
         )
         .ended_with(0);
-    let listed = fixture.run("key list", SOON).ended_with(0).stdout;
+    let key_list = fixture.run("key list", SOON).ended_with(0).stdout;
     assert!(
-        listed
+        key_list
             .lines()
             .any(|line| line.contains("/carol") && line.contains(" 127.0.0.1 ")),
-        "{listed}"
+        "{key_list}"
     );
     let invited = fixture.run(
         format!("key invite --address {address} --role observer"),
@@ -92,13 +92,13 @@ fn a_submitter_takes_only_their_own_outputs_as_inputs() {
         .stdout;
     let read = format!("--wait --input-from {}:made cat made", task.trim());
 
-    let (refused, own) = (submit(&two, &read), submit(&one, &read));
+    let (refused, allowed) = (submit(&two, &read), submit(&one, &read));
 
     assert!(
         refused.code != Some(0) && refused.stderr.contains("another person's"),
         "{refused:?}"
     );
-    assert_eq!(own.ended_with(0).stdout, "2\nprivate\n");
+    assert_eq!(allowed.ended_with(0).stdout, "2\nprivate\n");
 }
 
 #[test]

@@ -1,5 +1,5 @@
-//! W2: no process outlives the command or daemon that started it. The tests kill the parent and
-//! search `/proc` for survivors.
+//! Tests that no process outlives the command or worker that started it (guarantee W2). Each test
+//! ends the parent and searches `/proc` for survivors.
 
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ fn a_daemon_that_a_task_leaves_behind_ends_with_it() {
     });
 }
 
-/// Kills one worker in each round, while its two tasks have daemons.
+/// In each round, kills a worker whose two tasks have each started a detached process.
 fn kill_workers(rounds: u32) {
     for round in 0..rounds {
         let fixture = Fixture::new();
@@ -147,14 +147,14 @@ fn assert_no_process_is_left(fixture: &Fixture) {
     until_true("no process is left", CLEANUP_TIMEOUT, || {
         proc::with_mark(&fixture.mark()).is_empty()
     });
-    // Detect processes that were started by a dying one.
+    // Check again after a pause, in case a dying process has started another.
     pass(Duration::from_millis(200));
-    let left = proc::with_mark(&fixture.mark());
-    assert!(left.is_empty(), "{left:#?}");
+    let survivors = proc::with_mark(&fixture.mark());
+    assert!(survivors.is_empty(), "{survivors:#?}");
 }
 
 /// A script that starts a daemon, detached from its task's session, directory and standard streams.
 /// The daemon's command line contains the script's first argument.
 const DAEMON: &str = "(cd / && setsid sh -c 'sleep 2000; :' \"$1\" </dev/null >/dev/null 2>&1 &)";
-/// The time that processes of a task may survive (W2).
+/// How long a task's processes may survive it, according to guarantee W2.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(2);

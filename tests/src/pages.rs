@@ -17,18 +17,18 @@ pub struct Pages {
 impl Pages {
     /// Starts the command, and waits until it prints its URL.
     pub fn serve(mut web: Command) -> Pages {
-        let printed = tempfile::NamedTempFile::new().expect("a file");
+        let stdout_file = tempfile::NamedTempFile::new().expect("a file");
         web.env("MUSTER_WEB_TOKEN", TOKEN);
-        web.stdout(printed.reopen().expect("a file"));
+        web.stdout(stdout_file.reopen().expect("a file"));
         let _web = Running::with_its_streams(web);
         let address = until("it prints its link", SOON, || {
-            let link = fs::read_to_string(printed.path()).ok()?;
+            let link = fs::read_to_string(stdout_file.path()).ok()?;
             Some(link.strip_prefix("http://")?.split_once('/')?.0.to_owned())
         });
         Pages { address, _web }
     }
 
-    /// Requests a page.
+    /// Fetches a page, and returns the raw HTTP response.
     pub fn get(&self, path: &str) -> String {
         get(&self.address, path)
     }

@@ -1,4 +1,5 @@
-//! Network faults: links are cut for longer than the idle timeout, or lose and delay packets.
+//! Tests network and transfer faults: links that are cut, lossy or slow, and files that change or
+//! are damaged in transit.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -16,7 +17,8 @@ use crate::ledger::{Ledger, Line};
 use crate::rng::Rng;
 use crate::wait::{LONG, SOON, pass, until, until_true};
 
-/// F2: a foreman continues without its master. The link is cut for longer than the idle timeout.
+/// A site keeps working while its link to the master is cut for longer than the idle timeout
+/// (guarantee F2).
 #[test]
 fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
     let idle = Duration::from_secs(if is_soak() { 20 } else { 4 });
@@ -26,10 +28,10 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
     let mut foreman = Daemon::foreman(&fixture, "campus", &[relay.address().to_string()]);
     let _worker = Daemon::worker(&fixture, "w1", &foreman.address(), 4);
     let ledger = Ledger::new(&fixture);
-    let cut = idle * 5 / 2;
+    let outage = idle * 5 / 2;
 
     // Two tasks run from before the cut until after it; many start and end during the cut.
-    let long = cut.as_secs() + 2;
+    let long = outage.as_secs() + 2;
     let script = ledger.script(&format!(
         "if [ {{}} -le 2 ]; then sleep {long}; else sleep 1; fi"
     ));
@@ -44,7 +46,7 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
 
     relay.cut();
     ledger.note("cut");
-    pass(cut);
+    pass(outage);
     ledger.note("heal");
     relay.restore();
 
@@ -72,7 +74,8 @@ fn a_cut_between_master_and_foreman_kills_no_task_and_runs_none_twice() {
     );
 }
 
-/// X4: if a file changes while it is sent, no task reads a mixture of old and new bytes.
+/// If a file changes during its upload, no task reads a mixture of old and new bytes (guarantee
+/// X4).
 #[test]
 fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
     let fixture = Fixture::new();
@@ -97,7 +100,7 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         }),
         ("gone", |path| fs::remove_file(path).expect("removed")),
     ];
-    for (n, (what, change)) in changes.into_iter().enumerate() {
+    for (n, (case, change)) in changes.into_iter().enumerate() {
         let name = format!("input.{n}");
         fixture.write(&name, Rng::new(20 + n as u64).bytes(LARGE));
         let path = fixture.work().join(&name);
@@ -113,18 +116,18 @@ fn an_input_that_changes_during_its_transfer_is_never_a_mixture() {
         until_true("a part of it is sent", SOON, || {
             relay.passed().up - before > 2 << 20
         });
-        // The transfer pauses during the change, however long that takes.
+        // Pause the transfer, so that it cannot finish while the file is being changed.
         relay.cut();
         change(&path);
         relay.restore();
         relay.set(NetworkConditions::GOOD);
-        let ran = running.finish(SOON);
+        let result = running.finish(SOON);
         if path.exists() {
-            assert_eq!(ran.ended_with(0).stdout, fixture.sum_of(&name), "{what}");
+            assert_eq!(result.ended_with(0).stdout, fixture.sum_of(&name), "{case}");
         } else {
-            let ran = ran.ended_with(2);
-            assert!(ran.stderr.contains("MU0504"), "{what}: {ran:#?}");
-            assert!(ran.stderr.contains(&name), "{what}: {ran:#?}");
+            let result = result.ended_with(2);
+            assert!(result.stderr.contains("MU0504"), "{case}: {result:#?}");
+            assert!(result.stderr.contains(&name), "{case}: {result:#?}");
         }
     }
 }
@@ -151,7 +154,8 @@ fn an_interrupted_command_does_not_wait_for_its_transfers() {
     running.finish(SOON).ended_with(130);
 }
 
-/// X5: if the received part of an input is damaged on disk, its task still reads the right bytes.
+/// If a partially received input is damaged on disk, its task still reads the right bytes
+/// (guarantee X5).
 #[test]
 fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
     let fixture = Fixture::new();
@@ -165,7 +169,7 @@ fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
         }),
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
-    for (n, (what, damage)) in damages.into_iter().enumerate() {
+    for (n, (case, damage)) in damages.into_iter().enumerate() {
         let name = format!("input.{n}");
         fixture.write(&name, Rng::new(40 + n as u64).bytes(LARGE));
         relay.set(NetworkConditions {
@@ -175,12 +179,12 @@ fn a_partial_input_that_is_damaged_on_disk_reaches_no_task() {
         let running = Running::start(fixture.muster(reading(&master.address(), &name)));
         damage(&wait_for_partial(&worker, 2 << 20));
         relay.set(NetworkConditions::GOOD);
-        let ran = running.finish(SOON).ended_with(0);
-        assert_eq!(ran.stdout, fixture.sum_of(&name), "{what}");
+        let result = running.finish(SOON).ended_with(0);
+        assert_eq!(result.stdout, fixture.sum_of(&name), "{case}");
     }
 }
 
-/// X5: if a file in the cache of a site is damaged, later tasks still read the right bytes.
+/// If a file in a site's cache is damaged, later tasks still read the right bytes (guarantee X5).
 #[test]
 fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
     let fixture = Fixture::new();
@@ -199,19 +203,19 @@ fn a_damaged_input_in_the_cache_of_a_site_reaches_no_task() {
         ("removed", |path| fs::remove_file(path).expect("removed")),
     ];
     fixture.write("input", Rng::new(60).bytes(LARGE));
-    let wanted = fixture.sum_of("input");
-    for (n, (what, damage)) in damages.into_iter().enumerate() {
+    let expected = fixture.sum_of("input");
+    for (n, (case, damage)) in damages.into_iter().enumerate() {
         if n > 0 {
             let cached = cached(&foreman);
-            let open = fs::Permissions::from_mode(0o644);
-            fs::set_permissions(&cached, open).expect("the file is this user's");
+            let writable = fs::Permissions::from_mode(0o644);
+            fs::set_permissions(&cached, writable).expect("the file is this user's");
             damage(&cached);
         }
-        // A new worker has an empty cache.
+        // Use a new worker each time, so that it has to fetch the file from the site's cache.
         let mut worker = Daemon::worker(&fixture, &format!("w{n}"), &foreman.address(), 1);
-        let ran = fixture.run(reading(&address, "input"), LONG).ended_with(0);
-        assert_eq!(ran.stdout, wanted, "{what}");
-        assert!(worker.leave().success(), "{what}");
+        let result = fixture.run(reading(&address, "input"), LONG).ended_with(0);
+        assert_eq!(result.stdout, expected, "{case}");
+        assert!(worker.leave().success(), "{case}");
     }
 }
 
@@ -225,7 +229,7 @@ fn cached(foreman: &Daemon) -> PathBuf {
     large.expect("the input is cached").path()
 }
 
-/// X3: after a receiver was killed, only the missing part is sent.
+/// After the receiver is killed and restarted, only the missing part is sent (guarantee X3).
 #[test]
 fn a_killed_receiver_resumes_its_transfer() {
     let fixture = Fixture::new();
@@ -238,17 +242,17 @@ fn a_killed_receiver_resumes_its_transfer() {
         ..NetworkConditions::GOOD
     });
     let running = Running::start(fixture.muster(reading(&master.address(), "input")));
-    // The segments after a lost packet are written in one burst, so polling could miss a threshold
-    // nearer the end.
+    // Kill at the halfway point. Data after a lost packet is written in one burst, so polling could
+    // miss a later threshold.
     let partial = wait_for_partial(&worker, LARGE / 2);
     worker.kill();
     let missing = LARGE - fs::metadata(partial).expect("it stays").blocks() * 512;
     let before = relay.passed().down;
     worker.start();
-    let ran = running.finish(LONG).ended_with(0);
-    assert_eq!(ran.stdout, fixture.sum_of("input"));
-    let again = relay.passed().down - before;
-    assert!(again < missing + (1 << 20) + LARGE / 100, "{again} bytes");
+    let result = running.finish(LONG).ended_with(0);
+    assert_eq!(result.stdout, fixture.sum_of("input"));
+    let resent = relay.passed().down - before;
+    assert!(resent < missing + (1 << 20) + LARGE / 100, "{resent} bytes");
 }
 
 /// Returns the command line of a task that reads an input.
@@ -271,7 +275,7 @@ pub fn wait_for_partial(worker: &Daemon, bytes: u64) -> PathBuf {
     until("a part has arrived", SOON, find)
 }
 
-/// A change of a file, and its name.
+/// A case name, and a function that modifies a file.
 type Change = (&'static str, fn(&Path));
 
 fn opened(path: &Path) -> fs::File {
@@ -279,14 +283,14 @@ fn opened(path: &Path) -> fs::File {
     file.expect("a file to change")
 }
 
-fn flip(path: &Path, at: u64) {
+fn flip(path: &Path, offset: u64) {
     let file = opened(path);
     let mut byte = [0];
-    file.read_exact_at(&mut byte, at).expect("a byte");
-    file.write_all_at(&[!byte[0]], at).expect("another");
+    file.read_exact_at(&mut byte, offset).expect("a byte");
+    file.write_all_at(&[!byte[0]], offset).expect("another");
 }
 
-/// The size of a file that can be changed during its transfer.
+/// A file size large enough to leave time for a change during the transfer.
 const LARGE: u64 = 16 << 20;
 /// The rate of a throttled transfer, in bytes per second.
 const SLOW: u64 = 4 << 20;
@@ -318,8 +322,8 @@ fn a_network_that_loses_and_reorders_changes_no_result() {
     for task in 1..=20 {
         let bytes =
             std::fs::read(fixture.work().join(format!("out.{task}"))).expect("the output is here");
-        let wanted = [&contents[..], format!("{task}\n").as_bytes()].concat();
-        assert!(bytes == wanted, "out.{task} has the right bytes");
+        let expected = [&contents[..], format!("{task}\n").as_bytes()].concat();
+        assert!(bytes == expected, "out.{task} has the right bytes");
     }
 }
 

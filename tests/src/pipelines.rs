@@ -1,5 +1,5 @@
-//! U2 for a multi-step study on a running master: after corrections and reruns, each step has read
-//! the latest result of the previous step.
+//! Tests multi-step pipelines: after any corrections, retries and resumes, each step must have read
+//! the latest result of the previous step (guarantee U2).
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Ran, finished};
@@ -33,10 +33,10 @@ fn the_later_submit_gets_the_output_name_and_the_earlier_result_is_renamed() {
 
 #[test]
 fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
-    let again = format!("run {FIRST}");
+    let rerun_first = format!("run {FIRST}");
     for (first, second, repairs) in [
-        ("exit 1", "cat", &[&again, "retry"][..]),
-        ("echo old", "exit 1", &[&again, "retry"]),
+        ("exit 1", "cat", &[&rerun_first, "retry"][..]),
+        ("echo old", "exit 1", &[&rerun_first, "retry"]),
         ("echo old", "exit 1", &["retry 1", "retry 2"]),
         ("echo old", "exit 1", &["retry all"]),
         ("echo old", "cat", &["retry 1-2"]),
@@ -115,9 +115,9 @@ fn a_step_that_cannot_get_the_new_file_is_warned_of() {
         fixture.write("a.mid", "old");
         succeed(&fixture, &format!("submit {options} --output a.mid true"));
 
-        let said = succeed(&fixture, &format!("submit --after last {second}")).stderr;
+        let stderr = succeed(&fixture, &format!("submit --after last {second}")).stderr;
 
-        assert!(said.contains(warning), "{said}");
+        assert!(stderr.contains(warning), "{stderr}");
     }
 }
 
@@ -232,7 +232,7 @@ fn a_resume_reruns_a_script_that_changed_during_its_run() {
 #[test]
 fn a_resume_notices_exported_variables_and_functions() {
     let fixture = Fixture::new();
-    for (value, body, wanted) in [
+    for (value, body, expected) in [
         ("1", "a", "a 1\n"),
         ("1", "a", ""),
         ("2", "a", "a 2\n"),
@@ -242,7 +242,7 @@ fn a_resume_notices_exported_variables_and_functions() {
         command
             .env("T", value)
             .env("BASH_FUNC_step%%", format!("() {{ echo {body} $1; }}"));
-        assert_eq!(finished(command, SOON).ended_with(0).stdout, wanted);
+        assert_eq!(finished(command, SOON).ended_with(0).stdout, expected);
     }
 }
 

@@ -1,4 +1,5 @@
-//! `muster pool` starts workers for waiting tasks, locally and through a mock batch system.
+//! Tests that pools start workers for waiting tasks: locally, through a mock batch system, and on
+//! real Slurm and ssh servers.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -30,22 +31,22 @@ impl<'a> Site<'a> {
         }
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let state_dir = self.foreman.state_dir().display().to_string();
         let site = ["--site", "campus", "--state-dir", &state_dir];
-        let before = ["pool", words[0]];
+        let before = ["pool", args[0]];
         self.fixture
-            .muster(&[&before[..], &site, &words[1..]].concat()[..])
+            .muster(&[&before[..], &site, &args[1..]].concat()[..])
     }
 
-    fn pool(&self, words: &[&str]) -> Ran {
-        finished(self.command(words), LONG)
+    fn pool(&self, args: &[&str]) -> Ran {
+        finished(self.command(args), LONG)
     }
 
     /// Returns the only pool as JSON.
     fn listed(&self) -> Value {
-        let printed = self.pool(&["list", "--json"]).ended_with(0).stdout;
-        let pools: Value = serde_json::from_str(&printed).expect("JSON");
+        let stdout = self.pool(&["list", "--json"]).ended_with(0).stdout;
+        let pools: Value = serde_json::from_str(&stdout).expect("JSON");
         assert_eq!(pools["schema"], "muster.pools/1");
         pools["pools"][0].clone()
     }
@@ -71,10 +72,10 @@ fn a_worker_comes_for_waiting_tasks_and_leaves_when_there_are_none() {
     site.run_tasks(3);
     let log = site.pool(&["log", "local"]).ended_with(0).stdout;
     let job = log.lines().nth(1).expect("a job").split_whitespace().next();
-    let shown = site.pool(&["log", "local", job.expect("a name")]);
-    let shown = shown.ended_with(0).stdout;
-    assert!(shown.contains("--identity=") && shown.contains("link established"));
-    assert!(!shown.contains("PRIVATE KEY"));
+    let job_log = site.pool(&["log", "local", job.expect("a name")]);
+    let job_log = job_log.ended_with(0).stdout;
+    assert!(job_log.contains("--identity=") && job_log.contains("link established"));
+    assert!(!job_log.contains("PRIVATE KEY"));
     until_true("the worker has left", LONG, || {
         site.listed()["jobs"] == Value::Array(Vec::new())
     });
@@ -99,22 +100,22 @@ fn a_killed_foreman_finds_its_jobs_again() {
         jobs.display()
     );
     let add = ["add", "--submit", &submit, "--list", &list, "--cancel"];
-    let more = ["kill {id}", "--max-workers", "2", "--min-workers", "2"];
-    site.pool(&[&add[..], &more, &["command"]].concat())
+    let extra_args = ["kill {id}", "--max-workers", "2", "--min-workers", "2"];
+    site.pool(&[&add[..], &extra_args, &["command"]].concat())
         .ended_with(0);
-    let has_two = |site: &Site<'_>| count(&site.listed(), "workers") == 2;
-    until_true("two workers run", LONG, || has_two(&site));
+    let has_two_workers = |site: &Site<'_>| count(&site.listed(), "workers") == 2;
+    until_true("two workers run", LONG, || has_two_workers(&site));
     let before = site.listed()["jobs"].clone();
     site.foreman.kill();
     site.foreman.start();
     site.run_tasks(20);
-    until_true("both are known again", LONG, || has_two(&site));
+    until_true("both are known again", LONG, || has_two_workers(&site));
     assert_eq!(site.listed()["jobs"], before);
     let started = || fs::read_to_string(&jobs).expect("a list").lines().count();
     assert_eq!(started(), 2);
     site.pool(&["remove", "command"]).ended_with(0);
-    let left = Command::new("sh").args(["-c", &list]).output();
-    assert_eq!(left.expect("a shell").stdout, b"");
+    let remaining_jobs = Command::new("sh").args(["-c", &list]).output();
+    assert_eq!(remaining_jobs.expect("a shell").stdout, b"");
 }
 
 #[test]
@@ -133,8 +134,8 @@ fn a_pool_whose_jobs_would_be_refused_is_not_added() {
     let refused = finished(command, LONG).ended_with(1).stderr;
     assert!(refused.contains("invalid partition") && refused.contains("--partition a b"));
     assert_eq!(site.listed(), Value::Null);
-    for wrong in [&["add", "lsf"][..], &["add", "ssh"], &["show", "none"]] {
-        let refused = site.pool(wrong).ended_with(2).stderr;
+    for invalid_args in [&["add", "lsf"][..], &["add", "ssh"], &["show", "none"]] {
+        let refused = site.pool(invalid_args).ended_with(2).stderr;
         assert!(refused.contains("MU0205"), "{refused}");
     }
 }
@@ -152,12 +153,12 @@ fn b1_a_task_that_no_worker_of_a_pool_could_take_gets_a_reason_and_no_job() {
             LONG,
         )
         .ended_with(0);
-    for question in ["status", "explain 1"] {
-        until_true(question, LONG, || {
-            let printed = fixture
-                .run(format!("{question} --master {master}"), LONG)
+    for query in ["status", "explain 1"] {
+        until_true(query, LONG, || {
+            let stdout = fixture
+                .run(format!("{query} --master {master}"), LONG)
                 .stdout;
-            printed.contains("tasks have a time limit of 3600 s")
+            stdout.contains("tasks have a time limit of 3600 s")
         });
     }
     assert_eq!(site.listed()["jobs"], Value::Array(Vec::new()));
@@ -169,12 +170,12 @@ fn a_failed_prolog_is_shown_to_the_person_who_waits() {
     let mut site = Site::new(&fixture);
     site.pool(&["add", "--prolog", "absent-module load x", "local"])
         .ended_with(0);
-    let (master, said) = (site.master.address(), fixture.path("said"));
+    let (master, stderr_path) = (site.master.address(), fixture.path("said"));
     let mut command = fixture.muster(format!("submit --wait --master {master} -- true"));
-    command.stderr(fs::File::create(&said).expect("a file"));
+    command.stderr(fs::File::create(&stderr_path).expect("a file"));
     let _waiting = Running::with_its_streams(command);
     until_true("the prolog is named", LONG, || {
-        fs::read_to_string(&said)
+        fs::read_to_string(&stderr_path)
             .expect("a text")
             .contains("`absent-module load x` ended with code 127")
     });
@@ -193,8 +194,8 @@ fn a_worker_that_cannot_reach_its_foreman_is_shown_while_its_job_runs() {
     finished(fixture.muster(submit), LONG).ended_with(0);
     until_true("the address is named", LONG, || {
         let status = finished(fixture.muster(format!("status --master {master}")), LONG);
-        let wanted = format!("cannot reach the foreman: no answer from {address}");
-        status.stdout.contains(&wanted)
+        let expected = format!("cannot reach the foreman: no answer from {address}");
+        status.stdout.contains(&expected)
     });
     site.pool(&["remove", "local"]).ended_with(0);
 }
@@ -215,18 +216,18 @@ fn each_of_two_sites_starts_at_most_the_workers_that_the_tasks_need() {
         started.display()
     );
     let add = ["add", "--submit", &submit, "--list", &list, "--cancel"];
-    let more = ["kill {id}", "--cores", "1", "--max-workers", "8"];
-    let words = [&add[..], &more, &["command"]].concat();
-    site.pool(&words).ended_with(0);
+    let extra_args = ["kill {id}", "--cores", "1", "--max-workers", "8"];
+    let args = [&add[..], &extra_args, &["command"]].concat();
+    site.pool(&args).ended_with(0);
     let at_lab = [
         "pool",
-        words[0],
+        args[0],
         "--site",
         "lab",
         "--state-dir",
         &other_state,
     ];
-    let added = fixture.muster(&[&at_lab, &words[1..]].concat()[..]);
+    let added = fixture.muster(&[&at_lab, &args[1..]].concat()[..]);
     finished(added, LONG).ended_with(0);
     let master = site.master.address();
     let line = format!("submit --wait --master {master} --array 1-4 -- sleep 4 # {{}}");
@@ -247,9 +248,9 @@ fn pools_run_tasks_on_slurm_and_on_ssh_hosts() {
     let mut command = Command::new("python3");
     command.arg(check).args(["--pools", "slurm", "ssh"]);
     command.env("MUSTER_BIN", Fixture::binary());
-    let printed = finished(command, LONG).ended_with(0).stdout;
+    let stdout = finished(command, LONG).ended_with(0).stdout;
     for system in ["slurm", "ssh"] {
-        let wanted = format!("{system}, pool: 200 tasks succeeded");
-        assert!(printed.contains(&wanted), "{printed}");
+        let expected = format!("{system}, pool: 200 tasks succeeded");
+        assert!(stdout.contains(&expected), "{stdout}");
     }
 }

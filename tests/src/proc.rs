@@ -1,4 +1,5 @@
-//! Finds and kills processes through `/proc`.
+//! Finds and kills a test's processes through `/proc`. They are recognised by a *mark*: the path of
+//! the test's temporary directory.
 
 use std::fs;
 use std::path::Path;
@@ -17,17 +18,17 @@ pub struct Alive {
 pub fn with_mark(mark: &str) -> Vec<Alive> {
     let entries = fs::read_dir("/proc").expect("there is a /proc").flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-    let own = i32::try_from(std::process::id()).expect("a pid is positive");
-    pids.filter(|pid| *pid != own)
+    let own_pid = i32::try_from(std::process::id()).expect("a pid is positive");
+    pids.filter(|pid| *pid != own_pid)
         .filter_map(|pid| marked(pid, mark))
         .collect()
 }
 
 /// Kills the processes by their ids.
 pub fn kill(processes: &[Alive]) {
-    for alive in processes {
-        if let Some(pid) = Pid::from_raw(alive.pid) {
-            // The call fails if the process has already exited.
+    for process in processes {
+        if let Some(pid) = Pid::from_raw(process.pid) {
+            // Ignore the error for a process that has already exited.
             let _killed = kill_process(pid, Signal::KILL);
         }
     }
@@ -44,12 +45,13 @@ pub fn catches(pid: Pid, signal: Signal) -> bool {
     mask >> (signal.as_raw() - 1) & 1 == 1
 }
 
-/// Returns the process if it has the mark. Zombies have no command line, environment or directory.
+/// Returns the process if it has the mark. Zombies never match, because they have no command line,
+/// environment or directory.
 fn marked(pid: i32, mark: &str) -> Option<Alive> {
-    let place = Path::new("/proc").join(pid.to_string());
-    let line = fs::read(place.join("cmdline")).unwrap_or_default();
-    let environment = fs::read(place.join("environ")).unwrap_or_default();
-    let directory = fs::read_link(place.join("cwd")).unwrap_or_default();
+    let proc_dir = Path::new("/proc").join(pid.to_string());
+    let line = fs::read(proc_dir.join("cmdline")).unwrap_or_default();
+    let environment = fs::read(proc_dir.join("environ")).unwrap_or_default();
+    let directory = fs::read_link(proc_dir.join("cwd")).unwrap_or_default();
     let has_mark = contains(&line, mark)
         || contains(&environment, mark)
         || directory.to_string_lossy().contains(mark);

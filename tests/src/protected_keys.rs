@@ -1,13 +1,14 @@
-//! Tasks of invited people cannot read keys or change Muster's state (P8).
+//! Tests that tasks submitted by invited people cannot read keys or change Muster's state
+//! (guarantee P8).
 
 use crate::fixture::{Fixture, Ran, sh};
 use crate::hosts::{Host, Hosts, Process};
 
 #[test]
 fn p8_an_invited_persons_task_reaches_neither_keys_nor_state() {
-    for means in ["namespace", "landlock"] {
+    for mechanism in ["namespace", "landlock"] {
         let hosts = Hosts::new();
-        let (owner, carol, _daemons) = start(&hosts, &format!("--hide-keys {means}"));
+        let (owner, carol, _daemons) = start(&hosts, &format!("--hide-keys {mechanism}"));
         let home = owner.home.display();
         let key = format!("{home}/.config/muster/authority.key");
         owner.write("shared/table", "a table\n");
@@ -20,8 +21,8 @@ fn p8_an_invited_persons_task_reaches_neither_keys_nor_state() {
             format!("cat {home}/worker/identity.pem"),
             format!("cat /proc/$PPID/root{key}"),
         ] {
-            let ran = run(&carol, "", &script).ended_with(1);
-            assert!(!ran.stdout.contains("KEY"), "{means}: {script}");
+            let result = run(&carol, "", &script).ended_with(1);
+            assert!(!result.stdout.contains("KEY"), "{mechanism}: {script}");
         }
         let script = format!(
             "mkdir d; cat {home}/shared/table > t; mv t d; cp d/t out; echo > {home}/shared/new"
@@ -41,7 +42,7 @@ fn p8_an_invited_persons_task_reaches_neither_keys_nor_state() {
                 .stdout
                 .contains("PRIVATE KEY")
         );
-        assert_eq!(owner.status("p").unwrap()["protection"][means], 1);
+        assert_eq!(owner.status("p").unwrap()["protection"][mechanism], 1);
     }
 }
 
@@ -81,13 +82,13 @@ fn the_threads_of_a_confined_task_name_themselves() {
         "printf $1 > /proc/$$/task/$$/comm && cat /proc/$$/comm\n",
     );
 
-    let ran = run(
+    let result = run(
         &owner,
         "--input name.sh",
         "sh name.sh child; exec sh name.sh first",
     );
 
-    assert!(ran.ended_with(0).stdout.ends_with("child\nfirst\n"));
+    assert!(result.ended_with(0).stdout.ends_with("child\nfirst\n"));
 }
 
 #[test]
@@ -121,13 +122,13 @@ fn p8_the_workers_of_a_pool_hide_keys_that_an_option_has_named() {
     );
     owner.output("pool add local");
 
-    let ran = run(
+    let result = run(
         &carol,
         "",
         &format!("cat {}/named/authority.key", owner.home.display()),
     );
 
-    assert!(ran.ended_with(1).stderr.contains("No such file"));
+    assert!(result.ended_with(1).stderr.contains("No such file"));
 }
 
 /// Starts a master and a worker on the host with the authority key, and invites a submitter.

@@ -1,4 +1,4 @@
-//! Pages, metrics, reports and events of real projects.
+//! Tests the web dashboard, metrics, reports and event log against real daemons.
 
 use std::fs;
 use std::net::TcpStream;
@@ -39,8 +39,8 @@ fn the_pages_of_a_project_show_workers_that_leave_and_tasks_that_fail() {
     );
     assert!(get(&address, "/tasks?state=failed").contains("/task?id=1"));
     assert!(get(&address, "/tasks?words=w1+%3Ci%3Elost").contains("/task?id=1"));
-    let none = get(&address, "/tasks?words=%22%3E%3Cb%3E");
-    assert!(!none.contains("/task?id=1") && !none.contains("<b>"));
+    let no_matches = get(&address, "/tasks?words=%22%3E%3Cb%3E");
+    assert!(!no_matches.contains("/task?id=1") && !no_matches.contains("<b>"));
     worker.kill();
     until_true("the page says it before the link ends", SOON, || {
         get(&address, "/").contains("home/w1: no answer for ")
@@ -71,7 +71,7 @@ fn the_history_of_a_killed_master_is_found_wherever_its_state_is() {
     assert!(report.contains("= assigned"), "{report}");
 }
 
-/// Lets a real Prometheus read the metrics, where one is installed.
+/// Checks that a real Prometheus can scrape the metrics. Skipped if it is not installed.
 fn scrape_by_prometheus(fixture: &Fixture, address: &str) {
     if !require_program("scraping", "prometheus") {
         return;
@@ -143,7 +143,7 @@ fn a_last_task_runs_at_a_worker_when_the_others_have_ended() {
     let done = fixture.path("last");
     let script = sh("sleep 0.3; exit {}");
     let command = format!("echo yes > {}", done.display());
-    let words = [
+    let args = [
         "submit",
         "--project",
         "p",
@@ -153,13 +153,13 @@ fn a_last_task_runs_at_a_worker_when_the_others_have_ended() {
         "0-1",
         "--",
     ];
-    let words: Vec<String> = words
+    let args: Vec<String> = args
         .map(str::to_owned)
         .into_iter()
         .chain(shlex::split(&script).expect("words"))
         .collect();
-    let words: Vec<&str> = words.iter().map(String::as_str).collect();
-    finished(fixture.muster(&words), SOON).ended_with(0);
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    finished(fixture.muster(&args), SOON).ended_with(0);
     until_true("it has run", LONG, || done.exists());
     fixture.run("wait last --project p", LONG).ended_with(1);
 }
@@ -179,8 +179,8 @@ fn a_site_knows_who_has_run_what() {
         dir.display()
     );
     until_true("the log is written", SOON, || {
-        let printed = fixture.run(line.as_str(), SOON).ended_with(0).stdout;
-        printed
+        let stdout = fixture.run(line.as_str(), SOON).ended_with(0).stdout;
+        stdout
             .lines()
             .nth(1)
             .is_some_and(|row| row.starts_with("campus,owner,p,true,5,0,"))

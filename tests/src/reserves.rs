@@ -1,5 +1,6 @@
-//! Real sites keep working while their master is away (F8), and workers keep their results while
-//! their foreman is away.
+//! Tests that a site runs its *reserve* while its master is unreachable (guarantee F8). The reserve
+//! is a set of waiting tasks, with their inputs, that the master hands to the site in advance. Also
+//! tests that workers keep their results while their foreman is down.
 
 use std::fs;
 use std::time::Duration;
@@ -58,10 +59,10 @@ fn cancel_and_drain_name_a_site_that_they_cannot_reach() {
         "{by_state:#?}"
     );
     for command in ["cancel --project p 12", "drain --project p campus"] {
-        let ran = fixture.run(command, SOON).ended_with(0);
+        let result = fixture.run(command, SOON).ended_with(0);
         assert!(
-            ran.stderr.contains("the site campus could not be reached"),
-            "{ran:#?}"
+            result.stderr.contains("the site campus could not be reached"),
+            "{result:#?}"
         );
     }
     foreman.signal(Signal::CONT);
@@ -112,7 +113,8 @@ fn foreman_with_reserve<'a>(fixture: &'a Fixture, master: &mut Daemon) -> Daemon
     foreman
 }
 
-/// Submits twelve tasks that each wait for a file, and returns when ten of them are in the reserve.
+/// Submits twelve tasks that each block until `open_gate` is called for them. Returns once two are
+/// running and ten are in the reserve.
 fn submit_gated_tasks(fixture: &Fixture) -> Ledger {
     let ledger = Ledger::new(fixture);
     (1..=12).for_each(|task| fixture.write(&format!("in.{task}"), format!("input {task}")));

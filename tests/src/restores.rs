@@ -1,4 +1,8 @@
-//! Masters that are restored from an older copy, and projects that are created again (M11, M12).
+//! Tests masters that lose tasks, because they are restored from an older copy or their project is
+//! recreated. A task number must never be mistaken for a different task (guarantee M11), and a lost
+//! task must never count as a success (guarantee M12).
+//!
+//! A rerun workflow normally *adopts* the tasks that its interrupted run left at the master.
 
 use std::fs;
 use std::process::Command;
@@ -18,17 +22,17 @@ fn each_take_over_from_one_copy_runs_its_own_tasks() {
     let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 2);
     let mut numbers = Vec::new();
     for round in 1..=2 {
-        let began = fixture.path(&format!("began-{round}"));
+        let started_marker = fixture.path(&format!("began-{round}"));
         let script = format!(
             "touch {0}; while test -e {0}; do sleep 0.1; done; echo $WORD",
-            began.display()
+            started_marker.display()
         );
         numbers.push(submit(&fixture, &format!("--env WORD=old '{script}'")));
-        until_true("the task runs", LONG, || began.exists());
+        until_true("the task runs", LONG, || started_marker.exists());
         // Pause the site, so that it reports the old task only after the new task is queued.
         foreman.signal(Signal::STOP);
         master = restore(&fixture, master, "--take-over");
-        fs::remove_file(&began).expect("the task ends");
+        fs::remove_file(&started_marker).expect("the task ends");
         numbers.push(submit(
             &fixture,
             &format!("--env WORD=new{round} 'echo $WORD'"),
@@ -99,8 +103,8 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
     submit(&fixture, "echo old");
     let waiting = Running::start(fixture.muster("run --on p --joblog log echo old"));
     until_true("the run has submitted its task", SOON, || submitted() == 2);
-    // The status counts a task before it is acknowledged, and the run would resubmit an
-    // unacknowledged task. This later submit ensures that the acknowledgement has been sent.
+    // Submit once more, so that the run's submit is certain to be acknowledged before the kill. The
+    // status counts unacknowledged tasks too, and the run would resubmit such a task.
     submit(&fixture, "echo later");
     master.kill();
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
@@ -111,10 +115,10 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
         &format!("submit --master {address} echo ::: new old"),
     );
     let _worker = Daemon::worker(&fixture, "w", &address, 1);
-    let ran = waiting.finish(LONG).ended_with(1);
+    let result = waiting.finish(LONG).ended_with(1);
     assert!(
-        ran.stdout.is_empty() && ran.stderr.contains("MU0319"),
-        "{ran:?}"
+        result.stdout.is_empty() && result.stderr.contains("MU0319"),
+        "{result:?}"
     );
     assert_lost(&fixture, "wait --project p last");
     assert_lost(&fixture, "wait --project p 1");
@@ -145,7 +149,8 @@ fn a_workflow_adopts_no_task_whose_input_has_changed() {
         }
         fixture.write("a", "new");
         if is_restored {
-            // A file that has changed within 10 ms of a rule's end counts as unchanged.
+            // Delete the output to force a rerun, because an input edited within 10 ms of the
+            // rule's end counts as unchanged.
             fs::remove_file(fixture.work().join("b")).expect("it was made");
             master = restore(&fixture, master, "--take-over");
         }
@@ -206,8 +211,8 @@ fn the_commands_of_slurm_report_a_lost_job() {
         "squeue -j 1",
         "sbatch -d afterok:1 --wrap true",
     ] {
-        let ran = fixture.run(format!("__slurm {line}"), SOON).ended_with(1);
-        assert!(ran.stderr.contains("task 1 is lost"), "{line}: {ran:?}");
+        let result = fixture.run(format!("__slurm {line}"), SOON).ended_with(1);
+        assert!(result.stderr.contains("task 1 is lost"), "{line}: {result:?}");
     }
 }
 
@@ -243,24 +248,24 @@ fn a_range_that_spans_a_restore_gives_a_warning_on_another_computer() {
     let mut master = restore(&fixture, master, "");
     let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
     let last = submit(&fixture, "true");
-    let ran = elsewhere(
+    let result = elsewhere(
         &fixture,
         &format!("wait --master {} 1-{last}", master.address()),
     );
     assert!(
-        ran.stderr.contains("copy that ends with task 1;"),
-        "{ran:?}"
+        result.stderr.contains("copy that ends with task 1;"),
+        "{result:?}"
     );
 }
 
-/// Runs a command that must succeed with the state directory of another computer.
+/// Runs a command with a separate state directory, as if on another computer. It must succeed.
 fn elsewhere(fixture: &Fixture, line: &str) -> Ran {
     let mut command = fixture.muster(line);
     command.env("MUSTER_STATE", fixture.path("other-computer"));
     Running::start(command).finish(LONG).ended_with(0)
 }
 
-/// Starts the workflow, and kills the command when its log has this number of tasks.
+/// Starts the workflow, and kills it once its log lists `tasks` submitted tasks.
 fn interrupt_workflow(fixture: &Fixture, tasks: usize) {
     let _running = Running::start(fixture.muster("makeflow --on p"));
     until_true("the tasks are in the log", SOON, || {
@@ -276,10 +281,10 @@ fn submit(fixture: &Fixture, line: &str) -> String {
 }
 
 fn assert_lost(fixture: &Fixture, line: &str) {
-    let ran = fixture.run(line, SOON).ended_with(1);
+    let result = fixture.run(line, SOON).ended_with(1);
     assert!(
-        ran.stdout.is_empty() && ran.stderr.contains("MU0319"),
-        "{line}: {ran:?}"
+        result.stdout.is_empty() && result.stderr.contains("MU0319"),
+        "{line}: {result:?}"
     );
 }
 
@@ -293,7 +298,7 @@ fn back_up(fixture: &Fixture, master: &mut Daemon<'_>) {
     master.start();
 }
 
-/// Replaces a master by one that starts from the backup, at the same address.
+/// Replaces the master's state with the backup, and restarts it at the same address.
 fn restore<'a>(fixture: &'a Fixture, mut master: Daemon<'a>, option: &str) -> Daemon<'a> {
     master.kill();
     fs::remove_dir_all(master.state_dir()).expect("the state is deleted");

@@ -15,10 +15,10 @@ fn patterns_match_in_directories_and_follow_no_link() {
          ln -s ../hidden out/link; ln -s . out/loop",
     );
     let line = format!("run --output out/*/stats --output-on-success **/*.log -- {script}");
-    let ran = fixture.run(line, SOON).ended_with(0);
+    let result = fixture.run(line, SOON).ended_with(0);
     assert!(
-        ran.stderr.contains("lead elsewhere: out/link, out/loop\n"),
-        "{ran:?}"
+        result.stderr.contains("lead elsewhere: out/link, out/loop\n"),
+        "{result:?}"
     );
     assert_eq!(
         ["out/a/stats", "out/b/c/x.log", "y.log"].map(|name| fixture.read(name)),
@@ -41,9 +41,9 @@ fn only_a_pattern_without_a_match_in_any_task_gives_a_warning() {
         let line = format!(
             "{command} --output out/*/empty{argument} --output **/*.none -- {script} {arguments}"
         );
-        let ran = fixture.run(line, SOON).ended_with(0);
+        let result = fixture.run(line, SOON).ended_with(0);
         assert_eq!(
-            ran.stderr, " warning: the output pattern '**/*.none' matched nothing in any task\n",
+            result.stderr, " warning: the output pattern '**/*.none' matched nothing in any task\n",
             "{command}"
         );
     }
@@ -72,17 +72,17 @@ fn paths_and_names_of_inputs_may_contain_equals_signs() {
     fixture.write("lr=1/conf", "abc");
     fixture.write("lr", "another file");
     fs::copy("/bin/cat", fixture.work().join("lr=1/cat")).unwrap();
-    for (line, wanted) in [
+    for (line, expected) in [
         ("--input lr={}/conf -- sh -c 'cat */conf'", "abc"),
         ("--input lr={}/conf=n={} -- cat n={}", "abc"),
         ("--piece lr={}/conf:1-2 -- sh -c 'cat */conf'", "bc"),
         ("--piece lr=1/conf:0-0=n=1 -- cat n={}", "a"),
         ("--env A={} -- lr=1/cat lr={}/conf", "abc"),
     ] {
-        let ran = fixture
+        let result = fixture
             .run(format!("run -q {line} ::: 1"), SOON)
             .ended_with(0);
-        assert_eq!(ran.stdout, wanted, "{line}");
+        assert_eq!(result.stdout, expected, "{line}");
     }
 }
 
@@ -93,7 +93,7 @@ fn a_link_to_a_directory_that_is_no_output_comes_back_as_its_contents() {
         "mkdir -p out/own real/sub; echo 1 > real/sub/a; echo 2 > out/own/b; ln -s . real/loop; \
          ln -s /etc real/outside; ln -s ../real out/copied; ln -s own out/linked",
     );
-    let ran = fixture
+    let result = fixture
         .run(format!("run --output out -- {script}"), SOON)
         .ended_with(0);
     assert_eq!(
@@ -103,8 +103,8 @@ fn a_link_to_a_directory_that_is_no_output_comes_back_as_its_contents() {
     assert!(fixture.work().join("out/linked").is_symlink());
     for name in ["out/copied/loop", "out/copied/outside"] {
         assert!(
-            !fixture.work().join(name).exists() && ran.stderr.contains(name),
-            "{ran:?}"
+            !fixture.work().join(name).exists() && result.stderr.contains(name),
+            "{result:?}"
         );
     }
 }
@@ -113,14 +113,14 @@ fn a_link_to_a_directory_that_is_no_output_comes_back_as_its_contents() {
 fn a_step_that_reads_the_output_of_a_failed_task_is_warned() {
     let fixture = Fixture::new();
     let warns = |line: &str, code: i32| {
-        let ran = fixture.run(format!("run -q {line}"), SOON).ended_with(code);
-        ran.stderr
+        let result = fixture.run(format!("run -q {line}"), SOON).ended_with(code);
+        result.stderr
             .contains("1 input of this command, such as \"out/b\"")
     };
-    let first = |end: &str| {
+    let first = |final_command: &str| {
         format!(
             "--output out/{{}} -- {} ::: a b",
-            sh(&format!("echo part > out/{{}}; {end}"))
+            sh(&format!("echo part > out/{{}}; {final_command}"))
         )
     };
     assert!(!warns(&first("test {} = a"), 1));

@@ -1,5 +1,6 @@
-//! Tests which files a result may overwrite when its task was submitted from another directory or
-//! computer.
+//! Tests which files a result may overwrite when its task was submitted from another directory, or
+//! from another computer (a *foreign* task). A result that may not take its name is saved as
+//! `NAME.tN`, where N is the task number.
 
 use std::fs;
 
@@ -20,21 +21,21 @@ fn the_retry_of_a_foreign_task_replaces_no_file() {
         ["of-run", "of-program", "new"].map(|name| format!("--output-on-success {name} "));
     let line = format!("--wait {} -- {script}", outputs.concat());
     submit_foreign(&fixture, &address, &line).ended_with(1);
-    let own = format!(
+    let local_submit = format!(
         "submit --wait --output of-run -- {}",
         sh("echo own > of-run")
     );
-    fixture.run(own, SOON).ended_with(0);
+    fixture.run(local_submit, SOON).ended_with(0);
     fixture.write("of-program", "own\n");
     fixture.write("repaired", "");
 
     assert_eq!(fixture.run("retry", SOON).ended_with(0).stdout, "3\n");
     let waited = fixture.run("wait 3", SOON).ended_with(0);
 
-    let found = ["of-run", "of-program"].map(|name| fixture.read(name));
-    assert_eq!(found, ["own\n"; 2]);
-    let found = ["of-run.t3", "of-program.t3", "new"].map(|name| fixture.read(name));
-    assert_eq!(found, ["stale\n"; 3]);
+    let contents = ["of-run", "of-program"].map(|name| fixture.read(name));
+    assert_eq!(contents, ["own\n"; 2]);
+    let contents = ["of-run.t3", "of-program.t3", "new"].map(|name| fixture.read(name));
+    assert_eq!(contents, ["stale\n"; 3]);
     assert!(waited.stderr.contains("saved as"), "{waited:?}");
 }
 
@@ -51,8 +52,8 @@ fn the_last_foreign_task_has_the_name_and_no_result_is_lost() {
 
     fixture.run("wait 2-3", SOON).ended_with(0);
 
-    let found = ["out.t1", "out.t2", "out"].map(|name| fixture.read(name));
-    assert_eq!(found, ["first\n", "second\n", "third\n"]);
+    let contents = ["out.t1", "out.t2", "out"].map(|name| fixture.read(name));
+    assert_eq!(contents, ["first\n", "second\n", "third\n"]);
 }
 
 #[test]
@@ -60,21 +61,21 @@ fn a_task_of_another_directory_replaces_only_results_from_there() {
     let fixture = Fixture::new();
     let (_daemons, _) = start(&fixture);
     fs::create_dir(fixture.path("other")).expect("a directory");
-    let bring = |text: &str| {
+    let submit_elsewhere_and_wait = |text: &str| {
         let mut submit = fixture.muster(format!("submit {}", writing(text)));
         submit.current_dir(fixture.path("other"));
         finished(submit, SOON).ended_with(0);
         fixture.run("wait all", SOON).ended_with(0);
     };
-    bring("first");
-    bring("second");
+    submit_elsewhere_and_wait("first");
+    submit_elsewhere_and_wait("second");
     assert_eq!(fixture.read("out"), "second\n");
     fixture.write("out", "of a program\n");
 
-    bring("third");
+    submit_elsewhere_and_wait("third");
 
-    let found = ["out", "out.t3"].map(|name| fixture.read(name));
-    assert_eq!(found, ["of a program\n", "third\n"]);
+    let contents = ["out", "out.t3"].map(|name| fixture.read(name));
+    assert_eq!(contents, ["of a program\n", "third\n"]);
 }
 
 /// Starts a master and a worker with one slot; returns them with the master's address.

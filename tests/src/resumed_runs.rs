@@ -1,5 +1,5 @@
-//! U2: what a resumed `muster run` compares. `crates/python/tests/test_reruns_model.py` has the
-//! random sequences.
+//! Tests how a resumed `muster run` decides which tasks to repeat (guarantee U2). Randomized tests
+//! are in `crates/python/tests/test_reruns_model.py`.
 
 use std::fs;
 
@@ -28,26 +28,26 @@ fn u2_a_resumed_run_leaves_the_tasks_of_a_running_one_alone() {
         "{refused:?}"
     );
     assert_eq!(fixture.read("a.ran"), "\n");
-    let shown = fixture.run("runs 1", SOON).ended_with(0).stdout;
-    assert!(shown.contains("1 ok and 0 failed of 1"), "{shown}");
+    let run_details = fixture.run("runs 1", SOON).ended_with(0).stdout;
+    assert!(run_details.contains("1 ok and 0 failed of 1"), "{run_details}");
     assert!(
-        shown.contains(&format!("muster {}\n", line("a"))),
-        "{shown}"
+        run_details.contains(&format!("muster {}\n", line("a"))),
+        "{run_details}"
     );
 }
 
 #[test]
 fn u2_files_that_stay_where_they_are_count_as_inputs() {
-    for place in ["--in-place", "--output {}.all"] {
+    for options in ["--in-place", "--output {}.all"] {
         let fixture = Fixture::new();
         let (reference, ledger) = (fixture.work().join("reference"), fixture.path("ledger"));
         let line = format!(
-            "run -q --resume-changed {place} 'echo >> {}; cat {} {{}}_* > {{}}.all' ::: a",
+            "run -q --resume-changed {options} 'echo >> {}; cat {} {{}}_* > {{}}.all' ::: a",
             ledger.display(),
             reference.display()
         );
         fixture.write("a_1", "1");
-        for (name, text, wanted) in [
+        for (name, text, expected) in [
             ("reference", "r", "r1"),
             ("reference", "s", "s1"),
             ("a_2", "2", "s12"),
@@ -55,12 +55,12 @@ fn u2_files_that_stay_where_they_are_count_as_inputs() {
         ] {
             fixture.write(name, text);
             fixture.run(line.clone(), SOON).ended_with(0);
-            assert_eq!(fixture.read("a.all"), wanted, "{place}");
+            assert_eq!(fixture.read("a.all"), expected, "{options}");
         }
         assert_eq!(
             fs::read_to_string(ledger).expect("a ledger"),
             "\n\n\n",
-            "{place}"
+            "{options}"
         );
     }
 }
@@ -74,7 +74,7 @@ fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
     );
     fixture.write("a", "kept");
 
-    let ran = fixture
+    let result = fixture
         .run(
             "run -q --joblog log --resume-changed --output {} touch ::: a b",
             SOON,
@@ -82,8 +82,8 @@ fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
         .ended_with(0);
 
     assert!(
-        ran.stderr.contains("1 task kept without a check"),
-        "{ran:?}"
+        result.stderr.contains("1 task kept without a check"),
+        "{result:?}"
     );
     assert_eq!([fixture.read("a"), fixture.read("b")], ["kept", ""]);
 }
@@ -92,7 +92,7 @@ fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
 fn u2_an_input_directory_counts_by_its_files_except_outputs() {
     let fixture = Fixture::new();
     let line = "run --resume-changed --input data --output data/sum 'cat data/deep/* > data/sum'";
-    let is_kept = || {
+    let is_up_to_date = || {
         fixture
             .run(line, SOON)
             .ended_with(0)
@@ -100,9 +100,9 @@ fn u2_an_input_directory_counts_by_its_files_except_outputs() {
             .contains("all tasks are done")
     };
     fixture.write("data/deep/a", "1");
-    assert_eq!([is_kept(), is_kept()], [false, true]);
+    assert_eq!([is_up_to_date(), is_up_to_date()], [false, true]);
 
     fixture.write("data/deep/a", "2");
 
-    assert_eq!((is_kept(), fixture.read("data/sum").as_str()), (false, "2"));
+    assert_eq!((is_up_to_date(), fixture.read("data/sum").as_str()), (false, "2"));
 }

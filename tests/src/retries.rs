@@ -1,5 +1,5 @@
-//! Tests that `muster retry` repeats the recorded task, and that retried tasks still fit on a
-//! worker.
+//! Tests `muster retry` and automatic retries: which environment, files and resources a retried
+//! task gets.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, finished, sh};
@@ -36,13 +36,13 @@ fn a_retry_has_the_variables_of_its_submit() {
         "5-8\n"
     );
 
-    let printed = (5..=8).map(|task| {
+    let outputs = (5..=8).map(|task| {
         fixture
             .run(format!("wait {task}"), SOON)
             .ended_with(0)
             .stdout
     });
-    assert_eq!(printed.collect::<String>(), "1\n2\n3\n4\n");
+    assert_eq!(outputs.collect::<String>(), "1\n2\n3\n4\n");
 }
 
 #[test]
@@ -164,17 +164,18 @@ fn a_second_try_fits_the_worker_with_the_feature() {
         "small",
         format!("worker {address} --name small --memory 75M --feature licence"),
     );
-    // The worker may poll. So the first attempt holds its memory until it is stopped.
+    // The first attempt holds its memory until it is killed, because the worker may enforce the
+    // limit only by polling.
     let script = sh(
         "dd if=/dev/zero bs=60M count=1 2>/dev/null | sleep $((MEMORY < 60 ? 600 : 1)); echo $MEMORY",
     );
 
-    let ran = fixture.run(
+    let result = fixture.run(
         format!("submit --wait --feature licence --memory 40M -- {script}"),
         SOON,
     );
 
-    assert_eq!(ran.ended_with(0).stdout, "1\n75\n");
+    assert_eq!(result.ended_with(0).stdout, "1\n75\n");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Random numbers with a seed that reproduces the choices of a test.
+//! A seeded random number generator, so that a test's random choices can be reproduced.
 
 use std::env;
 
@@ -10,8 +10,8 @@ impl Rng {
     /// Seeds the generator from `MUSTER_SEED`, or else from `seed`. Prints the seed so that a
     /// failure can be reproduced.
     pub fn from_env_or(seed: u64) -> Rng {
-        let named = env::var("MUSTER_SEED").ok();
-        let seed = named.and_then(|text| text.parse().ok()).unwrap_or(seed);
+        let env_seed = env::var("MUSTER_SEED").ok();
+        let seed = env_seed.and_then(|text| text.parse().ok()).unwrap_or(seed);
         println!("MUSTER_SEED={seed}");
         Rng::new(seed)
     }

@@ -1,4 +1,5 @@
-//! A table gives each row its own cores, memory, GPUs and time limit.
+//! Tests per-task resource requests: options such as `--cores {cores}` take their value from each
+//! task's row in a table.
 
 use std::fmt::Write as _;
 
@@ -24,17 +25,17 @@ fn each_task_has_the_request_of_its_row_and_the_number_of_its_place() {
 
     for command in ["submit --wait", "run --on p", "run --on p --shuf"] {
         let options = "--json --from-csv t.csv --cores {cores} --gpus {gpus}";
-        let ran = host.run(format!("{command} {options} -- {script}"));
+        let result = host.run(format!("{command} {options} -- {script}"));
 
-        let mut outcomes = ran.ended_with(0).json_lines();
+        let mut outcomes = result.ended_with(0).json_lines();
         outcomes.retain(|outcome| outcome["stdout"].is_string());
         outcomes.sort_by_key(|outcome| outcome["task"].as_u64());
-        let printed = Vec::from_iter(
+        let stdout = Vec::from_iter(
             outcomes
                 .iter()
                 .map(|outcome| outcome["stdout"].as_str().unwrap()),
         );
-        assert_eq!(printed, expected, "{command}");
+        assert_eq!(stdout, expected, "{command}");
     }
 }
 
@@ -53,8 +54,8 @@ fn a_retry_keeps_the_request_of_each_row_unless_an_option_replaces_it() {
     for (options, expected) in [("", ["b2", "c3"]), ("--cores 4", ["b4", "c4"])] {
         host.output(format!("retry 2-3 {options}"));
 
-        let printed = host.output("wait last");
-        let mut lines = Vec::from_iter(printed.lines());
+        let stdout = host.output("wait last");
+        let mut lines = Vec::from_iter(stdout.lines());
         lines.sort_unstable();
         assert_eq!(lines, expected);
     }
@@ -71,10 +72,10 @@ fn a_corrected_time_limit_runs_only_the_failed_row_again() {
 
     host.write("t.csv", "id,time,mem\na,2h,100\nb,1h,200\n");
 
-    let planned = host.output(format!("run --dry-run --resume-failed {line}"));
+    let dry_run = host.output(format!("run --dry-run --resume-failed {line}"));
     assert!(
-        planned.ends_with("# --memory 200M --time-limit 1h\n"),
-        "{planned}"
+        dry_run.ends_with("# --memory 200M --time-limit 1h\n"),
+        "{dry_run}"
     );
     assert_eq!(host.output(format!("run --resume-failed {line}")), "b\n");
 }
@@ -107,9 +108,9 @@ fn a_bad_cell_is_named_and_nothing_runs() {
         ("--gpus {devices}", "the names are {id} {cores}"),
         ("--cores {%}", "slot"),
     ] {
-        let ran = host.run(format!("run --from-csv t.csv {option} -- echo {{id}}"));
+        let result = host.run(format!("run --from-csv t.csv {option} -- echo {{id}}"));
 
-        assert!(ran.code > Some(1) && ran.stdout.is_empty(), "{ran:?}");
-        assert!(ran.stderr.contains(message), "{ran:?}");
+        assert!(result.code > Some(1) && result.stdout.is_empty(), "{result:?}");
+        assert!(result.stderr.contains(message), "{result:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! Random scripts in random directories produce the same files with and without `muster run`.
+//! Tests that random scripts in random directories produce the same files with and without `muster
+//! run`. The only allowed difference is that a task in a sandbox cannot delete the user's files.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -13,7 +14,7 @@ use crate::fixture::{Fixture, finished, is_soak};
 use crate::rng::Rng;
 use crate::wait::SOON;
 
-/// Names as they occur in users' directories.
+/// Ordinary and awkward file names.
 const NAMES: [&[u8]; 16] = [
     b"run1.dat",
     b"run 2.dat",
@@ -49,11 +50,11 @@ fn list(top: &Path) -> Listing {
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(&dir).expect("a directory") {
             let path = entry.expect("an entry").path();
-            let found = fs::symlink_metadata(&path).expect("it is there");
-            let mode = found.mode() & 0o7777;
-            let entry = if found.is_symlink() {
+            let metadata = fs::symlink_metadata(&path).expect("it is there");
+            let mode = metadata.mode() & 0o7777;
+            let entry = if metadata.is_symlink() {
                 Entry::Link(fs::read_link(&path).expect("a link"))
-            } else if found.is_dir() {
+            } else if metadata.is_dir() {
                 pending.push(path.clone());
                 Entry::Directory { mode }
             } else {
@@ -71,7 +72,7 @@ fn list(top: &Path) -> Listing {
 struct Case<'a> {
     rng: &'a mut Rng,
     top: PathBuf,
-    /// Names of files and of directories, relative to `top`.
+    /// Existing files, relative to `top`.
     files: Vec<PathBuf>,
     directories: Vec<PathBuf>,
     made: u32,
@@ -85,19 +86,19 @@ impl Case<'_> {
     /// Fills `top` with random files, directories and symbolic links.
     fn fill(&mut self) {
         for (n, name) in NAMES.into_iter().enumerate() {
-            let inside = Self::pick(self.rng, &self.directories).join(OsStr::from_bytes(name));
-            let path = self.top.join(&inside);
+            let relative_path = Self::pick(self.rng, &self.directories).join(OsStr::from_bytes(name));
+            let path = self.top.join(&relative_path);
             match self.rng.below(8) {
                 0 | 1 => {
                     fs::create_dir(&path).expect("a directory");
-                    self.directories.push(inside);
+                    self.directories.push(relative_path);
                 }
                 2 if !self.files.is_empty() => {
                     let target = Self::pick(self.rng, &self.files)
                         .file_name()
                         .expect("a name");
-                    let beside = path.with_file_name(target);
-                    if beside.exists() {
+                    let sibling = path.with_file_name(target);
+                    if sibling.exists() {
                         symlink(target, &path).expect("a link");
                     }
                 }
@@ -107,16 +108,16 @@ impl Case<'_> {
                     let mode = [0o644, 0o600, 0o755][kind as usize % 3];
                     fs::set_permissions(&path, PermissionsExt::from_mode(mode)).expect("own file");
                     let seconds = 1_700_000_000 + self.rng.below(1_000_000);
-                    let at = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
+                    let modified = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
                     let file = fs::File::open(&path).expect("a file");
-                    file.set_modified(at).expect("own file");
-                    self.files.push(inside);
+                    file.set_modified(modified).expect("own file");
+                    self.files.push(relative_path);
                 }
             }
         }
     }
 
-    /// Returns a new name in one of the directories.
+    /// Returns an unused path in a random directory.
     fn new_name(&mut self) -> PathBuf {
         self.made += 1;
         let name = NAMES[self.rng.below(NAMES.len() as u64) as usize];
@@ -132,7 +133,7 @@ impl Case<'_> {
             let other = quoted(Self::pick(self.rng, &self.files));
             let dir = quoted(Self::pick(self.rng, &self.directories));
             let new = quoted(&self.new_name());
-            let words: [&[u8]; 3] = match self.rng.below(13) {
+            let parts: [&[u8]; 3] = match self.rng.below(13) {
                 0 => [b"cp ", &file, b" NEW"],
                 1 => [b"cp -p ", &file, b" NEW"],
                 2 => [b"mv ", &file, b" NEW"],
@@ -147,7 +148,7 @@ impl Case<'_> {
                 11 => [b"sort ", &file, b" > NEW; chmod 700 NEW"],
                 _ => [b"cat ", &file, b" >> OTHER"],
             };
-            let line = replaced(&words.concat(), b"NEW", &new);
+            let line = replaced(&parts.concat(), b"NEW", &new);
             script.extend(replaced(&line, b"OTHER", &other));
             script.push(b'\n');
         }
@@ -186,12 +187,12 @@ fn copy(from: &Path, to: &Path) {
 }
 
 fn shell(dir: &Path, script: &OsStr) {
-    let ran = Command::new("sh")
+    let output = Command::new("sh")
         .arg("-c")
         .arg(script)
         .current_dir(dir)
         .output();
-    ran.expect("sh runs");
+    output.expect("sh runs");
 }
 
 #[test]
@@ -203,18 +204,18 @@ fn random_scripts_give_the_same_files_as_without_muster() {
         let dir = |kind: &str| fixture.path(&format!("{case}-{kind}"));
         let (before, plain) = (dir("before"), dir("plain"));
         fs::create_dir(&before).expect("a directory");
-        let mut random = Case {
+        let mut generator = Case {
             rng: &mut rng,
             top: before.clone(),
             files: Vec::new(),
             directories: vec![PathBuf::new()],
             made: 0,
         };
-        random.fill();
-        let script = random.script();
+        generator.fill();
+        let script = generator.script();
         copy(&before, &plain);
         shell(&plain, &script);
-        let (original, wanted) = (list(&before), list(&plain));
+        let (original, expected) = (list(&before), list(&plain));
 
         let in_place = dir("in-place");
         copy(&before, &in_place);
@@ -227,7 +228,7 @@ fn random_scripts_give_the_same_files_as_without_muster() {
             SOON,
         )
         .ended_with(0);
-        assert_eq!(list(&in_place), wanted, "in place: {script:?}");
+        assert_eq!(list(&in_place), expected, "in place: {script:?}");
 
         let sandbox = dir("sandbox");
         copy(&before, &sandbox);
@@ -242,18 +243,18 @@ fn random_scripts_give_the_same_files_as_without_muster() {
             .arg(&script);
         command.current_dir(&sandbox);
         finished(command, SOON).ended_with(0);
-        let found = list(&sandbox);
+        let actual = list(&sandbox);
         for (name, entry) in &original {
-            let is_gone = !wanted.contains_key(name);
-            let now = wanted.get(name).filter(|_| !is_gone).unwrap_or(entry);
-            assert_eq!(found.get(name), Some(now), "{name:?} after {script:?}");
+            let is_gone = !expected.contains_key(name);
+            let expected_entry = expected.get(name).filter(|_| !is_gone).unwrap_or(entry);
+            assert_eq!(actual.get(name), Some(expected_entry), "{name:?} after {script:?}");
         }
-        for (name, entry) in &wanted {
-            assert_eq!(found.get(name), Some(entry), "{name:?} after {script:?}");
+        for (name, entry) in &expected {
+            assert_eq!(actual.get(name), Some(entry), "{name:?} after {script:?}");
         }
-        let surplus = found
+        let unexpected = actual
             .keys()
-            .find(|name| !original.contains_key(*name) && !wanted.contains_key(*name));
-        assert_eq!(surplus, None, "{script:?}");
+            .find(|name| !original.contains_key(*name) && !expected.contains_key(*name));
+        assert_eq!(unexpected, None, "{script:?}");
     }
 }

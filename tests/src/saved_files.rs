@@ -1,5 +1,6 @@
-//! Lists, genome reads and logs in real-world formats are either parsed correctly or rejected with
-//! a reason.
+//! Tests that input files in real-world variants (UTF-16, byte order marks, other line endings,
+//! duplicate entries) are either parsed correctly or rejected. Covers job logs, `sand`, `allpairs`
+//! and `wavefront`.
 
 use std::fs;
 use std::process::Command;
@@ -32,25 +33,25 @@ fn a_job_log_that_was_saved_again_is_read_or_refused() {
     };
     run("");
     let log = fixture.read("log");
-    for saved in [
+    for variant in [
         utf_16(&log.replace('\n', "\r\n")),
         format!("\u{feff}{log}").into(),
         log.replace('\n', "\r").into(),
     ] {
-        fixture.write("log", saved);
+        fixture.write("log", variant);
         for _ in 0..2 {
             assert_eq!(run("--resume-failed"), (Some(1), "b\n".to_owned()));
         }
     }
-    for saved in [
+    for variant in [
         log.replace('\t', ","),
         log.replace("Seq\tHost", "Host\tSeq"),
         log.replace("\t0\t0\tsh", "\tok\t0\tsh"),
     ] {
-        fixture.write("log", &saved);
+        fixture.write("log", &variant);
         assert_eq!(
             (run("--resume-failed").1, fixture.read("log")),
-            (String::new(), saved)
+            (String::new(), variant)
         );
     }
 }
@@ -61,10 +62,10 @@ fn reads_give_the_same_overlaps_however_they_are_saved() {
     let genome = String::from_iter((0..1_400).map(|_| *rng.pick(&['A', 'C', 'G', 'T'])));
     let fasta = |name: fn(usize) -> String| {
         String::from_iter(
-            (0..6).map(|at| format!(">{}\n{}\n", name(at), &genome[200 * at..][..400])),
+            (0..6).map(|index| format!(">{}\n{}\n", name(index), &genome[200 * index..][..400])),
         )
     };
-    let plain = fasta(|at| format!("r{at}"));
+    let plain = fasta(|index| format!("r{index}"));
     fixture.write("plain", &plain);
     let gzipped = Command::new("gzip")
         .arg("-c")
@@ -74,30 +75,30 @@ fn reads_give_the_same_overlaps_however_they_are_saved() {
         .stdout;
     let texts = [
         plain.clone(),
-        fasta(|at| format!("run:{} {}", at / 2, at % 2)),
-        fasta(|at| format!(" r{at}")),
+        fasta(|index| format!("run:{} {}", index / 2, index % 2)),
+        fasta(|index| format!(" r{index}")),
         plain.replace('T', "u"),
         plain.replace('\n', "\r"),
         format!("\u{feff}{plain}"),
     ];
-    for (at, saved) in texts
+    for (index, variant) in texts
         .map(String::into_bytes)
         .into_iter()
         .chain([gzipped, utf_16(&plain)])
         .enumerate()
     {
-        fixture.write("reads", saved);
+        fixture.write("reads", variant);
         for step in [
-            format!("compress reads c{at}"),
-            format!("filter c{at} p{at}"),
-            format!("align -q 0.04 --format ovl_new p{at} c{at} o{at}"),
+            format!("compress reads c{index}"),
+            format!("filter c{index} p{index}"),
+            format!("align -q 0.04 --format ovl_new p{index} c{index} o{index}"),
         ] {
             fixture.run(format!("sand {step}"), LONG).ended_with(0);
         }
         assert_eq!(
-            fixture.read(&format!("o{at}")).lines().count(),
+            fixture.read(&format!("o{index}")).lines().count(),
             5,
-            "form {at}"
+            "form {index}"
         );
     }
 }
@@ -116,10 +117,10 @@ fn each_cell_has_the_whole_result_of_its_own_pair() {
             .ended_with(0);
         fixture.read(name)
     };
-    let whole = table("whole.csv", "");
-    assert_eq!(whole.matches("\"a\nc\"").count(), 3, "{whole}");
-    assert!(!whole.contains(",,") && !whole.contains(",\r"), "{whole}");
-    assert_eq!(table("half.csv", "--symmetric"), whole);
+    let full_table = table("whole.csv", "");
+    assert_eq!(full_table.matches("\"a\nc\"").count(), 3, "{full_table}");
+    assert!(!full_table.contains(",,") && !full_table.contains(",\r"), "{full_table}");
+    assert_eq!(table("half.csv", "--symmetric"), full_table);
 }
 
 #[test]

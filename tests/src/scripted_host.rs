@@ -1,5 +1,5 @@
-//! A host with mock service managers and batch systems. The mock scripts find the host's files in
-//! `$HOST`.
+//! A test host on which shell scripts replace programs such as `systemctl` and `sbatch`. The
+//! scripts get the fixture's directory in `$HOST`.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -34,10 +34,10 @@ impl Host {
     }
 
     pub fn prepared(&self, mut command: Command) -> Command {
-        let own = self.fixture.path("bin").display().to_string();
+        let mock_dir = self.fixture.path("bin").display().to_string();
         let path = std::env::var("PATH").expect("there is one");
         command
-            .env("PATH", format!("{own}:{path}"))
+            .env("PATH", format!("{mock_dir}:{path}"))
             .env("HOME", self.fixture.path("home"))
             .env("HOST", self.fixture.path(""))
             .env_remove("XDG_CONFIG_HOME");

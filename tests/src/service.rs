@@ -1,4 +1,5 @@
-//! `muster service` keeps daemons running through systemd or cron, both of which are mocked.
+//! Tests that `muster service` keeps daemons running through systemd or cron, both of which are
+//! mocked.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -39,24 +40,25 @@ fn cron_starts_a_master_again_that_was_killed() {
     let line = lines
         .lines()
         .find_map(|line| line.strip_prefix("*/5 * * * * "));
-    let by_cron = || {
+    let run_cron_entry = || {
         let mut command = Command::new("setsid");
         command.args(["--fork", "sh", "-c", line.expect("it is there")]);
         command.env("MUSTER_STATE", host.fixture.path("state"));
-        // The shell keeps its streams as long as the service runs.
+        // Discard the output, because the shell would hold the test's pipes open while the service
+        // runs.
         command.stdout(Stdio::null()).stderr(Stdio::null());
         let started = host.prepared(command).status();
         assert!(started.expect("util-linux is there").success());
     };
-    by_cron();
+    run_cron_entry();
     let second = until("it runs again", SOON, || host.process());
     assert_ne!(first, second);
-    by_cron();
+    run_cron_entry();
     let listed = until("it is listed", SOON, || host.process());
     assert_eq!(listed, second, "it is not started twice");
     host.run("service remove muster-master-kept").ended_with(0);
-    let left = fs::read_to_string(&table).expect("a table");
-    assert_eq!(left, "0 3 * * * backup\n");
+    let remaining = fs::read_to_string(&table).expect("a table");
+    assert_eq!(remaining, "0 3 * * * backup\n");
     until_true("its master has left", SOON, || {
         host.run("status --project kept").code != Some(0)
     });
@@ -147,9 +149,9 @@ fn a_worker_that_outlives_its_foreman_does_not_hold_the_lock_of_the_service() {
 fn an_installation_applies_what_differs_and_keeps_what_worked_if_it_fails() {
     let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
     let install = |options: &str| host.run(format!("service install master --project p {options}"));
-    let taken = UdpSocket::bind("127.0.0.1:0").expect("a port");
-    let taken = format!("--listen {}", taken.local_addr().expect("its address"));
-    let refused = install(&taken).ended_with(1);
+    let occupied_port = UdpSocket::bind("127.0.0.1:0").expect("a port");
+    let occupied_port = format!("--listen {}", occupied_port.local_addr().expect("its address"));
+    let refused = install(&occupied_port).ended_with(1);
     assert!(refused.stderr.contains("in use"), "{refused:?}");
     assert!(!host.run("service list").stdout.contains("muster-master-p"));
 
@@ -163,7 +165,7 @@ fn an_installation_applies_what_differs_and_keeps_what_worked_if_it_fails() {
     install("--listen 127.0.0.1:0").ended_with(0);
     assert_eq!(host.process(), first, "nothing differs");
     install("--listen 127.0.0.1:0 --max-open-tasks 2").ended_with(0);
-    install(&taken).ended_with(1);
+    install(&occupied_port).ended_with(1);
     let before = host.process();
     host.run("service restart muster-master-p").ended_with(0);
 
@@ -188,8 +190,8 @@ fn a_master_uses_a_new_catalog_and_the_pages_keep_their_link() {
             .any(|line| line.starts_with("p "))
     });
     let link = || {
-        let said = host.run("service install web").ended_with(0).stdout;
-        said.lines()
+        let stdout = host.run("service install web").ended_with(0).stdout;
+        stdout.lines()
             .find(|line| line.starts_with("http"))
             .map(str::to_owned)
     };

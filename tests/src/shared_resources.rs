@@ -1,4 +1,5 @@
-//! GPUs, counted resources and parallel programs, as running tasks see them.
+//! Tests that tasks share GPUs and counted resources (such as licences) without exceeding them, and
+//! that MPI programs can run side by side.
 
 use muster_testkit::require_program;
 
@@ -20,9 +21,9 @@ fn lock_script(dir: &str, count: u32) -> String {
 fn locks_taken(fixture: &Fixture, options: &str, script: &str) -> Vec<String> {
     let mut command = fixture.muster(format!("run --array 1-12 --retries 0 {options} -- sh -c"));
     command.arg(script);
-    let printed = finished(command, LONG).ended_with(0).stdout;
+    let stdout = finished(command, LONG).ended_with(0).stdout;
     let mut locks = Vec::from_iter(
-        printed
+        stdout
             .lines()
             .filter_map(|line| line.rsplit('/').next().map(str::to_owned)),
     );
@@ -42,8 +43,8 @@ fn the_licences_of_a_project_are_shared_by_its_sites() {
     );
     let master = master.address();
     let mut foreman = Daemon::foreman(&fixture, "campus", std::slice::from_ref(&master));
-    let _below = Daemon::worker(&fixture, "below", &foreman.address(), 4);
-    let _direct = Daemon::worker(&fixture, "direct", &master, 4);
+    let _site_worker = Daemon::worker(&fixture, "below", &foreman.address(), 4);
+    let _direct_worker = Daemon::worker(&fixture, "direct", &master, 4);
     let script = lock_script(&fixture.path("licence").display().to_string(), 3);
     let locks = locks_taken(
         &fixture,
@@ -59,12 +60,12 @@ fn a_counted_resource_of_a_worker_is_found_through_a_foreman() {
     let mut master = Daemon::master(&fixture, "p");
     let master = master.address();
     let mut foreman = Daemon::foreman(&fixture, "campus", std::slice::from_ref(&master));
-    let _without = Daemon::worker(&fixture, "without", &foreman.address(), 4);
+    let _worker_without_resource = Daemon::worker(&fixture, "without", &foreman.address(), 4);
     let line = format!(
         "worker {} --name with --cores 4 --resource port=2",
         foreman.address()
     );
-    let _with = Daemon::mute(&fixture, "with", line);
+    let _worker_with_resource = Daemon::mute(&fixture, "with", line);
     let script = lock_script(&fixture.path("port").display().to_string(), 2);
     let locks = locks_taken(
         &fixture,
@@ -103,8 +104,8 @@ fn a_local_run_gives_each_task_a_gpu_of_this_host() {
     command
         .arg(lock_script(&dir, 1))
         .env("CUDA_VISIBLE_DEVICES", "3");
-    let printed = finished(command, LONG).ended_with(0).stdout;
-    assert_eq!(printed.matches("gpu3.1\n").count(), 4);
+    let stdout = finished(command, LONG).ended_with(0).stdout;
+    assert_eq!(stdout.matches("gpu3.1\n").count(), 4);
 }
 
 #[test]
@@ -122,7 +123,8 @@ fn several_mpi_programs_run_at_once_and_none_is_bound_to_cores() {
     ];
     let _worker = Daemon::worker_with(&fixture, "w", &master, 8, &environment);
     let ranks = fixture.path("ranks");
-    // Each rank waits for all eight.
+    // Each MPI rank waits until all eight have started, which shows that the four tasks run at
+    // once.
     let script = format!(
         "echo {{}} >> {0}; for n in $(seq 600); do [ $(wc -l < {0}) -lt 8 ] || break; sleep 0.1; done; \
          echo $(wc -l < {0}) ${{OPENBLAS_NUM_THREADS:-$OMP_NUM_THREADS}} $(grep Cpus_allowed_list /proc/self/status)",
@@ -132,14 +134,14 @@ fn several_mpi_programs_run_at_once_and_none_is_bound_to_cores() {
         "run --master {master} --array 1-4 --cores 2 -- mpirun -n 2 sh -c"
     ));
     command.arg(script);
-    let printed = finished(command, LONG).ended_with(0).stdout;
+    let stdout = finished(command, LONG).ended_with(0).stdout;
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let cores = status
         .lines()
         .find(|line| line.starts_with("Cpus_allowed_list"))
         .unwrap();
     assert_eq!(
-        printed,
+        stdout,
         format!("8 2 {}\n", cores.replace('\t', " ")).repeat(8)
     );
 }

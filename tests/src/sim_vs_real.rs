@@ -8,19 +8,19 @@ use crate::wait::{LONG, SOON};
 #[test]
 fn a_workload_runs_for_real_and_simulated() {
     let fixture = Fixture::new();
-    let ran = fixture.run(
+    let result = fixture.run(
         "sim validate --workload churn --tasks 200 --keep kept --json",
         SOON,
     );
-    let line = ran.json();
-    // Other tests slow the real run down, so the simulator's own tests check the accuracy, against
-    // recorded runs. Here, the exit status must follow from the two makespans.
+    let line = result.json();
+    // Check only that the exit status matches the two makespans, because concurrent tests slow the
+    // real run down. The simulator's own tests check its accuracy against recorded runs.
     let [real_s, simulated_s] =
         ["real", "simulated"].map(|side| line[side]["makespan_s"].as_f64().unwrap());
     assert_eq!(
-        ran.code,
+        result.code,
         Some(((simulated_s / real_s - 1.0).abs() > 0.1).into()),
-        "{ran:#?}"
+        "{result:#?}"
     );
     assert_eq!(line["schema"], "muster.sim.validate/1");
     for side in ["real", "simulated"] {
@@ -34,12 +34,12 @@ fn a_workload_runs_for_real_and_simulated() {
         assert_eq!(count("attempts"), 200 + count("losses"), "{side}");
         assert!(side["makespan_s"].as_f64() > Some(2.0), "{side}");
     }
-    let again = fixture
+    let resimulated = fixture
         .run("sim run kept/churn.toml --json", SOON)
         .ended_with(0)
         .json();
     assert_eq!(
-        (&again["received"], &again["is_complete"]),
+        (&resimulated["received"], &resimulated["is_complete"]),
         (&200.into(), &true.into())
     );
 }
@@ -48,13 +48,13 @@ fn a_workload_runs_for_real_and_simulated() {
 fn the_recorded_runs_with_people_and_pools_can_be_measured_again() {
     let fixture = Fixture::new();
 
-    let ran = fixture.run(
+    let result = fixture.run(
         "sim validate --workload people --workload sized-pool --tasks 5 --keep kept --json",
         LONG,
     );
 
-    let lines = ran.json_lines();
-    assert_eq!(lines.len(), 2, "{ran:#?}");
+    let lines = result.json_lines();
+    assert_eq!(lines.len(), 2, "{result:#?}");
     for line in lines {
         let kept = fixture.read(&format!("kept/{}.json", line["workload"].as_str().unwrap()));
         let kept: serde_json::Value = serde_json::from_str(&kept).unwrap();
@@ -70,11 +70,11 @@ fn a_sweep_over_a_job_log_lists_the_tasks_of_each_simulation() {
         .ended_with(0);
     fixture.write("s.toml", "master = [{name = 'm'}]\npool = [{name = 'p', total_workers = 1}]\nwork = [{from = 'log'}]");
 
-    let ran = fixture
+    let result = fixture
         .run("sim run s.toml --set cores=1,2 --seeds 2 --csv out", SOON)
         .ended_with(0);
 
-    assert_eq!(ran.stderr.matches("Starttime").count(), 1, "{ran:#?}");
+    assert_eq!(result.stderr.matches("Starttime").count(), 1, "{result:#?}");
     let table = fixture.read("out/tasks.csv");
     let lines = Vec::from_iter(table.lines());
     assert_eq!(lines.len(), 1 + 3 * 4, "{table}");
@@ -100,7 +100,7 @@ fn the_scenario_of_a_project_has_the_sizes_of_the_workers_behind_a_foreman() {
     fixture
         .run("run --on p --memory 400M -- true", LONG)
         .ended_with(0);
-    // Listing the tasks waits until the event log is written.
+    // This query flushes the event log, which `sim from` reads.
     fixture.run("status --tasks all", SOON).ended_with(0);
 
     let scenario = fixture.run("sim from p", SOON).ended_with(0).stdout;
@@ -122,15 +122,15 @@ fn a_journal_is_summarised_and_simulated_with_other_settings() {
         .ended_with(1);
     master.kill();
     let state = master.state_dir().display().to_string();
-    let ran = fixture
+    let result = fixture
         .run(
             format!("sim replay {state} --cores 2 --set fast_abort=none,2 --json"),
             SOON,
         )
         .ended_with(0);
-    let lines = ran.json_lines();
+    let lines = result.json_lines();
     let [facts, simulated @ ..] = lines.as_slice() else {
-        panic!("{ran:#?}");
+        panic!("{result:#?}");
     };
     let facts = &facts["facts"];
     assert_eq!((&facts["done"], &facts["failed"]), (&19.into(), &1.into()));
@@ -144,7 +144,7 @@ fn a_journal_is_summarised_and_simulated_with_other_settings() {
             (&report["received"], &report["failed"]),
             (&19.into(), &1.into())
         );
-        // 1.9 s of sleep on two cores.
+        // The tasks sleep for 1.9 s in total, on two cores.
         assert!(report["makespan_s"].as_f64() > Some(0.95), "{report}");
     }
 }
@@ -152,10 +152,10 @@ fn a_journal_is_summarised_and_simulated_with_other_settings() {
 #[test]
 fn the_directory_that_a_run_has_kept_is_replayed() {
     let fixture = Fixture::new();
-    let ran = fixture
+    let result = fixture
         .run("run --keep --array 1-3 -- true", LONG)
         .ended_with(0);
-    let kept = ran.stderr.lines().find_map(|line| {
+    let kept = result.stderr.lines().find_map(|line| {
         let (_, path) = line.split_once("logs and journals: ")?;
         Some(path.to_owned())
     });

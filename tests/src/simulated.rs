@@ -1,4 +1,4 @@
-//! `muster sim`: chaos tests run, and bad scenarios are refused.
+//! Tests that `muster sim` rejects invalid scenarios, and that `muster sim chaos` runs.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ fn an_error_in_a_scenario_is_one_sentence_with_its_line() {
     let fixture = Fixture::new();
     let path = fixture.path("mine.toml");
     let name = path.to_string_lossy().into_owned();
-    for (from, to, said) in [
+    for (from, to, expected_message) in [
         ("machines = 2", "machine = 2", "line 10: "),
         ("tasks = 10", "tasks = -10", "line 6: "),
         ("run = \"1min\"", "run = \"-1min\"", "line 7: "),
@@ -23,18 +23,19 @@ fn an_error_in_a_scenario_is_one_sentence_with_its_line() {
     ] {
         let bad = GOOD.replacen(from, to, 1);
         fs::write(&path, &bad).expect("a file");
-        let ran = fixture.run(format!("sim run {name}"), SOON);
-        assert_eq!(ran.code, Some(2), "{ran:#?}");
-        assert_eq!(ran.stdout, "");
-        assert!(ran.stderr.contains(said), "{to}: {}", ran.stderr);
-        assert_eq!(ran.stderr.trim_end().lines().count(), 1, "{}", ran.stderr);
+        let result = fixture.run(format!("sim run {name}"), SOON);
+        assert_eq!(result.code, Some(2), "{result:#?}");
+        assert_eq!(result.stdout, "");
+        assert!(result.stderr.contains(expected_message), "{to}: {}", result.stderr);
+        assert_eq!(result.stderr.trim_end().lines().count(), 1, "{}", result.stderr);
     }
-    let ran = fixture.run("sim run folding-at-wrok", SOON);
-    assert_eq!(ran.code, Some(2));
-    assert!(ran.stderr.contains("folding-at-work"), "{}", ran.stderr);
+    let result = fixture.run("sim run folding-at-wrok", SOON);
+    assert_eq!(result.code, Some(2));
+    assert!(result.stderr.contains("folding-at-work"), "{}", result.stderr);
 }
 
-/// The simulator's own tests run hundreds of seeds, in an optimised build.
+/// A smoke test only, because the simulator's own tests run hundreds of seeds in an optimised
+/// build.
 #[test]
 fn chaos_runs_from_the_command_line() {
     let fixture = Fixture::new();
@@ -46,7 +47,6 @@ fn chaos_runs_from_the_command_line() {
     }
 }
 
-/// A valid scenario.
 const GOOD: &str = r#"about = "Ten tasks of a minute on two workers."
 [[master]]
 name = "m"

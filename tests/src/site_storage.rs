@@ -1,5 +1,6 @@
-//! Tests writing outputs to site storage, and using object stores as site data. The tests inspect
-//! the storage directly.
+//! Tests reading inputs from a site's storage (a directory or an object store), and writing outputs
+//! to it with `--output-to`. The tests inspect the storage directly. The prefixes `x12_` and `u2_`
+//! refer to `docs/reference/guarantees.md`.
 
 use std::fs;
 use std::net::TcpStream;
@@ -18,10 +19,10 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut upper = site(&fixture, "upper", &master.address(), "");
-    let mut nd = writable_site(&fixture, &upper.address());
+    let mut storage_site = writable_site(&fixture, &upper.address());
     let mut other = site(&fixture, "other", &master.address(), "");
     let parents = [
-        ("nd", nd.address()),
+        ("nd", storage_site.address()),
         ("upper", upper.address()),
         ("other", other.address()),
         ("home", master.address()),
@@ -35,24 +36,24 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
     for (name, parent) in parents {
         let mut worker = worker(&fixture, name, &parent);
         let script = sh("mkdir -p d/e; head -c 3000000 /dev/urandom > d/e/big; cksum < d/e/big");
-        let made = run(format!("--json --output-to d=nd:results/{name} {script}")).last_json();
+        let producer = run(format!("--json --output-to d=nd:results/{name} {script}")).last_json();
 
         let sum = fixture.sum_of(&format!("results/{name}/e/big"));
         let has_sum = |text: &str| text.split_whitespace().next() == sum.split_whitespace().next();
-        assert!(has_sum(made["stdout"].as_str().unwrap()), "{made}");
+        assert!(has_sum(producer["stdout"].as_str().unwrap()), "{producer}");
         assert_eq!(
-            made["stored"][0]["place"],
+            producer["stored"][0]["place"],
             format!("nd:results/{name}/e/big")
         );
-        assert_eq!(made["stored"][0]["bytes"], 3_000_000);
-        let digest = made["stored"][0]["digest"].as_str().unwrap();
+        assert_eq!(producer["stored"][0]["bytes"], 3_000_000);
+        let digest = producer["stored"][0]["digest"].as_str().unwrap();
         until_true("the master has no copy", SOON, || {
             files_below(&master.state_dir())
                 .iter()
                 .all(|(file, _)| !digest.ends_with(file))
         });
         for input in [
-            format!("--input-from {}:d", made["task"]),
+            format!("--input-from {}:d", producer["task"]),
             format!("--input nd:results/{name}/e/big=d/e/big"),
             format!("--input nd:results/{name}=d"),
         ] {
@@ -68,7 +69,7 @@ fn x12_an_output_reaches_its_place_from_every_site_and_the_master_keeps_none() {
 fn an_output_that_the_storage_has_not_taken_is_stored_later_without_computing() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut nd = writable_site(&fixture, &master.address());
+    let mut storage_site = writable_site(&fixture, &master.address());
     let run = |line: &str, exit| fixture.run(line, LONG).ended_with(exit);
     let script = sh(&format!(
         "echo >> {}; echo made > o",
@@ -78,20 +79,20 @@ fn an_output_that_the_storage_has_not_taken_is_stored_later_without_computing() 
     for name in ["a", "b", "c"] {
         run(&format!("submit {}", task(name)), 0);
     }
-    nd.leave();
-    let mut nd = site(&fixture, "nd", &master.address(), "--data results=results");
-    let mut first = worker(&fixture, "nd", &nd.address());
+    storage_site.leave();
+    let mut storage_site = site(&fixture, "nd", &master.address(), "--data results=results");
+    let mut first = worker(&fixture, "nd", &storage_site.address());
     run("wait all", 1);
     first.leave();
-    nd.kill();
-    let mut nd = site(
+    storage_site.kill();
+    let mut storage_site = site(
         &fixture,
         "nd",
         &master.address(),
         "--writable-data results=results",
     );
     wait_for_site(&fixture, "nd", "no such file");
-    let _worker = worker(&fixture, "nd", &nd.address());
+    let _worker = worker(&fixture, "nd", &storage_site.address());
 
     run("wait 1", 0);
     run(&format!("run --on p --resume-failed {}", task("b")), 0);
@@ -109,8 +110,8 @@ fn an_output_that_the_storage_has_not_taken_is_stored_later_without_computing() 
 fn u2_a_resume_compares_the_inputs_at_a_site() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut nd = writable_site(&fixture, &master.address());
-    let _worker = worker(&fixture, "nd", &nd.address());
+    let mut storage_site = writable_site(&fixture, &master.address());
+    let _worker = worker(&fixture, "nd", &storage_site.address());
     for name in ["a", "b", "all/x"] {
         fixture.write(&format!("results/{name}"), "1");
     }
@@ -137,10 +138,10 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
     assert_eq!(run("--resume-changed").stdout, "a113\nb213\n");
 
     // While the site is unreachable, the resume fails without marking any task as failed.
-    nd.leave();
-    let away = fixture.run(line("--resume-changed"), LONG);
-    assert_ne!(away.code, Some(0));
-    let _back = site(
+    storage_site.leave();
+    let while_unreachable = fixture.run(line("--resume-changed"), LONG);
+    assert_ne!(while_unreachable.code, Some(0));
+    let _restarted_site = site(
         &fixture,
         "nd",
         &master.address(),
@@ -154,8 +155,8 @@ fn u2_a_resume_compares_the_inputs_at_a_site() {
 fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut nd = writable_site(&fixture, &master.address());
-    let _worker = worker(&fixture, "nd", &nd.address());
+    let mut storage_site = writable_site(&fixture, &master.address());
+    let _worker = worker(&fixture, "nd", &storage_site.address());
     let run = |option: &str, text: &str, names: &str| {
         let script = sh(&format!("echo {text} > o; echo {{}}"));
         let line =
@@ -177,12 +178,12 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
         "{}",
         kept.stderr
     );
-    let is_named = |name| {
+    let is_reported_changed = |name| {
         kept.stderr
             .contains(&format!("nd:results/{name}/o was changed"))
     };
     assert_eq!(
-        ["edited", "copied", "kept"].map(is_named),
+        ["edited", "copied", "kept"].map(is_reported_changed),
         [true, false, false]
     );
     assert!(!fixture.work().join("results/deleted").exists());
@@ -203,8 +204,8 @@ fn u2_a_resume_repeats_the_tasks_whose_outputs_have_left_the_storage() {
 fn an_empty_directory_is_an_output_and_a_missing_one_is_not() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut nd = writable_site(&fixture, &master.address());
-    let _worker = worker(&fixture, "nd", &nd.address());
+    let mut storage_site = writable_site(&fixture, &master.address());
+    let _worker = worker(&fixture, "nd", &storage_site.address());
     let run = |command: &str| {
         fixture.run(
             format!("submit --wait --output-to d=nd:results/d {command}"),
@@ -302,8 +303,8 @@ fn a_foreman_reports_at_its_start_why_it_cannot_read_a_remote() {
 fn arguments_stay_text_in_the_name_and_the_place_of_an_output() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut nd = writable_site(&fixture, &master.address());
-    let _worker = worker(&fixture, "nd", &nd.address());
+    let mut storage_site = writable_site(&fixture, &master.address());
+    let _worker = worker(&fixture, "nd", &storage_site.address());
     let outputs = "--output-to {}.o=nd:results/names/ --output-to p=nd:results//places/{}";
     let script = sh("echo 1 > {}.o; echo 2 > p");
 
@@ -320,13 +321,13 @@ fn arguments_stay_text_in_the_name_and_the_place_of_an_output() {
 fn x12_a_write_that_would_lose_a_file_is_refused() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let mut nd = writable_site(&fixture, &master.address());
+    let mut storage_site = writable_site(&fixture, &master.address());
     let line = |place: &str, text: &str| {
         format!("--output-to o={place} {}", sh(&format!("echo {text} > o")))
     };
     let refused = |line: String, reason: &str| {
-        let ran = fixture.run(format!("submit --wait {line}"), LONG);
-        assert!(ran.stderr.contains(reason), "{line}: {}", ran.stderr);
+        let result = fixture.run(format!("submit --wait {line}"), LONG);
+        assert!(result.stderr.contains(reason), "{line}: {}", result.stderr);
     };
     fixture.write("results/mine", "by hand");
     for text in ["first", "second"] {
@@ -339,7 +340,7 @@ fn x12_a_write_that_would_lose_a_file_is_refused() {
         "--input nd:results/x true".to_owned(),
         "will write this file",
     );
-    let _worker = worker(&fixture, "nd", &nd.address());
+    let _worker = worker(&fixture, "nd", &storage_site.address());
     let both = fixture.run("wait all", LONG).ended_with(1);
     assert!(
         both.stderr.contains("has written another file there"),
@@ -362,8 +363,8 @@ fn x12_a_write_that_would_lose_a_file_is_refused() {
     refused(line("dn:results/x", "x"), "no foreman");
     refused(line("nd:results/../x", "x"), "write it as");
     refused(line("nd:results/x", "{}") + " ::: a b", "placeholder");
-    fs::write(nd.state_dir().join("site.toml"), "writers = ['guest']").unwrap();
-    nd.kill_and_start();
+    fs::write(storage_site.state_dir().join("site.toml"), "writers = ['guest']").unwrap();
+    storage_site.kill_and_start();
     wait_for_site(&fixture, "nd", "do not let this person");
 
     assert_eq!(
@@ -390,7 +391,7 @@ fn x12_objects_pass_no_master_while_processes_are_killed() {
     let mut master = Daemon::master(&fixture, "p");
     let options = "--remote-data results=test:bucket --writable-data results";
     let mut sites = ["a", "b"].map(|name| site(&fixture, name, &master.address(), options));
-    let mut workers = [0, 1].map(|at| worker(&fixture, ["a", "b"][at], &sites[at].address()));
+    let mut workers = [0, 1].map(|index| worker(&fixture, ["a", "b"][index], &sites[index].address()));
     wait_for_site(&fixture, "a", "no such file");
     let script = sh(
         "sleep 1; name=$(cat /proc/sys/kernel/random/uuid); echo $name | cat - in > out; echo $name",
@@ -445,7 +446,7 @@ fn x12_objects_pass_no_master_while_processes_are_killed() {
     assert!(sites.iter().all(|site| !site.log().contains(SECRET)));
 }
 
-/// Starts a foreman that shares no files on this host.
+/// Starts a foreman with `--share none`, so that its files must cross the network.
 fn site<'a>(fixture: &'a Fixture, name: &str, parent: &str, options: &str) -> Daemon<'a> {
     let line =
         format!("foreman --site {name} --name {name} --parent {parent} --share none {options}");
@@ -480,7 +481,8 @@ fn worker<'a>(fixture: &'a Fixture, site: &str, parent: &str) -> Daemon<'a> {
     Daemon::mute(fixture, &format!("worker-{site}"), line)
 }
 
-/// Serves the directory `s3` on loopback, and gives all further processes the remote `test` for it.
+/// Serves the directory `s3` as an S3 store on loopback, and configures it as the rclone remote
+/// `test` for all later processes.
 fn serve_bucket(fixture: &mut Fixture) -> Running {
     let address = muster_testkit::reserve_address();
     let configuration = fixture.path("rclone.conf");
@@ -510,7 +512,7 @@ fn serve_bucket(fixture: &mut Fixture) -> Running {
     server
 }
 
-/// Returns the bytes of the contents in a daemon's store, which are named by their digests.
+/// Returns the total size of the files in a daemon's store, recognised by their long digest names.
 fn stored_bytes(daemon: &Daemon<'_>) -> u64 {
     let files = files_below(&daemon.state_dir().join("files"));
     files
@@ -525,8 +527,8 @@ fn files_below(dir: &Path) -> Vec<(String, u64)> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         match entry.metadata() {
-            Ok(found) if found.is_file() => {
-                files.push((entry.file_name().into_string().unwrap(), found.len()))
+            Ok(metadata) if metadata.is_file() => {
+                files.push((entry.file_name().into_string().unwrap(), metadata.len()))
             }
             Ok(_) | Err(_) => files.extend(files_below(&entry.path())),
         }

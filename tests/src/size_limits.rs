@@ -1,4 +1,5 @@
-//! Huge ensembles are streamed, and endless workflows are refused.
+//! Tests that huge task arrays are submitted a few at a time (a *window*), and that workflows with
+//! unbounded nesting are rejected.
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
@@ -9,16 +10,16 @@ const TOO_DEEP: &str = "limit of 64 levels of nested workflows";
 #[test]
 fn a_huge_array_is_submitted_a_window_at_a_time() {
     let fixture = Fixture::new();
-    // Long command lines get the smallest submit window: 2000 tasks, plus one batch of the same
+    // Use long command lines to get the smallest window: 2000 tasks, plus one batch of the same
     // size.
     let script = sh("echo {}; [ {} != 2500 ]");
     let line = format!(
         "run -q -k --resume --joblog log --max-fails 0 --array 1-5,6-1000000000 -- {script} {}",
         "x".repeat(17_000)
     );
-    let ran = fixture.run(line, LONG).ended_with(8);
+    let result = fixture.run(line, LONG).ended_with(8);
     assert!(
-        ran.stdout
+        result.stdout
             .starts_with(&(1..2_000).map(|n| format!("{n}\n")).collect::<String>())
     );
     let submitted = fixture.read("log").lines().count();
@@ -32,9 +33,9 @@ fn a_run_stays_within_the_open_tasks_of_its_master() {
     let address = master.address();
     let _worker = Daemon::worker(&fixture, "w1", &address, 2);
     let line = format!("run -q -k --master {address} --array 1-300 echo");
-    let ran = fixture.run(line, LONG).ended_with(0);
+    let result = fixture.run(line, LONG).ended_with(0);
     assert_eq!(
-        ran.stdout,
+        result.stdout,
         (1..=300).map(|n| format!("{n}\n")).collect::<String>()
     );
 }
@@ -44,13 +45,13 @@ fn workflows_nest_64_deep_here_and_at_workers() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    // `listdir` keeps the depth from being known before the rules run.
+    // Use `listdir`, so that Muster cannot determine the depth before the rules run.
     let workflow = r#"{"define": {"here": listdir(".")}, "rules":
         [{"workflow": "w.jx", "args": {"n": n - 1}, "outputs": ["out"]} for i in [0] if n > 0] +
         [{"command": "echo deep > out", "outputs": ["out"]} for i in [0] if n == 0]}"#;
     fixture.write("w.jx", workflow);
-    for place in ["", "--on p"] {
-        let run = |depth| fixture.run(format!("makeflow {place} --jx-define n={depth} w.jx"), LONG);
+    for options in ["", "--on p"] {
+        let run = |depth| fixture.run(format!("makeflow {options} --jx-define n={depth} w.jx"), LONG);
         assert!(run(65).ended_with(2).stderr.contains(TOO_DEEP));
         run(64).ended_with(0);
         assert_eq!(fixture.read("out"), "deep\n");
@@ -62,12 +63,12 @@ fn workflows_nest_64_deep_here_and_at_workers() {
 
 #[test]
 fn a_workflow_that_includes_itself_twice_is_refused() {
-    let by_command = format!("{} makeflow -r 3 first", Fixture::binary().display());
-    for command in ["MAKEFLOW first", "MAKEFLOW second", &by_command] {
+    let via_subprocess = format!("{} makeflow -r 3 first", Fixture::binary().display());
+    for command in ["MAKEFLOW first", "MAKEFLOW second", &via_subprocess] {
         let fixture = Fixture::new();
         fixture.write("first", format!("a:\n\t{command}\nb:\n\t{command}\n"));
         fixture.write("second", "a b:\n\tMAKEFLOW first\n");
-        let ran = fixture.run("makeflow first", LONG).ended_with(2);
-        assert_eq!(ran.stderr.matches(TOO_DEEP).count(), 1, "{ran:?}");
+        let result = fixture.run("makeflow first", LONG).ended_with(2);
+        assert_eq!(result.stderr.matches(TOO_DEEP).count(), 1, "{result:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! A primary and its standby on hosts with separate homes.
+//! Tests failover between a primary master and its standby, which mirrors the primary's state on
+//! another host. The prefixes `m15_` and `c8_` refer to `docs/reference/guarantees.md`.
 
 use std::fs;
 
@@ -8,7 +9,8 @@ use crate::fixture::{Running, is_soak, sh};
 use crate::hosts::{Host, Hosts, Process};
 use crate::wait::{LONG, SOON, until, until_true};
 
-/// The owner's host with the catalog and a site, and two invited hosts for the masters of `p`.
+/// Two hosts that each run a master for project `p`, plus the owner's host, which runs the catalog
+/// and a site.
 struct Pair<'a> {
     owner: Host<'a>,
     catalog: Process<'a>,
@@ -17,7 +19,8 @@ struct Pair<'a> {
     masters: [Process<'a>; 2],
 }
 
-/// Starts the first master as the primary, and the second as its standby in sync.
+/// Starts the first master as the primary and the second as its standby, and waits until they are
+/// in sync.
 fn start(hosts: &Hosts) -> Pair<'_> {
     let (owner, catalog) = hosts.owner_with_catalog();
     let [a, b] = ["a", "b"].map(|name| hosts.host(name));
@@ -59,12 +62,13 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
     let mut pair = start(&hosts);
     let (owner, losses, tasks) = (&pair.owner, if is_soak() { 5 } else { 2 }, 120);
     (1..=tasks).for_each(|n| owner.write(&format!("{n}.in"), &format!("input {n}\n")));
-    // Each primary has waiting, running and finished tasks when it is lost. A task chooses its gate
-    // by the number of completed runs, because a delayed input can change the start order.
+    // Release the tasks in batches through `gate` files, so that each primary is killed with
+    // waiting, running and finished tasks. A task picks its gate from the number of completed
+    // tasks, because tasks may start out of order.
     owner.write("runs", "");
-    let (home, share) = (owner.home.display(), tasks / (losses + 1));
+    let (home, batch_size) = (owner.home.display(), tasks / (losses + 1));
     let script = format!(
-        "until [ -e {home}/gate$(($(wc -l < {home}/runs) / {share})) ]; do sleep 0.05; done; echo {{}} >> {home}/runs; cat {{}}.in {{}}.in > {{}}.out"
+        "until [ -e {home}/gate$(($(wc -l < {home}/runs) / {batch_size})) ]; do sleep 0.05; done; echo {{}} >> {home}/runs; cat {{}}.in {{}}.in > {{}}.out"
     );
     let run = Running::start(owner.muster(format!(
         "run --on p --array 1-{tasks} --input {{}}.in --output {{}}.out -- {}",
@@ -74,12 +78,12 @@ fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
     for loss in 0..losses {
         owner.write(&format!("gate{loss}"), "");
         until_true("tasks have run", LONG, || {
-            lines(owner, "runs").len() > loss * share + share / 2
+            lines(owner, "runs").len() > loss * batch_size + batch_size / 2
         });
         let (host, master) = (&pair.hosts[loss % 2], &mut pair.masters[loss % 2]);
         master.kill();
         fs::remove_dir_all(host.master_dir("p")).unwrap();
-        // A command that starts meanwhile waits for the take-over.
+        // This status request blocks until the standby has taken over.
         assert_eq!(owner.status("p").unwrap()["epoch"], loss + 2);
         *master = host.start("p", "master --project p --standby");
         wait_for_state(owner, "in_sync");
@@ -136,9 +140,9 @@ fn a_hand_over_changes_the_roles_of_both_processes_and_back() {
     let owner = &pair.owner;
 
     for (round, primary) in [(1, 1), (2, 0)] {
-        let said = owner.output("master hand-over --project p");
+        let output = owner.output("master hand-over --project p");
 
-        assert!(said.contains(&pair.masters[primary].address), "{said}");
+        assert!(output.contains(&pair.masters[primary].address), "{output}");
         assert_eq!(
             owner.output("submit --project p true"),
             format!("{round}\n")
@@ -166,7 +170,8 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
 
     pair.masters[1].start();
 
-    // Each status command waits 5 s, so the two together outlast the standby's timeout.
+    // Each status command waits 5 s. Together they exceed the standby's takeover timeout, so this
+    // shows that it does not take over.
     assert_eq!([owner.status("p"), owner.status("p")], [None, None]);
     pair.masters[1].stop();
     let _forced = pair.hosts[1].start("forced", "master --project p --take-over");
@@ -184,13 +189,13 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
     let entries = fs::read_dir(pair.hosts[0].master_dir("p"))
         .unwrap()
         .flatten();
-    let kept = entries
+    let preserved_state = entries
         .map(|entry| entry.path())
         .find(|path| path.join("journal").exists());
     assert!(
         follower
             .log()
-            .contains(kept.expect("the later state is kept").to_str().unwrap())
+            .contains(preserved_state.expect("the later state is kept").to_str().unwrap())
     );
 }
 
@@ -198,15 +203,15 @@ fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
 fn c8_a_primary_without_standby_and_catalog_acknowledges_nothing_until_one_returns() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
-    let (owner, at) = (&pair.owner, format!("--master {}", pair.masters[0].address));
+    let (owner, master_option) = (&pair.owner, format!("--master {}", pair.masters[0].address));
     pair.catalog.kill();
-    assert_eq!(owner.output(format!("submit {at} true")), "1\n");
+    assert_eq!(owner.output(format!("submit {master_option} true")), "1\n");
     pair.masters[1].kill();
 
-    let mut submit = Running::start(owner.muster(format!("submit {at} true")));
+    let mut submit = Running::start(owner.muster(format!("submit {master_option} true")));
     until_true("the submit waits", SOON, || {
         let status = owner
-            .run(format!("status {at} --json"))
+            .run(format!("status {master_option} --json"))
             .ended_with(0)
             .json();
         status["standby"]["state"] == "blocking" && status["tasks"]["submitted"] == 2
@@ -214,7 +219,7 @@ fn c8_a_primary_without_standby_and_catalog_acknowledges_nothing_until_one_retur
 
     assert!(
         owner
-            .output(format!("explain {at} 2"))
+            .output(format!("explain {master_option} 2"))
             .contains("nothing is acknowledged")
     );
     assert!(submit.child().try_wait().unwrap().is_none());
@@ -240,15 +245,15 @@ fn only_the_owner_decides_which_host_may_be_the_standby() {
             .status("p")
             .is_some_and(|status| status["standby"].is_null())
     });
-    let note = until("the status names the host", SOON, || {
+    let suggested_command = until("the status names the host", SOON, || {
         let status = owner.output("status --project p");
         Some(status.split_once("muster ")?.1.lines().next()?.to_owned())
     });
-    for line in [&note, "master backup all", "master hand-over"] {
+    for line in [&suggested_command, "master backup all", "master hand-over"] {
         let refused = b.run(format!("{line} --project p")).ended_with(1);
         assert!(refused.stderr.contains("only the owner"), "{refused:?}");
     }
-    a.output(format!("{note} --project p"));
+    a.output(format!("{suggested_command} --project p"));
     wait_for_state(owner, "in_sync");
 }
 
@@ -278,14 +283,14 @@ fn a_primary_that_has_lost_its_directory_does_not_start_an_empty_project_under_t
 fn a_submit_whose_files_only_the_lost_primary_had_sends_them_again() {
     let hosts = Hosts::new();
     let mut pair = start(&hosts);
-    let (owner, at) = (&pair.owner, format!("--master {}", pair.masters[0].address));
-    // Without the catalog, the standby still counts as in sync although it receives nothing.
+    let (owner, master_option) = (&pair.owner, format!("--master {}", pair.masters[0].address));
+    // Kill the catalog first, so that the primary cannot record that its standby is out of sync.
     pair.catalog.kill();
     pair.masters[1].kill();
     owner.write("input", "sent twice\n");
-    let submit = Running::start(owner.muster(format!("submit {at} --input input cat input")));
+    let submit = Running::start(owner.muster(format!("submit {master_option} --input input cat input")));
     until_true("the primary has the task", SOON, || {
-        owner.run(format!("status {at} --json")).json()["tasks"]["submitted"] == 1
+        owner.run(format!("status {master_option} --json")).json()["tasks"]["submitted"] == 1
     });
 
     pair.masters[0].kill();

@@ -52,12 +52,12 @@ fn streams_that_wait_in_the_store_arrive_after_a_restart() {
     });
     master.kill_and_start();
 
-    let printed = fixture.run("wait", SOON).ended_with(0).stdout;
+    let stdout = fixture.run("wait", SOON).ended_with(0).stdout;
 
-    let mut numbers = Vec::from_iter(printed.split_whitespace().flat_map(str::parse::<u32>));
+    let mut numbers = Vec::from_iter(stdout.split_whitespace().flat_map(str::parse::<u32>));
     numbers.sort_unstable();
     assert_eq!(
-        (printed.len(), numbers),
+        (stdout.len(), numbers),
         (1_600_000, Vec::from_iter(1..=400))
     );
 }
@@ -96,7 +96,8 @@ fn a_new_master_has_its_files_in_the_scratch_directory_and_finds_them_without_th
 fn the_next_worker_of_a_job_removes_the_files_of_a_killed_one_and_then_its_own() {
     let mut fixture = Fixture::new();
     let scratch = fixture.path("scratch");
-    // Create the master first, because an existing master keeps its files in its state directory.
+    // Initialize the master before setting `MUSTER_SCRATCH`, so that only the worker's files go to
+    // the scratch directory.
     drop(Daemon::master(&fixture, "p"));
     fixture.set_prefix(vec![
         "env".to_owned(),
@@ -136,15 +137,15 @@ fn disk_shows_a_cache_and_cleans_it_without_touching_a_result() {
         .ended_with(0);
     await_outcomes(&fixture, 1);
 
-    let shown = fixture.run("disk --json", SOON).ended_with(0).json();
-    let places = shown["places"].as_array().expect("a list");
+    let report = fixture.run("disk --json", SOON).ended_with(0).json();
+    let places = report["places"].as_array().expect("a list");
     assert!(
         places
             .iter()
             .any(|place| place["purpose"] == "master_files"),
-        "{shown}"
+        "{report}"
     );
-    assert!(shown["bytes"].as_u64() > Some(2 * BYTES as u64), "{shown}");
+    assert!(report["bytes"].as_u64() > Some(2 * BYTES as u64), "{report}");
     let workers = fixture.path("state/workers");
     assert!(!data_below(&workers).is_empty());
     until_true("the cache is empty", SOON, || {
@@ -195,13 +196,13 @@ fn data_below(dir: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Lists regular files with their lengths, and follows no link.
+/// Lists regular files and their sizes recursively, without following symbolic links.
 fn files_below(dir: &Path) -> Vec<(PathBuf, u64)> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         match entry.metadata() {
-            Ok(found) if found.is_dir() => files.extend(files_below(&entry.path())),
-            Ok(found) if found.is_file() => files.push((entry.path(), found.len())),
+            Ok(metadata) if metadata.is_dir() => files.extend(files_below(&entry.path())),
+            Ok(metadata) if metadata.is_file() => files.push((entry.path(), metadata.len())),
             Ok(_) | Err(_) => {}
         }
     }

@@ -1,5 +1,5 @@
-//! U2: tests the state that `run`, `submit`, `wait` and `retry` share. For a seeded model of two
-//! studies, see `crates/python/tests/test_reruns_model.py`.
+//! Tests that `run`, `submit`, `wait` and `retry` work together when a user corrects and repeats
+//! steps (guarantee U2). Randomized tests are in `crates/python/tests/test_reruns_model.py`.
 
 use std::fs;
 
@@ -83,7 +83,7 @@ fn last_says_when_it_is_not_the_newest_command_and_views_show_bash() {
     let plain = fixture.run("wait last", SOON).ended_with(1).stderr;
     let json = fixture.run("run --on p --json true", SOON).json();
 
-    let said = fixture.run("wait last", SOON).ended_with(1).stderr;
+    let stderr = fixture.run("wait last", SOON).ended_with(1).stderr;
     fixture.run("wait here", SOON).ended_with(0);
 
     assert!(
@@ -91,8 +91,8 @@ fn last_says_when_it_is_not_the_newest_command_and_views_show_bash() {
         "{plain}"
     );
     assert!(
-        said.contains("`last` is task 1 of `muster submit"),
-        "{said}"
+        stderr.contains("`last` is task 1 of `muster submit"),
+        "{stderr}"
     );
     assert_eq!([&json["task"], &json["task_at_master"]], [1, 2]);
     for view in ["explain 1", "status --tasks 1", "runs 1"] {
@@ -301,7 +301,7 @@ fn explain_points_to_a_failed_local_run_while_a_project_is_running() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
 
-    let noted = [
+    let has_hint = [
         ("submit --wait false", 1),
         ("run false", 1),
         ("run true", 0),
@@ -314,5 +314,5 @@ fn explain_points_to_a_failed_local_run_while_a_project_is_running() {
             .contains("add --run last")
     });
 
-    assert_eq!(noted, [false, true, false]);
+    assert_eq!(has_hint, [false, true, false]);
 }

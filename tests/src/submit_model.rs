@@ -1,5 +1,7 @@
-//! U2 at a running master: seeded sequences of submits, runs, waits, retries and edits in two
-//! directories, compared with a model of which tasks start and which files they leave.
+//! A model-based test that reruns give the same files as a clean run (guarantee U2).
+//!
+//! It applies a random sequence of submits, runs, waits, retries and edits in two directories, and
+//! compares which tasks start and which files they leave with a model.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,7 +31,7 @@ fn u2_waits_and_retries_leave_the_files_of_a_clean_run_and_repeat_no_success() {
 const DIRECTORIES: [&str; 2] = ["a", "b"];
 const NAMES: [&str; 3] = ["m", "n", "o"];
 
-/// A directory, and an input in it.
+/// Identifies a task by its directory and the name of its input file.
 type Identity = (&'static str, &'static str);
 
 /// One execution of a task.
@@ -46,13 +48,13 @@ struct Execution {
 struct Sequence<'a> {
     fixture: &'a Fixture,
     rng: Rng,
-    /// The seed and the steps so far.
+    /// The seed and the steps so far, for failure messages.
     steps: String,
     runs: u64,
     inputs: BTreeMap<Identity, String>,
     undelivered: Vec<Execution>,
     delivered: Vec<Execution>,
-    /// The failures that no retry has repeated.
+    /// Failed executions that have not been retried.
     failed: Vec<Execution>,
 }
 
@@ -77,7 +79,8 @@ impl<'a> Sequence<'a> {
         for directory in DIRECTORIES {
             let (ledger, hold) = (fixture.path("ledger"), fixture.path("hold-"));
             let (ledger, hold) = (ledger.display(), hold.display());
-            // A failed task leaves half an output.
+            // The script first writes `half` to its output, so that a failed task leaves a partial
+            // result.
             let script = format!(
                 "echo {directory}$1 >> {ledger}\nwhile [ -e {hold}$1 ]; do sleep 0.05; done\n\
                  echo half > $1.out\n! grep -q bad $1 && cp $1 $1.out\n"
@@ -114,14 +117,14 @@ impl<'a> Sequence<'a> {
             .into_iter()
             .for_each(|directory| self.resume(directory, None));
         for (identity, input) in &self.inputs {
-            let wanted = if input.starts_with("bad") {
+            let expected = if input.starts_with("bad") {
                 "half\n"
             } else {
                 input
             };
             assert_eq!(
                 self.output(*identity).as_deref(),
-                Some(wanted),
+                Some(expected),
                 "{}",
                 self.steps
             );
@@ -129,8 +132,8 @@ impl<'a> Sequence<'a> {
     }
 
     fn edit(&mut self, identity: Identity) {
-        let start = if self.rng.permille(350) { "bad" } else { "" };
-        let text = format!("{start}{}", self.rng.next());
+        let prefix = if self.rng.permille(350) { "bad" } else { "" };
+        let text = format!("{prefix}{}", self.rng.next());
         self.fixture
             .write(&format!("{}/{}", identity.0, identity.1), &text);
         self.inputs.insert(identity, text);
@@ -142,8 +145,8 @@ impl<'a> Sequence<'a> {
         self.await_ends(started);
     }
 
-    /// Runs `muster run --resume-changed`. If the task `held` is rerun, it blocks until the command
-    /// has been killed.
+    /// Runs `muster run --resume-changed`. If this reruns the task `held`, blocks that task and
+    /// kills the command while it waits.
     fn resume(&mut self, directory: &'static str, held: Option<&str>) {
         self.wait();
         let is_current = |name: &&'static str| {
@@ -175,11 +178,11 @@ impl<'a> Sequence<'a> {
             fs::remove_file(hold).expect("a file");
             return self.await_ends(started);
         }
-        let ran = self.run(directory, &line);
+        let result = self.run(directory, &line);
         assert_eq!(
-            ran.code,
+            result.code,
             Some(started.iter().any(Execution::has_failed).into()),
-            "{}\n{ran:?}",
+            "{}\n{result:?}",
             self.steps
         );
         self.await_ends(started);
@@ -258,20 +261,20 @@ impl<'a> Sequence<'a> {
         names.iter().map(execution).collect()
     }
 
-    /// Waits until all tasks have ended, and checks that exactly the `wanted` ones have started.
-    fn await_ends(&mut self, wanted: Vec<Execution>) {
+    /// Waits until all tasks have ended, and checks that exactly the `expected` tasks started.
+    fn await_ends(&mut self, expected: Vec<Execution>) {
         until_true(&self.steps, SOON, || {
             let tasks = self.fixture.status("--project p")["tasks"].clone();
             tasks["submitted"] == tasks["accounted"]
         });
         let mut names = Vec::from_iter(
-            wanted
+            expected
                 .iter()
                 .map(|execution| format!("{}{}", execution.identity.0, execution.identity.1)),
         );
         names.sort();
         assert_eq!(self.started(), names, "{}", self.steps);
-        self.undelivered.extend(wanted);
+        self.undelivered.extend(expected);
     }
 
     fn started(&self) -> Vec<String> {
@@ -292,9 +295,9 @@ impl<'a> Sequence<'a> {
     }
 
     fn run(&mut self, directory: &str, line: &str) -> Ran {
-        let ran = finished(self.command(directory, line), SOON);
-        self.steps += &format!("\n  {line}\n{}", ran.stderr);
-        ran
+        let result = finished(self.command(directory, line), SOON);
+        self.steps += &format!("\n  {line}\n{}", result.stderr);
+        result
     }
 }
 

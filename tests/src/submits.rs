@@ -1,4 +1,6 @@
-//! Tests `--resume`, `retry` and `last`, which rely on the master's records of submissions.
+//! Tests `--resume`, `retry` and the selector `last`, which rely on the master's records of
+//! submissions. A resumed run *adopts* tasks that a killed run left at the master, if they are
+//! unchanged.
 
 use std::fs;
 
@@ -55,8 +57,8 @@ fn a_resumed_run_takes_up_only_the_tasks_that_it_would_submit() {
         let resumed = fixture.run(format!("run --on p --joblog log --resume {second}"), LONG);
         assert_eq!(resumed.ended_with(0).stdout, expected, "{second}");
         assert_eq!(tasks()["submitted"], submitted, "{second}");
-        let left = fixture.run("wait --project p all", LONG);
-        assert_eq!(left.stdout, "", "no result of a replaced task is left");
+        let leftovers = fixture.run("wait --project p all", LONG);
+        assert_eq!(leftovers.stdout, "", "no result of a replaced task is left");
     }
 }
 

@@ -1,4 +1,5 @@
-//! The records of ended tasks: lists, repeated waits, and retries.
+//! Tests features that rely on the records of finished tasks: task lists, repeated waits, resumes
+//! and retries.
 
 use crate::daemon::Daemon;
 use crate::exec::script;
@@ -18,12 +19,13 @@ fn no_more_tasks_run_at_once_than_an_array_allows() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _worker = Daemon::worker(&fixture, "w1", &address, 8);
-    // Each task takes one of two directories, which fails if both are taken.
+    // Each task locks one of two directories and fails if both are taken, so a third concurrent
+    // task would fail.
     let text = "$MUSTER submit --wait --in-place --master $MASTER --array 1-12%2 \
         'mkdir a 2> /dev/null && d=a || { mkdir b && d=b; } || exit; sleep 0.05; rmdir $d; echo {}' | tail -n +2 | sort -n";
-    let ran = run(&fixture, &address, text).ended_with(0);
-    let wanted: String = (1..=12).map(|number| format!("{number}\n")).collect();
-    assert_eq!(ran.stdout, wanted, "{ran:?}");
+    let result = run(&fixture, &address, text).ended_with(0);
+    let expected: String = (1..=12).map(|number| format!("{number}\n")).collect();
+    assert_eq!(result.stdout, expected, "{result:?}");
 }
 
 #[test]
@@ -40,17 +42,17 @@ fn a_killed_run_at_a_standing_master_goes_on_without_running_tasks_twice() {
         kill -9 $!; touch gone
         $MUSTER \"$@\" --resume \"$task\" ::: 1 2 3 4 5 6 | sort
         sort ran; tail -n +2 log | wc -l";
-    let ran = run(&fixture, &address, text);
+    let result = run(&fixture, &address, text);
     assert_eq!(
-        ran.stdout, "1\n2\n3\n4\n5\n6\n1\n2\n3\n4\n5\n6\n6\n",
-        "{ran:?}"
+        result.stdout, "1\n2\n3\n4\n5\n6\n1\n2\n3\n4\n5\n6\n6\n",
+        "{result:?}"
     );
 }
 
 #[test]
 fn a_killed_run_goes_on_and_at_most_one_task_a_slot_runs_twice() {
     let fixture = Fixture::new();
-    // Each task notes that it has run, prints a line and leaves a file.
+    // Each task logs its execution, prints a line and writes an output file.
     let with_task = |text: &str| {
         let task = "task=\"echo . >> $PWD/ran/{}; echo {}; echo {} > {}.out\"
             set -- run -q -j 4 --joblog log --output {}.out -a list";
@@ -62,23 +64,24 @@ fn a_killed_run_goes_on_and_at_most_one_task_a_slot_runs_twice() {
         until test $(ls ran | wc -l) -ge 200; do sleep 0.01; done
         kill -9 $!",
     );
-    // A slot starts further tasks until it has noticed the kill. A resume cannot know their results.
+    // Wait for all processes to exit, because a worker slot keeps starting tasks until it notices
+    // the kill, and a resume would miss their results.
     until_true("the run's processes have ended", SOON, || {
         with_mark(&fixture.mark()).is_empty()
     });
-    let ran = with_task(
+    let result = with_task(
         "$MUSTER \"$@\" --resume \"$task\" >> printed
         tail -n +2 log | cut -f 1,7 | sort -u | wc -l; tail -n +2 log | wc -l
         cat *.out | sort -un | wc -l; sort -un printed | wc -l
         cat ran/* | wc -l",
     );
-    let counts: Vec<u32> = ran
+    let counts: Vec<u32> = result
         .stdout
         .lines()
         .map(|line| line.parse().expect("a count"))
         .collect();
-    assert_eq!(counts[..4], [600; 4], "{ran:?}");
-    assert!((600..=604).contains(&counts[4]), "{ran:?}");
+    assert_eq!(counts[..4], [600; 4], "{result:?}");
+    assert!((600..=604).contains(&counts[4]), "{result:?}");
 }
 
 #[test]
@@ -92,17 +95,17 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
         $MUSTER wait last --master $MASTER; echo $?
         $MUSTER wait --master $MASTER; echo $?";
     assert_eq!(run(&fixture, &address, text).stdout, "1-4\n1\n1\n0\n");
-    // A new worker does not have to notice that the master has restarted.
+    // Replace the worker, so that the test need not wait for it to notice the master's restart.
     drop(worker);
     master.kill_and_start();
     let _worker = Daemon::worker(&fixture, "w2", &address, 2);
     let text = "$MUSTER status --master $MASTER --tasks failed --json";
     let listed = run(&fixture, &address, text).ended_with(0).json_lines();
-    let found = listed
+    let exit_codes = listed
         .iter()
         .map(|task| (&task["task"], &task["exit_code"]));
-    let found: Vec<String> = found.map(|(task, code)| format!("{task} {code}")).collect();
-    assert_eq!(found, ["2 3", "4 4"]);
+    let exit_codes: Vec<String> = exit_codes.map(|(task, code)| format!("{task} {code}")).collect();
+    assert_eq!(exit_codes, ["2 3", "4 4"]);
     assert_eq!(listed[0]["command"], "bash -c 'test -e good || exit 3'");
     // Retry from another directory. The tasks must still use the files of the original directory.
     let text = "touch good; mkdir other; cd other
@@ -113,13 +116,13 @@ fn failed_tasks_are_listed_after_a_crash_and_retried_once() {
         until $MUSTER status --master $MASTER --tasks done | grep -q unwanted; do sleep 0.01; done
         $MUSTER wait --discard 7 --master $MASTER; $MUSTER wait 7 --master $MASTER; ls
         $MUSTER status --master $MASTER --tasks done --csv | cut -d, -f 1-3";
-    let ran = run(&fixture, &address, text);
-    let wanted =
+    let result = run(&fixture, &address, text);
+    let expected =
         "5-6\n0\n0\n7\ntask,state,exit_code\r\n1,done,0\n3,done,0\n5,done,0\n6,done,0\n7,done,0\n";
     assert_eq!(
-        ran.stdout.replace('\r', ""),
-        wanted.replace('\r', ""),
-        "{ran:?}"
+        result.stdout.replace('\r', ""),
+        expected.replace('\r', ""),
+        "{result:?}"
     );
 }
 
@@ -129,8 +132,8 @@ fn failed_tasks_run_again_with_the_files_that_the_master_has_kept() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _worker = Daemon::worker(&fixture, "w1", &address, 2);
-    // One submit's directory is deleted before the retry, and the other submit read its arguments
-    // from a pipe.
+    // Neither submit can be replayed locally: the first one's directory is deleted, and the second
+    // read its arguments from a pipe.
     let text = "mkdir d; cd d; echo one > in; state=$(dirname $PWD)/good
         $MUSTER submit --master $MASTER --category fold --output out -- \
             sh -c \"test -e $state && cat in > out\"
@@ -143,7 +146,7 @@ fn failed_tasks_run_again_with_the_files_that_the_master_has_kept() {
         $MUSTER wait last --master $MASTER | sort
         $MUSTER explain 1-3 --master $MASTER | grep -c 'exit code 1'
         $MUSTER status --master $MASTER --tasks state=failed --csv | tail -n +2 | cut -d, -f 1,11,13";
-    let ran = run(&fixture, &address, text);
-    let wanted = "1\n2-3\n4\none\n\"failed\":2\n5-6\n2\n3\n3\n1,fold,4\n2,sh,5\n3,sh,6\n";
-    assert_eq!(ran.stdout.replace('\r', ""), wanted, "{ran:?}");
+    let result = run(&fixture, &address, text);
+    let expected = "1\n2-3\n4\none\n\"failed\":2\n5-6\n2\n3\n3\n1,fold,4\n2,sh,5\n3,sh,6\n";
+    assert_eq!(result.stdout.replace('\r', ""), expected, "{result:?}");
 }

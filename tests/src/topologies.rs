@@ -1,4 +1,5 @@
-//! Topologies: several masters above one foreman, chains of foremen, no foreman.
+//! Tests federation topologies: no foreman, several masters sharing one foreman, and nested
+//! foremen.
 
 use std::collections::BTreeSet;
 

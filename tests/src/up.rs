@@ -1,4 +1,5 @@
-//! `muster up` and `muster down` on hosts without systemd or cron, with mock batch systems.
+//! Tests `muster up` and `muster down`. Cron and the batch systems are mocked, and systemd is
+//! unavailable.
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
@@ -15,17 +16,17 @@ use crate::wait::{SOON, until_true};
 #[test]
 fn a_project_outlives_the_session_that_started_it_and_down_leaves_no_process() {
     let host = host(&[]);
-    // The session ends as at a logout: all its processes get SIGHUP.
+    // Imitate a logout by sending SIGHUP to the whole process group after `up` returns.
     let session = r#""$0" "$@" && kill -HUP 0"#;
     let prefix = ["setsid", "--fork", "--wait", "sh", "-c", session].map(str::to_owned);
     let up = host.finish(host.fixture.muster_within(&prefix, "up lab --pool local"));
     assert!(up.stdout.contains("muster run --on lab"), "{up:?}");
     assert!(up.stdout.contains("--in-place"), "{up:?}");
 
-    let ran = host.run("run --on lab -k echo {} ::: a b").ended_with(0);
+    let result = host.run("run --on lab -k echo {} ::: a b").ended_with(0);
     host.run("down").ended_with(0);
 
-    assert_eq!(ran.stdout, "a\nb\n");
+    assert_eq!(result.stdout, "a\nb\n");
     until_true("no process is left", SOON, || {
         with_mark(&host.fixture.mark()).is_empty()
     });
@@ -36,7 +37,7 @@ fn a_project_outlives_the_session_that_started_it_and_down_leaves_no_process() {
 fn up_restarts_services_that_run_another_build() {
     let host = host(&[("crontab", CRONTAB)]);
     let first = host.run("up lab --pool local").ended_with(0);
-    let (usual, copy) = (
+    let (original, copy) = (
         host.fixture.muster("up lab"),
         host.fixture.path("other-muster"),
     );
@@ -44,17 +45,17 @@ fn up_restarts_services_that_run_another_build() {
     // the open file and prevent its execution.
     assert!(
         Command::new("cp")
-            .arg(usual.get_program())
+            .arg(original.get_program())
             .arg(&copy)
             .status()
             .unwrap()
             .success()
     );
     let mut other = Command::new(copy);
-    let variables = usual
+    let variables = original
         .get_envs()
         .filter_map(|(name, value)| Some((name, value?)));
-    other.args(usual.get_args()).env_clear().envs(variables);
+    other.args(original.get_args()).env_clear().envs(variables);
 
     let second = host.finish(other).ended_with(0);
     host.run("down").ended_with(0);
@@ -242,12 +243,12 @@ fn nothing_starts_if_the_batch_system_refuses_or_is_down() {
     let host = host(&SLURM);
     let refused = host.run("up lab -- --partition nosuch").ended_with(1);
     fs::write(host.fixture.path("outage"), "").expect("a file");
-    let silent = host.run("up lab").ended_with(3);
+    let during_outage = host.run("up lab").ended_with(3);
     host.run("up lab --pool local -- --partition long")
         .ended_with(2);
 
     assert!(refused.stderr.contains("invalid partition"), "{refused:?}");
-    assert!(silent.stderr.contains("--pool local"), "{silent:?}");
+    assert!(during_outage.stderr.contains("--pool local"), "{during_outage:?}");
     assert_eq!(processes(&host), []);
     host.run("down lab").ended_with(2);
 }
@@ -269,7 +270,7 @@ fn commands_without_a_cluster_are_no_batch_system() {
 #[test]
 fn a_pool_within_a_job_passes_nothing_of_that_job_on() {
     let host = host(&SLURM);
-    let of_job = [
+    let job_variables = [
         ("SLURM_JOB_ID", "17"),
         ("SLURM_MEM_PER_CPU", "200"),
         ("SLURM_NTASKS", "8"),
@@ -277,21 +278,21 @@ fn a_pool_within_a_job_passes_nothing_of_that_job_on() {
         ("CUDA_VISIBLE_DEVICES", "3"),
     ];
     let mut up = host.fixture.muster("up lab --address 127.0.0.1");
-    up.envs(of_job)
+    up.envs(job_variables)
         .env("SBATCH_ACCOUNT", "bio")
         .env("SLURM_CONF", "site.conf");
     host.finish(up).ended_with(0);
     host.run("submit true").ended_with(0);
     until_true("a job waits", SOON, || !read(&host, "queue").is_empty());
 
-    let passed = read(&host, "environment");
+    let sbatch_environment = read(&host, "environment");
     let has = |name: &str| {
-        passed
+        sbatch_environment
             .lines()
             .any(|line| line.starts_with(&format!("{name}=")))
     };
     assert!(has("SBATCH_ACCOUNT") && has("SLURM_CONF") && !has("TMPDIR"));
-    assert_eq!(of_job.iter().find(|(name, _)| has(name)), None);
+    assert_eq!(job_variables.iter().find(|(name, _)| has(name)), None);
     host.run("down").ended_with(0);
 }
 
@@ -305,10 +306,10 @@ fn services_store_no_secret_and_tasks_get_no_storage_credential() {
     ]);
     host.finish(up).ended_with(0);
 
-    let seen = host.run("run --on lab env").ended_with(0).stdout;
+    let task_environment = host.run("run --on lab env").ended_with(0).stdout;
 
     let file = "state/services/muster-foreman-lab/service.json";
-    for text in [seen, read(&host, file)] {
+    for text in [task_environment, read(&host, file)] {
         assert!(
             text.contains("/opt/lab") && !text.contains("hidden"),
             "{text}"
@@ -363,7 +364,7 @@ fn host(programs: &[(&str, &str)]) -> Host {
     Host::new(&Vec::from_iter(missing.chain(programs.iter().copied())))
 }
 
-/// Returns the processes of the services: the foreman's, then the master's.
+/// Returns the PIDs of the running services: the foreman first, then the master.
 fn processes(host: &Host) -> Vec<Pid> {
     let list = host.run("service list").ended_with(0).stdout;
     let pid = |rest: &str| Pid::from_raw(rest.split_whitespace().next()?.parse().ok()?);

@@ -1,4 +1,5 @@
-//! A rule of a workflow runs again whenever its result could differ.
+//! Tests that `muster makeflow` reruns a rule whenever its result could differ, and that it never
+//! deletes the user's own files.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -56,10 +57,10 @@ fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
     fixture.write("d/e/a", "one");
     assert_eq!(make(&fixture), "one");
     assert_is_complete(&fixture);
-    let made = fs::metadata(fixture.work().join("b")).and_then(|metadata| metadata.modified());
-    let made = made.expect("it was made");
+    let output_mtime = fs::metadata(fixture.work().join("b")).and_then(|metadata| metadata.modified());
+    let output_mtime = output_mtime.expect("it was made");
     fixture.write("d/e/a", "two");
-    set_time(&fixture, "d/e/a", made + Duration::from_secs(1));
+    set_time(&fixture, "d/e/a", output_mtime + Duration::from_secs(1));
     assert_eq!(make(&fixture), "two");
 }
 
@@ -172,10 +173,10 @@ fn a_directory_of_the_user_stays_where_a_rule_has_made_nothing_or_a_file() {
         fixture.run("makeflow", LONG).ended_with(code);
         fs::remove_file(fixture.work().join("d")).ok();
         fixture.write("d/notes", "mine");
-        for (word, place) in [("one", ""), ("two", "--sandbox")] {
+        for (word, options) in [("one", ""), ("two", "--sandbox")] {
             let rules = format!("d:\n\tmkdir -p d; echo {word} >> d/x\n");
             fixture.write("Makeflow", rules);
-            fixture.run(format!("makeflow {place}"), LONG).ended_with(0);
+            fixture.run(format!("makeflow {options}"), LONG).ended_with(0);
             assert_eq!(fixture.read("d/x"), format!("{word}\n"));
             assert_eq!(fixture.read("d/notes"), "mine");
         }
@@ -313,8 +314,8 @@ fn a_log_that_is_not_understood_is_refused() {
     fixture.write("Makeflow", "b:\n\techo 1 >> b\n");
     make(&fixture);
     let log = fixture.read("Makeflow.makeflowlog");
-    let wide = Vec::from_iter(log.encode_utf16().flat_map(u16::to_le_bytes));
-    for bytes in [wide, b"notes\n".to_vec()] {
+    let utf16_log = Vec::from_iter(log.encode_utf16().flat_map(u16::to_le_bytes));
+    for bytes in [utf16_log, b"notes\n".to_vec()] {
         fixture.write("Makeflow.makeflowlog", bytes);
         fixture.run("makeflow", LONG).ended_with(2);
         assert_eq!(fixture.read("b"), "1\n");
@@ -357,15 +358,15 @@ fn tables_are_computed_again_after_their_data_have_changed() {
     assert_eq!(fixture.read("cells.outdated"), "1 1 3\n");
 }
 
-/// Runs the workflow, and returns the file `b`.
+/// Runs the workflow, and returns the contents of its output `b`.
 fn make(fixture: &Fixture) -> String {
     fixture.run("makeflow", LONG).ended_with(0);
     fixture.read("b")
 }
 
 fn assert_is_complete(fixture: &Fixture) {
-    let ran = fixture.run("makeflow", LONG).ended_with(0);
-    assert!(ran.stderr.contains("nothing left to do"), "{ran:?}");
+    let result = fixture.run("makeflow", LONG).ended_with(0);
+    assert!(result.stderr.contains("nothing left to do"), "{result:?}");
 }
 
 fn set_time(fixture: &Fixture, name: &str, time: SystemTime) {

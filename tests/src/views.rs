@@ -1,4 +1,5 @@
-//! Compares an observer's views of a federation with what the tasks themselves record.
+//! Compares what `status`, `workers`, the dashboard and the reports show an observer (a read-only
+//! user) with what the tasks themselves record.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -11,7 +12,7 @@ use crate::hosts::{Host, Hosts, Process};
 use crate::pages::Pages;
 use crate::wait::{LONG, SOON, until, until_true};
 
-/// The project `p` with the site `campus`, the site `lab` below that, and an observer.
+/// Project `p` with the site `campus`, the site `lab` nested under `campus`, and an observer.
 struct Federation<'a> {
     owner: Host<'a>,
     observer: Host<'a>,
@@ -58,7 +59,8 @@ fn start(hosts: &Hosts) -> Federation<'_> {
     }
 }
 
-/// Submits tasks that have a file in `running` until the file `go` exists.
+/// Submits tasks that block until the file `go` exists. Each task has a marker file in `running/`
+/// while it runs.
 fn submit_gated(owner: &Host<'_>, options: &str) {
     let home = owner.home.display();
     fs::create_dir_all(owner.home.join("running")).unwrap();
@@ -129,7 +131,7 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
         .run("workers --project p --json")
         .ended_with(0)
         .json();
-    let facts = |worker: &Value| {
+    let summarize = |worker: &Value| {
         json!([
             worker["site"],
             worker["worker"],
@@ -137,7 +139,7 @@ fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
             worker["running"]
         ])
     };
-    let workers = Vec::from_iter(workers["workers"].as_array().unwrap().iter().map(facts));
+    let workers = Vec::from_iter(workers["workers"].as_array().unwrap().iter().map(summarize));
     assert_eq!(
         workers,
         [
@@ -212,14 +214,14 @@ fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
     let pages = Pages::serve(observer.muster("web"));
 
     let overview = pages.get("/p/p/");
-    for words in [
+    for expected in [
         "exit code 3",
         "like=",
         "lab",
         "running, by site",
         r#"aria-label="3 failed""#,
     ] {
-        assert!(overview.contains(words), "{words} in {overview}");
+        assert!(overview.contains(expected), "{expected} in {overview}");
     }
     assert!(
         pages

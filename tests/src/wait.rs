@@ -1,32 +1,32 @@
-//! Waits for conditions. No other module of the tests sleeps.
+//! Polling helpers and timeouts. No other test module sleeps.
 
 use std::time::Duration;
 
 use muster_proto::Span;
 use muster_transport::clock::Clock;
 
-/// Polls `look` until it returns a value, and returns that.
+/// Calls `poll` until it returns `Some`, and returns the value.
 ///
 /// # Panics
-/// Panics if `look` returns no value within `limit`.
-pub fn until<T>(what: &str, limit: Duration, mut look: impl FnMut() -> Option<T>) -> T {
+/// Panics with `description` if there is no value within `limit`.
+pub fn until<T>(description: &str, limit: Duration, mut poll: impl FnMut() -> Option<T>) -> T {
     let clock = Clock::start();
-    let end = clock.now() + span(limit);
+    let deadline = clock.now() + span(limit);
     loop {
-        if let Some(found) = look() {
-            return found;
+        if let Some(value) = poll() {
+            return value;
         }
-        assert!(clock.now() < end, "{what}: not within {limit:?}");
+        assert!(clock.now() < deadline, "{description}: not within {limit:?}");
         pass(POLL_INTERVAL);
     }
 }
 
-/// Polls `holds` until it returns true.
+/// Polls `condition` until it returns true.
 ///
 /// # Panics
-/// Panics if `holds` is still false after `limit`.
-pub fn until_true(what: &str, limit: Duration, mut holds: impl FnMut() -> bool) {
-    until(what, limit, || holds().then_some(()));
+/// Panics if `condition` is still false after `limit`.
+pub fn until_true(description: &str, limit: Duration, mut condition: impl FnMut() -> bool) {
+    until(description, limit, || condition().then_some(()));
 }
 
 /// Sleeps for `time`. Use this only to time faults, never to wait for a condition.
@@ -38,12 +38,11 @@ pub fn span(time: Duration) -> Span {
     Span(u64::try_from(time.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// The time limit for a start, an answer or a small ensemble.
+/// Timeout for starting a process, getting a reply, or running a few tasks.
 ///
-/// The limits detect hangs, and say nothing about speed: beside seven other tests on two shared
-/// cores, a command can take ten times as long as alone.
+/// The timeouts are generous because they only detect hangs. With eight tests sharing two cores, a
+/// command can take ten times as long as usual.
 pub const SOON: Duration = Duration::from_secs(120);
-/// The time limit for an ensemble of many tasks.
+/// Timeout for running many tasks.
 pub const LONG: Duration = Duration::from_secs(900);
-/// The time between two polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

@@ -1,4 +1,5 @@
-//! Tests `muster wait`: its exit status, which results it collects, and where it puts them (M12).
+//! Tests `muster wait`: which results it collects, where it puts them, and that it exits with
+//! status 0 only if every selected task succeeded (guarantee M12).
 
 use std::fs;
 
@@ -89,10 +90,10 @@ fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
         0,
     );
     run(&fixture, "submit 'echo owner; false'", 0);
-    let hers = run(&fixture, "wait 1-2", 0);
+    let wait_for_carol = run(&fixture, "wait 1-2", 0);
     assert!(
-        hers.stdout.is_empty() && hers.stderr.contains("tasks 1-2: done"),
-        "{hers:?}"
+        wait_for_carol.stdout.is_empty() && wait_for_carol.stderr.contains("tasks 1-2: done"),
+        "{wait_for_carol:?}"
     );
     assert_eq!(run(&fixture, &format!("wait {carol} 3"), 1).stdout, "");
     assert!(
@@ -195,10 +196,10 @@ fn a_later_wait_warns_of_a_pattern_that_has_matched_nothing() {
         "submit --output '*.dat' --output '*.none' 'test {} = a || touch {}.dat' ::: a b",
         0,
     );
-    let said = run(&fixture, "wait last", 0).stderr;
+    let stderr = run(&fixture, "wait last", 0).stderr;
     assert!(
-        said.contains("'*.none' matched nothing") && !said.contains("*.dat"),
-        "{said}"
+        stderr.contains("'*.none' matched nothing") && !stderr.contains("*.dat"),
+        "{stderr}"
     );
 }
 
@@ -250,14 +251,14 @@ fn equal_failures_are_reported_once_with_their_count_and_numbers() {
     run(&fixture, &format!("submit {tasks}"), 0);
 
     for line in ["wait last", &format!("run {tasks}")] {
-        let ran = run(&fixture, line, 1);
+        let result = run(&fixture, line, 1);
 
         let report = " 30 tasks failed in the same way (tasks 1-30).";
         for text in [report, "exit code 3", "| no licence"] {
-            assert_eq!(ran.stderr.matches(text).count(), 1, "{text}: {ran:?}");
+            assert_eq!(result.stderr.matches(text).count(), 1, "{text}: {result:?}");
         }
-        let own_lines = ran.stderr.lines().filter(|line| *line == "no licence");
-        assert_eq!((ran.stdout.lines().count(), own_lines.count()), (30, 30));
+        let task_lines = result.stderr.lines().filter(|line| *line == "no licence");
+        assert_eq!((result.stdout.lines().count(), task_lines.count()), (30, 30));
     }
 }
 
@@ -354,12 +355,12 @@ fn a_wait_ends_with_its_failures_and_a_stopped_project_is_named() {
         0,
     );
 
-    let said = run(&fixture, "wait --on lab", 1).stderr;
+    let stderr = run(&fixture, "wait --on lab", 1).stderr;
 
-    let last = Vec::from_iter(said.lines().rev().take(3));
+    let last = Vec::from_iter(stderr.lines().rev().take(3));
     assert!(
         last[0].starts_with(" 8 ok, 1 failed") && last[2].contains("test 2 != 2"),
-        "{said}"
+        "{stderr}"
     );
     fixture.write("lab/notes", "");
     run(&fixture, "report lab", 0);
@@ -369,11 +370,11 @@ fn a_wait_ends_with_its_failures_and_a_stopped_project_is_named() {
         $MUSTER master --project lab --listen 127.0.0.1:0 2> /dev/null &
         until $MUSTER status > /dev/null 2>&1; do sleep 0.05; done
         kill $!; wait; $MUSTER status";
-    let ran = crate::fixture::finished(crate::exec::script(&fixture, text), SOON);
+    let result = crate::fixture::finished(crate::exec::script(&fixture, text), SOON);
     assert!(
-        ran.stderr
+        result.stderr
             .contains("`muster master --project lab` starts the master"),
-        "{ran:?}"
+        "{result:?}"
     );
 }
 

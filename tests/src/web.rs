@@ -1,4 +1,5 @@
-//! A file server on loopback that can close the connection early, pause, or refuse.
+//! A scripted HTTP server on loopback for download tests. It can close a connection early, pause,
+//! or return 404.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
@@ -18,27 +19,27 @@ pub enum Page {
     Missing,
 }
 
-/// A server that replies to each request with the next of its pages.
+/// A server that answers successive requests with successive `Page`s.
 pub struct Web {
     address: String,
-    /// The first requested byte of each request.
+    /// The start offset of each request so far.
     asked: Arc<Mutex<Vec<usize>>>,
 }
 
 impl Web {
-    /// Starts the server, which runs until the process of the test ends.
+    /// Starts the server on a background thread.
     pub fn serve(pages: Vec<Page>) -> Web {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("it has one").to_string();
-        let asked = Arc::<Mutex<Vec<usize>>>::default();
-        let log = Arc::clone(&asked);
+        let offsets = Arc::<Mutex<Vec<usize>>>::default();
+        let log = Arc::clone(&offsets);
         thread::spawn(move || {
             for page in pages {
                 let (stream, _) = listener.accept().expect("a connection");
                 answer(stream, &page, &log);
             }
         });
-        Web { address, asked }
+        Web { address, asked: offsets }
     }
 
     /// Returns the URL of the served file.
@@ -46,7 +47,7 @@ impl Web {
         format!("http://{}/data?key=1", self.address)
     }
 
-    /// Returns the first requested byte of each request.
+    /// Returns the start offset of each request so far.
     pub fn asked(&self) -> Vec<usize> {
         self.asked.lock().expect("no thread panics").clone()
     }
@@ -64,29 +65,29 @@ fn answer(mut stream: TcpStream, page: &Page, log: &Mutex<Vec<usize>>) {
         }
     }
     log.lock().expect("no thread panics").push(from);
-    let (contents, until) = match page {
+    let (contents, end) = match page {
         Page::Whole(contents) => (contents, contents.len()),
-        Page::Cut(contents, until) | Page::Halted(contents, until, _) => (contents, *until),
+        Page::Cut(contents, end) | Page::Halted(contents, end, _) => (contents, *end),
         Page::Missing => {
             let head = "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
             stream.write_all(head.as_bytes()).ok();
             return;
         }
     };
-    let (all, left) = (contents.len(), contents.len() - from);
+    let (total, remaining) = (contents.len(), contents.len() - from);
     let status = match from {
         0 => "200 OK".to_owned(),
         _ => format!(
-            "206 Partial Content\r\nContent-Range: bytes {from}-{}/{all}",
-            all - 1
+            "206 Partial Content\r\nContent-Range: bytes {from}-{}/{total}",
+            total - 1
         ),
     };
-    let head = format!("HTTP/1.1 {status}\r\nContent-Length: {left}\r\nConnection: close\r\n\r\n");
-    // The client may close the connection early.
+    let head = format!("HTTP/1.1 {status}\r\nContent-Length: {remaining}\r\nConnection: close\r\n\r\n");
+    // Ignore write errors, because the client may close the connection early.
     let sent = stream.write_all(head.as_bytes());
-    let sent = sent.and_then(|()| stream.write_all(&contents[from..until]));
+    let sent = sent.and_then(|()| stream.write_all(&contents[from..end]));
     if let (Ok(()), Page::Halted(.., gate)) = (sent, page) {
         gate.wait();
-        stream.write_all(&contents[until..]).ok();
+        stream.write_all(&contents[end..]).ok();
     }
 }

@@ -1,4 +1,5 @@
-//! The environment and the inputs that a worker gives to its tasks.
+//! Tests workers: the environment, inputs and limits that they give tasks, how tasks are matched to
+//! them, and how they shut down.
 
 use std::fs;
 use std::process::Command;
@@ -29,13 +30,13 @@ fn a_task_sees_the_workers_environment_without_secrets_of_muster() {
         "submit --project p --wait --json --cores 2 --env 'GIVEN=it is' -- {}",
         sh(script)
     );
-    let ran = fixture.run(line, SOON).ended_with(0);
-    let outcome = ran.last_json();
-    let seen = outcome["stdout"].as_str().expect("text");
+    let result = fixture.run(line, SOON).ended_with(0);
+    let outcome = result.last_json();
+    let output = outcome["stdout"].as_str().expect("text");
     for hidden in ["swordfish", "MUSTER_KEYS", "MUSTER_STATE"] {
-        assert!(!seen.contains(hidden), "{hidden} is not for tasks: {seen}");
+        assert!(!output.contains(hidden), "{hidden} is not for tasks: {output}");
     }
-    for shown in [
+    for expected in [
         "MUSTER_TASK_ID=1",
         "MUSTER_ATTEMPT=1.",
         "MUSTER_CORES=2",
@@ -48,16 +49,16 @@ fn a_task_sees_the_workers_environment_without_secrets_of_muster() {
         "SLURM_JOB_ID=17",
     ] {
         assert!(
-            seen.lines().any(|line| line.starts_with(shown)),
-            "{shown} is missing: {seen}"
+            output.lines().any(|line| line.starts_with(expected)),
+            "{expected} is missing: {output}"
         );
     }
-    // Standard input, output, error, and the directory that ls reads.
-    let descriptors = seen
+    // Expect four descriptors: the three standard streams, and the directory that `ls` reads.
+    let descriptors = output
         .lines()
         .filter(|line| line.parse::<u32>().is_ok())
         .count();
-    assert_eq!(descriptors, 4, "nothing else is open: {seen}");
+    assert_eq!(descriptors, 4, "nothing else is open: {output}");
 }
 
 #[test]
@@ -66,8 +67,8 @@ fn terminal_and_batch_signals_stop_a_worker_gracefully() {
     let mut master = Daemon::master(&fixture, "p");
     let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     for signal in [Signal::HUP, Signal::USR1, Signal::USR2, Signal::XCPU] {
-        let ran = fixture.run("submit --project p --wait -- true", SOON);
-        ran.ended_with(0);
+        let result = fixture.run("submit --project p --wait -- true", SOON);
+        result.ended_with(0);
         let status = worker.leave_by(signal);
         assert!(status.success(), "{signal:?}: {status}");
         worker.start();
@@ -81,14 +82,14 @@ fn a_task_that_changes_its_input_does_not_affect_the_next() {
     let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
     fixture.write("shared.txt", "original\n");
     let submit = |script: &str| {
-        let ran = fixture.run(
+        let result = fixture.run(
             format!(
                 "submit --project p --wait --json --input shared.txt -- {}",
                 sh(script)
             ),
             SOON,
         );
-        ran.last_json()["stdout"].as_str().expect("text").to_owned()
+        result.last_json()["stdout"].as_str().expect("text").to_owned()
     };
     assert_eq!(submit("cat shared.txt"), "original\n");
     // The attempt to change the input may fail; the next task must see the original.
@@ -99,12 +100,12 @@ fn a_task_that_changes_its_input_does_not_affect_the_next() {
         "dd if=/dev/zero of=shared.txt bs=1 count=4 conv=notrunc; truncate -s 0 shared.txt; true",
         "cp -p shared.txt k; printf X | dd of=shared.txt bs=1 conv=notrunc; touch -r k shared.txt; true",
     ];
-    let seen = changes.map(|change| {
+    let output = changes.map(|change| {
         submit(change);
         (change, submit("cat shared.txt"))
     });
     assert_eq!(
-        seen,
+        output,
         changes.map(|change| (change, "original\n".to_owned()))
     );
     assert_eq!(
@@ -118,25 +119,25 @@ fn a_task_that_changes_its_input_does_not_affect_the_next() {
 fn tasks_that_run_together_have_gpus_of_their_own() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
-    let of_job = [("CUDA_VISIBLE_DEVICES", "4,GPU-7")];
-    let _worker = Daemon::worker_with(&fixture, "w1", &master.address(), 2, &of_job);
-    let meet = fixture.work().display().to_string();
+    let job_variables = [("CUDA_VISIBLE_DEVICES", "4,GPU-7")];
+    let _worker = Daemon::worker_with(&fixture, "w1", &master.address(), 2, &job_variables);
+    let barrier_dir = fixture.work().display().to_string();
     let script = format!(
-        "touch {meet}/{{}}; until [ -e {meet}/1 ] && [ -e {meet}/2 ]; do sleep 0.01; done; echo $CUDA_VISIBLE_DEVICES"
+        "touch {barrier_dir}/{{}}; until [ -e {barrier_dir}/1 ] && [ -e {barrier_dir}/2 ]; do sleep 0.01; done; echo $CUDA_VISIBLE_DEVICES"
     );
     let line = format!(
         "submit --project p --wait --gpus 1 --array 1-2 -- {}",
         sh(&script)
     );
-    let ran = fixture.run(line, SOON).ended_with(0);
-    let mut seen: Vec<&str> = ran
+    let result = fixture.run(line, SOON).ended_with(0);
+    let mut output: Vec<&str> = result
         .stdout
         .lines()
         // Skip the line with the task ids.
         .skip(1)
         .collect();
-    seen.sort_unstable();
-    assert_eq!(seen, ["4", "GPU-7"], "{ran:?}");
+    output.sort_unstable();
+    assert_eq!(output, ["4", "GPU-7"], "{result:?}");
 }
 
 /// The task starts after the worker and sleeps for the whole limit, so it can only finish if the
@@ -159,7 +160,7 @@ fn a_worker_leaves_within_its_time_limit() {
     fixture.run(line, SOON).ended_with(0);
 
     assert_eq!(fs::read_to_string(log).unwrap(), "started\n");
-    // A worker keeps a tenth of a short limit for its shutdown.
+    // With a short time limit, the worker reserves the last tenth (2 s) for shutting down.
     assert!(clock.now() >= started + Span::secs(18), "it left early");
 }
 
@@ -171,21 +172,20 @@ fn a_copy_with_the_name_of_work_queues_worker_is_a_worker() {
     let copy = fixture.path("work_queue_worker");
     fs::copy(Fixture::binary(), &copy).expect("a disk");
     let line = format!("-t 24h --wall-time 1h {}", address.replace(':', " "));
-    let words = fixture.muster(line);
+    let template = fixture.muster(line);
     let mut command = Command::new(copy);
-    command.args(words.get_args()).current_dir(fixture.work());
+    command.args(template.get_args()).current_dir(fixture.work());
     command.envs(
-        words
+        template
             .get_envs()
             .filter_map(|(name, value)| Some((name, value?))),
     );
     let _worker = Running::start(command);
-    let ran = fixture.run("submit --project p --wait -- echo here", SOON);
-    assert!(ran.ended_with(0).stdout.contains("here"));
+    let result = fixture.run("submit --project p --wait -- echo here", SOON);
+    assert!(result.ended_with(0).stdout.contains("here"));
 }
 
-/// W3: a task that exceeds its memory limit is killed without affecting other tasks, and the error
-/// reports its memory use.
+/// A task that exceeds its memory limit is killed without affecting other tasks (guarantee W3).
 #[test]
 fn a_task_that_takes_too_much_memory_ends_alone_with_both_numbers() {
     let fixture = Fixture::new();
@@ -244,7 +244,6 @@ fn the_status_says_why_a_task_fits_no_worker() {
     assert_eq!(waited.stderr.matches(reason).count(), 1, "{waited:?}");
 }
 
-/// The tasks wait until a worker with the required feature connects.
 #[test]
 fn tasks_wait_for_a_worker_with_their_features() {
     let fixture = Fixture::new();
@@ -254,17 +253,17 @@ fn tasks_wait_for_a_worker_with_their_features() {
     let _plain = Daemon::worker(&fixture, "plain", &foreman.address(), 2);
     let line = format!("run --master {address} --json --feature matlab -- echo {{}} ::: 1 2 3 4");
     let run = Running::start(fixture.muster(line));
-    let why = || { fixture.run(format!("explain --master {address} 4"), SOON) }.stdout;
+    let explain = || { fixture.run(format!("explain --master {address} 4"), SOON) }.stdout;
     let missing = "has all features that the task needs: matlab";
-    until_true("the reason is known", SOON, || why().contains(missing));
+    until_true("the reason is known", SOON, || explain().contains(missing));
     let line = format!(
         "worker {} --name licensed --feature matlab",
         foreman.address()
     );
     let _licensed = Running::start(fixture.muster(line));
-    let ran = run.finish(LONG).ended_with(0);
-    let by_licensed = ran.stdout.matches("\"worker\":\"licensed\"").count();
-    assert_eq!(by_licensed, 4, "{ran:?}");
+    let result = run.finish(LONG).ended_with(0);
+    let by_licensed = result.stdout.matches("\"worker\":\"licensed\"").count();
+    assert_eq!(by_licensed, 4, "{result:?}");
 }
 
 /// The first run of task 11 hangs, and its speculative copy on the other worker finishes at once.
@@ -274,17 +273,17 @@ fn a_slow_task_runs_a_second_time_elsewhere() {
     let mut master = Daemon::master(&fixture, "p");
     let address = master.address();
     let _workers = ["a", "b"].map(|name| Daemon::worker(&fixture, name, &address, 1));
-    let once = fixture.path("once");
+    let first_run_marker = fixture.path("once");
     let script = format!(
         "test {{}} = 11 && mkdir {} && sleep 2000; echo {{}}",
-        once.display()
+        first_run_marker.display()
     );
     let line = format!(
         "run --master {address} --speculate -- {} ::: 1 2 3 4 5 6 7 8 9 10 11",
         sh(&script)
     );
-    let ran = fixture.run(line, SOON).ended_with(0);
-    assert!(ran.stdout.lines().any(|line| line == "11"), "{ran:?}");
+    let result = fixture.run(line, SOON).ended_with(0);
+    assert!(result.stdout.lines().any(|line| line == "11"), "{result:?}");
     let done = fixture.run(
         format!("status --master {address} --tasks done --json"),
         SOON,
@@ -293,7 +292,8 @@ fn a_slow_task_runs_a_second_time_elsewhere() {
         .json_lines()
         .into_iter()
         .find(|task| task["task"] == 11);
-    // A copy belongs to the same attempt, whereas an aborted straggler would get a second attempt.
+    // A speculative copy counts as the same attempt, whereas aborting and rerunning the task would
+    // make two.
     assert_eq!(slow.expect("task 11 is done")["attempts"], 1);
-    assert!(once.exists(), "the slow run has started");
+    assert!(first_run_marker.exists(), "the slow run has started");
 }

@@ -1,5 +1,5 @@
-//! Tests rule, table and overlap workflows, locally and on workers, including resuming after an
-//! interruption.
+//! Tests `muster makeflow`, `allpairs`, `wavefront` and `sand`, locally and on workers, including
+//! resuming after an interruption.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +15,7 @@ fn script(fixture: &Fixture, name: &str, text: &str) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("a program");
 }
 
-/// A line for each command that has run.
+/// Returns the lines of the file `runs`, to which each executed command appends one line.
 fn runs(fixture: &Fixture) -> Vec<String> {
     let text = fs::read_to_string(fixture.work().join("runs")).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
@@ -26,15 +26,15 @@ fn a_killed_workflow_goes_on_without_running_a_complete_rule_again() {
     let fixture = Fixture::new();
     let mut text = String::new();
     for rule in 0..60 {
-        let needed = match rule {
+        let dependency = match rule {
             0..6 => String::new(),
             _ => format!("f{}", rule - 6),
         };
-        text += &format!("f{rule}: {needed}\n\techo {rule} >> runs; sleep 0.02; touch f{rule}\n");
+        text += &format!("f{rule}: {dependency}\n\techo {rule} >> runs; sleep 0.02; touch f{rule}\n");
     }
     fixture.write("Makeflow", text);
     let log = fixture.work().join("Makeflow.makeflowlog");
-    let complete = || {
+    let count_completed = || {
         let text = fs::read_to_string(&log).unwrap_or_default();
         text.lines()
             .filter(|line| line.starts_with("# DONE"))
@@ -42,18 +42,18 @@ fn a_killed_workflow_goes_on_without_running_a_complete_rule_again() {
     };
     let mut running = Running::start(fixture.muster("makeflow -j 2"));
     until("some rules are complete", SOON, || {
-        (complete() > 10).then_some(())
+        (count_completed() > 10).then_some(())
     });
     running.child().kill().expect("it runs");
     running.finish(SOON);
-    let done = complete();
-    let ended = fixture.run("makeflow -j 2", LONG).ended_with(0);
+    let done = count_completed();
+    let outcome = fixture.run("makeflow -j 2", LONG).ended_with(0);
     assert!(
-        ended.stderr.contains("all 60 rules are complete"),
-        "{ended:?}"
+        outcome.stderr.contains("all 60 rules are complete"),
+        "{outcome:?}"
     );
     let runs = runs(&fixture);
-    // At most two rules were running when the workflow was killed.
+    // Allow two repeats, because up to two rules were running when the workflow was killed.
     assert!(runs.len() <= 62 && done >= 10, "{done} {runs:?}");
 }
 
@@ -74,11 +74,11 @@ fn rules_that_fail_in_the_same_way_are_reported_once() {
     let rules = ["a", "b", "c"].map(|name| format!("{name}.txt:\n\t./typo {name}.txt\n"));
     fixture.write("Makeflow", rules.concat());
 
-    let ended = fixture.run("makeflow", SOON).ended_with(1);
+    let outcome = fixture.run("makeflow", SOON).ended_with(1);
 
-    assert_eq!(ended.stderr.matches("./typo: ").count(), 1, "{ended:?}");
+    assert_eq!(outcome.stderr.matches("./typo: ").count(), 1, "{outcome:?}");
     let summary = "2 more rules failed in the same way";
-    assert!(ended.stderr.contains(summary), "{ended:?}");
+    assert!(outcome.stderr.contains(summary), "{outcome:?}");
     assert!(
         fixture
             .read("makeflow.failed.2/stderr")
@@ -93,19 +93,19 @@ fn a_failed_rule_is_named_and_the_others_run() {
         "Makeflow",
         "bad:\n\techo why >&2; exit 3\nneeds: bad\n\ttouch needs\ngood:\n\ttouch good\n",
     );
-    let ended = fixture.run("makeflow", SOON).ended_with(1);
+    let outcome = fixture.run("makeflow", SOON).ended_with(1);
     for part in [
         "ended with exit code 3",
         "1 rule complete, 1 failed, 1 blocked by failed rules",
         "makeflow.failed.0",
     ] {
-        assert!(ended.stderr.contains(part), "{part}: {ended:?}");
+        assert!(outcome.stderr.contains(part), "{part}: {outcome:?}");
     }
     assert!(fixture.work().join("good").exists());
     assert_eq!(fixture.read("makeflow.failed.0/stderr"), "why\n");
     fixture.write("Makeflow", "a: b\n\ttouch a\nc d\n");
-    let wrong = fixture.run("makeflow", SOON).ended_with(2);
-    assert!(wrong.stderr.contains("line 3, column"), "{wrong:?}");
+    let syntax_error = fixture.run("makeflow", SOON).ended_with(2);
+    assert!(syntax_error.stderr.contains("line 3, column"), "{syntax_error:?}");
 }
 
 /// Runs a workflow command with `-T wq` and one worker, and checks that the command succeeds.
@@ -140,7 +140,7 @@ fn tables_are_the_same_here_and_at_workers() {
     assert_eq!(fixture.read("here.csv"), fixture.read("there.csv"));
     assert!(fixture.read("here.csv").contains("m6,6,12,18,24,30,36"));
 
-    let borders = (0..=6).map(|place| format!("{place} 0 1\n0 {place} 1\n"));
+    let borders = (0..=6).map(|index| format!("{index} 0 1\n0 {index} 1\n"));
     fixture.write("borders", borders.collect::<String>());
     script(&fixture, "sum", "echo $(($(cat $3) + $(cat $4)))");
     fixture
@@ -177,7 +177,8 @@ fn a_table_goes_on_where_it_was_interrupted() {
         .run("allpairs -O out set set ./slow", LONG)
         .ended_with(0);
     assert_eq!(fixture.read("out").lines().count(), 16);
-    // The next block starts while the result of the last one is being written.
+    // Allow two repeats, because one block can be running while the previous block's result is
+    // being written.
     assert!(runs(&fixture).len() <= 18, "{:?}", runs(&fixture));
 }
 
@@ -186,14 +187,14 @@ fn scripts_find_the_programs_under_their_old_names() {
     let fixture = Fixture::new();
     fixture.run("links bin", SOON).ended_with(0);
     let bin = fixture.work().join("bin");
-    let run = |name: &str, words: &[&str]| {
+    let run = |name: &str, args: &[&str]| {
         let mut command = fixture.muster(&[] as &[&str]);
         let variables: Vec<_> = command
             .get_envs()
             .map(|(name, value)| (name.to_owned(), value.map(ToOwned::to_owned)))
             .collect();
         command = std::process::Command::new(Path::new(&bin).join(name));
-        command.args(words).current_dir(fixture.work());
+        command.args(args).current_dir(fixture.work());
         command.envs(
             variables
                 .into_iter()
@@ -223,13 +224,13 @@ fn a_project_goes_on_with_the_rules_of_a_command_that_was_killed() {
     let runs_file = fixture.work().join("runs");
     let mut text = String::new();
     for rule in 0..12 {
-        let needed = match rule {
+        let dependency = match rule {
             0 => String::new(),
             _ => format!("f{}", rule - 1),
         };
         let runs = runs_file.display();
         text += &format!(
-            "f{rule}: {needed}\n\tsleep 0.1; cat {needed} /dev/null > f{rule}; echo {rule} >> f{rule}; echo {rule} >> {runs}\n"
+            "f{rule}: {dependency}\n\tsleep 0.1; cat {dependency} /dev/null > f{rule}; echo {rule} >> f{rule}; echo {rule} >> {runs}\n"
         );
     }
     text += "sum: f11\n\tLOCAL wc -l < f11 > sum\n";
@@ -248,7 +249,8 @@ fn a_project_goes_on_with_the_rules_of_a_command_that_was_killed() {
     assert_eq!(runs(&fixture).len(), 12, "none ran again");
 }
 
-/// `run --after` waits for tasks of a running master, and does not run if one was cancelled.
+/// `run --after` waits for earlier tasks at a master, and fails without running if one of them was
+/// cancelled.
 #[test]
 fn a_run_waits_for_tasks_that_were_submitted() {
     let fixture = Fixture::new();
@@ -269,9 +271,9 @@ fn a_run_waits_for_tasks_that_were_submitted() {
         fixture.run(format!("{command} --master {address}"), SOON);
     }
     let line = format!("run --master {address} --after 3 -- echo never");
-    let ran = fixture.run(line, SOON).ended_with(1);
+    let result = fixture.run(line, SOON).ended_with(1);
     assert!(
-        ran.stdout.is_empty() && ran.stderr.contains("predecessor t3"),
-        "{ran:?}"
+        result.stdout.is_empty() && result.stderr.contains("predecessor t3"),
+        "{result:?}"
     );
 }

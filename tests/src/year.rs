@@ -1,6 +1,7 @@
-//! Tests that a federation runs unattended for months (P7).
+//! Tests that a federation renews its certificates and keeps working for months (guarantee P7). The
+//! hosts' clocks are advanced with libfaketime.
 //!
-//! `cargo xtask soak year` runs 400 days, with a user for each host if it runs as root.
+//! `cargo xtask soak year` covers 400 days. As root, it also gives each host its own user.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -11,13 +12,13 @@ use crate::wait::{SOON, until_true};
 
 const CAMPUSES: [&str; 3] = ["nd", "uw", "lab"];
 
-/// The days on which something happens.
+/// The test's timeline, in days from the start.
 struct Schedule {
     /// The days that the clock jumps to. On each of these days, new workers run tasks.
     days: Vec<u64>,
     rotation: u64,
     revocation: u64,
-    /// The host with the authority key goes down after the first day, and returns after the second.
+    /// The days on which the host with the signing key goes down and comes back.
     outage: (u64, u64),
 }
 
@@ -86,7 +87,7 @@ struct Federation<'a> {
     owner: Host<'a>,
     key_master: Process<'a>,
     campuses: [Host<'a>; 3],
-    /// Two submitters. The second is revoked.
+    /// Two submitters. The second is revoked during the test.
     people: Vec<Host<'a>>,
     /// The workers that have returned results.
     workers: BTreeSet<String>,
@@ -190,7 +191,8 @@ impl<'a> Federation<'a> {
         }
     }
 
-    /// Waits until no certificate of a daemon is older than a day, so that the next days may pass.
+    /// Waits until every daemon's certificate is valid for more than 21 days, so that the clock can
+    /// safely jump ahead.
     fn await_renewals(&self) {
         for project in ["fold", "genome"] {
             until_true("the certificates are renewed", SOON, || {

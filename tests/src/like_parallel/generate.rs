@@ -1,6 +1,7 @@
-//! Generates commands as users of GNU parallel write them, with their sources and files.
+//! Generates random GNU parallel command lines, with their argument sources and input files.
 //!
-//! In the templates, `@` stands for the position of a file argument: nothing, or `1`.
+//! In the templates, `{@}` is the placeholder for the file argument. It becomes `{}` if each task
+//! has one argument, and `{1}` otherwise.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -67,7 +68,7 @@ const VALUES: [&str; 14] = [
     "a:b",
 ];
 
-/// Commands that read the files of the first argument.
+/// Shell commands that read the file named by the first argument.
 const READERS: [&str; 22] = [
     "cat {@}",
     "wc -c < {@}",
@@ -138,7 +139,8 @@ const WORDS: [&str; 7] = [
     "printf %s,",
 ];
 
-/// Commands that Muster does not read as GNU parallel does, and what its message must name.
+/// Commands that Muster may interpret differently from GNU parallel, each with text that Muster's
+/// message must then contain.
 const DIFFERENT: [(&str, &str); 9] = [
     ("echo {= $_=uc =}", "Perl"),
     ("echo {= s/(?<=s)1/2/ =}", "Perl"),
@@ -152,7 +154,7 @@ const DIFFERENT: [(&str, &str); 9] = [
 ];
 
 impl Case {
-    /// Returns the case of a seed.
+    /// Generates a case from `seed`.
     pub fn generate(seed: u64) -> Case {
         let (mut rng, mut case) = (Rng::new(seed), Case::default());
         for name in [
@@ -177,8 +179,8 @@ impl Case {
             0..5 => case.draw_difference(&mut rng),
             5..25 => {
                 let template = rng.pick(if has_files { &WORDS[..] } else { &WORDS[3..] });
-                let words = template.replace('@', position);
-                case.for_muster = words.split(' ').map(str::to_owned).collect();
+                let command = template.replace('@', position);
+                case.for_muster = command.split(' ').map(str::to_owned).collect();
                 case.for_parallel.clone_from(&case.for_muster);
             }
             _ => case.draw_line(&mut rng, has_files.then_some(position)),
@@ -186,7 +188,7 @@ impl Case {
         case
     }
 
-    /// Returns the options, a command and the sources.
+    /// Returns the full argument list: the options, `command`, and the argument sources.
     pub fn arguments(&self, command: &[String]) -> Vec<OsString> {
         let options = self.options.iter().map(OsString::from);
         let sources = self.sources.iter().cloned().map(OsString::from_vec);
@@ -201,7 +203,7 @@ impl Case {
         self.files.push((path.to_vec(), contents));
     }
 
-    /// Adds samples of four files each, and returns the first file of each.
+    /// Adds up to three groups of four related files, and returns the first file in each group.
     fn draw_files(&mut self, rng: &mut Rng) -> Vec<Vec<u8>> {
         let start = rng.below(STEMS.len() as u64) as usize;
         let stems = STEMS.iter().cycle().skip(start).step_by(3);
@@ -225,12 +227,12 @@ impl Case {
             let pairs = first.iter().zip(second.iter().cycle());
             Vec::from_iter(pairs.flat_map(|(one, other)| [one, between, other, end].concat()))
         };
-        let ended =
+        let terminated_by =
             |end: &[u8]| Vec::from_iter(first.iter().flat_map(|argument| [argument, end].concat()));
         let (options, list): (&[&str], _) = match kind {
             0..3 => (&[], None),
-            3 => (&[], Some(ended(b"\n"))),
-            4 => (&["-0"], Some(ended(b"\0"))),
+            3 => (&[], Some(terminated_by(b"\n"))),
+            4 => (&["-0"], Some(terminated_by(b"\0"))),
             5 => (&["--colsep", ","], Some(paired(b" , ", b"\n"))),
             6 => (&["--colsep", r"\t+"], Some(paired(b"\t\t", b"\n"))),
             7 => (
@@ -269,7 +271,8 @@ impl Case {
             Some(_) | None => (*rng.pick(&PRINTERS)).to_owned(),
         };
         let mut line = draw(rng);
-        // The arguments are appended only to a line without placeholders.
+        // Extend only a line that has a placeholder, because otherwise the arguments are appended
+        // to its end.
         if line.contains('{') {
             if rng.permille(400) {
                 // The space is needed because, with `-N`, GNU parallel repeats all text adjacent to
@@ -300,7 +303,7 @@ impl Case {
         let (command, words) = *rng.pick(&DIFFERENT);
         self.for_muster = vec![command.to_owned()];
         self.for_parallel.clone_from(&self.for_muster);
-        self.difference = Some(words);
+        self.difference = Some(message);
     }
 }
 
