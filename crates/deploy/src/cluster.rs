@@ -1,9 +1,9 @@
-//! Brings this host's services and pool to the desired state. `muster up` calls this module
+//! Brings this host's services and worker pool to the desired state. `muster up` calls this module
 //! directly, and `muster site add` calls it over ssh.
 //!
 //! [`site_plan::SitePlan::new`] first inspects the current state and rejects plans that cannot
-//! work. Then each [`daemon::Daemon`] and the pool are changed only where they differ. So a command
-//! can be repeated, also after it was interrupted.
+//! work. Then each [`daemon::Daemon`] and the pool are changed only where they differ from the
+//! plan. It is therefore safe to repeat a command, even after an interruption.
 
 pub mod account;
 pub mod batch_system;
@@ -18,7 +18,7 @@ pub mod site_plan;
 
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 
-/// A project or site cannot be started.
+/// An error that prevents a project or site from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
     #[error(

@@ -1,21 +1,23 @@
 //! Defaults that several commands share.
 
-/// The port of a master, the same as Work Queue's.
+/// Default port of a master. Work Queue uses the same port.
 pub const MASTER_PORT: u16 = 9123;
 
-/// The port of a foreman, next to the master's.
+/// Default port of a foreman.
 pub const FOREMAN_PORT: u16 = 9124;
 
-/// The default size limit of a file cache. Files that tasks need at the moment may exceed it.
+/// Default size limit of a file cache. The cache may exceed it to hold files that tasks currently
+/// need.
 const CACHE_BYTES: u64 = 50 << 30;
 
-/// The directory for sandboxes of failed tasks, in the state directory of the user who runs the worker.
+/// Name of the directory that keeps the sandboxes of failed tasks. It is inside the state directory
+/// of the user who runs the worker.
 pub const KEPT_SANDBOXES: &str = "failed";
 
 /// The default cache size limit in a network home directory, whose total quota is often 50 GB.
 const HOME_CACHE_BYTES: u64 = 5 << 30;
 
-/// Returns the size limit of a cache in `dir`, which may not exist yet.
+/// Returns the default size limit for a cache in `dir`. The directory need not exist yet.
 pub fn cache_bytes(dir: &std::path::Path) -> u64 {
     use std::os::unix::fs::MetadataExt;
 
@@ -36,7 +38,7 @@ pub fn cache_bytes(dir: &std::path::Path) -> u64 {
     }
 }
 
-/// Returns the name under which the host of a site joins to run a standby.
+/// Returns the member name that a site's host uses when it joins to run a standby master.
 pub fn standby_name(site: &str) -> String {
     format!("{site:.55}-standby")
 }

@@ -6,30 +6,32 @@ use std::path::PathBuf;
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 
-/// Returns the state directory of the user's foreman of a site, or of the only one.
+/// Returns the state directory of the foreman for `site`. If `site` is `None`, the user must have
+/// exactly one foreman to choose.
 pub fn foreman_dir(site: Option<&String>) -> Result<PathBuf, CommandError> {
     let foremen = dirs::state()?.join("foremen");
     let entries = fs::read_dir(&foremen).into_iter().flatten().flatten();
-    let mut known: Vec<String> = entries
+    let mut sites: Vec<String> = entries
         .filter_map(|entry| entry.file_name().into_string().ok())
         .collect();
-    known.sort();
+    sites.sort();
     let has_run = |name: &String| foremen.join(name).join("port").exists();
-    if site.is_none() && known.iter().any(has_run) {
-        known.retain(has_run);
+    if site.is_none() && sites.iter().any(has_run) {
+        sites.retain(has_run);
     }
-    // Clusters may share the home directory.
-    let is_here =
+    // Several clusters may share this home directory, so prefer the foremen that belong to this
+    // host.
+    let is_on_this_host =
         |name: &String| crate::services::find_here(&crate::services::foreman_name(name)).is_ok();
-    if site.is_none() && known.iter().any(is_here) {
-        known.retain(is_here);
+    if site.is_none() && sites.iter().any(is_on_this_host) {
+        sites.retain(is_on_this_host);
     }
-    match (site, &known[..]) {
-        (Some(site), _) if known.contains(site) => Ok(foremen.join(site)),
+    match (site, &sites[..]) {
+        (Some(site), _) if sites.contains(site) => Ok(foremen.join(site)),
         (None, [only]) => Ok(foremen.join(only)),
         (_, []) => Err(NoSite::None.into()),
-        (Some(site), _) => Err(NoSite::Unknown(site.clone(), known).into()),
-        (None, _) => Err(NoSite::Several(known).into()),
+        (Some(site), _) => Err(NoSite::Unknown(site.clone(), sites).into()),
+        (None, _) => Err(NoSite::Several(sites).into()),
     }
 }
 

@@ -1,4 +1,5 @@
-//! Redeems an invitation, for `muster join` and `muster site add`.
+//! Joins this host to a federation by exchanging an invitation token for a certificate. Used by
+//! `muster join` and `muster site add`.
 
 use std::path::Path;
 
@@ -10,7 +11,7 @@ use muster_transport::keys::{JoinedHost, join_host};
 
 use crate::replace_keys::{set_aside, set_aside_within};
 
-/// The reason why one attempt to join has failed.
+/// A failed attempt to join.
 pub enum JoinError {
     Identity(IdentityError),
     Other(CommandError),
@@ -31,18 +32,18 @@ impl From<JoinError> for CommandError {
     }
 }
 
-/// Joins under `name`. Existing keys are moved aside if they include an authority key, or if
-/// `replaces` is set.
+/// Joins under `name`. Existing keys in `dir` are moved aside if they include a federation's
+/// signing key (`authority.key`), or if `replace_keys` is set.
 pub fn join_as(
     dir: &Path,
     token: &Token,
     name: &str,
-    replaces: bool,
+    replace_keys: bool,
 ) -> Result<JoinedHost, JoinError> {
     join_host(dir, token, name, || {
         if dir.join("authority.key").exists() {
             set_aside(dir).map_err(JoinError::Other)
-        } else if replaces && dir.join("identity.pem").exists() {
+        } else if replace_keys && dir.join("identity.pem").exists() {
             set_aside_within(dir).map_err(JoinError::Other)
         } else {
             Ok(())
@@ -50,25 +51,27 @@ pub fn join_as(
     })
 }
 
-/// Joins under the user's own name, appending a number if the name is taken.
+/// Joins under a name derived from the login and host names, appending a number if the name is
+/// taken.
 pub fn join_with_free_name(
     dir: &Path,
     token: &Token,
-    replaces: bool,
+    replace_keys: bool,
 ) -> Result<JoinedHost, JoinError> {
-    let own = own_name();
-    let mut joined = join_as(dir, token, &own, replaces);
+    let base_name = own_name();
+    let mut result = join_as(dir, token, &base_name, replace_keys);
     for number in 2..=NUMBERED_NAMES_MAX {
-        if !matches!(&joined, Err(JoinError::Identity(IdentityError::Refused(refusal))) if refusal.is_name_taken())
+        if !matches!(&result, Err(JoinError::Identity(IdentityError::Refused(refusal))) if refusal.is_name_taken())
         {
             break;
         }
-        joined = join_as(dir, token, &format!("{own:.58}-{number}"), replaces);
+        result = join_as(dir, token, &format!("{base_name:.58}-{number}"), replace_keys);
     }
-    joined
+    result
 }
 
-/// A name for this host that others are unlikely to have.
+/// Returns `USER-HOST`, which is unlikely to be taken, or just the host name if that is not a valid
+/// name.
 fn own_name() -> String {
     let host = host_name();
     let login = std::env::var("USER").unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Sends an updated list of trusted and revoked keys to every process that this host can find, and
-//! reports which processes confirmed it. They forward the list to the remaining processes.
+//! Sends an updated list of trusted and revoked keys to every daemon that this host can find, and
+//! reports which daemons confirmed it. Those daemons forward the list to the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ pub struct Spread {
     hosts: BTreeSet<Digest>,
     /// The processes that were found but did not confirm.
     silent: BTreeSet<String>,
-    /// The hosts on which masters run that this command has not found.
+    /// Hosts that may run a master that this command could not reach.
     pub unknown_masters: Vec<Peer>,
 }
 
@@ -46,8 +46,8 @@ impl Spread {
     pub async fn run(authority: &Authority, args: &MasterLocation) -> Result<Spread, CommandError> {
         let credentials = Arc::new(user_credentials(args.keys.clone())?);
         let mut replicas = replicas_of(args);
-        let named = replicas.iter().flatten().chain(&args.address);
-        let mut targets: Vec<Target> = named
+        let configured_addresses = replicas.iter().flatten().chain(&args.address);
+        let mut targets: Vec<Target> = configured_addresses
             .map(|address| (address.clone(), vec![address.clone()]))
             .collect();
         for project in find_master::projects_here()? {
@@ -73,16 +73,17 @@ impl Spread {
         hosts.retain(|host| {
             host.revoked.is_none() && !spread.hosts.contains(&host.key) && has_daemons(host)
         });
-        let confirmed = async {
+        let wait_for_hosts = async {
             while !hosts.iter().all(|host| authority.has_confirmed(host)) {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(CONFIRMATION_TIMEOUT, confirmed).await.ok();
+        timeout(CONFIRMATION_TIMEOUT, wait_for_hosts).await.ok();
         spread.report(authority, &hosts);
-        // A host with the master role may have no project, for example if it runs a standby.
+        // Find the hosts that may run a master that was not reached. Having the master role is not
+        // enough to tell, because the host may have no project, for example if it runs a standby.
         let master_prefix = |host: &JoinedMember| format!("{}/master/", host.peer.site);
-        let may_be_silent = |host: &JoinedMember| {
+        let has_unconfirmed_master = |host: &JoinedMember| {
             spread
                 .silent
                 .iter()
@@ -91,13 +92,13 @@ impl Spread {
         hosts.retain(|host| {
             host.peer.role == Role::Master
                 && authority.has_confirmed(host)
-                && (!has_all_projects || may_be_silent(host))
+                && (!has_all_projects || has_unconfirmed_master(host))
         });
         spread.unknown_masters = hosts.into_iter().map(|host| host.peer).collect();
         Ok(spread)
     }
 
-    /// The masters that were reached, with their projects.
+    /// Returns the project name and address of each master that was reached.
     pub fn masters(&self) -> impl Iterator<Item = (&str, SocketAddr)> {
         let masters = self
             .told
@@ -114,13 +115,13 @@ impl Spread {
         credentials: &Arc<Credentials>,
         args: &MasterLocation,
     ) -> Option<Vec<String>> {
-        let silent = self.silent.clone();
+        let unconfirmed = self.silent.clone();
         let targets = authority
             .invited_addresses()
             .into_iter()
             .map(|address| (address.clone(), vec![address]));
         self.tell_all(targets.collect(), credentials, args).await;
-        self.silent = silent;
+        self.silent = unconfirmed;
         let replicas = self
             .told
             .iter()
@@ -136,15 +137,15 @@ impl Spread {
         args: &MasterLocation,
     ) {
         let ((sender, mut answers), mut tasks) = (mpsc::channel(1), Tasks::new());
-        for (name, texts) in targets {
+        for (name, address_strings) in targets {
             let (sender, credentials) = (sender.clone(), Arc::clone(credentials));
             tasks.spawn("tell", async move {
-                let addresses = resolve(&texts).await;
+                let addresses = resolve(&address_strings).await;
                 for address in &addresses {
-                    if let Ok(Some(told)) =
+                    if let Ok(Some(confirmation)) =
                         timeout(TELL_TIMEOUT, tell(&credentials, *address)).await
                     {
-                        sender.send(Ok((told, *address))).await.ok();
+                        sender.send(Ok((confirmation, *address))).await.ok();
                         return;
                     }
                 }
@@ -172,31 +173,32 @@ impl Spread {
     }
 
     fn report(&self, authority: &Authority, hosts: &[JoinedMember]) {
-        let named = |has: bool| {
+        let hosts_where = |is_confirmed: bool| {
             hosts
                 .iter()
-                .filter(move |host| authority.has_confirmed(host) == has)
+                .filter(move |host| authority.has_confirmed(host) == is_confirmed)
                 .map(|host| format!("the host {}", host.peer))
         };
         let confirmed: Vec<String> = self
             .told
             .keys()
             .map(ToString::to_string)
-            .chain(named(true))
+            .chain(hosts_where(true))
             .collect();
-        // A foreman behind NAT cannot be reached from here, so it sends its own confirmation.
+        // A foreman behind NAT cannot be reached from here, but its host sends a confirmation
+        // itself. Do not report such a foreman as unconfirmed.
         let has_confirmed = |name: &String| {
-            let is_its_host = |host: &&JoinedMember| {
+            let is_foreman_host = |host: &&JoinedMember| {
                 name.starts_with(&format!("{}/foreman/", host.peer.site))
                     && host.peer.role == Role::Foreman
             };
             hosts
                 .iter()
-                .filter(is_its_host)
+                .filter(is_foreman_host)
                 .any(|host| authority.has_confirmed(host))
         };
-        let silent = self.silent.iter().filter(|name| !has_confirmed(name));
-        let silent: Vec<String> = silent.cloned().chain(named(false)).collect();
+        let unconfirmed = self.silent.iter().filter(|name| !has_confirmed(name));
+        let unconfirmed: Vec<String> = unconfirmed.cloned().chain(hosts_where(false)).collect();
         if confirmed.is_empty() {
             notify(&Notice::NoKeyConfirmation)
         } else {
@@ -204,9 +206,9 @@ impl Spread {
                 peers: confirmed.join(", "),
             })
         }
-        if !silent.is_empty() {
+        if !unconfirmed.is_empty() {
             notify(&Notice::KeysUnconfirmed {
-                peers: silent.join(", "),
+                peers: unconfirmed.join(", "),
             });
         }
     }
@@ -237,7 +239,7 @@ async fn registered(replicas: Vec<String>, credentials: &Arc<Credentials>) -> Ve
         else {
             break;
         };
-        for item in items.into_iter().map(|named| named.item) {
+        for item in items.into_iter().map(|entry| entry.item) {
             if let Value::Project(project) = item.value {
                 targets.push((item.owner.to_string(), project.addresses));
             } else if let Value::Foreman(foreman) = item.value {
@@ -251,7 +253,8 @@ async fn registered(replicas: Vec<String>, credentials: &Arc<Credentials>) -> Ve
     targets
 }
 
-/// Tells a master of wire version 8, which takes the list at the beginning of a link and confirms nothing.
+/// Connects to a master and disconnects again. This delivers the list to a master with wire version
+/// 8, which receives it during the handshake and sends no confirmation.
 async fn link_once(address: SocketAddr, args: &MasterLocation) {
     if let Ok(Ok(client)) = timeout(
         LINK_TIMEOUT,
@@ -263,7 +266,7 @@ async fn link_once(address: SocketAddr, args: &MasterLocation) {
     }
 }
 
-/// Returns the master at an address, for the keys of `args`.
+/// Returns a location for the master at `address`, using the same keys as `args`.
 pub fn location_at(address: SocketAddr, args: &MasterLocation) -> MasterLocation {
     MasterLocation {
         address: Some(address.to_string()),

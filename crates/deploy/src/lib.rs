@@ -1,9 +1,9 @@
-//! Sets up the daemons of a federation, and keeps them running.
+//! Installs Muster's daemons (masters, foremen and catalog replicas) and keeps them running.
 //!
 //! - [`services`] runs a daemon under systemd or cron.
 //! - [`cluster`] brings this host's master, foreman and pool to the state that `muster up` asks for.
 //! - [`remote_site`] does the same on another host, over ssh.
-//! - [`tunnel`] connects sites and people that have only ssh.
+//! - [`tunnel`] connects sites and users whose only network access is ssh.
 //! - [`joining`], [`replace_keys`] and [`key_spread`] obtain and distribute keys.
 //!
 //! Operations return the [`step::Step`]s that they have taken. Problems that do not stop an

@@ -2,10 +2,11 @@
 
 use std::sync::OnceLock;
 
-/// Something that does not stop an operation. It displays as a line for standard error.
+/// A progress message or warning that does not stop the operation. `Display` formats it for
+/// standard error.
 #[derive(Debug, thiserror::Error)]
 pub enum Notice {
-    /// A service is about to run this executable for a long time.
+    /// The current executable is about to be installed as a long-running service.
     #[error("muster: installing a service")]
     Installing,
     #[error("muster: your services now keep running after you log out (loginctl enable-linger)")]

@@ -1,5 +1,7 @@
-//! The options of pools and offered data. They are defined here and not with the commands, because
-//! sites store them, and because the agent of `muster site add` parses them at the remote site.
+//! Command-line options for worker pools and for the data that a site makes available to tasks.
+//!
+//! They are defined here rather than with the commands, because sites store them and because
+//! `muster site add` parses them on the remote host.
 
 pub mod counted;
 pub mod offered_data;

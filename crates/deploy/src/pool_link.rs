@@ -1,4 +1,6 @@
-//! Connects a factory's pool to its master through the client library.
+//! Connects `work_queue_factory`, which runs a pool of workers without a foreman, to its master.
+//! The pool uses the connection to learn which workers are connected and which tasks are waiting
+//! (the demand).
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -11,7 +13,7 @@ use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
 
-/// A client that connects on demand, and again after an error.
+/// A client that connects on first use, and reconnects after an error.
 #[derive(Debug, Default)]
 pub struct ClientLink(Option<Client>);
 
@@ -19,7 +21,7 @@ impl ParentLink for ClientLink {
     async fn ask(
         &mut self,
         parent: &PoolParent,
-        room: u32,
+        spare_capacity: u32,
         pools: Pools,
     ) -> Result<SiteAnswer, CommandError> {
         let client = match self.0.take() {
@@ -31,8 +33,8 @@ impl ParentLink for ClientLink {
         // counts as waiting.
         let mut children = client.status().await?.links;
         children.retain(|link| link.is_below);
-        // A master of an earlier release does not report its demand.
-        let demand = client.demand(room).await?.unwrap_or_default();
+        // Assume no demand if the master is too old to report it.
+        let demand = client.demand(spare_capacity).await?.unwrap_or_default();
         self.0 = Some(client);
         Ok(SiteAnswer {
             demand,

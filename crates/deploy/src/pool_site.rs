@@ -1,4 +1,5 @@
-//! Lets commands on a foreman's host test, change and remove the site's pools.
+//! Lets commands on a foreman's host test, change and remove the site's pools (the batch jobs or
+//! ssh hosts on which the foreman starts workers).
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -20,7 +21,7 @@ use crate::defaults::FOREMAN_PORT;
 use crate::notice::{Notice, notify};
 use crate::waiting::Waiting;
 
-/// The foreman of a site, and the directory of its pools.
+/// A site whose foreman keeps its state on this host.
 pub struct Site {
     pub name: String,
     /// The foreman's state directory.
@@ -28,7 +29,7 @@ pub struct Site {
 }
 
 impl Site {
-    /// The site whose foreman has the default state directory.
+    /// Returns the site with this name, using the default state directory.
     pub fn named(name: &str) -> Result<Site, CommandError> {
         Ok(Site {
             name: name.to_owned(),
@@ -46,7 +47,7 @@ impl Site {
         DirLock::acquire(&self.pools()).ok()
     }
 
-    /// Returns what is needed to submit and cancel jobs without the foreman.
+    /// Returns the settings that a command needs to submit and cancel jobs without the foreman.
     pub fn parent(&self) -> Result<PoolParent, CommandError> {
         Ok(PoolParent {
             pools: self.pools(),
@@ -59,7 +60,8 @@ impl Site {
     }
 }
 
-/// Fails if the batch system, or every host, would refuse the jobs of a pool.
+/// Submits a dry-run job for the pool. Fails if the batch system or all hosts reject it, and warns
+/// if only some hosts do.
 pub fn check_with_batch_system(
     site: &Site,
     dir: &PoolDir,
@@ -68,7 +70,7 @@ pub fn check_with_batch_system(
     let answers = dry_run_job(site, dir, definition)?;
     let refusals: Vec<String> = answers
         .iter()
-        .filter(|ran| ran.code != Some(0))
+        .filter(|output| output.code != Some(0))
         .map(describe)
         .collect();
     if !answers.is_empty() && refusals.len() == answers.len() {
@@ -110,7 +112,7 @@ pub fn dry_run_job(
     answers.collect()
 }
 
-/// Warns if workers on other hosts will be told an address that leads to their own host.
+/// Warns if workers on other hosts would be given a loopback address for the foreman.
 pub fn note_loopback(site: &Site, definition: &Definition) -> Result<(), CommandError> {
     let parent = site.parent()?.parent_for(definition);
     let is_loopback = parent
@@ -139,7 +141,8 @@ pub fn remove_pools(site: &Site, pools: &[PoolDir]) -> Result<Vec<String>, Comma
     Ok(names)
 }
 
-/// Waits until a pool that is marked as removed is gone. Without a foreman, cancels its jobs itself.
+/// Waits until a pool that is marked for removal is gone. If the foreman is not running, this
+/// function cancels the pool's jobs itself.
 pub fn wait_for_removal(site: &Site, dir: &PoolDir) -> Result<(), CommandError> {
     let _waiting =
         Waiting::for_event("the pool's jobs to end; the foreman continues if you interrupt this");

@@ -12,14 +12,14 @@ use muster_store::publish::write_file;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Replaces a file atomically with `value` as JSON, with mode 600.
+/// Atomically replaces a file with `value` serialised as JSON. The file gets mode 600.
 pub fn write(path: &Path, value: &impl Serialize) -> Result<(), FileError> {
     let text = serde_json::to_string_pretty(value).map_err(io::Error::from);
     text.and_then(|text| write_text(path, &(text + "\n")))
         .map_err(|source| FileError::new(path, source))
 }
 
-/// Replaces a file atomically with `text`, with mode 600.
+/// Atomically replaces a file with `text`. The file gets mode 600.
 pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
     path.parent().map(dirs::create_private).transpose()?;
     write_file(path, Durability::Synced, |file| {
@@ -32,7 +32,7 @@ pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, FileError> {
     match fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read
+        result => result
             .map(Some)
             .map_err(|source| FileError::new(path, source)),
     }

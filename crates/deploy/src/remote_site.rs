@@ -1,4 +1,5 @@
-//! Sets up and removes sites over ssh.
+//! Sets up and removes sites over ssh. The local command opens a session with an agent, which is a
+//! `muster` process that it starts on the site's login node.
 //!
 //! ```text
 //! muster site add ──session──> ssh ──> agent ──(login shell, right login node)──> cluster
@@ -38,20 +39,19 @@ use crate::{private_file, tunnel};
 pub enum HelperCommand {
     Agent(agent::AgentArgs),
     Tunnel(tunnel::keeper::TunnelArgs),
-    /// Open the connections of a person's tunnel
+    /// Relay the connections of a user's ssh tunnel
     Relay,
     /// Open the tunnel of a person who has joined with --ssh
     Login {
         keys: PathBuf,
     },
-    /// Print the release, as `muster site add` compares it
+    /// Print the release identifier that `muster site add` compares
     Release,
     /// Print the variables, umask and limits of this process
     Environment,
 }
 
 impl HelperCommand {
-    /// Runs the command.
     pub fn run(&self) -> Result<ExitCode, CommandError> {
         match self {
             HelperCommand::Agent(args) => agent::run(args),
@@ -72,7 +72,8 @@ impl HelperCommand {
     }
 }
 
-/// What the first host remembers of a `muster site add`. The site remembers its pool and data.
+/// The options of `muster site add` that are saved on the host where it ran. Pool and data options
+/// are saved at the site instead.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SiteRecord {
@@ -82,12 +83,14 @@ pub struct SiteRecord {
     pub addresses: Vec<String>,
     /// The project for which the site was added.
     pub project: Option<String>,
-    /// Whether `muster up` could not log in. It does not try again until `site add` has succeeded.
+    /// Set when the site rejected a login by `muster up`. No automatic login is tried again until
+    /// `site add` has succeeded.
     pub needs_login: bool,
 }
 
 impl SiteRecord {
-    /// Reads the record of a site. It is empty if an earlier release has added the site.
+    /// Reads a site's record. Returns an empty record for a site that was added by an earlier
+    /// release.
     pub fn read(site: &str) -> Result<SiteRecord, CommandError> {
         Ok(private_file::read(&SiteRecord::path(site)?)?.unwrap_or_default())
     }
@@ -123,10 +126,10 @@ impl SiteRecord {
 /// A site cannot be added or removed.
 #[derive(Debug, thiserror::Error)]
 pub enum SiteError {
-    /// The command line lacks something.
+    /// An option is missing or invalid.
     #[error("{0}")]
     Usage(String),
-    /// A step has failed or would do harm. The text says what to do.
+    /// A step failed, or was refused as unsafe. The message tells the user what to do.
     #[error("{0}")]
     Failed(String),
     #[error("{0}")]
@@ -140,17 +143,17 @@ pub enum SiteError {
 }
 
 impl SiteError {
-    /// Describes a failure of `ssh` by its messages.
-    fn of_ssh(host: &str, messages: &str) -> SiteError {
-        let (failure, reason) = ssh::SshFailure::of(messages);
-        let text = format!(
+    /// Builds an error from the standard error of a failed `ssh`.
+    fn of_ssh(host: &str, stderr: &str) -> SiteError {
+        let (failure, reason) = ssh::SshFailure::of(stderr);
+        let message = format!(
             "ssh to {host} has failed: {}",
             escape_control(reason.trim().trim_end_matches('.'))
         );
         if failure == ssh::SshFailure::Login {
-            SiteError::LoginRejected(text)
+            SiteError::LoginRejected(message)
         } else {
-            SiteError::Failed(text)
+            SiteError::Failed(message)
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Replaces the first host of a federation.
+//! Recovers from the loss of a federation's first host, the one that holds the signing key, by
+//! moving its duties to a new host.
 //!
 //! `muster key backup` saves a [`Deployment`] with the key, and `muster key restore` writes its site
 //! records. The first `muster up` of each project then finishes the replacement.
@@ -27,36 +28,38 @@ use crate::services::Manager;
 use crate::step::Step;
 use crate::{private_file, services, tunnel};
 
-/// What a new first host needs besides the key.
+/// The information, besides the signing key, that a replacement host needs.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Deployment {
     pub sites: BTreeMap<String, SiteRecord>,
     /// The sites that have a tunnel.
     tunnels: BTreeSet<String>,
-    /// The addresses of the other replicas, if they have a majority without this host.
+    /// The addresses of the other catalog replicas. Empty unless they form a majority without this
+    /// host.
     replicas: Vec<String>,
     own_replica: Option<Peer>,
-    /// The projects whose masters are services. A restore keeps only unfinished replacements.
+    /// The projects whose masters run as services. After a restore, only the projects that still
+    /// have to be moved to this host.
     projects: Vec<String>,
 }
 
 impl Deployment {
-    /// Describes the federation of this account.
+    /// Collects this account's current deployment for a backup.
     pub fn current() -> Result<Deployment, CommandError> {
         let (sites, catalog_dir) = (SiteRecord::all()?, Daemon::catalog()?.state_dir);
         let own_replica = if catalog_dir.exists() {
-            Credentials::load(&catalog_dir)?.map(|own| own.peer().clone())
+            Credentials::load(&catalog_dir)?.map(|local| local.peer().clone())
         } else {
             None
         };
-        let all =
+        let all_replicas =
             Replicas::read(&catalog_location()).inspect_err(|_| notify(&Notice::CatalogNotSaved));
-        let (own, others): (Vec<_>, Vec<_>) = all
+        let (local, others): (Vec<_>, Vec<_>) = all_replicas
             .iter()
             .flat_map(Replicas::voters)
             .partition(|(member, _)| Some(&member.peer) == own_replica.as_ref());
-        let replicas = if others.len() > own.len() {
+        let replicas = if others.len() > local.len() {
             others
                 .iter()
                 .flat_map(|(member, _)| member.addresses.clone())
@@ -77,7 +80,7 @@ impl Deployment {
         })
     }
 
-    /// Writes the records that this account lacks. It starts nothing.
+    /// Writes any missing site records and tunnel definitions, without starting anything.
     pub fn restore(mut self) -> Result<(), CommandError> {
         for (site, record) in &self.sites {
             let (path, host) = (
@@ -121,7 +124,8 @@ impl Deployment {
     }
 }
 
-/// Takes the place of the lost host, if this is the first `muster up` of a project after a restore.
+/// Takes over the lost host's catalog replica and project. Does nothing unless this is the
+/// project's first `muster up` after a restore.
 pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError> {
     let pending = private_file::read::<Deployment>(&pending_file()?)?;
     let Some(mut pending) =
@@ -130,13 +134,13 @@ pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError
         return Ok(Vec::new());
     };
     let mut steps = Vec::new();
-    if let Some(lost) = pending.own_replica.take() {
+    if let Some(lost_replica) = pending.own_replica.take() {
         let replicas = Replicas::read(&catalog_location())?;
         if replicas
             .voters()
-            .any(|(member, answers)| member.peer == lost && !answers)
+            .any(|(member, is_responding)| member.peer == lost_replica && !is_responding)
         {
-            replicas.remove_where(|peer| *peer == lost, &catalog_location())?;
+            replicas.remove_where(|peer| *peer == lost_replica, &catalog_location())?;
         }
         steps = start_catalog(manager)?;
     }
@@ -146,8 +150,8 @@ pub fn finish(manager: Manager, project: &str) -> Result<Vec<Step>, CommandError
     Ok(steps)
 }
 
-/// Copies the project from the standby that has taken over, or else takes over with a restored
-/// backup. Afterwards the master can start without an option.
+/// Copies the project from the standby that has taken over, or else takes over from a restored
+/// backup. Afterwards the master can start without `--standby` or `--take-over`.
 fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     let (master, location) = (
         Daemon::master(project)?.on_this_host()?,
@@ -180,8 +184,8 @@ fn adopt_project(manager: Manager, project: &str) -> Result<(), CommandError> {
     Daemon::master(project)?.uninstall()
 }
 
-/// Removes the lost host from the allowed standbys. A backup allows the host that wrote it, which
-/// `net check` would then report as a missing standby.
+/// Removes the lost host from the allowed standbys. A backup lists the host that wrote it as an
+/// allowed standby, so `muster net check` would report that host as missing.
 fn deny_lost_host(master: &MasterLocation) -> Result<(), CommandError> {
     let members = Authority::open_or_create(&dirs::keys()?)?.members()?;
     if let (_, Reply::StandbyHosts(keys)) =

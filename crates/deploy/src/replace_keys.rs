@@ -11,7 +11,7 @@ use muster_transport::keys::JoinedHost;
 
 use crate::notice::{Notice, notify};
 
-/// The directory has an authority that is in use.
+/// The key directory holds a federation's signing key that daemons on this host have used.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this host has keys of its own in {}, and processes that use them. Add --replace to move the \
@@ -30,10 +30,12 @@ impl Diagnostic for HasKeys {
     }
 }
 
-/// Checks that the keys in `dir` may be replaced. An authority that no process has used is of no value.
-pub fn check_replaceable(dir: &Path, is_wanted: bool) -> Result<(), CommandError> {
+/// Checks that the keys in `dir` may be replaced. A signing key that daemons have used is replaced
+/// only if `force` (the option `--replace`) is set.
+pub fn check_replaceable(dir: &Path, force: bool) -> Result<(), CommandError> {
     if !dir.join("authority.key").exists() {
-        // A host that has joined may be invited again.
+        // Keys from an earlier invitation may always be replaced, so only check that they are
+        // readable.
         JoinedHost::open(dir)?;
         return Ok(());
     }
@@ -41,39 +43,39 @@ pub fn check_replaceable(dir: &Path, is_wanted: bool) -> Result<(), CommandError
     let is_used = ["masters", "foremen", "workers", "catalog", "catalogs"]
         .iter()
         .any(|name| state.join(name).exists());
-    if is_used && !is_wanted {
+    if is_used && !force {
         return Err(HasKeys(dir.to_owned()).into());
     }
     Ok(())
 }
 
-/// Renames the directory of this host's keys.
+/// Moves the key directory aside by adding a timestamp to its name.
 pub fn set_aside(dir: &Path) -> Result<(), CommandError> {
-    let aside = dir.with_extension(format!("until-{}", wall_ms() / 1_000));
-    fs::rename(dir, &aside).map_err(|source| FileError::new(dir, source))?;
+    let backup_dir = dir.with_extension(format!("until-{}", wall_ms() / 1_000));
+    fs::rename(dir, &backup_dir).map_err(|source| FileError::new(dir, source))?;
     notify(&Notice::KeysSetAside {
-        dir: aside.display().to_string(),
+        dir: backup_dir.display().to_string(),
     });
     Ok(())
 }
 
-/// Moves the keys of a host that has joined into a directory below `dir`, which its running workers
-/// hide from tasks.
+/// Moves the keys into a subdirectory of `dir`. They stay inside `dir` because running workers
+/// already hide that directory from tasks.
 pub fn set_aside_within(dir: &Path) -> Result<(), CommandError> {
-    let all_former = dir.join("replaced");
-    let aside = all_former.join(wall_ms().to_string());
-    let moved = dirs::create_private(&aside).and_then(|()| {
+    let backups_dir = dir.join("replaced");
+    let backup_dir = backups_dir.join(wall_ms().to_string());
+    let result = dirs::create_private(&backup_dir).and_then(|()| {
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
-            if entry.path() != all_former {
-                fs::rename(entry.path(), aside.join(entry.file_name()))?;
+            if entry.path() != backups_dir {
+                fs::rename(entry.path(), backup_dir.join(entry.file_name()))?;
             }
         }
         Ok(())
     });
-    moved.map_err(|source| FileError::new(dir, source))?;
+    result.map_err(|source| FileError::new(dir, source))?;
     notify(&Notice::KeysSetAside {
-        dir: aside.display().to_string(),
+        dir: backup_dir.display().to_string(),
     });
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Services: daemons that outlive the command and the login which started them.
+//! Runs daemons as services, which keep running after the user has logged out.
 //!
 //! Each service is defined by a file in the state directory. It is started by a systemd user unit
 //! or by the user's crontab. Cron starts it at boot, and tries again every few minutes in case it
@@ -26,13 +26,13 @@ use crate::waiting::Waiting;
 /// The service manager that keeps services running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manager {
-    /// The user's systemd, which outlives a logout.
+    /// A systemd user instance that keeps running after logout.
     Systemd,
-    /// The user's systemd, on a host that ends it at logout.
+    /// A systemd user instance that stops at logout.
     SystemdUntilLogout,
     /// The user's crontab.
     Cron,
-    /// Nothing. A service outlives a logout, but is not started again.
+    /// No manager. A service survives logout, but is not restarted if it exits.
     None,
 }
 
@@ -55,8 +55,9 @@ impl Manager {
         }
     }
 
-    /// Returns the manager for the services of `muster up`. Units that end at logout are of no use,
-    /// and the node of a batch job must not start daemons after the job.
+    /// Returns the manager that `muster up` uses. Unlike `find`, it skips a systemd that stops at
+    /// logout. Inside a batch job it uses no manager, because the node must not restart daemons
+    /// after the job has ended.
     pub fn lasting() -> Manager {
         if muster_node::host::is_in_batch_job() {
             return Manager::None;
@@ -67,7 +68,7 @@ impl Manager {
         }
     }
 
-    /// Stores a service and starts it.
+    /// Saves a service's definition and starts the service.
     pub fn install(self, definition: &ServiceDefinition) -> Result<Launch, CommandError> {
         notify(&Notice::Installing);
         definition.save()?;
@@ -78,19 +79,19 @@ impl Manager {
         Launch::detached(definition)
     }
 
-    /// Saves and starts `definition` in place of the `earlier` service, whose process is stopped.
+    /// Stops the `previous` service, and saves and starts `definition` in its place.
     pub fn replace(
         self,
-        earlier: &ServiceDefinition,
+        previous: &ServiceDefinition,
         definition: &ServiceDefinition,
     ) -> Result<Launch, CommandError> {
         // Save first, because cron or systemd may start the service at any moment.
         definition.save()?;
-        end_process(earlier)?;
+        end_process(previous)?;
         self.install(definition)
     }
 
-    /// Lets a service start at each boot, and whenever it has ended.
+    /// Configures a service to start at boot and to restart when it exits.
     pub fn enable(self, definition: &ServiceDefinition) -> Result<(), CommandError> {
         match self {
             Manager::Systemd | Manager::SystemdUntilLogout => systemd::enable(definition),
@@ -100,36 +101,36 @@ impl Manager {
     }
 }
 
-/// Makes a service run as `wanted`, and returns its address once it is ready. Rolls the change back
-/// if the service does not become ready.
-pub fn converge(manager: Manager, wanted: &ServiceDefinition) -> Result<String, CommandError> {
+/// Installs or restarts a service so that it matches `desired`, and returns its address once it is
+/// ready. Rolls the change back if the service does not become ready.
+pub fn converge(manager: Manager, desired: &ServiceDefinition) -> Result<String, CommandError> {
     let _waiting = Waiting::for_event(&format!(
         "{} to start; its log is {}",
-        wanted.name(),
-        wanted.log().display()
+        desired.name(),
+        desired.log().display()
     ));
-    let earlier = find_here(wanted.name())?;
-    let launch = match &earlier {
-        Some(earlier) if earlier.runs_as(wanted) => {
-            manager.enable(earlier)?;
-            return Launch::earlier(earlier).wait_until_ready();
+    let previous = find_here(desired.name())?;
+    let launch = match &previous {
+        Some(previous) if previous.runs_as(desired) => {
+            manager.enable(previous)?;
+            return Launch::earlier(previous).wait_until_ready();
         }
-        Some(earlier) => manager.replace(earlier, wanted),
-        None => manager.install(wanted),
+        Some(previous) => manager.replace(previous, desired),
+        None => manager.install(desired),
     };
     let ready = launch.and_then(|mut launch| launch.wait_until_ready());
     if ready.is_err() {
-        let undone = match &earlier {
-            Some(earlier) => (manager.replace(wanted, earlier))
+        let rollback = match &previous {
+            Some(previous) => (manager.replace(desired, previous))
                 .and_then(|mut restored| restored.wait_until_ready())
                 .map(|_| {
                     notify(&Notice::ServiceRestored {
-                        service: earlier.name().to_owned(),
+                        service: previous.name().to_owned(),
                     })
                 }),
-            None => remove(wanted),
+            None => remove(desired),
         };
-        if let Err(error) = undone {
+        if let Err(error) = rollback {
             notify(&Notice::ServiceNotRestored {
                 error: error.to_string(),
             });
@@ -138,17 +139,17 @@ pub fn converge(manager: Manager, wanted: &ServiceDefinition) -> Result<String, 
     ready
 }
 
-/// Returns the name of the service of a project's master.
+/// Returns the service name for a project's master.
 pub fn master_name(project: &str) -> String {
     format!("{MASTER_PREFIX}{project}")
 }
 
-/// Returns the name of the service of a site's foreman.
+/// Returns the service name for a site's foreman.
 pub fn foreman_name(site: &str) -> String {
     format!("muster-foreman-{site}")
 }
 
-/// Returns the projects whose masters are services, in the order of their names.
+/// Returns the projects whose masters are installed as services, sorted by name.
 pub fn projects() -> Result<Vec<String>, CommandError> {
     let project = |service: &ServiceDefinition| {
         Some(
@@ -168,14 +169,14 @@ pub fn projects() -> Result<Vec<String>, CommandError> {
 
 /// Returns the service of this name, if there is one. Fails if it belongs to another host.
 pub fn find_here(name: &str) -> Result<Option<ServiceDefinition>, CommandError> {
-    let Ok(known) = definition::open(name, None) else {
+    let Ok(service) = definition::open(name, None) else {
         return Ok(None);
     };
-    if let ServiceLocation::Elsewhere(host) = known.whereabouts()? {
+    if let ServiceLocation::Elsewhere(host) = service.whereabouts()? {
         let name = name.to_owned();
         return Err(OtherHost { name, host }.into());
     }
-    Ok(Some(known))
+    Ok(Some(service))
 }
 
 /// Stops a service, and removes its files.
@@ -200,7 +201,7 @@ pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
         };
         send(Signal::TERM);
         if !definition.wait_for_end(pid)? {
-            // Killing a daemon loses no data.
+            // SIGKILL is safe, because daemons lose no data in a crash.
             send(Signal::KILL);
             definition.wait_for_end(pid)?;
         }
@@ -208,19 +209,19 @@ pub fn end_process(definition: &ServiceDefinition) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Runs a command that has to succeed.
+/// Runs a command, and fails unless it exits with status 0.
 fn succeed(mut command: Command) -> Result<(), CommandError> {
     let status = command.status();
     check(status, &command)
 }
 
 fn check(status: io::Result<ExitStatus>, command: &Command) -> Result<(), CommandError> {
-    let failed = match status {
+    let failure = match status {
         Ok(status) if status.success() => return Ok(()),
         Ok(status) => io::Error::other(format!("{} failed: {status}", program_of(command))),
         Err(error) => io::Error::new(error.kind(), format!("{}: {error}", program_of(command))),
     };
-    Err(DaemonError::System(failed).into())
+    Err(DaemonError::System(failure).into())
 }
 
 fn program_of(command: &Command) -> String {
@@ -228,5 +229,6 @@ fn program_of(command: &Command) -> String {
 }
 
 const MASTER_PREFIX: &str = "muster-master-";
-/// Precedes the owner in the name of a service whose usual name was taken. No project name has it.
+/// Separates a service's name from the owner suffix that is added when the default name is taken.
+/// Project names cannot contain this character.
 pub const OWNER_SEPARATOR: char = ':';

@@ -1,4 +1,5 @@
-//! The steps that setting up or removing a site has taken. An agent returns them over ssh.
+//! Records of what was done while setting up or removing a site, for commands to print. They are
+//! serialisable because a remote site returns them over ssh.
 
 use muster_proto::Peer;
 use serde::{Deserialize, Serialize};
@@ -16,10 +17,10 @@ pub enum Step {
         hours: u32,
         rules: String,
     },
-    /// The foreman offers the data of these options.
+    /// The foreman makes data available to tasks. Holds its arguments, such as `--data=NAME=DIR`.
     DataOffered(Vec<String>),
     DataWithdrawn(Vec<String>),
-    /// The main pool is stored. `before` is its earlier description, if that differs.
+    /// The site's worker pool was saved. `before` is its previous description, if that has changed.
     Pool {
         change: PoolChangeKind,
         description: String,
@@ -42,14 +43,15 @@ pub enum Step {
         site: String,
         problem: SiteProblem,
     },
-    /// The account of this site's standby has an owner's rights in the project.
+    /// The account that runs this site's standby master was given the same rights as the project's
+    /// owner.
     DeputyAdded {
         site: String,
     },
     PoolRemoved(String),
     ServiceRemoved(String),
     ReplicaRemoved,
-    /// The data of a removed site stays on its disk.
+    /// The data that a removed site offered was left on its disk.
     DataLeft(Vec<String>),
     StateLeft {
         dir: String,
@@ -70,22 +72,22 @@ pub enum ServiceChange {
     Started,
     Restarted,
     WasRunning,
-    /// The service belongs to this other login node.
+    /// The service was left alone, because it runs on the named login node.
     LeftOn(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PoolChangeKind {
-    /// A new pool. An earlier pool is removed with its jobs.
+    /// A new pool was created. Any previous pool was removed together with its jobs.
     New,
     Same,
-    /// Only the numbers of jobs have changed.
+    /// Only limits, such as the number of workers, have changed.
     Limits,
-    /// The jobs have changed, so pending jobs are resubmitted.
+    /// The batch job settings have changed, so pending jobs are resubmitted.
     Jobs,
 }
 
-/// Why a recorded site does not run tasks.
+/// Why a previously added site is not running tasks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SiteProblem {
     /// `muster down` has stopped the site.

@@ -1,4 +1,5 @@
-//! Chooses how a worker keeps tasks away from keys and from Muster's state (P8).
+//! Configures how a worker stops tasks from reading Muster's keys and state directories (guarantee
+//! P8), using a mount namespace or Landlock.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -49,7 +50,7 @@ enum HideKeys {
     Never,
 }
 
-/// The kernel does not offer what was asked for.
+/// The kernel does not support the requested protection mechanism.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "this worker cannot start: {option} needs {means}, which this kernel does not offer to you"
@@ -66,7 +67,8 @@ impl Diagnostic for Unavailable {
 }
 
 impl ProtectionArgs {
-    /// Returns the limits of a worker's tasks. `identity` is the file of its certificate, if it was given one.
+    /// Returns the file access restrictions for a worker's tasks. `identity` is the worker's
+    /// certificate file, if one was given.
     ///
     /// # Errors
     /// Fails if the kernel lacks the requested mechanism.
@@ -92,7 +94,7 @@ impl ProtectionArgs {
             identity.map(Path::to_owned),
             ssh_pools_dir(),
             dirs::named_scratch().map(|base| dirs::own_below(&base)),
-            // The workers of other jobs on this node.
+            // Also hide the state of the workers that other batch jobs run on this node.
             worker
                 .state_dir
                 .ancestors()
@@ -104,7 +106,7 @@ impl ProtectionArgs {
             .flat_map(|dir| with_former_keys(dir))
             .chain(state.into_iter().flatten())
             .chain(self.hide.iter().flat_map(|path| with_former_keys(path)));
-        let texts = |paths: &[PathBuf]| paths.iter().map(Into::into).collect();
+        let convert_paths = |paths: &[PathBuf]| paths.iter().map(Into::into).collect();
         let access = FileAccess {
             protection: self.choose()?,
             hidden: hidden
@@ -112,8 +114,8 @@ impl ProtectionArgs {
                 .map(Into::into)
                 .collect(),
             state_links: links_dir().map(Into::into),
-            readable: texts(&self.allow_read),
-            writable: texts(&self.allow_write),
+            readable: convert_paths(&self.allow_read),
+            writable: convert_paths(&self.allow_write),
         };
         let host = joined::host(Some(&worker.keys_dir));
         let own_person =
@@ -124,14 +126,14 @@ impl ProtectionArgs {
         })
     }
 
-    /// Returns the options that give a worker the same limits.
+    /// Converts these options back into command-line arguments for a worker.
     pub fn to_options(&self) -> Vec<String> {
-        let means = self
+        let mechanism = self
             .hide_keys
             .to_possible_value()
             .filter(|_| self.hide_keys != HideKeys::Auto);
         let mut options =
-            Vec::from_iter(means.map(|choice| format!("--hide-keys={}", choice.get_name())));
+            Vec::from_iter(mechanism.map(|choice| format!("--hide-keys={}", choice.get_name())));
         let hidden = self
             .hide
             .iter()
@@ -149,17 +151,17 @@ impl ProtectionArgs {
     }
 
     fn choose(&self) -> Result<Protection, Unavailable> {
-        let required = |protection, option, means| {
+        let require = |protection, option, mechanism| {
             is_available(protection)
                 .then_some(protection)
-                .ok_or(Unavailable { option, means })
+                .ok_or(Unavailable { option, means: mechanism })
         };
         match self.hide_keys {
-            _ if self.confine => required(Protection::Confined, "--confine", "Landlock"),
+            _ if self.confine => require(Protection::Confined, "--confine", "Landlock"),
             HideKeys::Namespace => {
-                required(Protection::Namespace, "--hide-keys", "mount namespaces")
+                require(Protection::Namespace, "--hide-keys", "mount namespaces")
             }
-            HideKeys::Landlock => required(Protection::Landlock, "--hide-keys", "Landlock"),
+            HideKeys::Landlock => require(Protection::Landlock, "--hide-keys", "Landlock"),
             HideKeys::Never => Ok(Protection::None),
             HideKeys::Auto => Ok([Protection::Namespace, Protection::Landlock]
                 .into_iter()
@@ -206,7 +208,8 @@ pub fn register_hidden(path: &Path) {
     if dirs::create_private(&links).is_err() {
         return;
     }
-    // Hosts may share a home directory, and do not see each other's disks.
+    // Prefix links with the host name, and prune only this host's dangling links. Hosts may share a
+    // home directory but cannot see each other's local disks.
     let host = format!("{}-", muster_node::daemon::host_name());
     for link in fs::read_dir(&links).into_iter().flatten().flatten() {
         if link
@@ -222,18 +225,20 @@ pub fn register_hidden(path: &Path) {
     symlink(&dir, links.join(format!("{host}{}", &hash[..16]))).ok();
 }
 
-/// Returns the directory in which the workers of ssh pools have their keys. Hosts may share it.
+/// Returns the directory in which workers started over ssh keep their keys. Several hosts may share
+/// it.
 fn ssh_pools_dir() -> Option<PathBuf> {
-    let named = |name| {
+    let env_path = |name| {
         std::env::var_os(name)
             .filter(|path| !path.is_empty())
             .map(PathBuf::from)
     };
-    let cache = named("XDG_CACHE_HOME").or_else(|| Some(named("HOME")?.join(".cache")));
+    let cache = env_path("XDG_CACHE_HOME").or_else(|| Some(env_path("HOME")?.join(".cache")));
     Some(cache?.join("muster/pools"))
 }
 
-/// Returns the directory below `base` that holds the workers of this user's jobs on this host.
+/// Returns the directory under `base` in which this user's batch job workers on this host keep
+/// their state.
 pub fn jobs_below(base: &Path) -> PathBuf {
     dirs::own_below(base).with_extension(format!("jobs-{}", muster_node::daemon::host_name()))
 }

@@ -1,14 +1,17 @@
-//! Tunnels that carry connections to masters and replicas over an ssh session.
+//! Tunnels that carry connections to masters and catalog replicas over ssh, for a site or a person
+//! without direct network access. The first host is the one on which `muster site add` ran; the
+//! agent and the relay are the processes at the remote end of the ssh session.
 //!
 //! ```text
 //! site:    foreman ──> entrance, in the agent ══ ssh ══> resolver, on the first host ──> daemon
 //! person:  command ──> entrance and resolver  ══ ssh ══> relay, without keys ──────────> daemon
 //! ```
 //!
-//! A process asks the `entrance` for a project or the catalog by name. The `resolver` always runs on
-//! the host that started `ssh`, and connects only to daemons of the federation. `mux` carries the
-//! connections over standard input and output. The `keeper` is the service that reconnects. This
-//! file starts, stops and describes such services.
+//! A process connects to the `entrance`, a loopback port, and asks for a project or the catalog by
+//! name. The `resolver` looks up the address. It always runs on the host that started `ssh`, and
+//! connects only to the federation's daemons. `mux` carries the connections over standard input and
+//! output. The `keeper` is the service that runs `ssh` and reconnects it. This file starts and
+//! stops keepers, and reports their state.
 
 mod entrance;
 pub(crate) mod far_end;
@@ -35,12 +38,12 @@ use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::reason::NoteKind;
 
-/// Returns the service of the tunnel to a site, if there is one.
+/// Returns the installed tunnel service for a site, if there is one.
 pub fn find(site: &str) -> Option<ServiceDefinition> {
     definition::open(&format!("{SITE_PREFIX}{site}"), None).ok()
 }
 
-/// Returns the service that keeps a tunnel to a site.
+/// Builds the definition of a site's tunnel service.
 pub fn to_site(
     site: &str,
     host: &str,
@@ -56,40 +59,41 @@ pub fn to_site(
 
 /// Opens a tunnel to a host at which the user has just logged in. A new tunnel that cannot be opened
 /// is removed again.
-pub fn open(manager: Manager, wanted: &ServiceDefinition) -> Result<Step, CommandError> {
-    let earlier = services::find_here(wanted.name())?;
-    if earlier
+pub fn open(manager: Manager, desired: &ServiceDefinition) -> Result<Step, CommandError> {
+    let existing = services::find_here(desired.name())?;
+    if existing
         .as_ref()
-        .is_some_and(|earlier| earlier.runs_as(wanted) && TunnelState::of(earlier).is_open)
+        .is_some_and(|existing| existing.runs_as(desired) && TunnelState::of(existing).is_open)
     {
-        // The keeper takes the ssh agent for its next login from this file.
-        wanted.save()?;
+        // Save the definition even though nothing restarts, because the keeper reads the ssh
+        // agent's socket from it at the next login.
+        desired.save()?;
     } else {
         restart(
             manager,
-            wanted,
+            desired,
             &TunnelState {
                 is_being_set_up: true,
                 ..TunnelState::default()
             },
         )?;
     }
-    let opened = wait_until_open(wanted);
-    if opened.is_err() && earlier.is_none() {
-        remove(wanted)?;
+    let result = wait_until_open(desired);
+    if result.is_err() && existing.is_none() {
+        remove(desired)?;
     }
-    Ok(opened?)
+    Ok(result?)
 }
 
-/// Opens an existing tunnel again, through `host`, at which the user has just logged in.
+/// Reopens an existing tunnel through `host`, where the user has just logged in.
 pub fn reopen(service: &ServiceDefinition, host: &str) -> Result<Step, CommandError> {
-    let mut words = service.words().to_vec();
-    if let Some(word) = words.get_mut(HOST_ARGUMENT) {
-        host.clone_into(word);
+    let mut arguments = service.words().to_vec();
+    if let Some(argument) = arguments.get_mut(HOST_ARGUMENT) {
+        host.clone_into(argument);
     }
     open(
         Manager::lasting(),
-        &service.with_command(&words)?.with_current_login(),
+        &service.with_command(&arguments)?.with_current_login(),
     )
 }
 
@@ -105,15 +109,15 @@ pub fn start_all(manager: Manager) -> Result<(), CommandError> {
         if matches!(service.whereabouts()?, ServiceLocation::Elsewhere(_)) {
             continue;
         }
-        let (wanted, state) = (
+        let (desired, state) = (
             service.with_command(service.words())?.with_current_login(),
             TunnelState::of(&service),
         );
-        if state.is_open && service.runs_as(&wanted) {
-            wanted.save()?;
-            manager.enable(&wanted)?;
+        if state.is_open && service.runs_as(&desired) {
+            desired.save()?;
+            manager.enable(&desired)?;
         } else {
-            restart(manager, &wanted, &state.for_restart())?;
+            restart(manager, &desired, &state.for_restart())?;
         }
     }
     Ok(())
@@ -122,10 +126,10 @@ pub fn start_all(manager: Manager) -> Result<(), CommandError> {
 /// Waits for the result of a tunnel's current attempt to connect.
 pub(crate) fn wait_until_open(service: &ServiceDefinition) -> Result<Step, SiteError> {
     let host = host_of(service).to_owned();
-    let settled =
+    let finished_attempt =
         || Some(TunnelState::of(service)).filter(|state| state.is_open || state.reason.is_some());
     let state =
-        wait_for(&format!("the ssh tunnel to {host}"), OPEN_TIMEOUT, settled).unwrap_or_default();
+        wait_for(&format!("the ssh tunnel to {host}"), OPEN_TIMEOUT, finished_attempt).unwrap_or_default();
     if state.is_open {
         return Ok(Step::TunnelOpen { host });
     }
@@ -135,7 +139,7 @@ pub(crate) fn wait_until_open(service: &ServiceDefinition) -> Result<Step, SiteE
     )))
 }
 
-/// Returns a note for each of this account's tunnels to sites that is down.
+/// Returns a status note for each site tunnel that is down.
 pub fn notes() -> Vec<NoteKind> {
     let note = |(site, service): (String, ServiceDefinition)| {
         let state = TunnelState::of(&service);
@@ -157,15 +161,15 @@ pub fn notes() -> Vec<NoteKind> {
 
 fn restart(
     manager: Manager,
-    wanted: &ServiceDefinition,
+    desired: &ServiceDefinition,
     state: &TunnelState,
 ) -> Result<(), CommandError> {
-    if let Some(earlier) = services::find_here(wanted.name())? {
-        services::end_process(&earlier)?;
-        TunnelState::of(&earlier).cancel_forward(&Ssh::shared(host_of(&earlier))?);
+    if let Some(existing) = services::find_here(desired.name())? {
+        services::end_process(&existing)?;
+        TunnelState::of(&existing).cancel_forward(&Ssh::shared(host_of(&existing))?);
     }
-    state.save(wanted)?;
-    services::converge(manager, wanted).map(drop)
+    state.save(desired)?;
+    services::converge(manager, desired).map(drop)
 }
 
 fn host_of(service: &ServiceDefinition) -> &str {

@@ -34,9 +34,9 @@ pub fn wait_for<T>(event: &str, timeout: Span, mut check: impl FnMut() -> Option
     let (_waiting, clock) = (Waiting::for_event(event), Clock::start());
     let deadline = clock.now() + timeout;
     loop {
-        let found = check();
-        if found.is_some() || clock.now() > deadline {
-            return found;
+        let result = check();
+        if result.is_some() || clock.now() > deadline {
+            return result;
         }
         thread::sleep(INTERVAL);
     }

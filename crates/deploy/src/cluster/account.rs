@@ -1,4 +1,5 @@
-//! Determines which daemons this account's roles allow it to run.
+//! Determines which daemons this Unix account may run. An account receives a role, such as foreman
+//! or master, when it joins a federation (the hosts that trust one signing key).
 
 use muster_frontend::connect::joined;
 use muster_frontend::records::{dirs, site_keys};
@@ -8,7 +9,8 @@ use muster_proto::{Peer, Role};
 
 use crate::defaults::standby_name;
 
-/// Returns the roles of this account. The account with the federation's key has none.
+/// Returns the roles with which this account has joined. The list is empty for the account that
+/// owns the federation's key.
 pub fn roles() -> Vec<Peer> {
     let roles = joined::host(None)
         .map(|host| host.roles())
@@ -19,9 +21,10 @@ pub fn roles() -> Vec<Peer> {
         .collect()
 }
 
-/// Checks that this account may run a daemon at a site. The error is the role that it has instead.
+/// Checks that this account may run a daemon with `role` at `site`. If not, returns the account's
+/// actual role as the error.
 pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
-    let (roles, wanted) = (
+    let (roles, daemon) = (
         roles(),
         Peer {
             role,
@@ -33,7 +36,7 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
         Some(first)
             if roles
                 .iter()
-                .all(|own| derived_lifetime_ms(own, &wanted).is_none()) =>
+                .all(|member| derived_lifetime_ms(member, &daemon).is_none()) =>
         {
             Err(first.role)
         }
@@ -41,22 +44,23 @@ pub fn may_run(role: Role, site: &str) -> Result<(), Role> {
     }
 }
 
-/// Returns whether `name` is a site for which this account has joined, and not a project of its own.
+/// Returns whether this account knows `name` only as a site that it has joined, so that `name`
+/// cannot be one of its own projects.
 pub fn is_only_site(name: &str) -> Result<bool, CommandError> {
     if site_keys::selected().is_some_and(|site| site.name == name) {
         return Ok(true);
     }
     let roles = roles();
-    let has_own_projects =
-        |own: &Peer| matches!(own.role, Role::User | Role::Master) && !belongs_to_site(own, name);
+    let can_own_projects =
+        |member: &Peer| matches!(member.role, Role::User | Role::Master) && !belongs_to_site(member, name);
     Ok(roles
         .iter()
-        .any(|own| own.role == Role::Foreman && own.site == name)
-        && !roles.iter().any(has_own_projects)
+        .any(|member| member.role == Role::Foreman && member.site == name)
+        && !roles.iter().any(can_own_projects)
         && !dirs::state()?.join("masters").join(name).exists())
 }
 
-/// Returns whether a member of the federation is a host of this site, or the site's standby.
+/// Returns whether `member` is a host at `site`, or the standby master that runs there.
 pub fn belongs_to_site(member: &Peer, site: &str) -> bool {
     match member.role {
         Role::Foreman | Role::Catalog | Role::Worker => member.site == site,

@@ -1,4 +1,4 @@
-//! Finds the batch system of this host.
+//! Detects which batch system is available on this host.
 //!
 //! Detection asks each system to list its jobs, because finding a command is not enough: Slurm, PBS
 //! and Grid Engine all ship a `qsub`, and a workstation may have the commands without a cluster.
@@ -36,14 +36,16 @@ impl PoolChoice {
         BatchSystem::named(self.to_possible_value()?.get_name())
     }
 
-    /// Returns whether `--pool` can name a system.
+    /// Returns whether `system` is one of the values that `--pool` accepts.
     pub fn can_name(system: &BatchSystem) -> bool {
         PoolChoice::from_str(system.name(), false).is_ok()
     }
 }
 
-/// Returns the first batch system that answers, or `Local` if none is set up. Fails if one is set
-/// up and does not answer: tasks must not run on a login node because a scheduler is down.
+/// Returns the first batch system that responds, or `Local` if none is configured.
+///
+/// Fails if a batch system is configured but does not respond. Falling back to `Local` in that case
+/// would run tasks on a login node.
 pub fn detect() -> Result<BatchSystem, ClusterError> {
     let mut installed = Vec::from_iter(
         BatchSystem::PLAIN
@@ -51,32 +53,33 @@ pub fn detect() -> Result<BatchSystem, ClusterError> {
             .filter_map(|system| Some((system.signs()?, system))),
     );
     installed.retain(|(signs, _)| is_installed(signs.program));
-    // Prefer a system whose variable is set, because the user has loaded its module.
+    // Try systems whose environment variable is set first, because the variable shows that the user
+    // has loaded that system's module.
     installed.sort_by_key(|(signs, _)| !has_variable(signs));
-    let mut silent = None;
+    let mut outage = None;
     for (signs, system) in installed {
         match list_jobs(&system) {
             Ok(()) => return Ok(system),
-            Err(answer) if is_set_up(&signs, &answer) => {
-                silent.get_or_insert(ClusterError::SilentBatchSystem {
+            Err(error_text) if is_set_up(&signs, &error_text) => {
+                outage.get_or_insert(ClusterError::SilentBatchSystem {
                     system: system.name(),
-                    answer: answer.lines().next().unwrap_or_default().to_owned(),
+                    answer: error_text.lines().next().unwrap_or_default().to_owned(),
                 });
             }
             Err(_) => {}
         }
     }
     let unsupported = find_unsupported().map(ClusterError::UnsupportedBatchSystem);
-    unsupported.or(silent).map_or(Ok(BatchSystem::Local), Err)
+    unsupported.or(outage).map_or(Ok(BatchSystem::Local), Err)
 }
 
-/// Lists the user's jobs, as a pool does.
+/// Lists the user's jobs with the same commands that a pool uses, to check that `system` works.
 fn list_jobs(system: &BatchSystem) -> Result<(), String> {
     let definition = Definition::new("up", "0", system.clone());
     let (jobs, user) = (BTreeMap::new(), rustix::process::geteuid().as_raw());
     for command in system.list(&definition, &jobs, user) {
-        let ran = run_command(&command.line, &definition.environment);
-        system.listed(&definition, &jobs, ran.result()?)?;
+        let output = run_command(&command.line, &definition.environment);
+        system.listed(&definition, &jobs, output.result()?)?;
     }
     Ok(())
 }
@@ -91,20 +94,21 @@ fn has_variable(signs: &Signs) -> bool {
     env::var_os(signs.variable).is_some_and(|value| !value.is_empty())
 }
 
-fn is_set_up(signs: &Signs, answer: &str) -> bool {
+fn is_set_up(signs: &Signs, error_text: &str) -> bool {
     has_variable(signs)
         || signs.file.is_some_and(|file| Path::new(file).exists())
-        || signs.outage_texts.iter().any(|text| answer.contains(text))
+        || signs.outage_texts.iter().any(|text| error_text.contains(text))
 }
 
-/// Returns the name of a scheduler that answers here, and for which pools have no handler.
+/// Returns the name of a batch system that responds on this host but that Muster does not support.
 fn find_unsupported() -> Option<&'static str> {
-    let answers = |listing: &str| {
+    let responds = |list_command: &str| {
         let line = CommandLine {
-            words: listing.split(' ').map(str::to_owned).collect(),
+            words: list_command.split(' ').map(str::to_owned).collect(),
             ..CommandLine::default()
         };
-        // Some releases of LSF fail with "No unfinished job found".
+        // Some LSF releases fail with "No unfinished job found" if the queue is empty. Treat that
+        // as a response.
         is_installed(&line.words[0])
             && run_command(&line, &BTreeMap::new())
                 .result()
@@ -113,11 +117,11 @@ fn find_unsupported() -> Option<&'static str> {
     };
     UNSUPPORTED
         .into_iter()
-        .find(|(_, listing)| answers(listing))
+        .find(|(_, list_command)| responds(list_command))
         .map(|(name, _)| name)
 }
 
-/// Other schedulers, each with its command that lists jobs.
+/// Unsupported batch systems, as pairs of a name and the command that lists jobs.
 const UNSUPPORTED: [(&str, &str); 5] = [
     ("LSF", "bjobs"),
     ("Flux", "flux jobs"),

@@ -1,4 +1,5 @@
-//! Finds the addresses at which this host and invited hosts reach the federation.
+//! Finds the catalog addresses for this host to use, and the addresses to put in join tokens (the
+//! invitations with which other hosts join).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use muster_node::catalog::CatalogClient;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 
-/// Returns the replicas that options name, or else the replicas that the account knows.
+/// Returns the catalog replicas given on the command line, or else the replicas saved for this
+/// account.
 pub fn replicas_of(location: &MasterLocation) -> Option<Vec<String>> {
     location
         .catalog
@@ -18,26 +20,27 @@ pub fn replicas_of(location: &MasterLocation) -> Option<Vec<String>> {
         .or_else(|| joined::catalog(location.keys.as_deref()))
 }
 
-/// Returns the replicas of the catalog and the other addresses for a token. `muster join`
-/// detects what kind of daemon answers at each `given` address.
+/// Returns the addresses for a join token, as a pair: catalog replicas, and other addresses. Any
+/// `explicit` addresses go in the second list, because `muster join` detects what kind of daemon
+/// answers at each of them.
 ///
 /// # Errors
 /// Fails if the state of this host's masters cannot be read.
 pub fn token_addresses(
     location: &MasterLocation,
-    given: &[String],
+    explicit: &[String],
 ) -> Result<(Vec<String>, Vec<String>), CommandError> {
-    match given {
+    match explicit {
         [] => Ok((
             replicas_for_others(location)?,
             find_master::advertised_by_masters_here()?,
         )),
-        given => Ok((Vec::new(), given.to_vec())),
+        explicit => Ok((Vec::new(), explicit.to_vec())),
     }
 }
 
-/// Returns the addresses at which other hosts reach the catalog: first the given addresses that
-/// are valid on every host, then the addresses that its members have registered.
+/// Returns the catalog addresses that other hosts can use. The configured addresses come first,
+/// followed by the addresses that the replicas have registered.
 fn replicas_for_others(location: &MasterLocation) -> Result<Vec<String>, CommandError> {
     let Some(mut replicas) = replicas_of(location) else {
         return Ok(Vec::new());
@@ -47,7 +50,7 @@ fn replicas_for_others(location: &MasterLocation) -> Result<Vec<String>, Command
         let client = CatalogClient::new(replicas.clone(), credentials);
         let members = client.members(MEMBERS_TIMEOUT).await;
         client.close().await;
-        // A token may be made before its catalog runs.
+        // Ignore a failure, because a token may be created before the catalog is running.
         members.unwrap_or_default()
     });
     for address in members.into_iter().flat_map(|member| member.addresses) {

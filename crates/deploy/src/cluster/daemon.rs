@@ -1,4 +1,5 @@
-//! Installs a master, foreman or replica as a service with the requested arguments.
+//! Installs a master, foreman or catalog replica as a service (a process that systemd or cron keeps
+//! running), and starts or restarts it with the requested arguments.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -32,14 +33,15 @@ pub struct Daemon {
     service: String,
     pub state_dir: PathBuf,
     default_port: u16,
-    /// The daemon's `MUSTER_STATE`, if another site or the account has its usual name and directory.
+    /// A separate `MUSTER_STATE` directory. It is set if the default service name and state
+    /// directory are already in use with different keys, by another site or by the account itself.
     separate_state: Option<PathBuf>,
     /// The existing service, which the user may have installed with other options.
     pub installed: Option<ServiceDefinition>,
 }
 
 impl Daemon {
-    /// Finds the master of a project, which may be its standby.
+    /// Finds this account's master for a project. The master may be the primary or a standby.
     pub fn master(project: &str) -> Result<Daemon, CommandError> {
         let state_dir =
             state_dir_here(project).unwrap_or(dirs::state()?.join("masters").join(project));
@@ -96,7 +98,7 @@ impl Daemon {
     ) -> Result<Daemon, CommandError> {
         let installed = definition::all(None)?
             .into_iter()
-            .find(|known| known.name() == service);
+            .find(|candidate| candidate.name() == service);
         Ok(Daemon {
             role,
             name: name.to_owned(),
@@ -108,8 +110,9 @@ impl Daemon {
         })
     }
 
-    /// Chooses another service name and state directory if the usual ones belong to other keys.
-    /// `relative_dir` is the daemon's place within a state directory.
+    /// Switches to a separate service name and state directory if a daemon with different keys
+    /// already uses the default ones. `relative_dir` is the daemon's directory, relative to
+    /// `MUSTER_STATE`.
     fn separate_if_taken(self, relative_dir: &str) -> Result<Daemon, CommandError> {
         let site = site_keys::selected();
         let (owner, root) = match site {
@@ -132,7 +135,8 @@ impl Daemon {
                     && !is_certified_by_site(&self.state_dir)
             }
         };
-        // The account's commands only look for masters in the usual place.
+        // The account's own master cannot be moved aside, because commands look for it only in the
+        // default directory.
         if is_taken && site.is_none() && self.role == "master" {
             return Err(ClusterError::StandbyOfSite(self.name).into());
         }
@@ -162,7 +166,7 @@ impl Daemon {
         &self.service
     }
 
-    /// Gives a new definition of the service the daemon's state directory.
+    /// Points a new service definition at the daemon's separate state directory, if it has one.
     pub fn place(&self, service: ServiceDefinition) -> ServiceDefinition {
         match &self.separate_state {
             Some(state) => service.with_state(state),
@@ -170,7 +174,8 @@ impl Daemon {
         }
     }
 
-    /// Fails if the daemon belongs to another host, or runs without a service.
+    /// Returns `self`, or fails if the daemon's service is on another host or the daemon was
+    /// started manually.
     pub fn on_this_host(self) -> Result<Daemon, CommandError> {
         services::find_here(&self.service)?;
         self.refuse_manual_start()?;
@@ -188,10 +193,11 @@ impl Daemon {
         Ok(())
     }
 
-    /// Turns a process with exactly these arguments into a service. Earlier releases of `site add`
-    /// started plain processes on hosts without cron and systemd.
-    pub fn adopt_process(&self, manager: Manager, words: &[&str]) -> Result<(), CommandError> {
-        let line = format!("/.local/bin/muster\0{}\0", words.join("\0"));
+    /// If the daemon runs as a plain process with exactly these arguments, restarts it as a
+    /// service. Earlier releases of `site add` started plain processes on hosts without cron and
+    /// systemd.
+    pub fn adopt_process(&self, manager: Manager, arguments: &[&str]) -> Result<(), CommandError> {
+        let expected_suffix = format!("/.local/bin/muster\0{}\0", arguments.join("\0"));
         if self.installed.is_none()
             && let Some(LockError::Held {
                 by: Some(LockHolder {
@@ -199,17 +205,17 @@ impl Daemon {
                 }),
             }) = self.holder()
             && fs::read(format!("/proc/{pid}/cmdline"))
-                .is_ok_and(|found| found.ends_with(line.as_bytes()))
+                .is_ok_and(|cmdline| cmdline.ends_with(expected_suffix.as_bytes()))
             && let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw)
         {
-            // The process may have exited already.
+            // Ignore a failure, because the process may have exited already.
             kill_process(pid, Signal::TERM).ok();
             wait_for(
                 &format!("the earlier {} to stop", self.role),
                 Span::secs(15),
                 || self.holder().is_none().then_some(()),
             );
-            self.start(manager, words)?;
+            self.start(manager, arguments)?;
         }
         Ok(())
     }
@@ -241,15 +247,15 @@ impl Daemon {
     /// Starts the daemon with the current executable. A new service gets `command`; an existing
     /// service keeps its arguments.
     pub fn start(&self, manager: Manager, command: &[&str]) -> Result<Started, CommandError> {
-        let words = if self.installed.is_some() {
+        let arguments = if self.installed.is_some() {
             self.words().to_vec()
         } else {
             on_any_port(command)
         };
-        self.converge(manager, &self.definition(&words)?)
+        self.converge(manager, &self.definition(&arguments)?)
     }
 
-    /// Starts an existing service with this program.
+    /// Starts the service with the current executable. Does nothing if it is not installed.
     pub fn start_if_installed(&self, manager: Manager) -> Result<Vec<Step>, CommandError> {
         if self.installed.is_none() {
             return Ok(Vec::new());
@@ -257,28 +263,29 @@ impl Daemon {
         Ok(vec![Step::Daemon(self.start(manager, &[])?)])
     }
 
-    /// Returns a service definition that runs the current executable with the arguments `words`.
-    pub fn definition(&self, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+    /// Returns a service definition that runs the current executable with `arguments`.
+    pub fn definition(&self, arguments: &[String]) -> Result<ServiceDefinition, CommandError> {
         match &self.installed {
-            Some(installed) => installed.with_command(words),
+            Some(installed) => installed.with_command(arguments),
             None => Ok(self
-                .place(ServiceDefinition::new(&self.service, words)?)
+                .place(ServiceDefinition::new(&self.service, arguments)?)
                 .without_directory()),
         }
     }
 
-    /// Starts or restarts the service unless it runs as `wanted`. A service of another login node
-    /// is left alone if its arguments are right.
+    /// Starts or restarts the service, unless it is already running as `desired` describes. A
+    /// service that runs on another login node is left alone if its arguments match, and is an
+    /// error otherwise.
     pub fn converge(
         &self,
         manager: Manager,
-        wanted: &ServiceDefinition,
+        desired: &ServiceDefinition,
     ) -> Result<Started, CommandError> {
         let role = self.role.to_owned();
         let change = match self.whereabouts()? {
-            ServiceLocation::Elsewhere(host) if self.words() == wanted.words() => {
+            ServiceLocation::Elsewhere(host) if self.words() == desired.words() => {
                 let (address, change) = (
-                    wanted.last_address().unwrap_or_default(),
+                    desired.last_address().unwrap_or_default(),
                     ServiceChange::LeftOn(host),
                 );
                 return Ok(Started {
@@ -299,7 +306,7 @@ impl Daemon {
                 if self
                     .installed
                     .as_ref()
-                    .is_some_and(|known| known.runs_as(wanted)) =>
+                    .is_some_and(|installed| installed.runs_as(desired)) =>
             {
                 ServiceChange::WasRunning
             }
@@ -310,7 +317,7 @@ impl Daemon {
         }
         Ok(Started {
             role,
-            address: services::converge(manager, wanted)?,
+            address: services::converge(manager, desired)?,
             change,
         })
     }
@@ -336,20 +343,22 @@ impl Daemon {
     }
 }
 
-/// Returns whether the selected site has requested the certificate in a daemon's state directory.
+/// Returns whether the daemon certificate in `state_dir` was requested with the keys of the
+/// currently selected site.
 fn is_certified_by_site(state_dir: &Path) -> bool {
-    let holder = Credentials::load(state_dir)
+    let requester_key = Credentials::load(state_dir)
         .ok()
         .flatten()
         .and_then(|daemon| daemon.keys().last().copied());
     joined::host(None).is_some_and(|host| {
         host.roles()
             .iter()
-            .any(|role| role.credentials.keys().first().copied() == holder)
+            .any(|role| role.credentials.keys().first().copied() == requester_key)
     })
 }
 
-/// Adds the option with which a daemon keeps its last port, or else takes a free one.
+/// Appends `--listen` with port 0, which makes a daemon reuse its last port or else pick a free
+/// one.
 pub fn on_any_port(command: &[&str]) -> Vec<String> {
     let command = command.iter().map(|word| (*word).to_owned());
     command
@@ -366,5 +375,5 @@ pub fn start_catalog(manager: Manager) -> Result<Vec<Step>, CommandError> {
     Ok([vec![Step::Daemon(started)], adopted].concat())
 }
 
-/// The file of a state directory in which a daemon keeps its port.
+/// The file in a daemon's state directory that records its last port.
 const PORT_FILE: &str = "port";

@@ -1,5 +1,7 @@
-//! Saved options of a site that has no master. `site add` and `up` reuse the saved value of any
-//! omitted option, even after `down` has removed the site's foreman and pool.
+//! Remembers the options of a site that joined by invitation and has no master of its own.
+//!
+//! `muster site add` and `muster up` reuse the previous value of any omitted option, even after
+//! `muster down` has removed the site's foreman and pool.
 
 use clap::ValueEnum as _;
 use muster_proto::diagnostic::CommandError;
@@ -20,9 +22,9 @@ pub fn plan(
     mut choice: PoolChoice,
     given: &GivenOptions,
 ) -> Result<SitePlan, CommandError> {
-    let stopped: Option<(PoolChoice, Vec<String>)> =
+    let saved: Option<(PoolChoice, Vec<String>)> =
         private_file::read(&site.state_dir.join(STOPPED_FILE))?;
-    let (system, mut words) = stopped.map_or_else(|| current_options(site, choice), Ok)?;
+    let (system, mut arguments) = saved.map_or_else(|| current_options(site, choice), Ok)?;
     if choice == PoolChoice::Auto
         && (system != PoolChoice::Local
             || !given
@@ -31,13 +33,13 @@ pub fn plan(
     {
         choice = system;
     } else if ![PoolChoice::Auto, system].contains(&choice) {
-        words.retain(|word| OfferedDataArgs::is_word(word));
+        arguments.retain(|argument| OfferedDataArgs::is_word(argument));
     }
-    let (kind, earlier) = (SiteKind::Joined, GivenOptions::from_words(words));
-    let options = given.clone().or(earlier).parse().map_err(|error| {
-        let text = error.to_string();
+    let (kind, previous) = (SiteKind::Joined, GivenOptions::from_words(arguments));
+    let options = given.clone().or(previous).parse().map_err(|error| {
+        let message = error.to_string();
         SiteError::Usage(
-            text.lines()
+            message.lines()
                 .next()
                 .unwrap_or_default()
                 .trim_start_matches("error: ")
@@ -46,13 +48,13 @@ pub fn plan(
     })?;
     let plan = SitePlan::new(&site.name, kind, choice, &options)?;
     if plan.pool().is_none() && given.has_pool_options() {
-        let text = "the options describe a pool, but the site would get none: name its batch system, or `local`, with --pool";
-        return Err(SiteError::Usage(text.to_owned()).into());
+        let message = "the options describe a pool, but the site would get none: name its batch system, or `local`, with --pool";
+        return Err(SiteError::Usage(message.to_owned()).into());
     }
     Ok(plan)
 }
 
-/// Remembers the options of a site that `down` is about to stop.
+/// Saves the options of a site that `muster down` is about to stop.
 pub fn remember(site: &Site) -> Result<(), CommandError> {
     let path = site.state_dir.join(STOPPED_FILE);
     if !path.exists() {
@@ -70,18 +72,18 @@ fn current_options(
     site: &Site,
     choice: PoolChoice,
 ) -> Result<(PoolChoice, Vec<String>), CommandError> {
-    let (kind, mut words) = (
+    let (kind, mut arguments) = (
         SiteKind::Joined,
         OfferedDataArgs::words_among(Daemon::foreman(site)?.words()),
     );
     let pool = kind.main_pool(site, choice)?;
-    words.extend(
+    arguments.extend(
         pool.iter()
             .flat_map(|pool| pool_words(pool, kind.overlay())),
     );
     let system = pool.and_then(|pool| PoolChoice::from_str(pool.system.name(), true).ok());
-    Ok((system.unwrap_or(PoolChoice::Auto), words))
+    Ok((system.unwrap_or(PoolChoice::Auto), arguments))
 }
 
-/// The file in a foreman's state directory that has the options of a stopped site.
+/// The file in the foreman's state directory that stores a stopped site's options.
 const STOPPED_FILE: &str = "stopped-options";

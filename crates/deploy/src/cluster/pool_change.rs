@@ -1,4 +1,5 @@
-//! Updates the pool of `muster up` to match the latest command's options.
+//! Updates a site's pool (the batch jobs that run its workers) when `muster up` is repeated with
+//! different options.
 
 use std::thread;
 
@@ -23,24 +24,25 @@ pub struct PoolChange {
 }
 
 impl PoolChange {
-    pub fn new(earlier: Option<Definition>, mut wanted: Definition) -> PoolChange {
-        let continues = |pool: &&Definition| {
-            pool.system == wanted.system
+    pub fn new(existing: Option<Definition>, mut target: Definition) -> PoolChange {
+        let is_reusable = |pool: &&Definition| {
+            pool.system == target.system
                 && matches!(pool.desired, Desired::Running | Desired::Paused)
         };
-        let kind = earlier
+        let kind = existing
             .as_ref()
-            .filter(continues)
-            .map_or(PoolChangeKind::New, |earlier| {
-                wanted.id.clone_from(&earlier.id);
-                // The user may have removed the cause of a refusal.
-                wanted.resumed = earlier.resumed + 1;
-                compare(earlier, &wanted)
+            .filter(is_reusable)
+            .map_or(PoolChangeKind::New, |existing| {
+                target.id.clone_from(&existing.id);
+                // Count this as a resume, so that a pool whose jobs were rejected tries again. The
+                // user may have fixed the cause.
+                target.resumed = existing.resumed + 1;
+                compare(existing, &target)
             });
         PoolChange {
             kind,
-            earlier,
-            wanted,
+            earlier: existing,
+            wanted: target,
         }
     }
 
@@ -49,60 +51,60 @@ impl PoolChange {
         &self.wanted
     }
 
-    /// Returns whether the pool's jobs differ from any that it has submitted so far.
+    /// Returns whether the desired pool submits different batch jobs than the existing pool.
     pub fn has_other_jobs(&self) -> bool {
         matches!(self.kind, PoolChangeKind::New | PoolChangeKind::Jobs)
     }
 
     /// Saves the desired pool, which the foreman then maintains.
     pub fn apply(&self, site: &Site, dir: &PoolDir) -> Result<Vec<Step>, CommandError> {
-        let order = |desired| {
-            self.earlier.clone().map_or(Ok(()), |earlier| {
-                dir.define(&Definition { desired, ..earlier })
+        let set_state_of_existing = |desired| {
+            self.earlier.clone().map_or(Ok(()), |existing| {
+                dir.define(&Definition { desired, ..existing })
             })
         };
         match self.kind {
             PoolChangeKind::New => {
-                order(Desired::Removed)?;
+                set_state_of_existing(Desired::Removed)?;
                 wait_for_removal(site, dir)?;
             }
             PoolChangeKind::Jobs => {
-                order(Desired::Paused)?;
+                set_state_of_existing(Desired::Paused)?;
                 wait_for_empty_queue(dir)?;
             }
             PoolChangeKind::Same | PoolChangeKind::Limits => {}
         }
         dir.define(&self.wanted)?;
         dir.mark_tried();
-        let now = describe(&self.wanted);
+        let description = describe(&self.wanted);
         let before = self.earlier.as_ref().map(describe);
-        let before = before.filter(|before| *before != now);
+        let before = before.filter(|before| *before != description);
         Ok(vec![Step::Pool {
             change: self.kind,
-            description: now,
+            description,
             before,
         }])
     }
 }
 
-fn compare(earlier: &Definition, wanted: &Definition) -> PoolChangeKind {
+fn compare(existing: &Definition, target: &Definition) -> PoolChangeKind {
     // Ignore the environment, because variables such as the ssh agent's differ between logins.
-    let same = Definition {
-        environment: wanted.environment.clone(),
-        desired: wanted.desired,
-        resumed: wanted.resumed,
-        ..earlier.clone()
+    let normalized = Definition {
+        environment: target.environment.clone(),
+        desired: target.desired,
+        resumed: target.resumed,
+        ..existing.clone()
     };
-    let same_but_limits = Definition {
-        min_workers: wanted.min_workers,
-        max_workers: wanted.max_workers,
-        backlog: wanted.backlog,
-        queue_time_ms: wanted.queue_time_ms,
-        ..same.clone()
+    let with_new_limits = Definition {
+        min_workers: target.min_workers,
+        max_workers: target.max_workers,
+        backlog: target.backlog,
+        queue_time_ms: target.queue_time_ms,
+        ..normalized.clone()
     };
-    if same == *wanted && earlier.desired == Desired::Running {
+    if normalized == *target && existing.desired == Desired::Running {
         PoolChangeKind::Same
-    } else if same_but_limits == *wanted {
+    } else if with_new_limits == *target {
         PoolChangeKind::Limits
     } else {
         PoolChangeKind::Jobs
@@ -126,7 +128,7 @@ fn wait_for_empty_queue(dir: &PoolDir) -> Result<(), CommandError> {
 
 fn describe(pool: &Definition) -> String {
     let workers = counted(pool.max_workers, "worker");
-    let place = if pool.system == BatchSystem::Local {
+    let system = if pool.system == BatchSystem::Local {
         "local, on this host"
     } else {
         pool.system.name()
@@ -136,8 +138,9 @@ fn describe(pool: &Definition) -> String {
     } else {
         format!(", with {}", quote_line(&pool.options))
     };
-    format!("{place}, up to {workers}{options}")
+    format!("{system}, up to {workers}{options}")
 }
 
-/// Long enough for the foreman to poll the batch system three times.
+/// How long to wait for queued jobs to be cancelled: enough for the foreman to poll the batch
+/// system three times.
 const CANCEL_TIMEOUT: Span = Span::secs(45);

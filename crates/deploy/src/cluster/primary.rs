@@ -1,4 +1,5 @@
-//! Sends requests to a project's primary master, wherever it runs.
+//! Sends requests to a project's primary master, wherever it runs. The primary is the active
+//! master; a standby mirrors its state and can take over.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use super::ClusterError;
 use crate::notice::{Notice, notify};
 use crate::waiting::wait_for;
 
-/// Returns the location that `--project NAME` gives.
+/// Returns the same master location that the option `--project NAME` would select.
 pub fn of_project(name: &str) -> MasterLocation {
     let catalog = muster_frontend::queue::catalog_addresses(None);
     MasterLocation {
@@ -42,29 +43,31 @@ pub fn status(location: &MasterLocation) -> Option<StatusReply> {
     })
 }
 
-/// Sends a request about standbys. Returns the name of the project, and the reply.
+/// Sends the primary a request that manages its standby. Returns the project name and the reply.
 pub fn request(
     location: &MasterLocation,
     request: &CopyRequest,
 ) -> Result<(String, Reply), CommandError> {
     runtime()?.block_on(async {
         let client = location.connect(CONNECT_TIMEOUT).await?;
-        let accepted = ask(client.current_address(), client.credentials(), request).await?;
-        let project = accepted.link.peer().name.clone();
-        tokio::join!(accepted.link.finish(CloseCode::Done), client.close());
-        Ok((project, accepted.reply))
+        let response = ask(client.current_address(), client.credentials(), request).await?;
+        let project = response.link.peer().name.clone();
+        tokio::join!(response.link.finish(CloseCode::Done), client.close());
+        Ok((project, response.reply))
     })
 }
 
-/// Waits until the foreman of a site has connected. Only warns if its rules exclude the project.
+/// Waits until a site's foreman has connected to the master. If the site's rules exclude the
+/// project, prints a warning and succeeds.
 pub fn wait_for_site(location: &MasterLocation, site: &str) -> Result<(), ClusterError> {
-    let linked = wait_for(
+    let connected = wait_for(
         &format!("the foreman of {site} to connect to the master"),
         LINK_TIMEOUT,
         || {
             let status = status(location)?;
-            // Only a running foreman answers, whereas a link may be that of its predecessor.
-            if status.sites.iter().any(|known| known.peer.site == site) {
+            // Check `sites` rather than `links`. Only a running foreman appears in `sites`, whereas
+            // a link may be left over from the previous foreman process.
+            if status.sites.iter().any(|entry| entry.peer.site == site) {
                 return Some(());
             }
             let mut notes = status.notes.iter().filter_map(|note| note.typed());
@@ -75,7 +78,7 @@ pub fn wait_for_site(location: &MasterLocation, site: &str) -> Result<(), Cluste
             Some(())
         },
     );
-    linked.ok_or_else(|| ClusterError::NotLinked(site.to_owned()))
+    connected.ok_or_else(|| ClusterError::NotLinked(site.to_owned()))
 }
 
 /// Waits until the standby is in sync. Returns false if it is unreachable, or takes too long.
@@ -108,11 +111,12 @@ pub fn hand_over(location: &MasterLocation) -> Result<(SocketAddr, u32), Command
         )
         .await
         {
-            // The old primary closes all connections when it has a successor.
+            // An interrupted request is expected, because the old primary closes all connections
+            // once the standby has taken over.
             Ok(_) | Err(CopyRequestError::Interrupted(_)) => {}
             Err(error) => return Err(error.into()),
         }
-        let taken_over = async {
+        let wait_for_new_epoch = async {
             loop {
                 let status = client.status().await?;
                 if status.epoch > epoch {
@@ -121,7 +125,7 @@ pub fn hand_over(location: &MasterLocation) -> Result<(SocketAddr, u32), Command
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let epoch = timeout(HAND_OVER_TIMEOUT, taken_over)
+        let epoch = timeout(HAND_OVER_TIMEOUT, wait_for_new_epoch)
             .await
             .map_err(|_| CopyRequestError::Refused(CopyRefusal::NotTakenOver))??;
 

@@ -1,4 +1,6 @@
-//! Keeps other projects away from a site's allocation and data until its operator admits them.
+//! Restricts a site to one project, through the `projects` rule in the site's rules file. This
+//! stops other projects from using the site's compute allocation and data until the operator allows
+//! them.
 
 use std::{fs, io};
 
@@ -12,32 +14,34 @@ use crate::pool_site::Site;
 use crate::private_file;
 use crate::step::Step;
 
-/// Returns whether the jobs of a pool have options that may name an account or an allocation.
+/// Returns whether a pool's batch jobs have options that might charge an account or allocation.
 pub fn has_batch_options(pool: &Definition) -> bool {
     !pool.options.is_empty()
         || matches!(pool.system, BatchSystem::Command { .. })
         || pool.system == BatchSystem::Slurm && pool.environment.contains_key("SBATCH_ACCOUNT")
 }
 
-/// Adds a `projects` rule for one project, unless the site has such a rule.
+/// Adds a `projects` rule that allows only `project`. An existing `projects` rule is left
+/// unchanged.
 pub fn restrict(site: &Site, project: &str) -> Result<(), CommandError> {
     if rule(site)?.is_some() {
         return Ok(());
     }
     let path = rules_path(&site.state_dir);
-    let others = match fs::read_to_string(&path) {
+    let existing_rules = match fs::read_to_string(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-        read => read,
+        result => result,
     };
-    // The rule goes first, because the file may end with a TOML table.
+    // Prepend the rule, because a line appended to the file could end up inside a TOML table.
     let line = format!("projects = \"{}\"\n", project.replace('.', "[.]"));
-    let written = others.and_then(|others| {
-        private_file::write_text(&path, &(line + others.trim_start_matches('\u{feff}')))
+    let write_result = existing_rules.and_then(|existing_rules| {
+        private_file::write_text(&path, &(line + existing_rules.trim_start_matches('\u{feff}')))
     });
-    Ok(written.map_err(|source| FileError::new(&path, source))?)
+    Ok(write_result.map_err(|source| FileError::new(&path, source))?)
 }
 
-/// Says which projects the site serves, unless it serves all.
+/// Returns a step that tells the user which projects the site serves, or nothing if it serves all
+/// projects.
 pub fn describe(site: &Site) -> Result<Vec<Step>, CommandError> {
     let rule = rule(site)?.filter(|rule| rule != ".*");
     let rules = rules_path(&site.state_dir).display().to_string();

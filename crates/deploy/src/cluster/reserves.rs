@@ -1,4 +1,8 @@
-//! Configures and withdraws task reserves for the commands that add sites and stop work.
+//! Configures a site's reserve when the site is added, and withdraws it when work is stopped.
+//!
+//! A reserve is a stock of waiting tasks, with their inputs, that a site may start while its master
+//! is unreachable. Unless it is withdrawn, the site keeps starting tasks after the master has
+//! stopped.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -19,14 +23,15 @@ use crate::pool_site::Site;
 use crate::step::Step;
 use crate::waiting::wait_for;
 
-/// Gives a site that has never been set up the default reserve.
+/// Adds the default `reserve_hours` rule to a new site. Sites that have run before are left
+/// unchanged.
 pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
     let path = rules_path(&site.state_dir);
     let rules = fs::read_to_string(&path).unwrap_or_default();
     if site.state_dir.join("journal").exists() || rules.contains("reserve_hours") {
         return Ok(Vec::new());
     }
-    // The rule goes first, because the operator's rules may end with a table.
+    // Prepend the rule, because a line appended to the file could end up inside a TOML table.
     let rules = format!("reserve_hours = {DEFAULT_HOURS}\n{rules}");
     let create_dir = fs::DirBuilder::new()
         .recursive(true)
@@ -41,8 +46,9 @@ pub fn set_default_rule(site: &Site) -> Result<Vec<Step>, FileError> {
     }])
 }
 
-/// Warns about each site that may not have received the master's latest withdrawals. The status must
-/// have been requested after the change. `tasks` names what the site may still start.
+/// Warns about each site that may have missed the master's request to withdraw its reserve.
+/// `status` must have been fetched after that request. `tasks` describes the affected tasks in the
+/// warning.
 pub fn warn_of_unreached(status: &StatusReply, tasks: &str) {
     unreached(status).for_each(|reserve| warn_of_site(&reserve.site, tasks));
 }
@@ -50,18 +56,18 @@ pub fn warn_of_unreached(status: &StatusReply, tasks: &str) {
 /// Returns the reserves of the sites that do not answer the master.
 pub fn unreached(status: &StatusReply) -> impl Iterator<Item = &muster_proto::wire::ReserveStatus> {
     status.reserves.iter().filter(|reserve| {
-        let is_silent = status.notes.iter().filter_map(|note| note.typed()).any(|note| {
+        let is_unresponsive = status.notes.iter().filter_map(|note| note.typed()).any(|note| {
 matches!(&note.kind, NoteKind::NoAnswer { foreman } if foreman.site == reserve.site)
 });
         let may_have_reserve = !matches!(
             reserve.state,
             ReserveState::NoRule | ReserveState::NotDurable | ReserveState::Nested
         );
-        reserve.state == ReserveState::Disconnected || is_silent && may_have_reserve
+        reserve.state == ReserveState::Disconnected || is_unresponsive && may_have_reserve
     })
 }
 
-/// Says that a site may still start `tasks`, and how to stop it.
+/// Warns that a site may still start `tasks`, and explains how to stop it.
 fn warn_of_site(site: &str, tasks: &str) {
     notify(&Notice::ReserveNotWithdrawn {
         site: site.to_owned(),
@@ -69,7 +75,8 @@ fn warn_of_site(site: &str, tasks: &str) {
     });
 }
 
-/// Makes the master of a project on this host withdraw all reserves, before it is stopped.
+/// Asks a master on this host to withdraw the reserves from all sites. Call this before stopping
+/// the master.
 pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
     let withdraw = async {
         if master.installed.is_none() {
@@ -84,9 +91,9 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
         Ok::<_, CommandError>(Some(status))
     };
     let tasks = format!("tasks of {}", master.name);
-    let answer =
+    let result =
         runtime()?.block_on(async { tokio::time::timeout(ANSWER_TIMEOUT, withdraw).await });
-    if let Ok(Ok(Some(status))) = answer {
+    if let Ok(Ok(Some(status))) = result {
         warn_of_unreached(&status, &tasks);
     } else if let Some(stopped) = StoppedMaster::read(&master.state_dir) {
         stopped
@@ -97,7 +104,8 @@ pub fn withdraw_from_sites(master: &Daemon) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Makes this host's foreman drop its reserves, so that it does not start them when it runs again.
+/// Makes this host's foreman drop its reserves, so that it does not run those tasks after a
+/// restart.
 pub fn drop_at_site(site: &Site) -> Result<(), FileError> {
     let dir = &site.state_dir;
     let is_empty = || read_spool(dir).is_none_or(|spool| spool.reserved_count() == 0);
@@ -122,6 +130,6 @@ pub fn drop_at_site(site: &Site) -> Result<(), FileError> {
     write(None)
 }
 
-/// The reserve of a site that `site add` creates: one night.
+/// The hours of work that a new site keeps in reserve: enough for one night.
 const DEFAULT_HOURS: u32 = 12;
 const ANSWER_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);

@@ -1,4 +1,8 @@
-//! The foreman and the pool that a site should have.
+//! Plans and applies the setup of a site: its foreman service and its pool (the batch jobs or local
+//! processes that run workers).
+//!
+//! `SitePlan::new` validates the options without changing anything, and `SitePlan::apply` makes the
+//! changes.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -24,11 +28,12 @@ use crate::services::{self, Manager, environment};
 use crate::step::Step;
 use crate::waiting::Waiting;
 
-/// Distinguishes sites created by `up` and by `site add`, whose released behaviour differs.
+/// Whether a site was created by `muster up` or by `muster site add`. The two commands were
+/// released with different defaults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SiteKind {
-    /// A site with a master of the same name. The pool has that name too, and is local if there is
-    /// no batch system.
+    /// Created by `muster up` for a project. The site and its pool are named after the project.
+    /// Without a batch system, the workers run on this host.
     OfProject,
     /// A site that joined by invitation. Its pool requires a batch system and is named after it.
     Joined,
@@ -43,7 +48,7 @@ impl SiteKind {
         }
     }
 
-    /// Returns the existing pool that `--pool` and the pool options are about.
+    /// Returns the existing pool to which `--pool` and the other pool options apply.
     pub fn main_pool(
         self,
         site: &Site,
@@ -74,14 +79,14 @@ pub struct SitePlan {
     kind: SiteKind,
     choice: PoolChoice,
     foreman: Daemon,
-    /// The foreman's options that offer data.
+    /// The foreman's `--data`, `--writable-data` and `--remote-data` arguments.
     data: Vec<String>,
     pool: Option<PoolChange>,
 }
 
 impl SitePlan {
-    /// Checks the options, also with the batch system, and changes nothing. Without data options,
-    /// the foreman goes on offering what it has offered.
+    /// Validates the options, including a check with the batch system, without changing anything.
+    /// If no data options are given, the foreman keeps its current ones.
     pub fn new(
         name: &str,
         kind: SiteKind,
@@ -110,22 +115,22 @@ impl SitePlan {
         Ok(plan)
     }
 
-    /// Returns the wanted pool.
+    /// Returns the planned pool, if any.
     pub fn pool(&self) -> Option<&Definition> {
         self.pool.as_ref().map(PoolChange::definition)
     }
 
     fn plan_pool(&self, options: &SiteOptions) -> Result<Option<PoolChange>, CommandError> {
         let (site, options) = (&self.site, &options.pool);
-        let earlier = self.kind.main_pool(site, self.choice)?;
+        let existing = self.kind.main_pool(site, self.choice)?;
         // Options after `--` imply that the user wants a batch system.
         let needs_batch = options.has_batch_options();
-        let known = earlier
+        let existing_system = existing
             .as_ref()
             .map(|pool| pool.system.clone())
             .filter(|system| *system != BatchSystem::Local || !needs_batch);
-        let system = match (self.choice, known) {
-            (PoolChoice::Auto, Some(known)) => Some(known),
+        let system = match (self.choice, existing_system) {
+            (PoolChoice::Auto, Some(existing_system)) => Some(existing_system),
             (PoolChoice::Auto, None)
                 if site.state_dir.join(NO_POOL_FILE).exists() && !needs_batch =>
             {
@@ -149,24 +154,26 @@ impl SitePlan {
             SiteKind::OfProject => &site.name,
             SiteKind::Joined => system.name(),
         };
-        let mut wanted = options.definition(name, system, &dirs::keys()?)?;
+        let mut desired = options.definition(name, system, &dirs::keys()?)?;
         if !options.has_overlay() {
-            wanted.overlay = self.kind.overlay().worker_option();
+            desired.overlay = self.kind.overlay().worker_option();
         }
-        options.check(&wanted).map_err(PoolError::BadOption)?;
-        let change = PoolChange::new(earlier.filter(|pool| pool.name == name), wanted);
+        options.check(&desired).map_err(PoolError::BadOption)?;
+        let change = PoolChange::new(existing.filter(|pool| pool.name == name), desired);
         if change.has_other_jobs() {
-            let checked = check_with_batch_system(
+            let check_result = check_with_batch_system(
                 site,
                 &PoolDir::new(&site.pools(), name),
                 change.definition(),
             );
             if !site.state_dir.join("port").exists() {
-                // An empty directory would count as a site. `remove_dir` keeps non-empty ones.
+                // The foreman has never run, so remove the directories that the check created, or
+                // they would be mistaken for a site. `remove_dir` leaves non-empty directories
+                // alone.
                 fs::remove_dir(site.pools()).ok();
                 fs::remove_dir(&site.state_dir).ok();
             }
-            checked?;
+            check_result?;
         }
         Ok(Some(change))
     }
@@ -204,38 +211,39 @@ impl SitePlan {
             Vec::new(),
             OfferedDataArgs::words_among(self.foreman.words()),
         );
-        withdrawn.retain(|word| !self.data.contains(word));
+        withdrawn.retain(|argument| !self.data.contains(argument));
         if !withdrawn.is_empty() {
             steps.push(Step::DataWithdrawn(withdrawn));
         }
         for dir in PoolDir::all(&self.site.pools()) {
             let name = dir.definition()?.name;
-            if self.pool().is_none_or(|own| own.name != name) {
+            if self.pool().is_none_or(|planned| planned.name != name) {
                 steps.push(Step::OtherPoolKept(name));
             }
         }
         Ok(steps)
     }
 
-    /// Returns whether other projects would get access to something that they cannot use now.
+    /// Returns whether applying the plan would give other projects access to workers or data that
+    /// they cannot use now.
     fn would_widen_access(&self) -> Result<bool, CommandError> {
         let foreman = &self.foreman;
-        let has_served_one = self.kind == SiteKind::OfProject
+        let was_single_project = self.kind == SiteKind::OfProject
             && foreman.installed.is_some()
             && !has_own_options(foreman, self.kind)
             && !foreman.has_argument("--projects");
-        let earlier = self
+        let existing = self
             .kind
             .main_pool(&self.site, self.choice)?
             .filter(project_rule::has_batch_options);
         let has_new_options = self.pool().is_some_and(|pool| {
             project_rule::has_batch_options(pool)
                 && (foreman.installed.is_none()
-                    || earlier.is_none_or(|earlier| earlier.options != pool.options))
+                    || existing.is_none_or(|existing| existing.options != pool.options))
         });
-        Ok(has_served_one
+        Ok(was_single_project
             || has_new_options
-            || self.data.iter().any(|word| !foreman.has_argument(word)))
+            || self.data.iter().any(|argument| !foreman.has_argument(argument)))
     }
 
     fn start_foreman(
@@ -247,19 +255,21 @@ impl SitePlan {
         if self.kind == SiteKind::OfProject && has_own_options(foreman, self.kind) {
             return foreman.start_if_installed(manager);
         }
-        let mut words = foreman.words().to_vec();
-        words.retain(|word| !OfferedDataArgs::is_word(word));
+        let mut arguments = foreman.words().to_vec();
+        arguments.retain(|argument| !OfferedDataArgs::is_word(argument));
         if !has_own_options(foreman, self.kind) {
-            words = on_any_port(&["foreman", "--site", &self.site.name]);
+            arguments = on_any_port(&["foreman", "--site", &self.site.name]);
             if let Some(parent) = parent {
-                words.extend(
+                arguments.extend(
                     ["--parent", &parent.to_string(), "--projects", ".*"].map(str::to_owned),
                 );
             }
         }
-        let mut wanted = foreman.definition(&[words, self.data.clone()].concat())?;
-        wanted.renew_environment()?;
-        // A restart by cron loses secrets, for example a bucket's credentials.
+        let mut desired = foreman.definition(&[arguments, self.data.clone()].concat())?;
+        desired.renew_environment()?;
+        // Secret variables, such as a bucket's credentials, are lost when cron restarts the
+        // foreman. Stop such a foreman, so that it is started again below with this shell's
+        // environment.
         if manager != Manager::Systemd
             && let (Some(installed), ServiceLocation::Process(pid)) =
                 (&foreman.installed, foreman.whereabouts()?)
@@ -268,7 +278,7 @@ impl SitePlan {
             services::end_process(installed)?;
         }
         note_secrets();
-        Ok(vec![Step::Daemon(foreman.converge(manager, &wanted)?)])
+        Ok(vec![Step::Daemon(foreman.converge(manager, &desired)?)])
     }
 
     fn apply_pool(&self) -> Result<Vec<Step>, CommandError> {
@@ -285,9 +295,9 @@ impl SitePlan {
         if self.choice == PoolChoice::None {
             private_file::write(&marker, &true)?;
         }
-        let own = PoolDir::new(&site.pools(), &site.name);
-        if self.kind == SiteKind::OfProject && own.exists() {
-            remove_pools(site, &[own])?;
+        let main_pool_dir = PoolDir::new(&site.pools(), &site.name);
+        if self.kind == SiteKind::OfProject && main_pool_dir.exists() {
+            remove_pools(site, &[main_pool_dir])?;
         }
         Ok(vec![Step::NoPool {
             is_requested: marker.exists(),
@@ -295,11 +305,12 @@ impl SitePlan {
     }
 }
 
-/// Returns whether the user has installed a foreman with more than its parent and its data.
+/// Returns whether the user has customised the foreman's service with options that `muster up` and
+/// `muster site add` do not generate.
 pub fn has_own_options(foreman: &Daemon, kind: SiteKind) -> bool {
-    let words = foreman.words().iter().map(String::as_str);
-    let words = Vec::from_iter(words.filter(|word| !OfferedDataArgs::is_word(word)));
-    match (kind, &words[..]) {
+    let arguments = foreman.words().iter().map(String::as_str);
+    let arguments = Vec::from_iter(arguments.filter(|argument| !OfferedDataArgs::is_word(argument)));
+    match (kind, &arguments[..]) {
         (_, [])
         | (
             SiteKind::Joined,

@@ -1,10 +1,11 @@
-//! The counted resources of a worker, of the workers of a pool, or of a project.
+//! Validates `--resource NAME=N`, which declares a counted resource, such as software licences, for
+//! a worker, a pool or a project.
 
 use muster_frontend::describe::task_options::values::check_counted;
 use muster_proto::counted::Counted;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 
-/// `--resource` is given too often.
+/// The command has too many `--resource` options.
 #[derive(Debug, thiserror::Error)]
 #[error("too many --resource: {0}")]
 pub struct TooManyResources(String);
@@ -19,10 +20,10 @@ impl Diagnostic for TooManyResources {
     }
 }
 
-/// Returns the amounts that the options give.
-pub fn counted_resources(given: &[(String, u32)]) -> Result<Counted, TooManyResources> {
-    let counted = given.iter().cloned().collect();
-    check_counted(&counted)
-        .map(|()| counted)
+/// Collects the `--resource` options into a map, and checks it against the limits.
+pub fn counted_resources(options: &[(String, u32)]) -> Result<Counted, TooManyResources> {
+    let resources = options.iter().cloned().collect();
+    check_counted(&resources)
+        .map(|()| resources)
         .map_err(TooManyResources)
 }

@@ -1,4 +1,5 @@
-//! The options by which a foreman offers directories and object stores.
+//! The options with which a foreman makes directories and object stores available to tasks. Each
+//! such named location is called an offer.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -70,18 +71,19 @@ impl OfferedDataArgs {
     pub fn words_among(command: &[String]) -> Vec<String> {
         command
             .iter()
-            .filter(|word| Self::is_word(word))
+            .filter(|argument| Self::is_word(argument))
             .cloned()
             .collect()
     }
 
-    /// Whether [`OfferedDataArgs::words`] could have returned this word.
-    pub fn is_word(word: &str) -> bool {
-        let option = word.split_once('=').map(|(option, _)| option);
+    /// Returns whether `argument` is a data option in the form that [`OfferedDataArgs::words`]
+    /// generates.
+    pub fn is_word(argument: &str) -> bool {
+        let option = argument.split_once('=').map(|(option, _)| option);
         matches!(option, Some("--data" | "--writable-data" | "--remote-data"))
     }
 
-    /// Returns the offers by their names, and hides rclone's configuration from tasks.
+    /// Returns the offers by name. Also hides rclone's configuration file from tasks.
     ///
     /// # Errors
     /// Fails if a name is duplicated or unknown, or if rclone cannot read a remote's settings.
@@ -122,11 +124,12 @@ impl OfferedDataArgs {
             && let Some(file) = rclone_configuration(self.remote_data.iter().map(|entry| &entry.1))
                 .map_err(InvalidOffer::Rclone)?
         {
-            // rclone replaces the file when it renews a token, so its own directory is hidden whole.
-            let own_dir = file
+            // rclone replaces the file when it renews a token, so hide the whole directory if it is
+            // dedicated to rclone.
+            let rclone_dir = file
                 .parent()
                 .filter(|_| file.ends_with("rclone/rclone.conf"));
-            register_hidden(own_dir.unwrap_or(&file));
+            register_hidden(rclone_dir.unwrap_or(&file));
         }
         for (name, remote) in &self.remote_data {
             // Only warn, because a foreman must also start during an outage of the store.
@@ -154,7 +157,7 @@ fn parse_directory(text: &str) -> Result<(String, PathBuf), String> {
 
 fn parse_writable(text: &str) -> Result<(String, Option<PathBuf>), String> {
     if text.contains('=') {
-        let parsed = parse_directory(text).map_err(|why| format!("{why}; for an object store, give --remote-data NAME=REMOTE:BUCKET --writable-data NAME"));
+        let parsed = parse_directory(text).map_err(|error| format!("{error}; for an object store, give --remote-data NAME=REMOTE:BUCKET --writable-data NAME"));
         return parsed.map(|(name, dir)| (name, Some(dir)));
     }
     Ok((parse_name(text)?, None))

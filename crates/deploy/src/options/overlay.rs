@@ -1,9 +1,10 @@
-//! The option `--overlay` of workers and pools.
+//! The `--overlay` option of workers and pools, which lets tasks share one copy of large inputs.
 
 use clap::ValueEnum;
 use muster_node::task_runner::Overlay;
 
-/// When tasks of an ordinary user's worker get a user namespace.
+/// When tasks share their inputs. On a worker that does not run as root, sharing puts the task in a
+/// user namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OverlayName {
     /// Share inputs if one copy per slot would not fit in the cache or on the disk
@@ -23,7 +24,8 @@ impl OverlayName {
         }
     }
 
-    /// Returns the option of a pool's workers, unless this is their default.
+    /// Returns the `--overlay` argument for a pool's workers, or `None` for `auto`, which is their
+    /// default.
     pub fn worker_option(self) -> Option<String> {
         let value = self
             .to_possible_value()

@@ -1,4 +1,4 @@
-//! The person whose tasks a worker runs.
+//! The options `--for` and `--for-me`, which restrict a worker to one person's tasks.
 
 use std::path::Path;
 
@@ -29,19 +29,19 @@ impl PersonArgs {
         if !self.for_me {
             return Ok(self.person.clone());
         }
-        let Some(joined) = JoinedHost::open(keys)? else {
+        let Some(host) = JoinedHost::open(keys)? else {
             return Ok(Some(OWNER.to_owned()));
         };
-        let who = joined.credentials.peer();
-        if who.role.is_person() || who.role == Role::Master {
-            Ok(Some(who.name.clone()))
+        let peer = host.credentials.peer();
+        if peer.role.is_person() || peer.role == Role::Master {
+            Ok(Some(peer.name.clone()))
         } else {
-            Err(UnknownUser(who.role).into())
+            Err(UnknownUser(peer.role).into())
         }
     }
 }
 
-/// This host has joined as a computer, and not for a person.
+/// `--for-me` was given, but this host's certificate identifies a machine rather than a person.
 #[derive(Debug, thiserror::Error)]
 #[error("this host has joined as a {0}, which does not say who you are; name yourself with --for")]
 struct UnknownUser(Role);

@@ -1,4 +1,5 @@
-//! Options that describe the jobs and workers of a pool.
+//! Command-line options for a pool: a set of workers that a foreman starts on demand, usually as
+//! batch jobs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -119,13 +120,13 @@ impl PoolOptions {
         keys: &Path,
     ) -> Result<Definition, CommandError> {
         let hosts = system.hosts().map(|hosts| hosts.len() as u32);
-        let usual = Definition::new(name, &format!("{:06x}", wall_ms() & 0xff_ffff), system);
+        let defaults = Definition::new(name, &format!("{:06x}", wall_ms() & 0xff_ffff), system);
         let to_ms = |span: Span| span.0 / 1_000;
-        let usual = Definition {
+        let defaults = Definition {
             options: self.options.clone(),
-            ..usual
+            ..defaults
         };
-        let nodes = self.nodes.or_else(|| usual.nodes_in_options());
+        let nodes = self.nodes.or_else(|| defaults.nodes_in_options());
         let mut definition = Definition {
             nodes,
             has_nodes_of_options: nodes != self.nodes,
@@ -134,7 +135,7 @@ impl PoolOptions {
                 .max_workers
                 .or(hosts)
                 .or(nodes.filter(|nodes| *nodes > 1))
-                .unwrap_or(usual.max_workers),
+                .unwrap_or(defaults.max_workers),
             backlog: self.backlog,
             queue_time_ms: to_ms(self.max_queue_time),
             time_limit_ms: self.time_limit.map(to_ms),
@@ -151,7 +152,7 @@ impl PoolOptions {
             features: self.features.clone(),
             epilog: self.epilog.clone(),
             wrap: self.wrap.clone(),
-            environment: pool_variables(&usual.system),
+            environment: pool_variables(&defaults.system),
             job_dir: self.job_dir()?,
             scratch: self.scratch.clone().or_else(|| {
                 muster_frontend::records::dirs::named_scratch()?
@@ -163,7 +164,7 @@ impl PoolOptions {
             protection: self.protection.to_options(),
             overlay: self.overlay.and_then(OverlayName::worker_option),
             person: self.person.person(keys)?,
-            ..usual
+            ..defaults
         };
         definition.node_size = node_size(&definition);
         if let Some(option) = definition.oversized_option() {
@@ -172,7 +173,7 @@ impl PoolOptions {
         Ok(definition)
     }
 
-    /// Refuses options that contradict each other or the batch system.
+    /// Rejects options that conflict with each other or that the batch system does not support.
     pub fn check(&self, definition: &Definition) -> Result<(), String> {
         let (system, max_workers) = (&definition.system, definition.max_workers);
         if definition.name.len() > NAME_BYTES_MAX {
@@ -195,12 +196,12 @@ impl PoolOptions {
         }
     }
 
-    /// Whether `--overlay` is given.
+    /// Returns whether `--overlay` was given.
     pub fn has_overlay(&self) -> bool {
         self.overlay.is_some()
     }
 
-    /// Whether options for the batch system follow `--`.
+    /// Returns whether options for the batch system were given after `--`.
     pub fn has_batch_options(&self) -> bool {
         !self.options.is_empty()
     }
@@ -214,17 +215,19 @@ impl PoolOptions {
     }
 }
 
-/// Returns the size of a whole node, if the batch system must be told that.
+/// Queries the size of a compute node, for batch systems in which a job must state that size to get
+/// a whole node.
 fn node_size(definition: &Definition) -> Option<Resources> {
-    let ran = run_command(&definition.node_size_command()?, &definition.environment);
-    let size = ran.result().ok().and_then(Definition::smallest_node);
+    let output = run_command(&definition.node_size_command()?, &definition.environment);
+    let size = output.result().ok().and_then(Definition::smallest_node);
     if size.is_none() {
         notify(&Notice::NoNodeSizes);
     }
     size
 }
 
-/// Makes a directory absolute, unless it begins with a variable. Only the nodes need to have it.
+/// Makes the path absolute, unless it starts with a variable. The directory is not checked, because
+/// it only has to exist on the compute nodes.
 fn parse_scratch(text: &str) -> std::io::Result<String> {
     Ok(if text.starts_with('$') {
         text.to_owned()
@@ -233,7 +236,7 @@ fn parse_scratch(text: &str) -> std::io::Result<String> {
     })
 }
 
-/// The limit of `--nodes`, which is more than the largest machines allocate to one job.
+/// Upper limit for `--nodes`. It is more than the largest machines allocate to one job.
 const NODES_MAX: i64 = 16_384;
 /// The maximum length of a pool's name. Worker names append an identifier and a number to it.
 const NAME_BYTES_MAX: usize = 32;

@@ -18,8 +18,8 @@ pub struct SiteOptions {
     pub pool: PoolOptions,
 }
 
-/// [`SiteOptions`] as text, because their paths can only be checked at the site. It holds the
-/// arguments of each option that was given, such as `--cores=4` under `--cores`.
+/// Unparsed [`SiteOptions`]. They stay as text because the paths in them can only be checked at the
+/// site. The arguments are grouped by option, for example `--cores=4` under the key `--cores`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct GivenOptions {
     named: BTreeMap<String, Vec<String>>,
@@ -28,14 +28,14 @@ pub struct GivenOptions {
 }
 
 impl GivenOptions {
-    /// Groups arguments that have their values after `=`.
-    pub fn from_words(words: impl IntoIterator<Item = String>) -> GivenOptions {
-        let (mut words, mut given) = (words.into_iter(), GivenOptions::default());
-        for word in words.by_ref().take_while(|word| word != "--") {
-            let option = word.split('=').next().unwrap_or_default().to_owned();
-            given.named.entry(option).or_default().push(word);
+    /// Groups arguments by option name. Values must be written as `--name=value`.
+    pub fn from_words(arguments: impl IntoIterator<Item = String>) -> GivenOptions {
+        let (mut arguments, mut given) = (arguments.into_iter(), GivenOptions::default());
+        for argument in arguments.by_ref().take_while(|argument| argument != "--") {
+            let option = argument.split('=').next().unwrap_or_default().to_owned();
+            given.named.entry(option).or_default().push(argument);
         }
-        given.batch.extend(words);
+        given.batch.extend(arguments);
         given
     }
 
@@ -46,45 +46,46 @@ impl GivenOptions {
                 .named
                 .values()
                 .flatten()
-                .any(|word| !OfferedDataArgs::is_word(word))
+                .any(|argument| !OfferedDataArgs::is_word(argument))
     }
 
-    /// Adds the `earlier` options that are neither given again nor contradicted.
+    /// Merges in the `previous` options, except those that `self` overrides or conflicts with.
     #[must_use]
-    pub fn or(mut self, mut earlier: GivenOptions) -> GivenOptions {
+    pub fn or(mut self, mut previous: GivenOptions) -> GivenOptions {
         let command = parser();
         for first in command.get_arguments() {
             for second in command.get_arg_conflicts_with(first) {
                 for (given, other) in [(first, second), (second, first)] {
                     if self.named.contains_key(&spelling(given)) {
-                        earlier.named.remove(&spelling(other));
+                        previous.named.remove(&spelling(other));
                     }
                 }
             }
         }
-        earlier.named.append(&mut self.named);
+        previous.named.append(&mut self.named);
         if !self.batch.is_empty() {
-            earlier.batch = self.batch;
+            previous.batch = self.batch;
         }
-        earlier
+        previous
     }
 
     /// Parses the options on this host.
     pub fn parse(&self) -> Result<SiteOptions, clap::Error> {
         let separator = "--".to_owned();
-        let words = self
+        let arguments = self
             .named
             .values()
             .flatten()
             .chain([&separator])
             .chain(&self.batch);
-        SiteOptions::from_arg_matches(&parser().try_get_matches_from(words)?)
+        SiteOptions::from_arg_matches(&parser().try_get_matches_from(arguments)?)
     }
 }
 
 impl Args for GivenOptions {
     fn augment_args(command: Command) -> Command {
-        // `--address` of `site add` is the master's.
+        // Rename the pool's `--address`, because `site add` uses that name for the master's
+        // address.
         let options = parser().mut_arg("address", |option| option.long("pool-address"));
         command.args(options.get_arguments().cloned().map(|option| {
             if ["data", "writable_data", "allow_read", "allow_write"]
@@ -135,7 +136,8 @@ impl FromArgMatches for GivenOptions {
     }
 }
 
-/// The [`GivenOptions`] of a command that declares [`SiteOptions`] itself.
+/// Captures the [`GivenOptions`] without declaring any arguments, for a command that already
+/// declares [`SiteOptions`].
 #[derive(Debug)]
 pub struct AsGiven(pub GivenOptions);
 

@@ -1,5 +1,8 @@
-//! The remote side of an ssh session: joins the federation, and runs the code of `muster up`
-//! without a master.
+//! The agent: the process that `muster site add` and `muster site remove` start over ssh on a
+//! site's login node.
+//!
+//! It reads requests from standard input. To set a site up, it joins the federation and then starts
+//! the foreman and its pool with the same code as `muster up`.
 
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
@@ -40,7 +43,7 @@ pub struct AgentArgs {
     /// Only announce this forwarded port, for a tunnel of release 0.5
     #[arg(long)]
     tunnel_port: Option<u16>,
-    /// The steps that earlier agents have taken
+    /// Start-up stages that are already complete
     #[arg(long, value_enum)]
     after: Vec<Stage>,
 }
@@ -51,7 +54,8 @@ enum Stage {
     Hop,
 }
 
-/// Runs the agent in a login environment, on the login node of the site's foreman.
+/// Runs the agent. It first re-executes itself with a login shell's environment, and then hops to
+/// the login node that runs the site's foreman if that is a different node.
 pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
     if !args.after.contains(&Stage::Login) {
         let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
@@ -95,10 +99,10 @@ pub fn run(args: &AgentArgs) -> Result<ExitCode, CommandError> {
 /// Hands the session to an agent on another login node with the same home directory.
 fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
     let program = env::current_exe()?.display().to_string();
-    let mut words =
+    let mut arguments =
         Vec::from([&program, "__site", "agent", &args.site, "--after=hop"].map(str::to_owned));
-    words.extend(args.tunnel_port.map(|port| format!("--tunnel-port={port}")));
-    words.extend(args.tunnel.then(|| "--tunnel".to_owned()));
+    arguments.extend(args.tunnel_port.map(|port| format!("--tunnel-port={port}")));
+    arguments.extend(args.tunnel.then(|| "--tunnel".to_owned()));
     let forward = args.tunnel_port.map(|port| {
         Forward {
             far_port: port,
@@ -110,7 +114,7 @@ fn hop(args: &AgentArgs, host: &str) -> io::Result<std::process::ExitStatus> {
         "the login node {host}, which has the site's services"
     ));
     Ssh::plain(host)
-        .unattended(forward.as_deref(), &words)?
+        .unattended(forward.as_deref(), &arguments)?
         .status()
 }
 
@@ -125,10 +129,10 @@ fn serve(site: &Site) -> Result<(), FileError> {
         }
         match request {
             Request::Repair(addresses) => answer(repair::at_site(site, &addresses)),
-            Request::Check(wanted) => answer(check(site, &wanted, &mut responders)),
-            Request::SetUp(wanted, tokens) => send(
-                &join(site, &wanted, &tokens)
-                    .and_then(|joined| Ok([joined, set_up(site, &wanted)?].concat())),
+            Request::Check(spec) => answer(check(site, &spec, &mut responders)),
+            Request::SetUp(spec, tokens) => send(
+                &join(site, &spec, &tokens)
+                    .and_then(|joined| Ok([joined, set_up(site, &spec)?].concat())),
             ),
             Request::ListStandbys => {
                 answer(adopt_processes(site).and_then(|()| removal::list_standbys(site)))
@@ -151,22 +155,22 @@ fn send(message: &impl Serialize) -> Result<(), FileError> {
 
 fn check(
     site: &Site,
-    wanted: &Wanted,
+    spec: &Wanted,
     responders: &mut Vec<Responder>,
 ) -> Result<Vec<Listening>, CommandError> {
-    keys::check_federation(site, &wanted.federation)?;
+    keys::check_federation(site, &spec.federation)?;
     adopt_processes(site)?;
-    joined_site::plan(site, wanted.pool, &wanted.options)?;
+    joined_site::plan(site, spec.pool, &spec.options)?;
     let mut ports = Vec::new();
-    for (option, is_wanted, daemon) in [
-        ("--replica", wanted.has_replica, Daemon::catalog()?),
+    for (option, is_requested, daemon) in [
+        ("--replica", spec.has_replica, Daemon::catalog()?),
         (
             "--standby",
-            wanted.has_standby,
-            Daemon::master(&wanted.project)?,
+            spec.has_standby,
+            Daemon::master(&spec.project)?,
         ),
     ] {
-        if is_wanted && daemon.installed.is_none() {
+        if is_requested && daemon.installed.is_none() {
             daemon.refuse_manual_start()?;
             let (responder, listening) =
                 Responder::start(option, daemon.port()).map_err(DaemonError::System)?;
@@ -180,7 +184,8 @@ fn check(
     Ok(ports)
 }
 
-/// See [`Daemon::adopt_process`].
+/// Converts daemons that an earlier release started as plain processes into services. See
+/// [`Daemon::adopt_process`].
 fn adopt_processes(site: &Site) -> Result<(), CommandError> {
     if site_keys::selected().is_some() {
         return Ok(());
@@ -200,14 +205,14 @@ fn adopt_processes(site: &Site) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Redeems the tokens for the roles that the account lacks.
-fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
+/// Joins the federation with each invitation token whose role this account does not have yet.
+fn join(site: &Site, spec: &Wanted, tokens: &[(String, String)]) -> Result<Vec<Step>, Failure> {
     let _waiting = Waiting::for_event("the site to connect to the federation");
     let (dir, mut steps) = (dirs::keys().map_err(CommandError::from)?, Vec::new());
     let parents =
         || joined::host(None).map(|host| std::collections::BTreeSet::from_iter(host.parents()));
-    let earlier_parents = parents();
-    keys::describe(wanted)?;
+    let previous_parents = parents();
+    keys::describe(spec)?;
     for (role, token) in tokens {
         let token = token
             .parse::<Token>()
@@ -215,16 +220,17 @@ fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec
         if confirm_role(&dir, &token, role).is_none() {
             match join_with_free_name(&dir, &token, false) {
                 Ok(host) => steps.push(Step::Joined(host.credentials.peer().clone())),
-                Err(JoinError::Identity(IdentityError::Unreachable(why))) => {
-                    return Err(Failure::NoRoute(why));
+                Err(JoinError::Identity(IdentityError::Unreachable(reason))) => {
+                    return Err(Failure::NoRoute(reason));
                 }
                 Err(error) => return Err(CommandError::from(error).into()),
             }
         }
     }
-    // Daemons read the account's keys and addresses when they start.
+    // Daemons read the account's keys and addresses only at startup, so stop the daemons that are
+    // now out of date. `set_up` starts them again.
     let mut outdated = Vec::new();
-    if !steps.is_empty() || parents() != earlier_parents {
+    if !steps.is_empty() || parents() != previous_parents {
         outdated.push(Daemon::foreman(site)?);
     }
     if !steps.is_empty() {
@@ -237,11 +243,11 @@ fn join(site: &Site, wanted: &Wanted, tokens: &[(String, String)]) -> Result<Vec
     Ok(steps)
 }
 
-fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
+fn set_up(site: &Site, spec: &Wanted) -> Result<Vec<Step>, CommandError> {
     crate::services::environment::warn_of_fatal_limits();
-    let (manager, project, catalog) = (Manager::lasting(), &wanted.project, Daemon::catalog()?);
+    let (manager, project, catalog) = (Manager::lasting(), &spec.project, Daemon::catalog()?);
     let mut steps = Vec::new();
-    if wanted.has_replica || catalog.installed.is_some() {
+    if spec.has_replica || catalog.installed.is_some() {
         steps.push(Step::Daemon(
             catalog.start(manager, &["catalog", "start", "--site", &site.name])?,
         ));
@@ -250,7 +256,7 @@ fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
         steps.extend(standby.start_if_installed(manager)?);
     }
     let master = Daemon::master(project)?;
-    if wanted.has_standby && !master.has_argument("--standby") {
+    if spec.has_standby && !master.has_argument("--standby") {
         steps.push(Step::Daemon(
             master.start(manager, &["master", "--project", project, "--standby"])?,
         ));
@@ -258,7 +264,7 @@ fn set_up(site: &Site, wanted: &Wanted) -> Result<Vec<Step>, CommandError> {
     removal::cancel_drain(site)?;
     steps.extend(crate::cluster::reserves::set_default_rule(site)?);
     steps.extend(
-        joined_site::plan(site, wanted.pool, &wanted.options)?.apply(
+        joined_site::plan(site, spec.pool, &spec.options)?.apply(
             manager,
             Some(project),
             None,

@@ -1,7 +1,9 @@
-//! Makes sure that a host has a `muster` executable of this release, and starts it there.
+//! Installs this release of `muster` on a remote host over ssh, and starts it there. It runs either
+//! as the agent, which sets up a site, or as the relay, which is the remote end of a user's tunnel.
 //!
-//! A script first asks the installed executable for its release, and requests an upload only if that
-//! differs. Scripts are single lines, because login shells have no common way to quote a line break.
+//! A shell script first asks the installed executable for its release, and requests an upload only
+//! if that differs. Each script is a single line, because there is no way to quote a line break
+//! that works in every login shell.
 
 use std::fs::File;
 use std::io::{BufReader, Read as _, Seek as _};
@@ -14,10 +16,11 @@ use crate::notice::{Notice, notify};
 use crate::remote_site::ssh::Ssh;
 use crate::remote_site::{SiteError, protocol};
 
-/// Identifies the executables that can work together. The number changes with the agent's messages.
+/// Both ends of a session must have the same release identifier. The number after the slash is the
+/// version of the agent's protocol.
 pub const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "/2");
 
-/// A message of the script.
+/// A status message that the install script prints.
 #[derive(Deserialize, PartialEq, Eq)]
 enum ScriptState {
     NeedsProgram,
@@ -36,21 +39,23 @@ pub fn agent(ssh: &Ssh, site: &str) -> Result<(Child, BufReader<ChildStdout>), S
     run_script(ssh, &script, site, Stdio::inherit())
 }
 
-/// Logs in, and installs a relay. An executable of the account is linked, but never replaced.
+/// Logs in and installs the relay. If the account already has a `muster` of this release, the relay
+/// is a symbolic link to it. The account's own executable is never replaced.
 pub fn relay(ssh: &Ssh) -> Result<(), SiteError> {
     let script = format!(
         r#"{CHECK}; old={RELAY}; fits "$old" || link "$HOME/.local/bin/muster" || link "$(command -v muster)" || true; {INSTALL}"#
     );
-    // A file, because the shared connection would keep a pipe open. Prompts use the terminal.
+    // Capture standard error in a file, because the shared ssh connection would keep a pipe open.
+    // Password prompts still work, because they use the terminal.
     let mut file = tempfile::tempfile().map_err(ssh_error)?;
-    let installed = run_script(
+    let result = run_script(
         ssh,
         &script,
         "relay",
         file.try_clone().map_err(ssh_error)?.into(),
     )
     .and_then(|(mut child, _)| child.wait().map_err(ssh_error));
-    let Err(error) = installed else { return Ok(()) };
+    let Err(error) = result else { return Ok(()) };
     let mut messages = String::new();
     file.rewind()
         .and_then(|()| file.read_to_string(&mut messages))
@@ -72,7 +77,7 @@ pub fn agent_command(arguments: &[&str]) -> Vec<String> {
     ]
     .iter()
     .chain(arguments)
-    .map(|word| (*word).to_owned())
+    .map(|argument| (*argument).to_owned())
     .collect()
 }
 
@@ -87,16 +92,16 @@ fn run_script(
     ssh: &Ssh,
     script: &str,
     name: &str,
-    errors: Stdio,
+    stderr: Stdio,
 ) -> Result<(Child, BufReader<ChildStdout>), SiteError> {
     let mut program = File::open("/proc/self/exe").map_err(ssh_error)?;
     let bytes = program.metadata().map_err(ssh_error)?.len().to_string();
-    let words = ["sh", "-c", script, name, env::consts::ARCH, &bytes, RELEASE].map(str::to_owned);
+    let command = ["sh", "-c", script, name, env::consts::ARCH, &bytes, RELEASE].map(str::to_owned);
     let mut child = ssh
-        .interactive(&words)
+        .interactive(&command)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(errors)
+        .stderr(stderr)
         .spawn()
         .map_err(ssh_error)?;
     let (mut replies, host) = (
@@ -127,15 +132,19 @@ pub(super) fn ssh_error(error: io::Error) -> SiteError {
 
 const RELAY: &str = "$HOME/.local/libexec/muster-relay";
 
-/// Defines functions. The script's arguments are the CPU architecture, the executable's length, and
-/// the release.
+/// Defines the script's helper functions: `say` prints a `ScriptState`, `fits` checks an
+/// executable's release, and `link` links `$old` to a matching executable.
+///
+/// The script's arguments are the CPU architecture, the executable's size in bytes, and the
+/// release.
 const CHECK: &str = concat!(
     r#"set -e; release=$3; say() { echo; echo "muster-site-message \"$1\""; }; "#,
     r#"fits() { [ "$("$1" __site release 2> /dev/null < /dev/null)" = "$release" ]; }; "#,
     r#"link() { fits "$1" && mkdir -p "${old%/*}" && ln -sf "$1" "$old"; }"#
 );
 
-/// Installs the executable as `$old`. The earlier executable stays unless the new one runs.
+/// Installs the executable at the path `$old`. An existing executable is replaced only if the new
+/// one runs.
 const INSTALL: &str = concat!(
     r#"if fits "$old"; then :; elif [ "$(uname -sm)" = "Linux $1" ]; then "#,
     r#"mkdir -p "${old%/*}"; new=$old.new$$; clean() { rm -f "$new"; }; trap clean EXIT; say NeedsProgram; "#,

@@ -1,4 +1,7 @@
-//! Chooses the key directory of a site in its agent, and keeps sites in one account apart.
+//! Selects the key directory on the remote side of `muster site add`.
+//!
+//! One Unix account may host several sites as well as its own projects, so each site normally gets
+//! a key directory separate from the account's.
 
 use muster_frontend::records::dirs;
 use muster_frontend::records::site_keys::{self, SiteDescription, SiteKeys};
@@ -18,20 +21,21 @@ use crate::remote_site::SiteError;
 pub fn select(site: &Site) -> Result<(), CommandError> {
     let has_joined = account::roles()
         .iter()
-        .any(|own| own.role == Role::Foreman && own.site == site.name);
+        .any(|member| member.role == Role::Foreman && member.site == site.name);
     if SiteKeys::find(&site.name).is_some() || !has_joined {
-        // The site's workers do not know the account's `MUSTER_KEYS`, but must hide that directory.
+        // Register the account's key directory as hidden. The site's workers must hide it from
+        // tasks, but do not know the account's `MUSTER_KEYS`.
         crate::task_protection::register_hidden_dir(&dirs::keys()?);
         SiteKeys::named(&site.name)?.select();
     }
     Ok(())
 }
 
-/// Fails if the site's name belongs to a project of the account itself.
+/// Fails if a new site would have the same name as one of the account's own projects.
 pub fn check_name(site: &Site) -> Result<(), CommandError> {
-    let master = dirs::state()?.join("masters").join(&site.name);
+    let master_dir = dirs::state()?.join("masters").join(&site.name);
     let is_new = site_keys::selected().is_some() && SiteKeys::find(&site.name).is_none();
-    if is_new && master.exists() && site.state_dir.join("identity.pem").exists() {
+    if is_new && master_dir.exists() && site.state_dir.join("identity.pem").exists() {
         return Err(SiteError::Failed(format!("this account has its own project {}, whose site has the same name: choose another name for the site", site.name)).into());
     }
     Ok(())
@@ -47,10 +51,11 @@ pub fn check_federation(site: &Site, federation: &str) -> Result<(), CommandErro
     Ok(())
 }
 
-/// Stores the site's route, and what commands need to find its keys.
-pub fn describe(wanted: &Wanted) -> Result<(), CommandError> {
+/// Saves the site's tunnel settings, and the host and project names by which later commands find
+/// the site's keys.
+pub fn describe(spec: &Wanted) -> Result<(), CommandError> {
     let keys = dirs::keys()?;
-    match &wanted.route {
+    match &spec.route {
         Some(settings) => private_file::write(&route::settings_file(&keys), settings)?,
         None if route::read_settings(&keys).is_some_and(|settings| settings.login.is_some()) => {}
         None => private_file::remove(&route::settings_file(&keys))?,
@@ -59,8 +64,8 @@ pub fn describe(wanted: &Wanted) -> Result<(), CommandError> {
         let mut description: SiteDescription =
             private_file::read(&site.description_file())?.unwrap_or_default();
         description.host = host_name();
-        if !description.projects.contains(&wanted.project) {
-            description.projects.push(wanted.project.clone());
+        if !description.projects.contains(&spec.project) {
+            description.projects.push(spec.project.clone());
         }
         private_file::write(&site.description_file(), &description)?;
     }

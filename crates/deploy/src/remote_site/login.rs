@@ -1,7 +1,8 @@
-//! Gives the agent the environment of a login shell, where modules and `sbatch` are found.
+//! Gives the agent (the remote side of `muster site add`) the environment of a login shell, which
+//! it needs to find environment modules and commands such as `sbatch`.
 //!
-//! The shell only reports its environment. If it ran the agent, a profile that reads standard input
-//! would swallow the requests.
+//! The login shell only prints its environment and does not run the agent. Otherwise a profile that
+//! reads standard input would consume the agent's requests.
 
 use std::env;
 use std::io::{self, BufReader, Write as _};
@@ -17,7 +18,7 @@ use crate::notice::{Notice, notify};
 use crate::services::environment::{ProcessSettings, Variables, all_variables};
 use crate::waiting::Waiting;
 
-/// Reports the environment of this process.
+/// Prints this process's variables, umask and resource limits as a protocol message.
 pub fn print_environment() -> Result<ExitCode, CommandError> {
     protocol::send(
         &mut io::stdout(),
@@ -27,17 +28,19 @@ pub fn print_environment() -> Result<ExitCode, CommandError> {
     Ok(ExitCode::Success)
 }
 
-/// Gives `command` the variables of a login shell, and this process its umask and limits.
+/// Sets a login shell's variables on `command`, and applies the shell's umask and resource limits
+/// to this process.
 pub fn apply_to(command: &mut Command) {
     let _waiting = Waiting::for_event("the login shell at the site");
     let Some((mut variables, settings)) = ask_login_shell(Path::new(command.get_program())) else {
         return notify(&Notice::NoLoginShell);
     };
-    let own = all_variables();
-    if let (Some(login), Some(plain)) = (variables.get_mut("PATH"), own.get("PATH")) {
-        *login = merge_paths(login, plain);
+    let original_variables = all_variables();
+    if let (Some(login_path), Some(original_path)) = (variables.get_mut("PATH"), original_variables.get("PATH")) {
+        *login_path = merge_paths(login_path, original_path);
     }
-    // Earlier releases used no login shell. Their keys and state stay where they are.
+    // Earlier releases did not use a login shell. If a site already exists here, ignore the
+    // profile's values for these variables, so that the site's keys and state are still found.
     if dirs::state().is_ok_and(|state| state.join("foremen").exists()) {
         for name in [
             "MUSTER_STATE",
@@ -46,7 +49,7 @@ pub fn apply_to(command: &mut Command) {
             "XDG_CONFIG_HOME",
         ] {
             variables.remove(name);
-            variables.extend(own.get(name).map(|value| (name.to_owned(), value.clone())));
+            variables.extend(original_variables.get(name).map(|value| (name.to_owned(), value.clone())));
         }
     }
     settings.apply();
@@ -61,8 +64,8 @@ fn ask_login_shell(program: &Path) -> Option<(Variables, ProcessSettings)> {
     );
     let mut command = Command::new(&shell);
     command.arg("-l");
-    // csh takes no other option with `-l`. It reads the command from standard input, and so does a
-    // second shell that a profile starts.
+    // csh accepts no other option together with `-l`, so it gets the command on standard input. The
+    // command is written there for all shells, in case the profile starts a second shell.
     if !shell.ends_with("csh") {
         command.args(["-c", &line]);
     }
@@ -72,24 +75,25 @@ fn ask_login_shell(program: &Path) -> Option<(Variables, ProcessSettings)> {
         .stderr(Stdio::null())
         .spawn()
         .ok()?;
-    // With `-c`, the shell may be gone already.
+    // Ignore a write error, because a shell started with `-c` may have exited already.
     writeln!(child.stdin.take()?, "{line}").ok();
-    let reported = protocol::receive(&mut BufReader::new(child.stdout.take()?));
+    let environment = protocol::receive(&mut BufReader::new(child.stdout.take()?));
     child.wait().ok();
-    reported
+    environment
 }
 
-/// Adds the directories of `plain` that the profile has dropped, as Debian's `/etc/profile` does.
-/// They come after the profile's own additions.
-fn merge_paths(login: &str, plain: &str) -> String {
-    let (mut merged, plain) = (
-        Vec::from_iter(login.split(':')),
-        Vec::from_iter(plain.split(':')),
+/// Returns `login_path` plus the directories of `original_path` that the profile removed, as
+/// Debian's `/etc/profile` does. They are inserted after the directories that the profile
+/// prepended.
+fn merge_paths(login_path: &str, original_path: &str) -> String {
+    let (mut merged, original_path) = (
+        Vec::from_iter(login_path.split(':')),
+        Vec::from_iter(original_path.split(':')),
     );
-    let dropped = Vec::from_iter(plain.iter().copied().filter(|dir| !merged.contains(dir)));
+    let dropped = Vec::from_iter(original_path.iter().copied().filter(|dir| !merged.contains(dir)));
     let first_common = merged
         .iter()
-        .position(|dir| plain.contains(dir))
+        .position(|dir| original_path.contains(dir))
         .unwrap_or(merged.len());
     merged.splice(first_common..first_common, dropped);
     merged.join(":")

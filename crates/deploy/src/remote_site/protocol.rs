@@ -1,5 +1,8 @@
-//! The messages between a session and its agent. Each is a line of JSON after a marker, because
-//! login scripts print to the same stream.
+//! The messages between commands such as `muster site add` and the agent, the process that they
+//! start at a site over ssh.
+//!
+//! Each message is one line of JSON. It starts with a marker, because login scripts print to the
+//! same stream.
 
 use std::io::{self, BufRead, BufReader, Write};
 
@@ -11,22 +14,25 @@ use crate::cluster::batch_system::PoolChoice;
 use crate::options::site_options::GivenOptions;
 use crate::services::definition::this_host;
 
-/// A request to the agent. The answer is a `Result<T, Failure>`; each variant names its `T`.
+/// A request to the agent. The reply is a `Result<T, Failure>`, where `T` depends on the request.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Check the options, and listen where a new replica or standby would: `Vec<Listening>`.
+    /// Validates the options, and opens the ports of a new catalog replica or standby master for a
+    /// reachability test. Returns `Vec<Listening>`.
     Check(Wanted),
-    /// Join with these tokens, each under its `SITE/ROLE`, and start everything: `Vec<Step>`.
+    /// Joins with the given `(SITE/ROLE, token)` pairs and starts all services. Returns
+    /// `Vec<Step>`.
     SetUp(Wanted, Vec<(String, String)>),
-    /// List the site's standbys: `Vec<Standby>`.
+    /// Lists the site's standby masters. Returns `Vec<Standby>`.
     ListStandbys,
-    /// Start no more tasks, and wait until the masters have all results: `()`.
+    /// Stops starting tasks, and waits until the masters have all results. Returns `()`.
     Drain,
-    /// Remove the pools, the foreman and the standbys: `Vec<Step>`.
+    /// Removes the pools, the foreman and the standbys. Returns `Vec<Step>`.
     RemoveServices,
-    /// Remove the replica, which has left the catalog, and the keys: `Vec<Step>`.
+    /// Removes the keys and the replica, which must have left the catalog already. Returns
+    /// `Vec<Step>`.
     RemoveRest,
-    /// Start the installed services that do not run: `Repaired`.
+    /// Starts any installed services that are not running. Returns `Repaired`.
     Repair(CurrentAddresses),
 }
 
@@ -49,7 +55,7 @@ pub enum Repaired {
     Stopped,
 }
 
-/// The site that `muster site add` wants.
+/// The site configuration that `muster site add` requests.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Wanted {
     pub project: String,
@@ -58,7 +64,7 @@ pub struct Wanted {
     pub has_replica: bool,
     pub has_standby: bool,
     pub federation: String,
-    /// The route of a site with a tunnel.
+    /// The tunnel settings, if the site connects through an ssh tunnel.
     pub route: Option<RouteSettings>,
 }
 
@@ -70,10 +76,10 @@ pub struct Standby {
     pub is_primary: bool,
 }
 
-/// The reason why the agent has failed.
+/// An error that the agent reports.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Failure {
-    /// The site does not reach the federation.
+    /// The site cannot connect to the federation.
     NoRoute(String),
     Other(String),
 }
@@ -89,10 +95,11 @@ impl From<muster_proto::diagnostic::CommandError> for Failure {
 pub struct Hello {
     /// The login node on which the agent runs.
     pub host: String,
-    /// Empty for release 0.5.
+    /// The agent's release. Empty for release 0.5, which does not send it.
     #[serde(default)]
     pub release: String,
-    /// A loopback port at which a relay accepts one connection, to test the forwarding policy.
+    /// A loopback port on which the remote end accepts one connection. It is used to test whether
+    /// sshd allows port forwarding.
     #[serde(default)]
     pub probe_port: u16,
 }
@@ -118,7 +125,7 @@ pub(super) fn keep_alive() -> io::Result<()> {
     io::stdout().write_all(b"\n")
 }
 
-/// Reads the next message. Returns `None` at the end of the stream, or for another type of message.
+/// Reads the next message. Returns `None` at the end of the stream, or if the message is not a `T`.
 pub fn receive<T: DeserializeOwned>(input: &mut dyn BufRead) -> Option<T> {
     let line = input
         .split(b'\n')
@@ -127,7 +134,7 @@ pub fn receive<T: DeserializeOwned>(input: &mut dyn BufRead) -> Option<T> {
     serde_json::from_slice(&line[MARKER.len()..]).ok()
 }
 
-/// Reads the next message, and no byte beyond it.
+/// Reads the next message without consuming any bytes after it.
 pub fn receive_unbuffered<T: DeserializeOwned>(input: &mut dyn io::Read) -> Option<T> {
     receive(&mut BufReader::with_capacity(1, input))
 }

@@ -1,6 +1,8 @@
-//! Tests whether other hosts can connect to a port of a site, before a replica or standby uses it.
+//! Tests whether a port at a site is reachable from outside, before a catalog replica or standby
+//! master is started on it.
 //!
-//! The site answers with a random number, by TCP and UDP. Either is enough, as for the daemons.
+//! The site answers every probe with a random number. The port is probed over both TCP and UDP, and
+//! one answer is enough because the daemons can use either.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -12,10 +14,10 @@ use muster_node::catalog::addresses::{advertised_addresses, any_address};
 use muster_transport::runtime::limits::spawn_thread;
 use serde::{Deserialize, Serialize};
 
-/// A port at which a site waits for the test.
+/// A port on which a site is waiting for probes.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Listening {
-    /// The option that needs the port.
+    /// The command-line option that needs the port: `--replica` or `--standby`.
     pub option: String,
     /// The addresses that the daemon would register.
     pub addresses: Vec<String>,
@@ -23,7 +25,7 @@ pub struct Listening {
     number: [u8; 8],
 }
 
-/// The thread that answers.
+/// A background thread at the site that answers probes.
 pub(super) struct Responder {
     stop: mpsc::SyncSender<()>,
     thread: JoinHandle<()>,
@@ -40,9 +42,9 @@ impl Responder {
         tcp.set_nonblocking(true)?;
         udp.set_nonblocking(true)?;
         let (local, number) = (udp.local_addr()?, super::random().to_le_bytes());
-        let (stop, stopped) = mpsc::sync_channel(1);
+        let (stop, stop_receiver) = mpsc::sync_channel(1);
         let thread = spawn_thread(move || {
-            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            while stop_receiver.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 // Errors are ignored, because usually no request is pending.
                 tcp.accept()
                     .and_then(|(mut stream, _)| stream.write_all(&number))
@@ -61,7 +63,7 @@ impl Responder {
         Ok((Responder { stop, thread }, listening))
     }
 
-    /// Frees the port.
+    /// Stops the thread and frees the port.
     pub fn stop(self) {
         drop(self.stop);
         self.thread.join().ok();
@@ -73,9 +75,9 @@ impl Listening {
     pub fn is_reachable(&self) -> bool {
         let (sender, answers) = mpsc::sync_channel(1);
         for address in self.addresses.iter().filter_map(|text| text.parse().ok()) {
-            for ask in [ask_by_tcp, ask_by_udp] {
+            for probe in [ask_by_tcp, ask_by_udp] {
                 let sender = sender.clone();
-                spawn_thread(move || sender.send(ask(address).ok()));
+                spawn_thread(move || sender.send(probe(address).ok()));
             }
         }
         drop(sender);
@@ -99,7 +101,7 @@ fn ask_by_udp(address: SocketAddr) -> io::Result<[u8; 8]> {
         [0; 8],
     );
     socket.set_read_timeout(Some(TIMEOUT))?;
-    // A packet may be lost.
+    // Send the probe three times, because UDP packets may be lost.
     for _ in 0..3 {
         socket.send_to(&answer, address)?;
     }

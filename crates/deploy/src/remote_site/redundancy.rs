@@ -1,4 +1,5 @@
-//! Manages a site's catalog replica and standby master from the federation's first host.
+//! Manages a remote site's catalog replica and standby master. This code runs on the host that
+//! holds the federation's signing key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use crate::remote_site::SiteError;
 use crate::step::Step;
 use crate::waiting::wait_for;
 
-/// Returns the valid keys with which a site may run a standby.
+/// Returns the unrevoked keys that were issued for the standby at `site`.
 pub fn standby_keys(authority: &Authority, site: &str) -> Result<Vec<Digest>, CommandError> {
     let mut hosts = authority.members()?;
     hosts.retain(|host| {
@@ -33,7 +34,7 @@ pub fn standby_keys(authority: &Authority, site: &str) -> Result<Vec<Digest>, Co
     Ok(hosts.iter().map(|host| host.key).collect())
 }
 
-/// Allows the host of a site as the project's standby.
+/// Tells the master to accept the host at `site` as its standby.
 pub fn allow_standby(
     authority: &Authority,
     site: &str,
@@ -43,7 +44,8 @@ pub fn allow_standby(
     keys.try_for_each(|key| primary::request(master, &CopyRequest::AllowStandby(key)).map(drop))
 }
 
-/// Gives the account of a site's standby an owner's rights in the project.
+/// Makes the account that runs the site's standby a deputy, which has the same rights as the
+/// project's owner.
 pub fn add_deputy(
     authority: &Authority,
     site: &str,
@@ -57,7 +59,7 @@ pub fn add_deputy(
     })
 }
 
-/// Warns if the project allows the host of another site as its standby.
+/// Warns if the project already accepts a standby at a different site.
 pub fn warn_of_other_standbys(
     authority: &Authority,
     site: &str,
@@ -80,7 +82,7 @@ pub fn warn_of_other_standbys(
     Ok(())
 }
 
-/// The replicas of the catalog. It is empty without a catalog.
+/// The catalog's replicas. The list is empty if there is no catalog.
 pub struct Replicas(Vec<Replica>);
 
 struct Replica {
@@ -90,7 +92,7 @@ struct Replica {
 }
 
 impl Replicas {
-    /// Lists the replicas, and asks each whether it runs.
+    /// Lists the replicas, and checks which of them respond.
     pub fn read(master: &MasterLocation) -> Result<Replicas, CommandError> {
         let Some(addresses) = replicas_of(master) else {
             return Ok(Replicas(Vec::new()));
@@ -106,14 +108,14 @@ impl Replicas {
             let replicas = members.into_iter().map(async |member| {
                 let client =
                     CatalogClient::of_replica(member.addresses.clone(), Arc::clone(&credentials));
-                let answers = client
+                let is_responding = client
                     .status(ANSWER_TIMEOUT)
                     .await
                     .is_ok_and(|status| status.node == member.node);
                 client.close().await;
                 Replica {
                     is_voter: voters.contains(&member.node),
-                    answers,
+                    answers: is_responding,
                     member,
                 }
             });
@@ -121,7 +123,7 @@ impl Replicas {
         })
     }
 
-    /// Returns each replica with a vote, and whether it answers.
+    /// Returns each voting replica, and whether it responds.
     pub fn voters(&self) -> impl Iterator<Item = (&Member, bool)> {
         self.0
             .iter()
@@ -129,15 +131,15 @@ impl Replicas {
             .map(|replica| (&replica.member, replica.answers))
     }
 
-    /// Returns whether a replica of the site has a vote.
+    /// Returns whether `site` has a voting replica.
     pub fn has_voter_at(&self, site: &str) -> bool {
         self.0
             .iter()
             .any(|replica| replica.is_voter && replica.member.peer.site == site)
     }
 
-    /// Fails unless a majority of the voters answers, both with and without the site. Returns the
-    /// number of voters that would remain.
+    /// Checks that the catalog has a quorum of responding voters both before and after `site` is
+    /// removed. Returns the number of voters that would remain.
     pub fn check_removal(&self, site: &str) -> Result<usize, SiteError> {
         let voters = Vec::from_iter(self.0.iter().filter(|replica| replica.is_voter));
         let others = Vec::from_iter(
@@ -152,29 +154,29 @@ impl Replicas {
         if !self.has_voter_at(site) || has_majority(&voters) && has_majority(&others) {
             return Ok(others.len());
         }
-        let silent = Vec::from_iter(
+        let unresponsive = Vec::from_iter(
             voters
                 .iter()
                 .filter(|replica| !replica.answers)
                 .map(|replica| replica.member.peer.to_string()),
         );
-        let remedy = if silent.is_empty() {
+        let remedy = if unresponsive.is_empty() {
             "add another replica first".to_owned()
         } else {
-            format!("start {} first", silent.join(" and "))
+            format!("start {} first", unresponsive.join(" and "))
         };
         Err(SiteError::Failed(format!(
             "{site} is not removed, because the catalog would have no quorum: {remedy}"
         )))
     }
 
-    /// Takes the replicas of a site out of the catalog.
+    /// Removes a site's replicas from the catalog.
     pub fn remove(&self, site: &str, master: &MasterLocation) -> Result<(), CommandError> {
         self.check_removal(site)?;
         self.remove_where(|peer| peer.site == site, master)
     }
 
-    /// Takes the chosen replicas out of the catalog.
+    /// Removes the replicas for which `is_leaving` returns true.
     pub fn remove_where(
         &self,
         is_leaving: impl Fn(&Peer) -> bool,
@@ -194,7 +196,8 @@ impl Replicas {
             let try_once = || {
                 runtime.block_on(async {
                     let client = CatalogClient::new(addresses.clone(), Arc::clone(&credentials));
-                    // A leader that removes itself may not answer, so the list of members decides.
+                    // A leader that removes itself may never reply, so ignore the result and check
+                    // the member list instead.
                     client
                         .change_membership(MembershipChange::Remove(member.node), ANSWER_TIMEOUT)
                         .await
@@ -204,7 +207,7 @@ impl Replicas {
                     members
                         .ok()?
                         .iter()
-                        .all(|known| known.node != member.node)
+                        .all(|remaining_member| remaining_member.node != member.node)
                         .then_some(())
                 })
             };

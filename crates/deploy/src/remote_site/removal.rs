@@ -1,4 +1,7 @@
 //! The remote side of `muster site remove`.
+//!
+//! The site is first drained: it stops starting tasks, and delivers the results in its spool (the
+//! foreman's store of undelivered results). Then its services and keys are removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,12 +34,13 @@ use crate::replace_keys::set_aside_within;
 use crate::services::{self, Manager};
 use crate::step::Step;
 
-/// Starts the site's services, which may hold the only copy of something, and lists its standbys.
+/// Lists the site's standby masters. Stopped services are started first, because they may hold data
+/// that exists nowhere else.
 pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
     if !site.state_dir.exists()
         && !account::roles()
             .iter()
-            .any(|own| account::belongs_to_site(own, &site.name))
+            .any(|member| account::belongs_to_site(member, &site.name))
     {
         return Err(SiteError::Failed(format!(
             "this account has no site {}; check --ssh",
@@ -44,7 +48,7 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
         ))
         .into());
     }
-    let (manager, mut listed) = (Manager::lasting(), Vec::new());
+    let (manager, mut standbys) = (Manager::lasting(), Vec::new());
     Daemon::foreman(site)?
         .on_this_host()?
         .start_if_installed(manager)?;
@@ -56,16 +60,16 @@ pub fn list_standbys(site: &Site) -> Result<Vec<Standby>, CommandError> {
             ))
             .into());
         }
-        // A restart would make a primary unregister for a moment.
+        // Leave a running master alone, because restarting a primary would briefly unregister it.
         if master.whereabouts()? == services::definition::ServiceLocation::Stopped {
             master.start_if_installed(manager)?;
         }
-        listed.push(Standby {
+        standbys.push(Standby {
             is_primary: master.is_primary(),
             project,
         });
     }
-    Ok(listed)
+    Ok(standbys)
 }
 
 /// Returns the masters that run with the key of the site's standby.
@@ -82,11 +86,11 @@ fn masters_of(site: &Site) -> Result<Vec<Daemon>, CommandError> {
 fn has_role(site: &Site, role: Role) -> bool {
     account::roles()
         .iter()
-        .any(|own| own.role == role && account::belongs_to_site(own, &site.name))
+        .any(|member| member.role == role && account::belongs_to_site(member, &site.name))
 }
 
-/// Closes the site, and waits until it holds no task and no file of any project. After a refusal,
-/// the site works as before.
+/// Stops the site from starting tasks, and waits until it holds no tasks or files for any project.
+/// If the drain fails, the site returns to its previous state.
 pub fn drain(site: &Site) -> Result<(), CommandError> {
     if !site.state_dir.join("journal").exists() && Daemon::foreman(site)?.installed.is_none() {
         return Ok(());
@@ -97,7 +101,7 @@ pub fn drain(site: &Site) -> Result<(), CommandError> {
         }
         Daemon::foreman(site)?.start(Manager::lasting(), &["foreman", "--site", &site.name])?;
     }
-    let earlier =
+    let previous_order =
         StopOrder::read(&site.state_dir).filter(|order| order.state != SiteState::Leaving);
     set_order(
         site,
@@ -106,14 +110,14 @@ pub fn drain(site: &Site) -> Result<(), CommandError> {
             reason: "it is being removed".to_owned(),
         }),
     )?;
-    let drained = wait_until_empty(site);
-    if drained.is_err() {
-        set_order(site, earlier.as_ref())?;
+    let result = wait_until_empty(site);
+    if result.is_err() {
+        set_order(site, previous_order.as_ref())?;
     }
-    drained
+    result
 }
 
-/// Opens a site again whose removal was interrupted.
+/// Lets a site start tasks again after its removal was interrupted.
 pub fn cancel_drain(site: &Site) -> Result<(), FileError> {
     match StopOrder::read(&site.state_dir) {
         Some(order) if order.state == SiteState::Leaving => set_order(site, None),
@@ -126,7 +130,7 @@ fn set_order(site: &Site, order: Option<&StopOrder>) -> Result<(), FileError> {
         .map_err(|source| FileError::new(&site.state_dir, source))
 }
 
-/// How far a drain has come.
+/// The state of a drain.
 enum Progress {
     Empty,
     /// Waiting for the described event, without a time limit.
@@ -155,7 +159,7 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
             ))
             .into());
         }
-        // This fails once the user has interrupted the command.
+        // This write fails once the user has interrupted the command, which aborts the drain.
         super::protocol::keep_alive().map_err(super::stdout_error)?;
         if clock.now() >= next_message {
             notify(&Notice::Draining { message });
@@ -165,9 +169,10 @@ fn wait_until_empty(site: &Site) -> Result<(), CommandError> {
 }
 
 fn progress(site: &Site) -> Option<Progress> {
-    // Read the status first, because a finishing task moves from the status to the spool.
+    // Read the status before the spool. A finishing task moves from the status to the spool, so the
+    // opposite order could miss it.
     let (status, spool) = (foreman_status(site)?, read_spool(&site.state_dir)?);
-    let kinds = || {
+    let note_kinds = || {
         status
             .notes
             .iter()
@@ -180,7 +185,7 @@ fn progress(site: &Site) -> Option<Progress> {
             .filter(|link| !link.is_below)
             .map(|link| &link.peer),
     );
-    let is_linked = |project: &str| {
+    let is_master_connected = |project: &str| {
         parents
             .iter()
             .any(|peer| peer.role == Role::Foreman || peer.name == project)
@@ -189,18 +194,18 @@ fn progress(site: &Site) -> Option<Progress> {
         spool.projects_with_files(),
         status.tasks.waiting + status.tasks.leased,
     );
-    Some(if let Some(below) = status.sites.first() {
+    Some(if let Some(child_site) = status.sites.first() {
         Progress::Blocked(format!(
             "the site {} is connected through it",
-            below.peer.site
+            child_site.peer.site
         ))
-    } else if let Some(project) = projects.iter().find(|project| !is_linked(project)) {
+    } else if let Some(project) = projects.iter().find(|project| !is_master_connected(project)) {
         Progress::Blocked(format!(
             "it has results of the project {project}, whose master is not connected: start that master"
         ))
-    } else if !kinds().any(|kind| matches!(kind, NoteKind::SiteStopped { .. })) {
+    } else if !note_kinds().any(|kind| matches!(kind, NoteKind::SiteStopped { .. })) {
         Progress::Blocked("its foreman has not closed it yet".to_owned())
-    } else if kinds().any(|kind| matches!(kind, NoteKind::Restarted(_))) {
+    } else if note_kinds().any(|kind| matches!(kind, NoteKind::Restarted(_))) {
         Progress::Waiting("the site's workers to reconnect".to_owned())
     } else if tasks > 0 {
         Progress::Waiting(format!("{} at the site to end", counted(tasks, "task")))
@@ -242,7 +247,7 @@ pub fn remove_services(site: &Site) -> Result<Vec<Step>, CommandError> {
     }
     for daemon in [foreman].into_iter().chain(masters_of(site)?) {
         daemon.uninstall()?;
-        // If the site is added again, it needs certificates under its new key.
+        // Delete the certificate, because the site gets a new key if it is added again.
         private_file::remove(&daemon.state_dir.join("identity.pem"))?;
         steps.extend(
             daemon
@@ -260,7 +265,8 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
     let (catalog, mut steps) = (Daemon::catalog()?, Vec::new());
     if has_role(site, Role::Catalog) && catalog.installed.is_some() {
         catalog.uninstall()?;
-        // A removed replica cannot start again.
+        // Delete the replica's state, because a replica that has left the catalog cannot start
+        // again.
         if catalog.state_dir.exists() {
             fs::remove_dir_all(&catalog.state_dir)
                 .map_err(|source| FileError::new(&catalog.state_dir, source))?;
@@ -268,15 +274,15 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
         steps.push(Step::ReplicaRemoved);
     }
     let roles = account::roles();
-    if let Some(own) = site_keys::selected() {
-        if own.dir().exists() {
-            fs::remove_dir_all(own.dir()).map_err(|source| FileError::new(own.dir(), source))?;
+    if let Some(identity) = site_keys::selected() {
+        if identity.dir().exists() {
+            fs::remove_dir_all(identity.dir()).map_err(|source| FileError::new(identity.dir(), source))?;
         }
-        private_file::remove(&own.description_file())?;
+        private_file::remove(&identity.description_file())?;
     } else if !roles.is_empty()
         && roles
             .iter()
-            .all(|own| account::belongs_to_site(own, &site.name))
+            .all(|identity| account::belongs_to_site(identity, &site.name))
     {
         set_aside_within(&dirs::keys()?)?;
     }
@@ -286,7 +292,8 @@ pub fn remove_rest(site: &Site) -> Result<Vec<Step>, CommandError> {
     Ok(steps)
 }
 
-/// A foreman reads its stop order every two seconds.
+/// How often to check a drain's progress. It exceeds the two seconds at which a foreman rereads its
+/// `StopOrder`.
 const INTERVAL: Duration = Duration::from_millis(2_500);
 const MESSAGE_INTERVAL: Span = Span::secs(30);
 /// How long a drain may stay blocked. This is enough for a newly started foreman to reach its

@@ -1,4 +1,5 @@
-//! Starts the services of sites again, for `muster up` and for tunnels that reconnect.
+//! Repairs remote sites, which means restarting any of their services that have stopped. This
+//! happens on `muster up` and when a site's ssh tunnel reconnects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,10 +30,10 @@ use crate::step::{SiteProblem, Step};
 use crate::waiting::{Waiting, wait_for};
 use crate::{private_file, services, tunnel};
 
-/// Repairs all recorded sites at once, and waits for them to connect to the master at `location`.
+/// Repairs all added sites in parallel, and waits for them to connect to the master at `location`.
 /// Returns a step for each site that was started or is not ready.
 pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> {
-    let (records, (sender, answers)) = (SiteRecord::all()?, std::sync::mpsc::sync_channel(1));
+    let (records, (sender, receiver)) = (SiteRecord::all()?, std::sync::mpsc::sync_channel(1));
     if records.is_empty() || site_keys::selected().is_some() {
         return Ok(Vec::new());
     }
@@ -57,7 +58,7 @@ pub fn repair_all(location: &MasterLocation) -> Result<Vec<Step>, CommandError> 
     drop(sender);
     let _waiting = Waiting::for_event("the other sites");
     results.extend(std::iter::from_fn(|| {
-        answers.recv_timeout(SESSION_TIMEOUT).ok()
+        receiver.recv_timeout(SESSION_TIMEOUT).ok()
     }));
     let connected = wait_for_links(location, &results);
     let describe = |(site, result): (String, Result<Repaired, String>)| {
@@ -98,13 +99,14 @@ fn repair(
     Ok(session?.ask(&Request::Repair(addresses))?)
 }
 
-/// Returns the sites that have reached the master, once no further site is expected.
+/// Waits for the sites that are expected to connect, and returns the sites that have reached the
+/// master.
 fn wait_for_links(
     location: &MasterLocation,
     results: &BTreeMap<String, Result<Repaired, String>>,
 ) -> BTreeSet<String> {
     let (clock, mut connected) = (Clock::start(), BTreeSet::new());
-    let patience_ends = clock.now() + RECONNECT_TIME;
+    let reconnect_deadline = clock.now() + RECONNECT_TIME;
     wait_for("the sites to connect to the master", LINK_TIMEOUT, || {
         let status = primary::status(location)?;
         connected = BTreeSet::from_iter(status.sites.iter().map(|site| site.peer.site.clone()));
@@ -116,7 +118,7 @@ fn wait_for_links(
         let is_expected = |result: &Result<Repaired, String>| {
             result
                 .as_ref()
-                .map_or(clock.now() < patience_ends, |state| {
+                .map_or(clock.now() < reconnect_deadline, |state| {
                     matches!(state, Repaired::WasRunning | Repaired::Started)
                 })
         };
@@ -128,23 +130,25 @@ fn wait_for_links(
     connected
 }
 
-/// Tells this site the federation's addresses, and starts its services.
+/// Runs at the site: updates the saved addresses of the masters and catalog, and starts the site's
+/// services.
 pub(super) fn at_site(site: &Site, current: &CurrentAddresses) -> Result<Repaired, CommandError> {
     super::keys::check_federation(site, &current.federation)?;
     if let Some(host) = joined::host(None).filter(|host| {
         host.route().is_none() && host.credentials.federation() == current.federation
     }) {
-        let (known, all) = (
+        let (saved_addresses, current_addresses) = (
             [host.address_texts(), host.replicas()].concat(),
             [current.replicas.clone(), current.masters.clone()].concat(),
         );
-        // One known address is enough to learn the others.
-        if !all
+        // Update the addresses only if none of the saved ones is still valid, because the foreman
+        // can learn the rest from a single valid address.
+        if !current_addresses
             .iter()
-            .any(|address| known.contains(address) || is_loopback(address))
-            && !all.is_empty()
+            .any(|address| saved_addresses.contains(address) || is_loopback(address))
+            && !current_addresses.is_empty()
         {
-            host.add_addresses(&all, &current.replicas)?;
+            host.add_addresses(&current_addresses, &current.replicas)?;
             Daemon::foreman(site)?
                 .installed
                 .iter()
@@ -154,7 +158,7 @@ pub(super) fn at_site(site: &Site, current: &CurrentAddresses) -> Result<Repaire
     start_services(site)
 }
 
-/// Starts the site's installed services that do not run, with their stored settings.
+/// Starts the site's stopped services with their saved settings.
 pub(super) fn start_services(site: &Site) -> Result<Repaired, CommandError> {
     let foreman = Daemon::foreman(site)?.on_this_host()?;
     let is_down = foreman.installed.is_none();

@@ -1,4 +1,5 @@
-//! An ssh session with a site: exchanges messages with its agent.
+//! An ssh session with a site. It sends requests to the agent, the `muster` process at the remote
+//! end, and reads the replies.
 
 use std::fs;
 use std::io::BufReader;
@@ -11,7 +12,7 @@ use super::protocol::{self, Failure, Hello, Request};
 use super::ssh::Ssh;
 use super::{SiteError, install};
 
-/// A running agent. It exits when the session is dropped.
+/// A connection to a running agent. The agent exits when the session is dropped.
 pub struct Session {
     host: String,
     ssh: Child,
@@ -31,14 +32,14 @@ impl Session {
         Ok(session)
     }
 
-    /// Starts the installed agent of a site, if that is possible without asking the user anything.
+    /// Starts a site's already installed agent. Fails if ssh would have to prompt the user.
     pub fn open_unattended(ssh: &Ssh, site: &str) -> Result<Session, SiteError> {
-        let messages = tempfile::NamedTempFile::new().map_err(install::ssh_error)?;
+        let stderr_file = tempfile::NamedTempFile::new().map_err(install::ssh_error)?;
         let spawn = || {
             ssh.unattended(None, &install::agent_command(&[site]))?
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
-                .stderr(messages.reopen()?)
+                .stderr(stderr_file.reopen()?)
                 .spawn()
         };
         let mut child = spawn().map_err(install::ssh_error)?;
@@ -57,7 +58,7 @@ impl Session {
                 drop(session);
                 Err(SiteError::of_ssh(
                     &ssh.host,
-                    &String::from_utf8_lossy(&fs::read(&messages).unwrap_or_default()),
+                    &String::from_utf8_lossy(&fs::read(&stderr_file).unwrap_or_default()),
                 ))
             }
         }
@@ -86,7 +87,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // This closes the agent's standard input first.
+        // `wait` first closes the agent's standard input, which makes the agent exit.
         self.ssh.wait().ok();
     }
 }

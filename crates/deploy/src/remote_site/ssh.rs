@@ -14,7 +14,7 @@ use muster_proto::text::shell::quote_line;
 use crate::private_file;
 use crate::services::environment::Variables;
 
-/// A host, and how connections to it are shared.
+/// Builds `ssh` commands for one host, optionally over a shared (`ControlMaster`) connection.
 #[derive(Clone, Debug)]
 pub struct Ssh {
     pub host: String,
@@ -28,7 +28,7 @@ pub struct Ssh {
 #[derive(Clone, Debug)]
 enum Sharing {
     AsConfigured,
-    /// The `ControlPath` of the user's configuration.
+    /// Uses the `ControlPath` from the user's ssh configuration.
     UsersSocket(String),
     OwnSocket(String),
 }
@@ -40,7 +40,7 @@ pub struct Forward {
 }
 
 impl Forward {
-    /// Chooses a random port at the far end, below the range of outgoing connections.
+    /// Chooses a random remote port below the ephemeral port range.
     pub fn from_any_port(near_port: u16) -> Forward {
         Forward {
             far_port: 20_000 + (super::random() % 12_000) as u16,
@@ -60,7 +60,7 @@ impl fmt::Display for Forward {
 }
 
 impl Ssh {
-    /// Connects as the user's configuration says.
+    /// Uses the user's ssh configuration unchanged.
     pub fn plain(host: &str) -> Ssh {
         Ssh {
             host: host.to_owned(),
@@ -70,8 +70,8 @@ impl Ssh {
         }
     }
 
-    /// Shares one connection, so that a tunnel can use the login that the user has just made. This is
-    /// the user's ControlMaster, if one is configured.
+    /// Uses one shared connection, so that a tunnel can reuse the user's interactive login. If the
+    /// user has configured a `ControlPath`, that socket is used.
     pub fn shared(host: &str) -> Result<Ssh, CommandError> {
         let settings = Command::new("ssh")
             .args(["-G", host])
@@ -101,25 +101,25 @@ impl Ssh {
         })
     }
 
-    /// Returns a command that runs `words` on the host and may prompt for a password.
-    pub fn interactive(&self, words: &[String]) -> Command {
+    /// Returns an `ssh` command that runs `arguments` on the host and may prompt for a password.
+    pub fn interactive(&self, arguments: &[String]) -> Command {
         let mut line = self.line();
         if !matches!(self.sharing, Sharing::AsConfigured) {
             line = line
                 .options(&["ControlMaster=auto", "ControlPersist=10m"])
                 .options(&KEEP_ALIVE);
         }
-        self.command(line, words)
+        self.command(line, arguments)
     }
 
-    /// Returns a command that runs `words` on the host without prompts, with an optional `-R`
-    /// forward.
-    pub fn unattended(&self, forward: Option<&str>, words: &[String]) -> io::Result<Command> {
+    /// Returns an `ssh` command that runs `arguments` on the host without prompts, with an optional
+    /// `-R` forward.
+    pub fn unattended(&self, forward: Option<&str>, arguments: &[String]) -> io::Result<Command> {
         let line = forward.into_iter().fold(self.line(), |line, forward| {
             line.options(&["ExitOnForwardFailure=yes"])
                 .args(["-R", forward])
         });
-        self.without_prompts(line, words)
+        self.without_prompts(line, arguments)
     }
 
     /// Returns whether the host's sshd refuses `ssh -R`. Call it only after a successful login.
@@ -161,16 +161,18 @@ impl Ssh {
         self.succeeds(self.line().args(["-O", "check"]))
     }
 
-    /// Sends a `-O` command to the shared connection, which never logs in. Returns whether it worked.
-    pub fn control(&self, words: &[&str]) -> bool {
+    /// Sends an `ssh -O` control command to the shared connection, and returns whether it
+    /// succeeded. This never causes a login.
+    pub fn control(&self, arguments: &[&str]) -> bool {
         let (Sharing::UsersSocket(path) | Sharing::OwnSocket(path)) = &self.sharing else {
             return false;
         };
-        // With the user's configuration, the command would also open or cancel the user's forwards.
+        // Ignore the user's configuration, or the command would also open or cancel the forwards
+        // defined there.
         self.succeeds(
             SshLine::default()
                 .args(["-F", "/dev/null", "-S", path, "-O"])
-                .args(words.iter().copied()),
+                .args(arguments.iter().copied()),
         )
     }
 
@@ -196,9 +198,10 @@ impl Ssh {
         Ok(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 
-    /// Makes `ssh` give up if it wants a password. `BatchMode` does not reach the `ssh` of a jump host,
+    /// Builds a command that fails instead of asking for a password, using an askpass script that
+    /// kills `ssh`. `BatchMode` is not enough, because it does not apply to a jump host's `ssh`,
     /// which would send empty passwords.
-    fn without_prompts(&self, line: SshLine, words: &[String]) -> io::Result<Command> {
+    fn without_prompts(&self, line: SshLine, arguments: &[String]) -> io::Result<Command> {
         let script = private_dir()?.join("askpass");
         if !script.exists() {
             private_file::write_text(&script, ASKPASS_SCRIPT)?;
@@ -208,8 +211,8 @@ impl Ssh {
             .unattended()
             .options(&["ControlMaster=no", "ConnectionAttempts=1", "LogLevel=INFO"])
             .options(&KEEP_ALIVE);
-        let mut command = self.command(line, words);
-        // Before OpenSSH 8.4, the script is only used with a display.
+        let mut command = self.command(line, arguments);
+        // Set `DISPLAY`, because OpenSSH before 8.4 runs the askpass script only if it is set.
         command
             .env("SSH_ASKPASS", script)
             .env("SSH_ASKPASS_REQUIRE", "force")
@@ -226,19 +229,20 @@ impl Ssh {
         }
     }
 
-    fn command(&self, line: SshLine, words: &[String]) -> Command {
+    fn command(&self, line: SshLine, arguments: &[String]) -> Command {
         let mut command = Command::new("ssh");
         let line = line.options(self.ciphers.as_deref().as_slice());
         command.args(line.to(&self.host)).envs(&self.variables);
-        if !words.is_empty() {
-            command.args(["--", &quote_line(words)]);
+        if !arguments.is_empty() {
+            command.args(["--", &quote_line(arguments)]);
         }
         command
     }
 }
 
-/// Reorders the ciphers that the output of `ssh -G` allows. The default, ChaCha20, takes more CPU time
-/// than the rest of a tunnel, whereas CPUs have instructions for AES-GCM.
+/// Returns a `Ciphers=` setting that puts AES-GCM first among the ciphers listed by `ssh -G`.
+/// AES-GCM has hardware support, whereas the default, ChaCha20, takes more CPU time than the rest
+/// of a tunnel.
 fn fastest_ciphers_first(settings: &str) -> Option<String> {
     let allowed = settings
         .lines()
@@ -249,17 +253,17 @@ fn fastest_ciphers_first(settings: &str) -> Option<String> {
     Some(format!("Ciphers={}", [fast, others].concat().join(",")))
 }
 
-/// Returns a directory for sockets that the tasks of invited people cannot reach.
+/// Returns a directory for control sockets that is hidden from other users' tasks.
 fn private_dir() -> io::Result<PathBuf> {
     let dir = std::path::absolute(dirs::state().map_err(io::Error::other)?.join("ssh"))?;
     dirs::create_private(&dir)?;
     Ok(dir)
 }
 
-/// Why `ssh` has failed, as far as its messages tell. Its exit status is always 255.
+/// Why `ssh` failed. This is inferred from its messages, because the exit status is always 255.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SshFailure {
-    /// No login was refused, so another attempt cannot lock the account.
+    /// The connection failed before authentication, so retrying cannot lock the account.
     Network,
     Login,
     Unknown,
@@ -289,9 +293,10 @@ impl SshFailure {
 const LOGIN_TEXTS: &str = "Permission denied (|Permission denied, |Permission denied: ssh|authentication failures|Host key verification failed";
 const NETWORK_TEXTS: &str = "connect to host|Could not resolve hostname|exchange_identification|banner exchange|\
     open failed: connect failed|System is booting up";
-/// A dead connection is noticed within 30 seconds.
+/// Keep-alive settings that detect a dead connection within 30 seconds.
 const KEEP_ALIVE: [&str; 2] = ["ServerAliveInterval=10", "ServerAliveCountMax=3"];
-/// A socket's path has at most 107 bytes, and `ssh` first appends 17.
+/// Maximum length of a control socket's path. Unix socket paths are limited to 107 bytes, and `ssh`
+/// temporarily appends 17.
 const SOCKET_PATH_MAX: usize = 90;
 const ASKPASS_SCRIPT: &str =
     "#!/bin/sh\necho 'Permission denied: ssh asks for a password' >&2\nkill $PPID\n";

@@ -1,4 +1,4 @@
-//! Services as lines of the user's crontab.
+//! Keeps services running through entries in the user's crontab.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -33,13 +33,14 @@ pub fn remove(definition: &ServiceDefinition) -> Result<(), CommandError> {
     }
 }
 
-/// The lines that start a service at boot, and again if it has ended.
+/// Returns the crontab lines that start a service at boot, and every five minutes in case it has
+/// exited.
 fn lines(definition: &ServiceDefinition) -> String {
     let program = definition.program().to_string_lossy().into_owned();
-    let words = Vec::from_iter([program].into_iter().chain(definition.start_words()));
+    let arguments = Vec::from_iter([program].into_iter().chain(definition.start_words()));
     let log = [definition.log().to_string_lossy().into_owned()];
-    let command = format!("{} >> {} 2>&1", quote_line(&words), quote_line(&log));
-    // cron ends a command at a percent sign.
+    let command = format!("{} >> {} 2>&1", quote_line(&arguments), quote_line(&log));
+    // Escape percent signs, because cron treats one as the end of the command.
     let command = command.replace('%', "\\%");
     let mark = mark(definition);
     format!("@reboot {command}{mark}\n*/5 * * * * {command}{mark}\n")
@@ -52,11 +53,12 @@ fn mark(definition: &ServiceDefinition) -> String {
 
 fn without(table: &str, definition: &ServiceDefinition) -> String {
     let mark = mark(definition);
-    let others = table.lines().filter(|line| !line.ends_with(&mark));
-    others.map(|line| format!("{line}\n")).collect()
+    let other_lines = table.lines().filter(|line| !line.ends_with(&mark));
+    other_lines.map(|line| format!("{line}\n")).collect()
 }
 
-/// Returns the user's crontab. A failure must not pass for an empty table, which would overwrite it.
+/// Returns the user's crontab. A read failure is an error rather than an empty table, because the
+/// caller would otherwise overwrite the user's entries.
 fn read() -> Result<String, CommandError> {
     let mut command = Command::new("crontab");
     let output = command
@@ -74,10 +76,10 @@ fn write(table: &str) -> Result<(), CommandError> {
     let mut command = Command::new("crontab");
     command.arg("-").stdin(Stdio::piped());
     let mut process = command.spawn().map_err(DaemonError::System)?;
-    let written = process
+    let write_result = process
         .stdin
         .take()
         .map(|mut input| input.write_all(table.as_bytes()));
-    written.transpose().map_err(DaemonError::System)?;
+    write_result.transpose().map_err(DaemonError::System)?;
     super::check(process.wait(), &command)
 }

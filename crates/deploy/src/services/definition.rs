@@ -1,4 +1,7 @@
-//! The file that says what a service runs.
+//! The stored definition of a service (a daemon that systemd or cron keeps running).
+//!
+//! Each service has a directory with its definition, its log and a lock. The running daemon holds
+//! the lock, which is how commands find out whether and where it runs.
 
 use std::io::ErrorKind;
 use std::os::unix::process::CommandExt as _;
@@ -28,7 +31,8 @@ pub struct ServiceDefinition {
     words: Vec<String>,
     directory: PathBuf,
     environment: Variables,
-    /// Earlier releases stored no settings and only a few variables. Their services inherit the rest.
+    /// The umask and resource limits. `None` for a service from an earlier release, which stored
+    /// only a few variables and inherits everything else from whatever starts it.
     #[serde(default)]
     settings: Option<ProcessSettings>,
     /// The host on which the service was installed. Other hosts may share the home directory.
@@ -39,8 +43,8 @@ pub struct ServiceDefinition {
 }
 
 impl ServiceDefinition {
-    /// Defines a service that runs `muster` with the arguments `words` in the current directory.
-    pub fn new(name: &str, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+    /// Defines a service that runs `muster` with `arguments` in the current directory.
+    pub fn new(name: &str, arguments: &[String]) -> Result<ServiceDefinition, CommandError> {
         let mut environment = environment::stored_variables();
         environment.extend(
             site_keys::selected()
@@ -49,7 +53,7 @@ impl ServiceDefinition {
         Ok(ServiceDefinition {
             name: name.to_owned(),
             program: env::current_exe().map_err(DaemonError::System)?,
-            words: words.to_vec(),
+            words: arguments.to_vec(),
             directory: env::current_dir().map_err(DaemonError::System)?,
             environment,
             settings: Some(ProcessSettings::current()),
@@ -73,18 +77,18 @@ impl ServiceDefinition {
         self
     }
 
-    /// Returns the same service with this program and these arguments.
-    pub fn with_command(&self, words: &[String]) -> Result<ServiceDefinition, CommandError> {
+    /// Returns a copy that runs the current executable with `arguments`.
+    pub fn with_command(&self, arguments: &[String]) -> Result<ServiceDefinition, CommandError> {
         let program = env::current_exe().map_err(DaemonError::System)?;
         Ok(ServiceDefinition {
             program,
-            words: words.to_vec(),
+            words: arguments.to_vec(),
             ..self.clone()
         })
     }
 
-    /// Gives the service the environment of this process. It keeps the variables of Muster and of
-    /// proxies that this process lacks, because the daemon may not work without them.
+    /// Replaces the service's environment with that of this process. Stored `MUSTER_*` and proxy
+    /// variables are kept even if this process lacks them, because the daemon may depend on them.
     pub fn renew_environment(&mut self) -> Result<(), CommandError> {
         let current = ServiceDefinition::new(&self.name, &self.words)?.without_directory();
         self.environment.retain(|name, _| {
@@ -107,7 +111,7 @@ impl ServiceDefinition {
         environment::of_login(&self.environment)
     }
 
-    /// Gives the service another state directory than the account's.
+    /// Overrides the service's state directory (`MUSTER_STATE`).
     #[must_use]
     pub fn with_state(mut self, dir: &Path) -> ServiceDefinition {
         self.environment
@@ -115,7 +119,8 @@ impl ServiceDefinition {
         self
     }
 
-    /// Returns whether the service and this process belong to the same site, or both to the account.
+    /// Returns whether the service uses the same keys as this process: either the same site's keys,
+    /// or the account's own.
     pub fn has_current_keys(&self) -> bool {
         self.environment
             .get("MUSTER_KEYS")
@@ -132,7 +137,7 @@ impl ServiceDefinition {
         &self.program
     }
 
-    /// The arguments of the program.
+    /// Returns the program's arguments.
     pub fn words(&self) -> &[String] {
         &self.words
     }
@@ -165,14 +170,15 @@ impl ServiceDefinition {
         let mut attempts = 0;
         loop {
             match fs::remove_dir_all(&self.place) {
-                // Cron may be starting the service right now, which recreates the log.
+                // Retry, because cron may be starting the service right now, which recreates the
+                // log.
                 Err(error)
                     if error.kind() == ErrorKind::DirectoryNotEmpty && attempts < LOCK_ATTEMPTS =>
                 {
                     attempts += 1;
                     thread::sleep(LOCK_INTERVAL);
                 }
-                ended => return ended.map_err(|source| FileError::new(&self.place, source)),
+                result => return result.map_err(|source| FileError::new(&self.place, source)),
             }
         }
     }
@@ -201,18 +207,18 @@ impl ServiceDefinition {
         Some(service_dir::last_ready(&self.place)?.1)
     }
 
-    /// Returns whether the service is running as `wanted`, and its executable has not been
-    /// replaced.
-    pub fn runs_as(&self, wanted: &ServiceDefinition) -> bool {
+    /// Returns whether the service is running as `desired` describes, and its executable has not
+    /// been replaced.
+    pub fn runs_as(&self, desired: &ServiceDefinition) -> bool {
         let Ok(ServiceLocation::Process(pid)) = self.whereabouts() else {
             return false;
         };
-        // The link of a program that was replaced ends in "(deleted)".
+        // If the executable was replaced, the link ends in "(deleted)" and the comparison fails.
         fs::read_link(format!("/proc/{pid}/exe"))
-            .is_ok_and(|executable| executable == wanted.program)
-            && (&self.words, &self.directory) == (&wanted.words, &wanted.directory)
-            && self.settings == wanted.settings
-            && environment::are_alike(&self.environment, &wanted.environment)
+            .is_ok_and(|executable| executable == desired.program)
+            && (&self.words, &self.directory) == (&desired.words, &desired.directory)
+            && self.settings == desired.settings
+            && environment::are_alike(&self.environment, &desired.environment)
     }
 
     /// Returns whether the service's arguments or environment name a catalog.
@@ -223,7 +229,7 @@ impl ServiceDefinition {
             || self.words.iter().any(|word| word.starts_with("--catalog"))
     }
 
-    /// Finds out where the service runs.
+    /// Returns whether and where the service is running.
     pub fn whereabouts(&self) -> Result<ServiceLocation, CommandError> {
         if let Some(host) = self.other_host() {
             return Ok(ServiceLocation::Elsewhere(host.to_owned()));
@@ -252,13 +258,13 @@ impl ServiceDefinition {
     /// Returns whether the local process `pid` is the service, which may be starting or exiting. In
     /// a container, the PID in the lock file may belong to an unrelated process.
     fn may_be_run_by(&self, pid: u32) -> bool {
-        let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else {
+        let Ok(cmdline) = fs::read(format!("/proc/{pid}/cmdline")) else {
             return false;
         };
-        let line = String::from_utf8_lossy(&line);
-        line.is_empty()
-            || line.ends_with(&format!("\0{}\0", self.words.join("\0")))
-            || line.contains("\0service\0")
+        let cmdline = String::from_utf8_lossy(&cmdline);
+        cmdline.is_empty()
+            || cmdline.ends_with(&format!("\0{}\0", self.words.join("\0")))
+            || cmdline.contains("\0service\0")
     }
 
     /// Replaces this process with the service, or exits if the service is already running. Returns
@@ -287,8 +293,9 @@ impl ServiceDefinition {
         if !self.place.join(FILE).exists() {
             std::process::exit(0);
         }
-        // The service keeps the lock as its standard input. Any other descriptor would pass on to the
-        // workers of its pools, which outlive it.
+        // Pass the lock to the service as its standard input. Any other descriptor would be
+        // inherited by the workers that it starts, which would keep the lock after the service
+        // exits.
         let input = match lock.duplicate() {
             Ok(file) => file,
             Err(error) => return DaemonError::System(error).into(),
@@ -309,14 +316,14 @@ impl ServiceDefinition {
         DaemonError::System(self.command().stdin(input).exec()).into()
     }
 
-    /// Returns how often to try the lock. A command that checks on the service holds the lock while it
-    /// writes the lock file, which can take seconds on a busy disk.
+    /// Returns how many times to try the lock. The limit is higher if the holder is not the service
+    /// but a command that is checking on it, which can hold the lock for seconds on a busy disk.
     fn lock_attempts(&self, holder: Option<&LockHolder>) -> u32 {
-        let ending = format!("\0{}\0", self.words.join("\0"));
+        let expected_suffix = format!("\0{}\0", self.words.join("\0"));
         let is_service = |holder: &LockHolder| {
             holder.host.is_some()
                 || fs::read(format!("/proc/{}/cmdline", holder.pid))
-                    .is_ok_and(|line| line.ends_with(ending.as_bytes()))
+                    .is_ok_and(|cmdline| cmdline.ends_with(expected_suffix.as_bytes()))
         };
         if holder.is_some_and(is_service) {
             LOCK_ATTEMPTS
@@ -334,7 +341,8 @@ impl ServiceDefinition {
             .args(&self.words)
             .envs(&self.environment)
             .current_dir(&self.directory);
-        // Some hosts give each login a directory that a reboot removes.
+        // Unset a `TMPDIR` that no longer exists. Some hosts create one per login and remove it at
+        // reboot.
         if self
             .environment
             .get("TMPDIR")
@@ -362,7 +370,7 @@ pub enum ServiceLocation {
     Elsewhere(String),
 }
 
-/// Returns the name of this host, as systemd compares it.
+/// Returns this host's name, in the form that systemd's `ConditionHost` matches.
 pub fn this_host() -> String {
     rustix::system::uname()
         .nodename()
@@ -372,34 +380,34 @@ pub fn this_host() -> String {
 
 /// Reads the definition of a service in `dir`, or else in the state directory.
 pub fn open(name: &str, dir: Option<&Path>) -> Result<ServiceDefinition, CommandError> {
-    let known = all(dir)?;
-    let found = known.into_iter().find(|definition| definition.name == name);
+    let definitions = all(dir)?;
+    let found = definitions.into_iter().find(|definition| definition.name == name);
     Ok(found.ok_or_else(|| UnknownService(name.to_owned()))?)
 }
 
-/// Reads the definitions of all services, in the order of their names.
+/// Reads the definitions of all services, sorted by name.
 pub fn all(dir: Option<&Path>) -> Result<Vec<ServiceDefinition>, CommandError> {
     let entries = fs::read_dir(dir.map_or_else(services, |dir| Ok(dir.to_owned()))?);
-    let mut places: Vec<PathBuf> = entries
+    let mut service_paths: Vec<PathBuf> = entries
         .into_iter()
         .flatten()
         .flatten()
         .map(|entry| entry.path())
-        .filter(|place| place.join(FILE).exists())
+        .filter(|service_path| service_path.join(FILE).exists())
         .collect();
-    places.sort();
-    let read = |place: PathBuf| {
-        let path = place.join(FILE);
+    service_paths.sort();
+    let read = |service_path: PathBuf| {
+        let path = service_path.join(FILE);
         let text = fs::read(&path);
         let definition =
             text.and_then(|text| Ok(serde_json::from_slice::<ServiceDefinition>(&text)?));
         let definition = definition.map_err(|source| FileError::new(&path, source))?;
         Ok(ServiceDefinition {
-            place,
+            place: service_path,
             ..definition
         })
     };
-    places.into_iter().map(read).collect()
+    service_paths.into_iter().map(read).collect()
 }
 
 /// Reads the services of the selected site, or else the account's own services.
@@ -446,8 +454,9 @@ impl Diagnostic for OtherHost {
     }
 }
 
-/// Attempts to lock a service before it counts as running.
+/// Number of failed attempts to take a service's lock after which the service is considered
+/// running.
 const LOCK_ATTEMPTS: u32 = 10;
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
-/// SIGTERM ends a daemon within ten seconds.
+/// How long to wait for a daemon to exit. Daemons exit within ten seconds of SIGTERM.
 const END_TIMEOUT: Duration = Duration::from_secs(11);

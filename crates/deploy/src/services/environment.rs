@@ -1,7 +1,8 @@
-//! The variables, umask and resource limits with which a service always starts.
+//! Captures the environment variables, umask and resource limits for a service (a daemon that
+//! systemd or cron keeps running).
 //!
-//! Workers and tasks inherit them from their foreman, so they must not depend on whether a shell,
-//! cron or systemd has started it.
+//! Workers and tasks inherit these settings from their foreman, so the settings must be the same
+//! whether a shell, cron or systemd started the foreman.
 
 use std::collections::BTreeMap;
 use std::{env, fs};
@@ -41,23 +42,24 @@ impl ProcessSettings {
         }
     }
 
-    /// Gives this process the settings, as far as its hard limits allow.
+    /// Applies the settings to this process. Each limit is capped at the current hard limit.
     pub fn apply(&self) {
         umask(Mode::from_raw_mode(self.umask));
         for (name, resource) in LIMITS {
-            let Some(wanted) = self.limits.get(name) else {
+            let Some(saved) = self.limits.get(name) else {
                 continue;
             };
-            let allowed = getrlimit(resource).maximum;
-            let [current, maximum] = wanted.map(|limit| limit.into_iter().chain(allowed).min());
-            if setrlimit(resource, Rlimit { current, maximum }).is_err() || current != wanted[0] {
+            let hard_limit = getrlimit(resource).maximum;
+            let [current, maximum] = saved.map(|limit| limit.into_iter().chain(hard_limit).min());
+            if setrlimit(resource, Rlimit { current, maximum }).is_err() || current != saved[0] {
                 notify(&Notice::LowerLimit { name });
             }
         }
     }
 }
 
-/// Warns of this shell's limits that a service inherits, and that will end it sooner or later.
+/// Warns about resource limits that a service would inherit from this shell and that would
+/// eventually kill it.
 pub fn warn_of_fatal_limits() {
     for (resource, option, unit, needed) in FATAL_LIMITS {
         if let Some(value) = getrlimit(resource).current.filter(|value| *value < needed) {
@@ -69,7 +71,8 @@ pub fn warn_of_fatal_limits() {
     }
 }
 
-/// Each limit with its `ulimit` option, the unit of that option, and the value that a daemon needs.
+/// Limits that can kill a daemon, as (resource, `ulimit` option, unit of that option, minimum value
+/// needed).
 const FATAL_LIMITS: [(Resource, &str, u64, u64); 3] = [
     (Resource::Cpu, "CPU time, `ulimit -t`", 1, u64::MAX),
     (Resource::As, "address space, `ulimit -v`", 1_024, 1 << 30),
@@ -83,15 +86,15 @@ pub fn all_variables() -> Variables {
         .collect()
 }
 
-/// Returns the variables of this process that a service stores.
+/// Returns the variables to save in a service's definition.
 pub fn stored_variables() -> Variables {
     let (mut variables, unstored) = (all_variables(), unstored_variables());
     variables.retain(|name, _| !is_of_session(name) && !unstored.contains_key(name));
     variables
 }
 
-/// Returns the variables that a service inherits from this process but never stores: secrets, and
-/// the variables of a batch job around this process.
+/// Returns the variables that a service inherits but that are never saved: secrets, and the
+/// variables of the batch job in which this process runs.
 pub fn unstored_variables() -> Variables {
     let (mut variables, is_in_job) = (all_variables(), is_in_batch_job());
     variables.retain(|name, _| is_in_job && is_job_variable(name));
@@ -106,17 +109,17 @@ pub fn secrets() -> Variables {
     variables
 }
 
-/// Returns whether a running process lacks a secret of this process.
+/// Returns whether process `pid` is missing any of the secret variables that this process has.
 pub fn lacks_secrets(pid: u32) -> bool {
     fs::read(format!("/proc/{pid}/environ")).is_ok_and(|bytes| {
-        let has = |entry: String| {
+        let has_entry = |entry: String| {
             bytes
                 .split(|byte| *byte == 0)
-                .any(|known| known == entry.as_bytes())
+                .any(|candidate| candidate == entry.as_bytes())
         };
         secrets()
             .iter()
-            .any(|(name, value)| !has(format!("{name}={value}")))
+            .any(|(name, value)| !has_entry(format!("{name}={value}")))
     })
 }
 
@@ -138,17 +141,18 @@ pub fn are_alike(first: &Variables, second: &Variables) -> bool {
 
 /// Returns whether a variable describes a terminal or a login session, which a service outlives.
 fn is_of_session(name: &str) -> bool {
-    SESSION_NAMES.split(' ').any(|known| name == known)
+    SESSION_NAMES.split(' ').any(|candidate| name == candidate)
         || SESSION_PREFIXES
             .split(' ')
-            .any(|start| name.starts_with(start))
+            .any(|prefix| name.starts_with(prefix))
 }
 
 const SESSION_NAMES: &str = "_ PWD OLDPWD SHLVL TERM COLORTERM COLUMNS LINES DISPLAY WAYLAND_DISPLAY XAUTHORITY \
     WINDOW WINDOWID STY TERMCAP GPG_TTY MOTD_SHOWN SSH_CLIENT SSH_CONNECTION SSH_TTY SSH_AGENT_PID \
     SSH_USER_AUTH XDG_RUNTIME_DIR DBUS_SESSION_BUS_ADDRESS INVOCATION_ID JOURNAL_STREAM";
 const SESSION_PREFIXES: &str = "XDG_SESSION_ TMUX TERM_ VSCODE_ GNOME_TERMINAL_ KONSOLE_ STARSHIP_";
-/// Pools and tunnels need these, so they are stored, but a new value restarts nothing.
+/// Variables that change with each login. They are saved because pools and tunnels need them, but a
+/// changed value does not restart the service.
 const OF_EACH_LOGIN: [&str; 2] = ["SSH_AUTH_SOCK", "KRB5CCNAME"];
 const LIMITS: [(&str, Resource); 10] = [
     ("as", Resource::As),

@@ -1,4 +1,4 @@
-//! Starts the process of a service, and waits until it is ready.
+//! Starts a service (a daemon that systemd or cron keeps running), and waits until it is ready.
 
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
@@ -14,7 +14,7 @@ use muster_transport::clock::Clock;
 use super::definition::{ServiceDefinition, ServiceLocation};
 use crate::notice::{Notice, notify};
 
-/// A service that runs, or is starting.
+/// A service that is starting or running.
 pub struct Launch {
     definition: ServiceDefinition,
     /// The service's process, if it is a child of this process.
@@ -30,10 +30,10 @@ impl Launch {
         let log = File::options().create(true).append(true).open(&path);
         let log = log.map_err(|source| FileError::new(&path, source))?;
         let log_bytes = log.metadata().map_or(0, |log| log.len());
-        let errors = log.try_clone().map_err(DaemonError::System)?;
+        let stderr = log.try_clone().map_err(DaemonError::System)?;
         let mut command = Command::new(definition.program());
         command.args(definition.start_words());
-        command.stdin(Stdio::null()).stdout(log).stderr(errors);
+        command.stdin(Stdio::null()).stdout(log).stderr(stderr);
         Ok(Launch {
             process: Some(command.spawn().map_err(DaemonError::System)?),
             log_bytes,
@@ -41,7 +41,7 @@ impl Launch {
         })
     }
 
-    /// Lets systemd start a service.
+    /// Starts a service through systemd.
     pub(super) fn by_systemd(definition: &ServiceDefinition) -> Result<Launch, CommandError> {
         let log_bytes = fs::metadata(definition.log()).map_or(0, |log| log.len());
         super::systemd::restart(definition)?;
@@ -61,20 +61,21 @@ impl Launch {
     }
 
     fn is_other_program(&self) -> bool {
-        std::env::current_exe().is_ok_and(|own| own != self.definition.program())
+        std::env::current_exe().is_ok_and(|current_exe| current_exe != self.definition.program())
     }
 
-    /// Waits until the service has said that it is ready, and has not ended right after that. Returns
-    /// its address.
+    /// Waits until the service reports that it is ready and is still running shortly afterwards.
+    /// Returns its address.
     pub fn wait_until_ready(&mut self) -> Result<String, CommandError> {
         let (definition, clock) = (self.definition.clone(), Clock::start());
         let is_other_program = self.is_other_program();
         let started = clock.now();
         self.wait(|| {
             let Some(address) = definition.ready_address() else {
-                // Earlier releases do not report readiness.
-                let runs = matches!(definition.whereabouts(), Ok(ServiceLocation::Process(_)));
-                return (is_other_program && runs && clock.now().since(started) > SPAWN_TIMEOUT)
+                // Earlier releases do not report readiness, so treat a different executable as
+                // ready once it has run for `SPAWN_TIMEOUT`.
+                let is_running = matches!(definition.whereabouts(), Ok(ServiceLocation::Process(_)));
+                return (is_other_program && is_running && clock.now().since(started) > SPAWN_TIMEOUT)
                     .then(String::new);
             };
             thread::sleep(SETTLE);
@@ -84,8 +85,8 @@ impl Launch {
         })
     }
 
-    /// Waits until `look` finds something. Fails if the service ends, or takes too long.
-    fn wait<T>(&mut self, look: impl Fn() -> Option<T>) -> Result<T, CommandError> {
+    /// Calls `check` until it returns a value. Fails if the service exits or times out first.
+    fn wait<T>(&mut self, check: impl Fn() -> Option<T>) -> Result<T, CommandError> {
         if self.is_other_program() {
             notify(&Notice::OtherBuild {
                 service: self.definition.name().to_owned(),
@@ -93,13 +94,13 @@ impl Launch {
             });
         }
         let clock = Clock::start();
-        let (started, mut seen) = (clock.now(), clock.now());
+        let (started, mut last_seen_running) = (clock.now(), clock.now());
         loop {
-            if let Some(found) = look() {
-                return Ok(found);
+            if let Some(value) = check() {
+                return Ok(value);
             }
             if self.definition.whereabouts()? != ServiceLocation::Stopped {
-                seen = clock.now();
+                last_seen_running = clock.now();
             }
             let status = self
                 .process
@@ -107,7 +108,7 @@ impl Launch {
                 .and_then(|child| child.try_wait().ok()?);
             let now = clock.now();
             if status.is_some_and(|status| !status.success())
-                || now.since(seen) > SPAWN_TIMEOUT
+                || now.since(last_seen_running) > SPAWN_TIMEOUT
                 || now.since(started) > READY_TIMEOUT
             {
                 let (service, log) = (self.definition.name().to_owned(), self.describe_log());
@@ -130,12 +131,12 @@ impl Launch {
         };
         let log = String::from_utf8_lossy(log);
         let lines = Vec::from_iter(log.lines());
-        let end = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
-        format!("its log {} ends with:\n{end}", path.display())
+        let tail = lines[lines.len().saturating_sub(LOG_LINES)..].join("\n");
+        format!("its log {} ends with:\n{tail}", path.display())
     }
 }
 
-/// A service has ended, or takes too long to start.
+/// A service exited or timed out during startup.
 #[derive(Debug, thiserror::Error)]
 #[error("the service {service} has not become ready: {log}")]
 struct NotReady {
@@ -150,10 +151,10 @@ impl Diagnostic for NotReady {
 }
 
 const INTERVAL: Duration = Duration::from_millis(100);
-/// How long to watch a ready daemon, because a nearby catalog may still reject it.
+/// How long a daemon must stay up after reporting ready, because the catalog may still reject it.
 const SETTLE: Duration = Duration::from_millis(300);
-/// The time without a process after which a service counts as ended.
+/// How long a service may have no process before its launch is considered failed.
 const SPAWN_TIMEOUT: Span = Span::secs(10);
-/// A master may have a long journal to read.
+/// How long to wait for readiness. It is long because a master may have a large journal to replay.
 const READY_TIMEOUT: Span = Span::secs(180);
 const LOG_LINES: usize = 5;

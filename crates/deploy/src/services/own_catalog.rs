@@ -1,5 +1,5 @@
-//! Tracks the catalog that an account created as a service, so that the account's commands and
-//! daemons find it without `MUSTER_CATALOG`.
+//! Records the address of a catalog that this account has installed as a service, so that the
+//! account's commands and daemons find it without `MUSTER_CATALOG`.
 
 use std::net::SocketAddr;
 
@@ -13,11 +13,11 @@ use super::definition::{self, ServiceLocation};
 use super::{MASTER_PREFIX, Manager};
 use crate::step::Step;
 
-/// The name of the service of a replica.
+/// The service name of a catalog replica.
 pub const CATALOG_SERVICE: &str = "muster-catalog";
 
-/// Makes the replica at `address` the account's catalog, unless the account has one. Master
-/// services without a catalog are restarted so that they register.
+/// Saves `address` as the account's default catalog, unless it already has one. Running masters
+/// without a catalog are restarted so that they register.
 pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError> {
     let (Ok(address), None) = (address.parse(), joined::catalog(None)) else {
         return Ok(Vec::new());
@@ -29,8 +29,8 @@ pub fn adopt(manager: Manager, address: &str) -> Result<Vec<Step>, CommandError>
         if master.name().starts_with(MASTER_PREFIX) && runs_here && !master.names_catalog() {
             let address = master.last_address();
             manager.replace(&master, &master)?.wait_until_ready()?;
-            // Another program has taken the master's port, so the foreman cannot learn of the
-            // catalog from the master.
+            // If the master came back on a different port, its foreman can no longer reach it to
+            // learn about the catalog, so restart the foreman too.
             if master.last_address() != address
                 && let Some(foreman) =
                     super::find_here(&super::foreman_name(&master.name()[MASTER_PREFIX.len()..]))?
@@ -50,14 +50,14 @@ pub fn forget(address: &str) -> Result<(), CommandError> {
     let (dir, Ok(address)) = (dirs::keys()?, address.parse::<SocketAddr>()) else {
         return Ok(());
     };
-    let is_own = |text: &String| {
+    let is_this_replica = |text: &String| {
         text.parse().map_or_else(
             |_| text.starts_with(&definition::this_host()),
             |replica| is_own_address(replica, address.port()),
         )
     };
-    let known = KnownReplicas::read(&dir);
-    if !known.is_empty() && known.iter().all(is_own) {
+    let replicas = KnownReplicas::read(&dir);
+    if !replicas.is_empty() && replicas.iter().all(is_this_replica) {
         KnownReplicas::write(&dir, &[])?;
     }
     Ok(())

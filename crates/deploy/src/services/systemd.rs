@@ -1,4 +1,4 @@
-//! Services as user units of systemd.
+//! Keeps Muster's daemons running as systemd user units.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -10,24 +10,24 @@ use muster_proto::diagnostic::CommandError;
 
 use super::definition::{ServiceDefinition, this_host};
 
-/// Whether this user has a systemd here.
+/// Returns whether a systemd user instance is running for this user.
 pub fn is_available() -> bool {
     let mut command = systemctl(&["show-environment"]);
     command.stdout(Stdio::null()).stderr(Stdio::null());
     command.status().is_ok_and(|status| status.success())
 }
 
-/// Writes the unit of a service.
+/// Writes and enables a service's unit.
 pub fn enable(definition: &ServiceDefinition) -> Result<(), CommandError> {
     let path = unit_path(definition)?;
     let parent = path.parent().unwrap_or(&path);
-    let written = fs::create_dir_all(parent).and_then(|()| fs::write(&path, unit(definition)));
-    written.map_err(|source| FileError::new(&path, source))?;
+    let write_result = fs::create_dir_all(parent).and_then(|()| fs::write(&path, unit(definition)));
+    write_result.map_err(|source| FileError::new(&path, source))?;
     run(&["daemon-reload"])?;
     run(&["enable", "--quiet", definition.name()])
 }
 
-/// Starts a service, or starts it again.
+/// Starts or restarts a service.
 pub fn restart(definition: &ServiceDefinition) -> Result<(), CommandError> {
     run(&["restart", definition.name()])
 }
@@ -49,7 +49,8 @@ pub fn outlives_logout() -> bool {
     output.map_or(true, |output| output.stdout.trim_ascii() != b"no")
 }
 
-/// Asks the host to keep this user's services after a logout. Returns whether it does now.
+/// Tries to enable lingering, which keeps the user's services running after logout. Returns whether
+/// it is now enabled.
 pub fn enable_linger() -> bool {
     loginctl(&["--no-ask-password", "enable-linger"])
         .output()
@@ -57,36 +58,38 @@ pub fn enable_linger() -> bool {
         && outlives_logout()
 }
 
-fn loginctl(words: &[&str]) -> Command {
+fn loginctl(arguments: &[&str]) -> Command {
     let mut command = Command::new("loginctl");
     command
-        .args(words)
+        .args(arguments)
         .arg(rustix::process::geteuid().as_raw().to_string());
     command.stdin(Stdio::null()).stderr(Stdio::null());
     command
 }
 
-/// Returns the unit file. It names the host, because all hosts that share the home directory read
-/// it. The workers of a local pool outlive the foreman, and the OOM kill of a task does not stop
-/// the service.
+/// Returns the contents of the unit file.
+///
+/// `ConditionHost` is needed because every host that shares the home directory reads the unit.
+/// `KillMode=process` lets local workers outlive their foreman, and `OOMPolicy=continue` keeps the
+/// service running when the OOM killer kills a task.
 fn unit(definition: &ServiceDefinition) -> String {
-    // systemd replaces `%` and `$`, and reads backslashes as C does.
-    let quote = |word: String| {
+    // Escape `%`, `$` and backslashes, which systemd would otherwise interpret.
+    let quote = |argument: String| {
         format!(
             "\"{}\"",
-            word.replace('\\', "\\\\")
+            argument.replace('\\', "\\\\")
                 .replace('"', "\\\"")
                 .replace('%', "%%")
                 .replace('$', "$$")
         )
     };
-    let words = [definition.program().to_string_lossy().into_owned()]
+    let arguments = [definition.program().to_string_lossy().into_owned()]
         .into_iter()
         .chain(definition.start_words());
     let (name, host, command) = (
         definition.name(),
         this_host(),
-        Vec::from_iter(words.map(quote)).join(" "),
+        Vec::from_iter(arguments.map(quote)).join(" "),
     );
     format!(
         "[Unit]\nDescription={name}\nConditionHost={host}\n\n\
@@ -104,12 +107,12 @@ fn unit_path(definition: &ServiceDefinition) -> Result<PathBuf, CommandError> {
     Ok(config.join("systemd/user").join(file))
 }
 
-fn systemctl(words: &[&str]) -> Command {
+fn systemctl(arguments: &[&str]) -> Command {
     let mut command = Command::new("systemctl");
-    command.arg("--user").args(words).stdin(Stdio::null());
+    command.arg("--user").args(arguments).stdin(Stdio::null());
     command
 }
 
-fn run(words: &[&str]) -> Result<(), CommandError> {
-    super::succeed(systemctl(words))
+fn run(arguments: &[&str]) -> Result<(), CommandError> {
+    super::succeed(systemctl(arguments))
 }

@@ -1,4 +1,5 @@
-//! The loopback port at which the processes of a host enter a tunnel.
+//! The entrance of an ssh tunnel: a loopback port to which local processes connect in order to
+//! reach the daemons at the other end.
 //!
 //! Other users of the host can connect too, but each daemon behind the port demands a certificate.
 
@@ -32,7 +33,8 @@ impl Entrance {
         })
     }
 
-    /// Listens, and tells the processes that use these keys the port.
+    /// Binds a port and writes it to a file in the key directory `keys`, where local processes look
+    /// for it.
     pub async fn for_keys(keys: &Path) -> io::Result<Entrance> {
         let (mut entrance, file) = (Entrance::bind().await?, route::port_file(keys));
         private_file::write(&file, &entrance.port).map_err(io::Error::other)?;
@@ -52,10 +54,10 @@ impl Entrance {
                 continue;
             };
             socket.set_nodelay(true).ok();
-            let served = serve(socket);
-            // The process that has connected notices a failure, and connects again.
+            let connection = serve(socket);
+            // Ignore errors, because the client sees the connection close and reconnects.
             tasks.spawn("tunnelled connection", async move {
-                served.await.ok();
+                connection.await.ok();
                 drop(permit);
             });
         }
@@ -64,7 +66,8 @@ impl Entrance {
 
 impl Drop for Entrance {
     fn drop(&mut self) {
-        // A newer tunnel may have overwritten the file with its own port.
+        // Remove the file only if it still holds this port, because a newer tunnel may have
+        // overwritten it.
         if let Some(file) = &self.file
             && private_file::read(file).is_ok_and(|port| port == Some(self.port))
         {
@@ -73,6 +76,7 @@ impl Drop for Entrance {
     }
 }
 
-/// Each connection uses up to three file descriptors, and the usual limit is 1 024.
+/// Maximum number of concurrent connections. Each uses up to three file descriptors, and the usual
+/// limit is 1024.
 const CONNECTIONS_MAX: usize = 300;
 const ERROR_PAUSE: Duration = Duration::from_millis(500);

@@ -1,7 +1,10 @@
-//! The processes that `ssh` starts for a tunnel: a site's agent, and a person's relay.
+//! The remote end of an ssh tunnel.
 //!
-//! Each sends a `Hello`, and waits for [`Start`], which comes only if the host allows forwarding.
-//! From then on, standard input and output carry the multiplexed connections.
+//! In a site's tunnel, it accepts connections from the site's processes and forwards them through
+//! the session. In a user's tunnel, it is a relay that opens TCP connections on the user's behalf.
+//!
+//! In both cases it sends a `Hello` and waits for [`Start`], which is sent only if the host's sshd
+//! allows forwarding. From then on, standard input and output carry the multiplexed connections.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,14 +25,14 @@ use super::mux::{Opener, Pipes, splice};
 use crate::private_file;
 use crate::remote_site::protocol::{self, Hello};
 
-/// The keeper's last message before the connections.
+/// The local end's last handshake message, after which multiplexing begins.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Start {
     pub repairs_site: bool,
 }
 
-/// Offers the entrance to a site's processes until the session ends. Calls `repair` in a thread if
-/// the tunnel has reconnected by itself.
+/// Forwards connections from the site's processes until the session ends. After an automatic
+/// reconnect, also runs `repair` on a thread to restart stopped services.
 pub fn run_at_site(keys: &Path, repair: impl FnOnce() + Send) -> io::Result<()> {
     let runtime = runtime().map_err(io::Error::other)?;
     let entrance = runtime.block_on(Entrance::for_keys(keys))?;
@@ -51,7 +54,8 @@ pub fn run_at_site(keys: &Path, repair: impl FnOnce() + Send) -> io::Result<()> 
     })
 }
 
-/// Opens the connections that a person's resolver asks for, until the session ends.
+/// Runs the relay: connects each incoming stream to the address that it requests, until the session
+/// ends.
 pub fn run_relay() -> io::Result<()> {
     let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let probe_port = listener.local_addr()?.port();
@@ -67,15 +71,17 @@ pub fn run_relay() -> io::Result<()> {
         }))
 }
 
-/// Announces the forwarded port of a tunnel of release 0.5, until the session ends.
+/// Keeps the forwarded port in the port file until the session ends. Only tunnels set up by release
+/// 0.5 use this.
 pub fn hold_port_forward(port: u16) -> Result<(), CommandError> {
     let path = super::legacy::port_file()?;
     private_file::write(&path, &port)?;
-    // Any error ends the tunnel.
+    // Block until standard input closes. An error also means that the session has ended.
     protocol::send(&mut io::stdout(), &Hello::new(0))
         .and_then(|()| io::copy(&mut io::stdin(), &mut io::sink()))
         .ok();
-    // A newer tunnel may have overwritten the file with its own port.
+    // Remove the file only if it still holds this port, because a newer tunnel may have overwritten
+    // it.
     if private_file::read(&path)? == Some(port) {
         private_file::remove(&path)?;
     }
@@ -85,7 +91,8 @@ pub fn hold_port_forward(port: u16) -> Result<(), CommandError> {
 fn greet(probe_port: u16) -> io::Result<(Pipes, Start)> {
     let mut input = File::from(rustix::stdio::stdin().try_clone_to_owned()?);
     let mut output = File::from(rustix::stdio::stdout().try_clone_to_owned()?);
-    // Child processes such as `crontab` must not read or write the tunnel.
+    // Redirect the standard streams, so that child processes such as `crontab` cannot read from or
+    // write to the tunnel.
     rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
     rustix::stdio::dup2_stdout(rustix::stdio::stderr())?;
     protocol::send(&mut output, &Hello::new(probe_port))?;

@@ -1,7 +1,7 @@
-//! The service that keeps the ssh session of a tunnel running.
+//! The keeper: a service that runs a tunnel's `ssh` process and restarts it when it exits.
 //!
-//! It reconnects after network failures. After a rejected login it makes no further attempt, not even
-//! after a reboot, until the user has logged in again. So it cannot lock an account.
+//! It reconnects after network failures. To avoid getting the account locked, it never retries a
+//! rejected login, even after a reboot, until the user has logged in interactively again.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -52,24 +52,26 @@ pub struct TunnelArgs {
 enum TunnelKind {
     Site,
     Person,
-    /// A tunnel that release 0.5 has set up
+    /// A legacy `ssh -R` tunnel from release 0.5
     PortForward,
 }
 
-/// What a tunnel's service writes into its directory.
+/// The keeper's persistent state, stored in its service directory.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct TunnelState {
     pub is_open: bool,
-    /// Whether a command is setting the site up, so that the first connection must not start services.
+    /// Set while `muster site add` is setting the site up. The first connection must then leave the
+    /// site's services alone.
     pub is_being_set_up: bool,
     /// The message of the last failure.
     pub reason: Option<String>,
-    /// The attempts in a row that may have counted as failed logins.
+    /// Number of consecutive attempts that the host may have counted as failed logins.
     pub failed_logins: u32,
     /// Whether the host's sshd forbids forwarding.
     pub is_forbidden: bool,
-    /// The open forward of a tunnel of release 0.5. It outlives its `ssh` in a shared connection.
+    /// The `-R` argument of a legacy tunnel. It is saved so that the forward can be cancelled,
+    /// because on a shared connection a forward outlives the `ssh` that opened it.
     pub forward: Option<String>,
 }
 
@@ -112,7 +114,8 @@ impl TunnelState {
     }
 }
 
-/// Runs the service. Its `ssh` exits with it, because the far end's standard input closes.
+/// Runs the keeper. When the keeper exits, the remote process's standard input closes, so `ssh`
+/// exits too.
 pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
     let prefix = if args.kind == TunnelKind::Person {
         PERSON_PREFIX
@@ -132,17 +135,18 @@ pub fn run(args: &TunnelArgs) -> Result<ExitCode, CommandError> {
     };
     keeper.state.cancel_forward(&keeper.ssh);
     service_dir::announce(&args.host);
-    let mut pause = PAUSE_MIN;
+    let mut backoff = PAUSE_MIN;
     loop {
-        // A shared connection that works needs no login.
+        // Even after failed logins it is safe to use an open shared connection, because that needs
+        // no new login.
         if !keeper.state.is_forbidden
             && (!keeper.state.needs_login() || keeper.ssh.is_logged_in())
             && keeper.connect()?
         {
-            pause = PAUSE_MIN;
+            backoff = PAUSE_MIN;
         }
-        thread::sleep(pause);
-        pause = (2 * pause).min(PAUSE_MAX);
+        thread::sleep(backoff);
+        backoff = (2 * backoff).min(PAUSE_MAX);
     }
 }
 
@@ -156,17 +160,17 @@ struct Keeper<'a> {
 impl Keeper<'_> {
     /// Runs `ssh` until it exits. Returns whether the tunnel was open.
     fn connect(&mut self) -> Result<bool, CommandError> {
-        // No attempt is made unless its failure could be recorded.
+        // Check that the state is writable first, because a failed login must never go unrecorded.
         self.state.save(&self.service)?;
         self.ssh.variables = definition::open(self.service.name(), None)?.login_variables();
         let messages = self.service.log().with_file_name("ssh-messages");
-        let ended = muster_node::daemon::runtime()?.block_on(self.run_session(&messages));
+        let result = muster_node::daemon::runtime()?.block_on(self.run_session(&messages));
         let was_open = std::mem::take(&mut self.state.is_open);
         self.state.cancel_forward(&self.ssh);
         let messages =
             String::from_utf8_lossy(&fs::read(messages).unwrap_or_default()).into_owned();
         let (failure, reason) = SshFailure::of(&messages);
-        self.state.reason = Some(match ended {
+        self.state.reason = Some(match result {
             Err(error) if !was_open => error.to_string(),
             Ok(()) | Err(_) => escape_control(reason.trim()),
         });
@@ -181,9 +185,9 @@ impl Keeper<'_> {
         Ok(was_open)
     }
 
-    async fn run_session(&mut self, messages: &Path) -> io::Result<()> {
+    async fn run_session(&mut self, stderr_path: &Path) -> io::Result<()> {
         let (name, mut proxy) = (&self.args.name, None);
-        let words = match self.args.kind {
+        let remote_command = match self.args.kind {
             TunnelKind::Site => install::agent_command(&[name, "--tunnel"]),
             TunnelKind::Person => install::relay_command(),
             TunnelKind::PortForward => {
@@ -192,15 +196,15 @@ impl Keeper<'_> {
                 install::agent_command(&[name, &format!("--tunnel-port={}", forward.far_port)])
             }
         };
-        let mut command = self.ssh.unattended(self.state.forward.as_deref(), &words)?;
+        let mut command = self.ssh.unattended(self.state.forward.as_deref(), &remote_command)?;
         let mut child = command
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .stderr(File::create(messages)?)
+            .stderr(File::create(stderr_path)?)
             .spawn()?;
-        let served = self.serve(&mut child, proxy).await;
+        let result = self.serve(&mut child, proxy).await;
         child.wait()?;
-        served
+        result
     }
 
     async fn serve(&mut self, child: &mut Child, proxy: Option<Entrance>) -> io::Result<()> {
@@ -299,8 +303,8 @@ impl Keeper<'_> {
 }
 
 const STATE_FILE: &str = "tunnel.json";
-/// The number of possibly failed logins after which the keeper gives up. An explicit rejection
-/// reaches the limit at once. Centres lock accounts after three or more failures.
+/// The number of possibly failed logins after which the keeper gives up, because computing centres
+/// lock accounts after three or more failures. An explicit rejection reaches the limit at once.
 const FAILED_LOGINS_MAX: u32 = 2;
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(30);

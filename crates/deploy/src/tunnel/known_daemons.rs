@@ -1,4 +1,5 @@
-//! What the files of this host say about the daemons of its federation.
+//! Reads the addresses of masters and catalog replicas from this host's files. A tunnel's resolver
+//! uses them to find the daemon that a tunnelled connection asks for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,22 +19,24 @@ use crate::cluster::daemon::Daemon;
 
 /// Where a resolver runs.
 pub enum Source {
-    /// On the first host, for a site. `addresses` are the values of `site add --address`.
+    /// On the host that ran `muster site add`, serving that site. `addresses` are the values of
+    /// `--address`.
     FirstHost {
         location: MasterLocation,
         addresses: Vec<String>,
     },
-    /// On the computer of a person with this key directory. Addresses are relative to the relay.
+    /// On a user's computer, with this key directory. Addresses are as seen from the remote end of
+    /// the ssh session.
     Person(PathBuf),
 }
 
-/// A snapshot of this host's files about daemons. A resolver keeps the latest snapshot in case the
-/// home directory stalls.
+/// A snapshot of the addresses and credentials. A resolver keeps using the latest snapshot if
+/// reading the home directory stalls.
 #[derive(Default)]
 pub struct KnownDaemons {
     pub credentials: Option<Credentials>,
     pub replicas: Vec<String>,
-    /// The addresses of the invitation that a person is redeeming.
+    /// The addresses in the invitation token, while the user is joining.
     pub invitation: Vec<String>,
     given: Vec<String>,
     local_masters: BTreeMap<String, SocketAddr>,
@@ -78,7 +81,8 @@ impl KnownDaemons {
                     given: with_loopback(
                         host.as_ref().map(|host| host.parents()).unwrap_or_default(),
                     ),
-                    // The person's commands renew this certificate.
+                    // No renewal is needed here, because the user's commands renew this
+                    // certificate.
                     credentials: host.map(|host| host.credentials),
                     replicas: with_loopback(KnownReplicas::read(keys)),
                     invitation: login.map(|login| login.invitation).unwrap_or_default(),
@@ -88,7 +92,7 @@ impl KnownDaemons {
         }
     }
 
-    /// Returns the addresses of this host's daemons that may be the destination.
+    /// Returns the addresses of the daemons on this host that could serve `destination`.
     pub fn local(&self, destination: &Destination) -> Vec<String> {
         let masters = self.local_masters.iter().filter(|(name, _)| {
             *destination == Destination::Authority
@@ -111,7 +115,8 @@ impl KnownDaemons {
     }
 }
 
-/// Adds the same ports on the relay's own host, whose address may have changed.
+/// Appends a loopback address for each port in `addresses`. This still reaches a daemon on the ssh
+/// host after that host's address has changed.
 pub fn with_loopback(addresses: Vec<String>) -> Vec<String> {
     let mut loopback = BTreeSet::from_iter(
         addresses

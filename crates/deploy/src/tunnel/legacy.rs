@@ -1,6 +1,8 @@
-//! The tunnels of release 0.5, which work until `muster site add` is repeated.
+//! Supports ssh tunnels that were set up by release 0.5. Repeating `muster site add` converts them
+//! to the current kind.
 //!
-//! Such a site sends an HTTP `CONNECT` request with an address to a port that `ssh -R` forwards.
+//! With a legacy tunnel, the site connects to a port that `ssh -R` forwards, and names the target
+//! address in an HTTP `CONNECT` request.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,7 +16,7 @@ use tokio::time::timeout;
 
 use super::resolver::Resolver;
 
-/// Lets this process use the port forward that ends at this account, if there is one.
+/// Makes this process use the account's legacy tunnel, if there is one.
 pub fn use_port_forward() {
     if let (Ok(path), None) = (port_file(), site_keys::selected()) {
         muster_transport::endpoint::set_ssh_tunnel_file(path);
@@ -26,8 +28,8 @@ pub fn port_file() -> Result<PathBuf, dirs::NoHome> {
     Ok(dirs::state()?.join("tunnel-port"))
 }
 
-/// Answers a request, and then carries the connection. If a host name is refused, the site sends
-/// the address instead.
+/// Handles a `CONNECT` request, and then forwards the connection's data. Requests with a host name
+/// are refused, after which the site retries with the IP address.
 pub async fn serve(resolver: Arc<Resolver>, mut client: TcpStream) -> io::Result<()> {
     let mut request = Vec::new();
     while !request.ends_with(b"\r\n\r\n") && request.len() < REQUEST_BYTES_MAX {

@@ -15,7 +15,7 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt as _, TokioAsyncReadC
 /// One connection within the session.
 pub type Stream = Compat<yamux::Stream>;
 
-/// The pipes to the other end. Their first lines have already been read.
+/// The pipes to the other end of the session, after the handshake has been read from them.
 pub struct Pipes {
     pub input: OwnedFd,
     pub output: OwnedFd,
@@ -42,29 +42,30 @@ impl Opener {
 }
 
 impl Pipes {
-    /// Runs the end that opens streams, until the session ends.
+    /// Runs the client side, which opens streams on request, until the session ends.
     pub async fn open_streams(self, mut requests: OpenRequests) -> io::Result<()> {
-        let (mut connection, mut waiting) = (self.connect(yamux::Mode::Client)?, None);
-        let ended = poll_fn(|context| {
+        let (mut connection, mut pending_request) = (self.connect(yamux::Mode::Client)?, None);
+        let session = poll_fn(|context| {
             loop {
-                if waiting.is_none()
+                if pending_request.is_none()
                     && let Poll::Ready(request) = requests.0.poll_recv(context)
                 {
-                    waiting = request;
+                    pending_request = request;
                 }
-                let Some(sender) = waiting.take() else { break };
+                let Some(sender) = pending_request.take() else { break };
                 match connection.poll_new_outbound(context)? {
                     Poll::Ready(stream) => drop(sender.send(stream.compat())),
                     Poll::Pending => {
-                        waiting = Some(sender);
+                        pending_request = Some(sender);
                         break;
                     }
                 }
             }
-            // This call also moves the data of all streams. The other end opens no streams.
+            // The other end opens no streams, but this call is needed because it drives the I/O of
+            // all streams.
             connection.poll_next_inbound(context).map(Option::transpose)
         });
-        ended.await.map(drop).map_err(io::Error::other)
+        session.await.map(drop).map_err(io::Error::other)
     }
 
     /// Runs `serve` for each stream that the other end opens, until the session ends.
@@ -74,9 +75,9 @@ impl Pipes {
     {
         let (mut connection, mut tasks) = (self.connect(yamux::Mode::Server)?, Tasks::new());
         while let Some(stream) = poll_fn(|context| connection.poll_next_inbound(context)).await {
-            let served = serve(stream.map_err(io::Error::other)?.compat());
-            // The process that has connected notices a failure, and connects again.
-            tasks.spawn("tunnelled connection", async { drop(served.await) });
+            let handler = serve(stream.map_err(io::Error::other)?.compat());
+            // Ignore errors, because the client sees the connection close and reconnects.
+            tasks.spawn("tunnelled connection", async { drop(handler.await) });
         }
         Ok(())
     }
@@ -87,14 +88,15 @@ impl Pipes {
     ) -> io::Result<yamux::Connection<Compat<impl AsyncRead + AsyncWrite + Unpin>>> {
         for descriptor in [&self.input, &self.output] {
             rustix::io::ioctl_fionbio(descriptor, true)?;
-            // This saves context switches. It fails if sshd uses a socket pair, which works as well.
+            // Enlarge the pipe to save context switches. This fails harmlessly if sshd uses a
+            // socket pair.
             rustix::pipe::fcntl_setpipe_size(descriptor, PIPE_BYTES).ok();
         }
         let (input, output) = (
             pipe::Receiver::from_owned_fd_unchecked(self.input)?,
             pipe::Sender::from_owned_fd_unchecked(self.output)?,
         );
-        // yamux allocates a buffer for each frame.
+        // Tune the allocator, because yamux allocates a buffer for each frame.
         muster_transport::memory::return_large_buffers();
         muster_transport::memory::keep_chunks();
         let mut config = yamux::Config::default();
@@ -109,7 +111,7 @@ impl Pipes {
     }
 }
 
-/// Copies in both directions until both have ended.
+/// Copies data in both directions until both sides have closed.
 pub async fn splice(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     mut socket: TcpStream,
@@ -120,7 +122,8 @@ pub async fn splice(
         .map(drop)
 }
 
-/// More streams would end the session. The entrance admits far fewer.
+/// Maximum number of streams. Exceeding it would end the session, so it is far above the tunnel's
+/// connection limit.
 const STREAMS_MAX: usize = 2_048;
 const BUFFER_BYTES: usize = 128 << 10;
 const PIPE_BYTES: usize = 1 << 20;

@@ -1,7 +1,9 @@
-//! The tunnel of a person who has joined with `muster join --ssh`.
+//! The ssh tunnel for a user who has joined with `muster join --ssh`. The user's commands reach
+//! masters through a relay process on the ssh host.
 //!
-//! The first command that needs the tunnel logs in and starts its service. Neither systemd nor cron
-//! knows that service, so nothing logs in after a reboot until the person runs a command.
+//! The first command that needs the tunnel logs in and starts a background service. The service is
+//! not registered with systemd or cron, so after a reboot no login happens until the user runs a
+//! command.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -31,17 +33,18 @@ use crate::services::Manager;
 use crate::services::definition::ServiceDefinition;
 use crate::{private_file, services};
 
-/// Runs `join` through a tunnel to `host`, or directly. If it succeeds, later commands with these
-/// keys take the same route. `invitation` has the addresses of the token.
+/// Runs `join` through a tunnel to `host`, or directly if `host` is `None`. On success, later
+/// commands with these keys connect the same way. `invitation` holds the addresses from the join
+/// token.
 pub fn join_through(
     keys: &Path,
     host: Option<&str>,
     invitation: &[String],
     join: impl FnOnce() -> Result<JoinedHost, CommandError>,
 ) -> Result<JoinedHost, CommandError> {
-    let earlier = route::read_settings(keys);
+    let previous = route::read_settings(keys);
     if host.is_none()
-        && earlier
+        && previous
             .as_ref()
             .is_none_or(|settings| settings.login.is_none())
     {
@@ -65,7 +68,8 @@ pub fn join_through(
         }
         let port: Option<u16> = private_file::read(&route::port_file(keys))?;
         let joined = join()?;
-        // The join may have moved the earlier contents of the directory aside.
+        // Write the port and settings again, because joining may have moved the key directory's
+        // contents aside.
         port.map(|port| private_file::write(&route::port_file(keys), &port))
             .transpose()?;
         save(keys, settings(&[], Vec::new()))?;
@@ -74,7 +78,7 @@ pub fn join_through(
     };
     let joined = attempt();
     if joined.is_err() {
-        save(keys, earlier)?;
+        save(keys, previous)?;
     }
     if (joined.is_err() || host.is_none())
         && let Some(service) = services::find_here(&service_name(keys))?
@@ -84,7 +88,7 @@ pub fn join_through(
     joined
 }
 
-/// Opens the tunnel for a command.  A rejected login is not repeated.
+/// Opens the tunnel for a command, unless it is already open. A rejected login is not retried.
 pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
     let Some(route) = SshRoute::of(keys) else {
         return Ok(());
@@ -92,21 +96,22 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
     let Some(RouteLogin { host, .. }) = &route.settings.login else {
         return Ok(());
     };
-    // Commands that start together share one login. Some file systems have no locks.
+    // Take a lock so that concurrent commands share one login. Continue without it on file systems
+    // that do not support locks.
     let lock =
         File::create(keys.join("route-lock")).map_err(|source| FileError::new(keys, source))?;
     lock.lock().ok();
     if runtime()?.block_on(route.ask(&RouteRequest::Ping)).is_ok() {
         return Ok(());
     }
-    let (service, can_ask) = (
+    let (service, can_prompt) = (
         service(keys, host)?,
         File::open("/dev/tty").is_ok()
             || env::var_os("SSH_ASKPASS_REQUIRE").is_some_and(|value| value != "never"),
     );
     let state = TunnelState::of(&service);
     let is_rejected = keys.join(REJECTED_FILE).exists();
-    let opened = if can_ask && !is_rejected || Ssh::shared(host)?.is_logged_in() {
+    let result = if can_prompt && !is_rejected || Ssh::shared(host)?.is_logged_in() {
         log_in(keys, host)
     } else if is_rejected {
         Err(SiteError::Failed(format!("the last login at {host} was rejected")).into())
@@ -114,7 +119,7 @@ pub fn open_for_command(keys: &Path) -> Result<(), CommandError> {
         super::restart(Manager::None, &service, &state.for_restart())
             .and_then(|()| Ok(super::wait_until_open(&service).map(drop)?))
     };
-    opened.map_err(|error| {
+    result.map_err(|error| {
         SiteError::Failed(format!(
             "{error}. To log in again, run `muster join --ssh {host}` and give an empty token"
         ))
@@ -150,7 +155,7 @@ fn service(keys: &Path, host: &str) -> Result<ServiceDefinition, CommandError> {
         service_name(keys),
         std::path::absolute(keys).map_err(DaemonError::System)?,
     );
-    let words = [
+    let arguments = [
         "__site",
         "tunnel",
         &name[super::PERSON_PREFIX.len()..],
@@ -160,10 +165,10 @@ fn service(keys: &Path, host: &str) -> Result<ServiceDefinition, CommandError> {
         &keys.to_string_lossy(),
     ]
     .map(str::to_owned);
-    Ok(ServiceDefinition::new(&name, &words)?.without_directory())
+    Ok(ServiceDefinition::new(&name, &arguments)?.without_directory())
 }
 
-/// Each key directory has its own service on each host.
+/// Returns a service name that is unique to this key directory and host.
 fn service_name(keys: &Path) -> String {
     let file = std::path::absolute(route::port_file(keys)).unwrap_or_default();
     format!(
@@ -185,7 +190,8 @@ pub(super) async fn serve(pipes: Pipes, entrance: &Entrance, keys: &Path) -> io:
     }
 }
 
-/// Returns a socket that leads to `address` from the relay. The transport needs a real TCP socket.
+/// Connects to `address` through the relay. The stream is bridged to a loopback socket pair,
+/// because the transport needs a real TCP socket.
 async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
     let opener = session()
         .as_ref()
@@ -210,11 +216,12 @@ async fn connect_through_relay(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(outer)
 }
 
-/// Returns the current ssh session of this process, and the tasks of its connections.
+/// Locks the current ssh session, and the async tasks that forward its connections.
 fn session() -> MutexGuard<'static, Option<(Opener, Tasks)>> {
     static SESSION: Mutex<Option<(Opener, Tasks)>> = Mutex::new(None);
     SESSION.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// This file in the key directory keeps a script from repeating a rejected login with each command.
+/// A marker file in the key directory that records a rejected login, so that a script does not
+/// retry the login with every command.
 const REJECTED_FILE: &str = "route-rejected";

@@ -1,8 +1,9 @@
-//! Finds the daemon for a destination, and connects to it.
+//! Connects a tunnelled connection to the daemon that it asks for, such as a project's master or
+//! the catalog.
 //!
-//! Addresses come from the catalog, from the daemons of this host, and from options or invitations,
-//! in that order. The catalog is watched in the background, so no connection waits for it. An
-//! address is used only after the right daemon of this federation has answered there.
+//! Addresses come from the catalog, from the daemons on this host, and from options or invitations,
+//! in that order. The catalog is watched in the background, so connections do not wait for it. An
+//! address is used only after a probe has confirmed that the expected daemon listens there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -33,7 +34,7 @@ use super::mux::splice;
 pub struct Resolver {
     source: Arc<Source>,
     known: watch::Sender<Arc<KnownDaemons>>,
-    /// Held while the files are being read.
+    /// Held while `read_files` refreshes the snapshot, so that only one read runs at a time.
     reading: Arc<tokio::sync::Mutex<()>>,
     clock: Clock,
     state: Mutex<ResolverState>,
@@ -42,9 +43,9 @@ pub struct Resolver {
 #[derive(Default)]
 struct ResolverState {
     catalog: Option<CatalogWatch>,
-    /// The daemons that have answered, and when.
+    /// The daemon that a probe found at each address, and the time of the probe.
     identified: BTreeMap<SocketAddr, (Peer, Time)>,
-    /// Addresses whose last attempt has failed. They are tried last.
+    /// Addresses to which the last connection attempt failed. They are tried last.
     failed: BTreeSet<SocketAddr>,
 }
 
@@ -67,7 +68,8 @@ impl Resolver {
         })
     }
 
-    /// Answers the request at the start of a connection, and then carries the connection.
+    /// Reads and answers the request at the start of a connection, and then forwards the
+    /// connection's data.
     pub async fn serve(
         self: Arc<Self>,
         mut stream: impl AsyncRead + AsyncWrite + Unpin,
@@ -93,7 +95,8 @@ impl Resolver {
     async fn connect(&self, destination: &Destination) -> Option<TcpStream> {
         self.read_files().await;
         if let Destination::Invited(index) = destination {
-            // There are no keys yet to identify a daemon with.
+            // Skip the probe, because a user who is still joining has no keys with which to
+            // identify a daemon.
 
             let addresses = with_loopback(vec![self.known().invitation.get(*index)?.clone()]);
             for address in self.in_order(&addresses).await {
@@ -110,7 +113,8 @@ impl Resolver {
             self.known().given(destination),
         ];
         if matches!(destination, Destination::Catalog | Destination::Authority) {
-            // The first host has the federation's key, and its replica is the nearest.
+            // Try local daemons first, because this host has the federation's key and its replica
+            // is the nearest.
             sources.rotate_left(1);
         }
         for addresses in sources {
@@ -128,21 +132,21 @@ impl Resolver {
         None
     }
 
-    /// Connects to the daemon that a site of release 0.5 knows by this address. An unknown address is
-    /// taken for an earlier address of this host.
-    pub async fn connect_by_address(&self, wanted: SocketAddr) -> Option<TcpStream> {
+    /// Connects by address, for tunnels set up by release 0.5. An unknown address is assumed to be
+    /// a former address of this host, and is matched by port.
+    pub async fn connect_by_address(&self, requested: SocketAddr) -> Option<TcpStream> {
         self.read_files().await;
         self.watch_catalog().await;
-        let (any, mut address) = (&Destination::Authority, None);
-        for text in [self.registered(any), self.known().given(any)].concat() {
-            if resolve(&[text]).await.contains(&wanted) {
-                address = Some(wanted);
+        let (any_daemon, mut address) = (&Destination::Authority, None);
+        for text in [self.registered(any_daemon), self.known().given(any_daemon)].concat() {
+            if resolve(&[text]).await.contains(&requested) {
+                address = Some(requested);
             }
         }
-        let local = resolve(&self.known().local(any))
+        let local = resolve(&self.known().local(any_daemon))
             .await
             .into_iter()
-            .find(|local| local.port() == wanted.port());
+            .find(|local| local.port() == requested.port());
         let address = address.or(local)?;
         self.identify(address).await?;
         self.open(address).await
@@ -167,10 +171,10 @@ impl Resolver {
             addresses.extend(self.known().given(&Destination::Authority));
         }
         for address in self.in_order(&addresses).await {
-            let is_hopeless = !names.is_empty()
+            let should_skip = !names.is_empty()
                 && !address.ip().is_loopback()
                 && self.state().failed.contains(&address);
-            if !is_hopeless
+            if !should_skip
                 && let Some(peer) = self.identify(address).await
                 && peer.role == Role::Master
             {
@@ -203,7 +207,7 @@ impl Resolver {
         addresses
     }
 
-    /// Starts to watch the catalog if it is new, and then waits briefly for its first answer.
+    /// Starts or renews the catalog watch if necessary, and waits briefly for its first answer.
     async fn watch_catalog(&self) -> Option<()> {
         let (now, replicas) = (self.clock.now(), self.known().replicas.clone());
         let is_current = |watch: &CatalogWatch| {
@@ -226,8 +230,8 @@ impl Resolver {
             let watch = state.catalog.as_ref()?;
             (watch.projects.clone(), watch.since)
         };
-        let left = FIRST_ANSWER_TIMEOUT.checked_sub(Duration::from_micros(now.since(since).0))?;
-        timeout(left, projects.wait_for(Option::is_some))
+        let remaining = FIRST_ANSWER_TIMEOUT.checked_sub(Duration::from_micros(now.since(since).0))?;
+        timeout(remaining, projects.wait_for(Option::is_some))
             .await
             .ok()
             .map(drop)
@@ -243,12 +247,13 @@ impl Resolver {
     /// Returns the daemon of this federation that listens at an address.
     async fn identify(&self, address: SocketAddr) -> Option<Peer> {
         let now = self.clock.now();
-        if let Some((peer, at)) = self.state().identified.get(&address)
-            && now.since(*at) < IDENTITY_LIFETIME
+        if let Some((peer, probed_at)) = self.state().identified.get(&address)
+            && now.since(*probed_at) < IDENTITY_LIFETIME
         {
             return Some(peer.clone());
         }
-        // TCP reports a closed port at once, whereas the probe would wait for its timeout.
+        // Try a TCP connection first. It reports a closed port at once, whereas the probe would
+        // wait for its timeout.
         drop(self.open(address).await?);
         let Ok(Ok(peer)) = timeout(
             PROBE_TIMEOUT,
@@ -278,23 +283,24 @@ impl Resolver {
         socket
     }
 
-    /// Reads the host's files again. If the disk does not answer soon, the last reading stays in use.
+    /// Refreshes the `KnownDaemons` snapshot. If the disk is slow, the previous snapshot stays in
+    /// use.
     async fn read_files(&self) {
         let (source, known) = (Arc::clone(&self.source), self.known.clone());
         let read = async {
-            let turn = Arc::clone(&self.reading).lock_owned().await;
+            let guard = Arc::clone(&self.reading).lock_owned().await;
             spawn_blocking(move || {
                 known.send_replace(Arc::new(KnownDaemons::read(&source)));
-                drop(turn);
+                drop(guard);
             })
             .await
         };
-        let patience = if self.known().credentials.is_some() {
+        let time_limit = if self.known().credentials.is_some() {
             FILES_TIMEOUT
         } else {
             Duration::MAX
         };
-        timeout(patience, read).await.ok();
+        timeout(time_limit, read).await.ok();
     }
 
     fn known(&self) -> Arc<KnownDaemons> {
