@@ -1,7 +1,8 @@
 //! Compares every file in one set with every file in another set.
 //!
-//! Pairs are computed in blocks, either by local threads or by `muster` processes on workers.
-//! Finished results are in the output file, so repeating the command resumes an interrupted run.
+//! The pairs form a table, which is split into blocks. Each block is computed either by a local
+//! thread or by a `muster` process on a worker. Results are appended to the output file as they
+//! arrive, so repeating the command resumes an interrupted run.
 
 mod compare;
 mod sets;
@@ -34,28 +35,30 @@ pub struct AllPairsOptions {
     pub sets: [PathBuf; 2],
     /// The program that compares two files, or `BITWISE`.
     pub function: String,
-    /// Arguments for the program, as a shell would split them.
+    /// Extra arguments for the program, in shell syntax.
     pub extra_args: String,
-    /// Files that the program needs as well.
+    /// Additional files that the program needs.
     pub input_files: Vec<PathBuf>,
     /// The file for the results. Without it they go to standard output.
     pub output: Option<PathBuf>,
     /// Whether each pair is compared in one order only.
     pub symmetric: bool,
-    /// Whether results name members with their directories.
+    /// Whether results show full paths instead of base names.
     pub whole_names: bool,
-    /// The seconds that one comparison takes. Measured by default.
+    /// The duration of one comparison in seconds, or `None` to measure it.
     pub estimated_time: Option<f64>,
-    /// Members of the first set in a block. Chosen by time by default.
+    /// Number of members of the first set per block. By default it is derived from the comparison
+    /// time.
     pub width: Option<usize>,
-    /// Members of the second set in a block. Chosen by time by default.
+    /// Number of members of the second set per block. By default it is derived from the comparison
+    /// time.
     pub height: Option<usize>,
     /// Where blocks are computed.
     pub place: Place,
 }
 
-/// Compares the pairs in the file `block`, as a job at a worker does. Returns the encoded results
-/// and the first failure.
+/// Compares the pairs listed in the file `block`. This is what runs on a worker. Returns the
+/// encoded results and the first failure.
 ///
 /// # Errors
 /// Fails if a set, the block or the program cannot be read.
@@ -75,26 +78,26 @@ pub fn compute_block(
 pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
     let (sets, comparison) = read_sets(options)?;
     let format = options.output.as_deref().and_then(MatrixFormat::of);
-    let lines = match (&options.output, format) {
+    let lines_path = match (&options.output, format) {
         (Some(output), Some(_)) => Some(partial_results_path(output)),
         (output, _) => output.clone(),
     };
-    let (mut results, mut known) = ResultWriter::open(lines.as_deref())?;
-    let common = options
+    let (mut results, mut known) = ResultWriter::open(lines_path.as_deref())?;
+    let shared_files = options
         .input_files
         .iter()
         .map(PathBuf::as_path)
         .chain(comparison.program());
-    let used = Vec::from_iter(
+    let used_members = Vec::from_iter(
         sets.files_with_results(&known)
             .into_iter()
-            .chain(common.clone()),
+            .chain(shared_files.clone()),
     );
     let members = sets.members.iter().flatten().map(|member| &*member.path);
     results.restart_if_outdated(
         &mut known,
-        &used,
-        &Vec::from_iter(members.chain(common)),
+        &used_members,
+        &Vec::from_iter(members.chain(shared_files)),
         reporter,
     )?;
     let [width, height] = sets.members.each_ref().map(Vec::len);
@@ -105,15 +108,15 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     if options.symmetric {
         pairs.take_mirrored(&sets.places_in_other());
     }
-    let all = pairs.open();
+    let total = pairs.open();
     for (column, row, _) in sets.results(&known) {
         pairs.take(column, row);
     }
-    if pairs.open() < all {
-        let known = all - pairs.open();
-        let file = lines.as_deref().unwrap_or(Path::new("")).display();
+    if pairs.open() < total {
+        let known = total - pairs.open();
+        let file = lines_path.as_deref().unwrap_or(Path::new("")).display();
         reporter.message(&format!(
-            "resuming: {known} of {all} pairs are already in {file}; delete that file to compare \
+            "resuming: {known} of {total} pairs are already in {file}; delete that file to compare \
              them again"
         ));
     }
@@ -133,10 +136,10 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     };
     let exit = run.run()?;
     if let (ExitCode::Success, Some(output), Some(format)) = (exit, &options.output, format) {
-        let lines = partial_results_path(output);
-        let text = fs::read(&lines).map_err(|source| FileError::new(&lines, source))?;
+        let lines_path = partial_results_path(output);
+        let text = fs::read(&lines_path).map_err(|source| FileError::new(&lines_path, source))?;
         matrix(&sets, &text, options.symmetric).write(output, format)?;
-        fs::remove_file(&lines).map_err(|source| FileError::new(&lines, source))?;
+        fs::remove_file(&lines_path).map_err(|source| FileError::new(&lines_path, source))?;
     }
     Ok(exit)
 }
@@ -169,11 +172,11 @@ fn matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
         cells[first * width + second] = Some(result);
     }
     let [in_second, in_first] = sets.places_in_other();
-    for at in (0..cells.len()).filter(|_| is_symmetric) {
+    for index in (0..cells.len()).filter(|_| is_symmetric) {
         if let (None, Some(first), Some(second)) =
-            (&cells[at], in_first[at % width], in_second[at / width])
+            (&cells[index], in_first[index % width], in_second[index / width])
         {
-            cells[at] = cells[first * width + second].clone();
+            cells[index] = cells[first * width + second].clone();
         }
     }
     Matrix { names, cells }
@@ -186,13 +189,13 @@ struct Run<'a> {
     comparison: Arc<CompareFunction>,
     blocks: Blocks,
     results: ResultWriter,
-    /// The number of pairs at the start.
+    /// Number of pairs that this run has to compare.
     open: usize,
     pairs: Pairs,
     running: BTreeMap<u64, PairBlock>,
     /// The estimated duration of one comparison.
     seconds: Option<f64>,
-    /// Pairs without a result.
+    /// Number of pairs in finished blocks that produced no result.
     missing: usize,
     first_failure: Option<String>,
 }
@@ -247,16 +250,16 @@ impl Run<'_> {
     /// Returns the width and height of the next block, aiming for a quarter of a second locally or
     /// a minute on a worker.
     fn block_size(&self) -> (usize, usize) {
-        let (target, least) = if self.options.place.is_local() {
+        let (target_seconds, min_seconds) = if self.options.place.is_local() {
             (0.25, 0.0)
         } else {
             (60.0, 1.0)
         };
-        // The last blocks must keep all workers busy.
-        let share = self.open as f64 / SHARES;
+        // Cap the block size, so that workers do not sit idle while a few large blocks finish.
+        let max_pairs = self.open as f64 / SHARES;
         let cells = self.seconds.map_or(FIRST_PAIRS, |seconds| {
             let seconds = seconds.max(1e-6);
-            share.min(target / seconds).max(least / seconds).max(1.0)
+            max_pairs.min(target_seconds / seconds).max(min_seconds / seconds).max(1.0)
         });
         let side = cells.sqrt().max(1.0);
         let width = self.options.width.unwrap_or(side as usize);
@@ -280,10 +283,10 @@ impl Run<'_> {
     fn job(&self, program: &Path, block: &PairBlock) -> WorkflowJob {
         let mut inputs = vec![JobFile::path(program, "muster")];
         // Only the block's members are uploaded, so they are renumbered from 0.
-        let used = members_of(block);
+        let used_members = members_of(block);
         for set in [0, 1] {
             let mut list = String::new();
-            for member in used[set]
+            for member in used_members[set]
                 .iter()
                 .map(|member| &self.sets.members[set][*member])
             {
@@ -292,12 +295,12 @@ impl Run<'_> {
             }
             inputs.push(JobFile::bytes(list.into_bytes(), ["A.list", "B.list"][set]));
         }
-        let number = |set: usize, member: usize| used[set].partition_point(|used| *used < member);
-        let there = |(row, columns): &(usize, Range<usize>)| {
-            let start = number(0, columns.start);
-            (number(1, *row), start..start + columns.len())
+        let renumber = |set: usize, member: usize| used_members[set].partition_point(|used_members| *used_members < member);
+        let renumber_row = |(row, columns): &(usize, Range<usize>)| {
+            let start = renumber(0, columns.start);
+            (renumber(1, *row), start..start + columns.len())
         };
-        let block: PairBlock = block.iter().map(there).collect();
+        let block: PairBlock = block.iter().map(renumber_row).collect();
         inputs.push(JobFile::bytes(write_block(&block), "pairs"));
         let function = match self.comparison.program() {
             None => self.options.function.clone(),
@@ -311,9 +314,9 @@ impl Run<'_> {
             let name = file.file_name().unwrap_or_default().to_string_lossy();
             inputs.push(JobFile::path(file, &name));
         }
-        inputs.sort_by(|one, other| one.there.cmp(&other.there));
-        inputs.dedup_by(|one, other| one.there == other.there);
-        let words = [
+        inputs.sort_by(|left, right| left.there.cmp(&right.there));
+        inputs.dedup_by(|left, right| left.there == right.there);
+        let arguments = [
             "--extra-args",
             &self.options.extra_args,
             "--block",
@@ -322,17 +325,17 @@ impl Run<'_> {
             "B.list",
             &function,
         ];
-        let words: Vec<String> = words
+        let arguments: Vec<String> = arguments
             .iter()
             .map(|word| muster_proto::text::shell::quote(word))
             .collect();
-        let command = format!("./muster allpairs {}", words.join(" "));
+        let command = format!("./muster allpairs {}", arguments.join(" "));
         WorkflowJob::of_block(command, inputs, "allpairs")
     }
 
     /// Appends a result, escaping continuation lines that could be mistaken for another result.
     fn write_result(&self, result: &[u8], text: &mut Vec<u8>) {
-        let has_table = self
+        let writes_matrix = self
             .options
             .output
             .as_deref()
@@ -344,30 +347,31 @@ impl Run<'_> {
             .split(|byte| *byte == b'\n');
         text.extend(lines.next().unwrap_or_default());
         for line in lines {
-            text.push(if has_table { LINE_MARK } else { b'\n' });
-            text.extend((!has_table && self.sets.results(line).next().is_some()).then_some(b' '));
+            text.push(if writes_matrix { LINE_MARK } else { b'\n' });
+            text.extend((!writes_matrix && self.sets.results(line).next().is_some()).then_some(b' '));
             text.extend(line);
         }
         text.push(b'\n');
     }
 
-    /// Writes the results of a block. Returns their number.
+    /// Writes a finished block's results and updates the time estimate. Returns the number of
+    /// results.
     fn ended(&mut self, end: &JobEnd) -> Result<usize, CommandError> {
         let block = self.running.remove(&end.number).unwrap_or_default();
-        let all = cells(&block).count();
-        let used = members_of(&block);
+        let total = cells(&block).count();
+        let used_members = members_of(&block);
         let mut text = Vec::new();
         let mut done = 0;
         for (column, row, result) in frames(&end.stdout) {
-            let name = |set: usize, number: usize| {
+            let find_member = |set: usize, number: usize| {
                 let member = if self.options.place.is_local() {
                     number
                 } else {
-                    *used[set].get(number)?
+                    *used_members[set].get(number)?
                 };
                 self.sets.members[set].get(member)
             };
-            let (Some(first), Some(second)) = (name(0, column), name(1, row)) else {
+            let (Some(first), Some(second)) = (find_member(0, column), find_member(1, row)) else {
                 continue;
             };
             done += 1;
@@ -375,7 +379,7 @@ impl Run<'_> {
             self.write_result(result, &mut text);
         }
         self.results.write(&text)?;
-        self.missing += all.saturating_sub(done);
+        self.missing += total.saturating_sub(done);
         if let Some(failure) = &end.failure {
             let stderr = String::from_utf8_lossy(&end.stderr).into_owned();
             let text = if stderr.trim().is_empty() {
@@ -389,7 +393,7 @@ impl Run<'_> {
             let seconds = end.wall.as_secs_f64() / done as f64;
             self.seconds = Some(
                 self.seconds
-                    .map_or(seconds, |before| before.midpoint(seconds)),
+                    .map_or(seconds, |previous| previous.midpoint(seconds)),
             );
         }
         Ok(done)
@@ -414,7 +418,7 @@ fn members_of(block: &PairBlock) -> [Vec<usize>; 2] {
 const LINE_MARK: u8 = 0x1e;
 /// The maximum number of pairs in one run. Each pair takes a byte of memory.
 const PAIRS_MAX: usize = 1_000_000_000;
-/// Pairs in a block before anything is measured.
+/// Number of pairs per block until the first timing is known.
 const FIRST_PAIRS: f64 = 9.0;
 /// The maximum number of concurrent blocks until the first timing is known.
 const FIRST_BLOCKS: usize = 8;

@@ -1,8 +1,9 @@
-//! Errors that all engines share.
+//! Errors shared by the workflow engines.
 
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 
-/// An option of the emulated tool that Muster does not support.
+/// The user requested a feature of the original tool, such as Makeflow, that Muster does not
+/// support.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} is not supported; see `--help` for what is supported")]
 pub struct Unsupported(pub String);

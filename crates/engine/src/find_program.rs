@@ -1,4 +1,4 @@
-//! Finds the program that a user names.
+//! Locates an executable that the user named on the command line.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use muster_frontend::FileError;
 use rustix::fs::{Access, access};
 
-/// Finds a program: by its path, on `PATH`, or in this directory.
+/// Returns the path of the executable `name`. A name without a slash is searched in `PATH` and then
+/// in the current directory.
 pub fn find_program(name: &str) -> Result<PathBuf, FileError> {
     let path = env::var_os("PATH").unwrap_or_default();
     let directories: Vec<PathBuf> = if name.contains('/') {
@@ -14,15 +15,15 @@ pub fn find_program(name: &str) -> Result<PathBuf, FileError> {
     } else {
         env::split_paths(&path).collect()
     };
-    let mut places = directories.iter().map(|directory| directory.join(name));
+    let mut candidates = directories.iter().map(|directory| directory.join(name));
     let is_program = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();
-    if let Some(found) = places.find(is_program) {
-        return Ok(found);
+    if let Some(program) = candidates.find(is_program) {
+        return Ok(program);
     }
-    // Without a slash, the path would be looked up in `PATH` again.
-    let here = Path::new(if name.starts_with('/') { "" } else { "." }).join(name);
-    match access(&here, Access::EXEC_OK) {
-        Ok(()) => Ok(here),
+    // Prefix `./`, because a name without a slash would be looked up in `PATH` when it is run.
+    let local_path = Path::new(if name.starts_with('/') { "" } else { "." }).join(name);
+    match access(&local_path, Access::EXEC_OK) {
+        Ok(()) => Ok(local_path),
         Err(error) => Err(FileError::new(name, error.into())),
     }
 }

@@ -28,14 +28,15 @@ pub use signals::send_interrupts;
 pub struct WorkflowJob {
     /// An identifier chosen by the caller.
     pub number: u64,
-    /// The command, for a shell.
+    /// The shell command line.
     pub command: String,
     /// Environment variables to add to this process's environment.
     pub environment: Arc<[(String, String)]>,
     pub inputs: Vec<JobFile>,
     /// The files that the job must create.
     pub outputs: Vec<JobFile>,
-    /// The sandbox names of the outputs that stay at the site if the job succeeds.
+    /// The sandbox names of the outputs that are kept at the worker's site, instead of being
+    /// downloaded, if the job succeeds.
     pub staying: Vec<String>,
     /// Whether the job writes files other than its outputs.
     pub has_side_effects: bool,
@@ -63,7 +64,7 @@ pub struct JobFile {
 }
 
 impl WorkflowJob {
-    /// A job that computes a part of a result and prints it.
+    /// Creates a one-core job that prints one block (a part of a larger result) to standard output.
     pub fn of_block(command: String, inputs: Vec<JobFile>, category: &str) -> WorkflowJob {
         WorkflowJob {
             command,
@@ -80,24 +81,24 @@ impl WorkflowJob {
 }
 
 impl JobFile {
-    /// A file of this host.
-    pub fn path(here: &Path, there: &str) -> JobFile {
+    /// Creates a file that is stored at `local` on this host.
+    pub fn path(local: &Path, sandbox_name: &str) -> JobFile {
         JobFile {
-            here: JobSource::Path(here.to_owned()),
-            there: there.to_owned(),
+            here: JobSource::Path(local.to_owned()),
+            there: sandbox_name.to_owned(),
         }
     }
 
-    /// An input in memory.
-    pub fn bytes(here: impl Into<Arc<[u8]>>, there: &str) -> JobFile {
+    /// Creates an input from bytes in memory.
+    pub fn bytes(contents: impl Into<Arc<[u8]>>, sandbox_name: &str) -> JobFile {
         JobFile {
-            here: JobSource::Bytes(here.into()),
-            there: there.to_owned(),
+            here: JobSource::Bytes(contents.into()),
+            there: sandbox_name.to_owned(),
         }
     }
 }
 
-/// Where a job's file is.
+/// Where a job's file is stored or comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobSource {
     Path(PathBuf),
@@ -111,9 +112,9 @@ pub enum JobSource {
 #[derive(Debug)]
 pub enum WorkflowJobEvent {
     Ended(JobEnd),
-    /// The user interrupts the command.
+    /// The process received SIGINT or SIGTERM.
     Interrupted,
-    /// Workers cannot be reached any more.
+    /// The connection to the master has failed permanently.
     ManagerFailed(QueueFailed),
 }
 
@@ -131,11 +132,10 @@ pub enum Skipped {
 pub struct JobEnd {
     /// The `number` of the `WorkflowJob`.
     pub number: u64,
-    /// The task at the master, which keeps the result until the caller accepts it.
+    /// The job's task ID at the master, which keeps the result until the caller acknowledges it.
     pub task: Option<TaskId>,
     /// Why the job failed, or `None` if it succeeded.
     pub failure: Option<String>,
-    /// Set if the job was skipped.
     pub skipped: Option<Skipped>,
     /// Whether the job failed because its outputs are too many or too large.
     pub has_too_much_output: bool,

@@ -7,8 +7,9 @@
 //! | a table whose cells depend on their neighbours | [`wavefront::run`] |
 //! | overlaps of a genome's reads | [`sand::filter::run`], [`sand::align::run`] |
 //!
-//! Each takes its options, a [`Place`] for its jobs and a [`Reporter`] for its messages. Each
-//! resumes after an interruption. The parts without IO are in `muster-workflow` and `muster-sand`.
+//! Each `run` function takes its options, a [`Place`] that says where jobs run, and a [`Reporter`]
+//! for messages. All of them can resume after an interruption. The logic that needs no IO is in
+//! `muster-workflow` and `muster-sand`.
 //!
 //! # Where to change what
 //!

@@ -57,15 +57,15 @@ pub use source::{Language, read_workflow};
 pub struct MakeflowOptions {
     pub file: PathBuf,
     pub language: Language,
-    /// The log of this run and earlier ones.
+    /// The progress log, which is shared with earlier runs.
     pub log: PathBuf,
     /// Where rules run.
     pub place: Place,
     /// The number of times that a failed rule is tried again.
     pub retries: u16,
-    /// When files that no rule needs any more are removed.
+    /// The garbage collection policy for files that no rule needs any more.
     pub collection: Collection,
-    /// The bytes that the workflow's files may take at a time.
+    /// The maximum total size of the workflow's files at any time, in bytes.
     pub storage_limit: Option<u64>,
     /// Whether each local rule runs in a sandbox.
     pub sandbox: bool,
@@ -75,13 +75,13 @@ pub struct MakeflowOptions {
     pub wrapper_inputs: Vec<String>,
     /// Files that the wrappers create.
     pub wrapper_outputs: Vec<String>,
-    /// Whether rules at workers run in this directory.
+    /// Whether workers run rules directly in the current directory instead of in a sandbox.
     pub in_place: bool,
     /// Whether Muster was invoked as `makeflow`, and therefore uses Makeflow's defaults.
     pub has_original_name: bool,
     /// Whether an empty output fails its rule.
     pub refuses_empty_outputs: bool,
-    /// The cores that rules on this host may occupy together.
+    /// The total number of cores that local rules may use.
     pub local_cores: u64,
     /// The memory that local rules may use together, in megabytes.
     pub local_memory: u64,
@@ -119,11 +119,11 @@ impl Diagnostic for MakeflowError {
 }
 
 fn missing_text(files: &[(String, String)]) -> String {
-    let shown = files.iter().take(MISSING_SHOWN_MAX);
-    let shown = shown.map(|(file, rule)| {
+    let listed = files.iter().take(MISSING_SHOWN_MAX);
+    let listed = listed.map(|(file, rule)| {
         format!("{file} does not exist and is not made by any rule; the rule for {rule} needs it")
     });
-    let mut lines: Vec<String> = shown.collect();
+    let mut lines: Vec<String> = listed.collect();
     if files.len() > MISSING_SHOWN_MAX {
         lines.push(format!("and {} more", files.len() - MISSING_SHOWN_MAX));
     }
@@ -170,8 +170,8 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     }
 }
 
-/// Runs the rules that are not logged as complete. Returns `None` if rules became outdated
-/// meanwhile, so that another pass is needed.
+/// Runs the rules that are not logged as complete. Returns `None` if completed rules became
+/// outdated during the pass, in which case another pass is needed.
 fn run_pass(
     options: &MakeflowOptions,
     makeflow: &Makeflow,
@@ -189,8 +189,8 @@ fn run_pass(
     );
     let mut schedule = Schedule::new(makeflow, graph, &complete, options.collection);
     if let Some(limit) = options.storage_limit {
-        let limited = schedule.limit_storage(makeflow, graph, limit);
-        limited.map_err(MakeflowError::Storage)?;
+        let result = schedule.limit_storage(makeflow, graph, limit);
+        result.map_err(MakeflowError::Storage)?;
     }
     let (events, received) = mpsc::channel();
     send_interrupts(events.clone())?;
@@ -238,24 +238,24 @@ fn run_pass(
     engine.run()
 }
 
-/// Refuses a workflow whose source files are not there.
+/// Fails if an input is neither present nor produced by a rule.
 fn check_inputs(makeflow: &Makeflow, graph: &Graph) -> Result<(), MakeflowError> {
-    let mut is_there = vec![false; makeflow.files.len()];
+    let mut is_checked = vec![false; makeflow.files.len()];
     let mut missing = Vec::new();
     for rule in &makeflow.rules {
         for input in &rule.inputs {
-            let known = &mut is_there[input.file as usize];
-            if *known || graph.maker_of(makeflow, input.file).is_some() {
+            let was_checked = &mut is_checked[input.file as usize];
+            if *was_checked || graph.maker_of(makeflow, input.file).is_some() {
                 continue;
             }
-            *known = true;
+            *was_checked = true;
             let name = makeflow.name(input);
             if !local_path(name).exists() {
-                let made = rule
+                let first_output = rule
                     .outputs
                     .first()
                     .map_or("(no output)", |output| makeflow.name(output));
-                missing.push((name.to_owned(), made.to_owned()));
+                missing.push((name.to_owned(), first_output.to_owned()));
             }
         }
     }

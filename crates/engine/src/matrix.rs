@@ -1,4 +1,4 @@
-//! Writes tables of results for spreadsheets and for NumPy.
+//! Writes a table of results as a CSV or NumPy file.
 
 use std::fs;
 use std::io;
@@ -12,7 +12,7 @@ use muster_proto::text::csv;
 pub enum MatrixFormat {
     /// `.csv`: text, with names in the first row and column.
     Csv,
-    /// `.npy`: numbers. Missing ones are NaN.
+    /// `.npy`: 64-bit floats, with NaN for missing cells.
     Npy,
 }
 
@@ -71,19 +71,19 @@ impl Matrix {
         let [rows, columns] = self.names.each_ref().map(Vec::len);
         let mut header =
             format!("{{'descr': '<f8', 'fortran_order': False, 'shape': ({rows}, {columns}), }}");
-        let fill = 64 - (NPY_START.len() + 2 + header.len() + 1) % 64;
-        header.extend(std::iter::repeat_n(' ', fill));
+        let padding = 64 - (NPY_START.len() + 2 + header.len() + 1) % 64;
+        header.extend(std::iter::repeat_n(' ', padding));
         header.push('\n');
         let mut bytes = NPY_START.to_vec();
         bytes.extend((header.len() as u16).to_le_bytes());
         bytes.extend(header.as_bytes());
-        for (number, cell) in self.cells.iter().enumerate() {
+        for (index, cell) in self.cells.iter().enumerate() {
             let value = match cell {
                 None => Ok(f64::NAN),
                 Some(text) => text.trim().parse::<f64>(),
             };
             let value = value.map_err(|_| {
-                let [row, column] = [number / columns, number % columns];
+                let [row, column] = [index / columns, index % columns];
                 let (row, column) = (&self.names[0][row], &self.names[1][column]);
                 let text = cell.as_deref().unwrap_or_default();
                 io::Error::other(format!(

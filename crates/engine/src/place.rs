@@ -1,4 +1,4 @@
-//! Where the jobs of a workflow run.
+//! Configures where a workflow's jobs run, and connects to or starts the master that they need.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -21,32 +21,32 @@ use crate::jobs::{JobManager, ManagerPlace, WorkflowJobEvent, write_port};
 #[derive(Clone, Debug)]
 pub struct Place {
     pub workers: Workers,
-    /// The number of jobs that run on this host at a time.
+    /// Maximum number of concurrent jobs on this host.
     pub max_local: usize,
-    /// The number of jobs that workers have at a time. Each engine has a default.
+    /// Maximum number of jobs submitted to workers at once. `None` selects the engine's default.
     pub max_remote: Option<usize>,
-    /// The addresses of the catalog's replicas, with commas.
+    /// Comma-separated addresses of the catalog's replicas.
     pub catalog: Option<String>,
-    /// How the workflow's own master listens, if it has one.
+    /// Listener settings, used if the workflow runs a master in this process.
     pub listen: ListenOptions,
     /// How the master schedules the jobs.
     pub policy: Policy,
-    /// The hosts, workers and sites at which the jobs do not run.
+    /// Hosts, workers and sites on which the jobs must not run.
     pub excluded: Vec<String>,
 }
 
-/// The workers of a workflow.
+/// Where a workflow gets its workers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Workers {
     /// Jobs are child processes or threads of this process.
     None,
-    /// The workers of the running master of this project.
+    /// Jobs are submitted to the named project, whose master is already running.
     Project(String),
     /// Workers that the user starts. They connect to a master in this process.
     External,
-    /// External workers, and one that is started on this host.
+    /// Like `External`, but one worker is also started on this host.
     Local,
-    /// External workers, and some that are started in jobs of a batch system.
+    /// Like `External`, but workers are also started through a batch system.
     Batch {
         /// The name of the system, such as `slurm`.
         system: String,
@@ -58,7 +58,7 @@ pub enum Workers {
 /// How a master in this process listens for workers.
 #[derive(Clone, Debug)]
 pub struct ListenOptions {
-    /// The port, unless there is a `port_file`.
+    /// The port to listen on. Ignored if `port_file` is set.
     pub port: u16,
     /// Listen on any free port, and write it to this file.
     pub port_file: Option<PathBuf>,
@@ -69,12 +69,12 @@ pub struct ListenOptions {
 }
 
 impl Place {
-    /// Whether jobs run on this host, without workers.
+    /// Returns whether jobs run on this host, without workers.
     pub(crate) fn is_local(&self) -> bool {
         self.workers == Workers::None
     }
 
-    /// The project at whose running master the jobs run, if one was named.
+    /// Returns the project to which jobs are submitted, if any.
     pub(crate) fn project(&self) -> Option<&str> {
         if let Workers::Project(name) = &self.workers {
             Some(name)
@@ -83,7 +83,7 @@ impl Place {
         }
     }
 
-    /// Returns the running master that gets the jobs, if one does.
+    /// Returns the location of the project's master, if jobs are submitted to a project.
     pub(crate) fn master(&self) -> Option<MasterLocation> {
         let name = self.project()?.to_owned();
         let (address, project) = if name.contains(':') {
@@ -91,12 +91,13 @@ impl Place {
         } else {
             (None, Some(name))
         };
-        // Without `-C`, use a local master if the environment's catalog does not list the project.
-        // Otherwise ask the catalog, because only it knows whether a standby has taken over.
-        let is_here = self.catalog.is_none()
+        // Prefer the catalog, because only it knows whether a standby has taken over. Fall back to
+        // a master on this host if no catalog was given explicitly and the default catalog does not
+        // list the project.
+        let has_local_master = self.catalog.is_none()
             && project
                 .as_ref()
-                .is_some_and(|name| projects_here().is_ok_and(|here| here.contains(name)));
+                .is_some_and(|name| projects_here().is_ok_and(|local_projects| local_projects.contains(name)));
         let mut master = MasterLocation {
             project,
             address,
@@ -105,7 +106,7 @@ impl Place {
             keys: None,
             includes_runs: false,
         };
-        if is_here && !master.is_in_catalog() {
+        if has_local_master && !master.is_in_catalog() {
             master.catalog = None;
         }
         Some(master)
@@ -119,7 +120,8 @@ impl Place {
     ) -> Result<Option<JobManager>, CommandError> {
         if let Some(master) = self.master() {
             let address = runtime()?.block_on(async {
-                // Fail early, because the queue would wait much longer for an unreachable master.
+                // Test the connection first to fail early, because the queue would wait much longer
+                // for an unreachable master.
                 let client = crate::takeover::connect(&master).await?;
                 let address = client.address();
                 client.close().await;
@@ -158,7 +160,7 @@ impl Place {
         }
     }
 
-    /// Starts a master for workers that connect to this command.
+    /// Starts a master in this process.
     fn start_master(
         &self,
         events: &Sender<WorkflowJobEvent>,
@@ -200,5 +202,5 @@ impl Place {
     }
 }
 
-/// The default number of workers in a batch system.
+/// Default maximum number of workers started through a batch system.
 const BATCH_WORKERS: usize = 10;

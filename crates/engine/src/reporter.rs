@@ -1,4 +1,4 @@
-//! The interface through which an engine talks to the user.
+//! The interface through which a workflow engine shows messages and progress.
 
 /// Shows the messages and the progress of a workflow. Control characters in the messages are
 /// already escaped.
@@ -15,6 +15,6 @@ pub trait Reporter {
     /// Removes the progress line.
     fn clear_progress(&self);
 
-    /// Shows what a job has written.
+    /// Prints a job's standard output and standard error.
     fn job_output(&self, stdout: &[u8], stderr: &[u8]);
 }

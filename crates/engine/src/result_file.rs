@@ -12,7 +12,7 @@ use muster_transport::clock::wall_ms;
 
 use crate::Reporter;
 
-/// A file of results, or standard output.
+/// Appends results to a file or to standard output.
 #[derive(Debug)]
 pub struct ResultWriter {
     file: Option<File>,
@@ -22,8 +22,8 @@ pub struct ResultWriter {
 }
 
 impl ResultWriter {
-    /// Opens a file, and returns what an earlier run has written. A last line that is not whole is cut off. Without a path, results
-    /// go to standard output.
+    /// Opens the file, and also returns the results that an earlier run wrote to it. An incomplete
+    /// last line is truncated. Without a path, results go to standard output.
     ///
     /// # Errors
     /// Fails if the file cannot be read or written.
@@ -39,24 +39,24 @@ impl ResultWriter {
                 Vec::new(),
             ));
         };
-        let failed = |source| FileError::new(path, source);
+        let to_error = |source| FileError::new(path, source);
         let mut options = File::options();
         let mut file = options
             .create(true)
             .read(true)
             .append(true)
             .open(path)
-            .map_err(failed)?;
-        let written = file.metadata().and_then(|found| found.modified()).ok();
+            .map_err(to_error)?;
+        let last_written = file.metadata().and_then(|stat| stat.modified()).ok();
         let mut text = Vec::new();
-        file.read_to_end(&mut text).map_err(failed)?;
-        let whole = text
+        file.read_to_end(&mut text).map_err(to_error)?;
+        let complete_len = text
             .iter()
             .rposition(|byte| *byte == b'\n')
             .map_or(0, |end| end + 1);
-        if whole < text.len() {
-            file.set_len(whole as u64).map_err(failed)?;
-            text.truncate(whole);
+        if complete_len < text.len() {
+            file.set_len(complete_len as u64).map_err(to_error)?;
+            text.truncate(complete_len);
         }
         let path = path.to_owned();
         let file = Some(file);
@@ -64,51 +64,53 @@ impl ResultWriter {
             ResultWriter {
                 file,
                 path,
-                written,
+                written: last_written,
             },
             text,
         ))
     }
 
-    /// Discards the `known` results if any of the files in `used` has changed, saving them as
-    /// `FILE.outdated`. `sources` are all files that this run reads.
+    /// Discards `previous_results` if any of the files from which they were computed
+    /// (`used_inputs`) has changed. The old results are saved as `FILE.outdated`. `sources` lists
+    /// all files that this run reads.
     ///
     /// # Errors
     /// Fails if the file cannot be copied or emptied.
     pub fn restart_if_outdated(
         &mut self,
-        known: &mut Vec<u8>,
-        used: &[&Path],
+        previous_results: &mut Vec<u8>,
+        used_inputs: &[&Path],
         sources: &[&Path],
         reporter: &dyn Reporter,
     ) -> Result<(), FileError> {
-        let Some(written) = self.written else {
+        let Some(last_written) = self.written else {
             return Ok(());
         };
-        let versions = ResultSources::read(&self.path, sources).ok();
+        let fingerprints = ResultSources::read(&self.path, sources).ok();
         // Ignore timestamps in the future, which would invalidate the results at every start.
         let now = UNIX_EPOCH + Duration::from_millis(wall_ms() + 1);
         let is_newer = |source: &Path| {
-            let found = fs::metadata(source).ok().filter(fs::Metadata::is_file);
-            found
+            let stat = fs::metadata(source).ok().filter(fs::Metadata::is_file);
+            stat
                 .and_then(|metadata| metadata.modified().ok())
-                .is_some_and(|at| written < at && at <= now)
+                .is_some_and(|modified| last_written < modified && modified <= now)
         };
-        // Results of an earlier release or of another computer have no fingerprints, so times decide.
+        // Compare recorded fingerprints where possible. Results from an earlier release or another
+        // computer have none, so fall back to modification times.
         let has_changed = |source| {
-            versions
+            fingerprints
                 .as_ref()
-                .and_then(|versions| versions.has_changed(source))
+                .and_then(|fingerprints| fingerprints.has_changed(source))
                 .unwrap_or_else(|| is_newer(source))
         };
-        if let Some(changed) = used
+        if let Some(changed) = used_inputs
             .iter()
-            .find(|source| !known.is_empty() && has_changed(source))
+            .find(|source| !previous_results.is_empty() && has_changed(source))
         {
             self.restart(changed, reporter)?;
-            known.clear();
+            previous_results.clear();
         }
-        if let Some(Err(error)) = versions.as_ref().map(ResultSources::save) {
+        if let Some(Err(error)) = fingerprints.as_ref().map(ResultSources::save) {
             reporter.message(&format!(
                 "the fingerprints of the inputs cannot be recorded: {error}"
             ));
@@ -117,19 +119,19 @@ impl ResultWriter {
     }
 
     fn restart(&mut self, changed: &Path, reporter: &dyn Reporter) -> Result<(), FileError> {
-        let failed = |source| FileError::new(&self.path, source);
-        let mut kept = self.path.clone().into_os_string();
-        kept.push(".outdated");
-        fs::copy(&self.path, &kept).map_err(failed)?;
+        let to_error = |source| FileError::new(&self.path, source);
+        let mut backup_path = self.path.clone().into_os_string();
+        backup_path.push(".outdated");
+        fs::copy(&self.path, &backup_path).map_err(to_error)?;
         self.file
             .as_ref()
             .map(|file| file.set_len(0))
             .transpose()
-            .map_err(failed)?;
+            .map_err(to_error)?;
         reporter.message(&escape_control(&format!(
             "{} has changed, so all results are computed again; the earlier results are in {}",
             changed.display(),
-            kept.display()
+            backup_path.display()
         )));
         Ok(())
     }
@@ -139,12 +141,12 @@ impl ResultWriter {
     /// # Errors
     /// Fails if the file cannot be written.
     pub fn write(&mut self, text: &[u8]) -> Result<(), FileError> {
-        let written = match &mut self.file {
+        let result = match &mut self.file {
             Some(file) => file.write_all(text),
             None => io::stdout()
                 .write_all(text)
                 .and_then(|()| io::stdout().flush()),
         };
-        written.map_err(|source| FileError::new(&self.path, source))
+        result.map_err(|source| FileError::new(&self.path, source))
     }
 }

@@ -1,7 +1,8 @@
-//! Finds and aligns overlapping genome reads.
+//! Finds and aligns overlapping genome reads, like the SAND assembly tools. The steps are
+//! `compress`, `filter` and `align`.
 //!
-//! Each step is divided into blocks, which are computed by local threads or by `muster` processes
-//! on workers. The results are written in block order.
+//! Filtering and alignment are divided into blocks, which are computed by local threads or by
+//! `muster` processes on workers. The results are written in block order.
 
 pub mod align;
 mod fasta_text;
@@ -16,8 +17,8 @@ use std::path::Path;
 use muster_frontend::FileError;
 use muster_sand::reads::{ReadsError, read_fasta, write_packed};
 
-/// Converts FASTA reads to the packed format. Returns the number of reads, and how many got a
-/// numeric suffix because their name was a duplicate.
+/// Converts FASTA reads to SAND's compressed format. Returns the number of reads, and how many of
+/// them were renamed to make their names unique.
 ///
 /// The files default to standard input and output. With `name_part`, only that part of a
 /// comma-separated name is kept, counted from 0.
@@ -32,10 +33,10 @@ pub fn compress(
     let (name, input) = open_or_stdin(input)?;
     let mut input =
         fasta_text::plain_fasta(input).map_err(|source| FileError::new(name, source))?;
-    let (mut uses, mut renamed) = (HashMap::new(), 0);
-    let written = |source| FileError::new(output.unwrap_or(Path::new("standard output")), source);
+    let (mut name_counts, mut renamed) = (HashMap::new(), 0);
+    let write_error = |source| FileError::new(output.unwrap_or(Path::new("standard output")), source);
     let file: Box<dyn io::Write> = match output {
-        Some(path) => Box::new(File::create(path).map_err(written)?),
+        Some(path) => Box::new(File::create(path).map_err(write_error)?),
         None => Box::new(io::stdout().lock()),
     };
     let mut file = BufWriter::new(file);
@@ -44,8 +45,8 @@ pub fn compress(
             let part = read.name.split(|byte| *byte == b',').nth(part);
             read.name = part.unwrap_or(&read.name).to_vec();
         }
-        renamed += usize::from(make_unique(&mut read.name, &mut uses));
-        write_packed(&mut file, &read, None).map_err(written)?;
+        renamed += usize::from(make_unique(&mut read.name, &mut name_counts));
+        write_packed(&mut file, &read, None).map_err(write_error)?;
     }
     if input.fill_buf().is_ok_and(|rest| !rest.is_empty()) {
         return Err(FileError::new(
@@ -53,24 +54,25 @@ pub fn compress(
             io::Error::other("a line begins with `>>`, which would end the list of reads"),
         ));
     }
-    file.flush().map_err(written)?;
-    Ok((uses.len(), renamed))
+    file.flush().map_err(write_error)?;
+    Ok((name_counts.len(), renamed))
 }
 
-/// Adds `/2`, `/3` and so on to a name that is taken or empty. Returns whether it did.
-fn make_unique(name: &mut Vec<u8>, uses: &mut HashMap<Vec<u8>, u64>) -> bool {
-    let given = name.clone();
-    let mut number = uses.get(&given).copied().unwrap_or(0);
-    while name.is_empty() || uses.contains_key(name) {
+/// Appends `/2`, `/3` and so on to a duplicate or empty name. Returns whether the name changed.
+fn make_unique(name: &mut Vec<u8>, name_counts: &mut HashMap<Vec<u8>, u64>) -> bool {
+    let original = name.clone();
+    let mut number = name_counts.get(&original).copied().unwrap_or(0);
+    while name.is_empty() || name_counts.contains_key(name) {
         number += 1;
-        *name = [&given[..], format!("/{number}").as_bytes()].concat();
+        *name = [&original[..], format!("/{number}").as_bytes()].concat();
     }
-    uses.entry(given.clone()).and_modify(|last| *last = number);
-    uses.insert(name.clone(), 1);
-    *name != given
+    name_counts.entry(original.clone()).and_modify(|last| *last = number);
+    name_counts.insert(name.clone(), 1);
+    *name != original
 }
 
-/// Opens a file or standard input. Returns its name for errors, too.
+/// Opens a file, or standard input if `path` is `None`. Also returns the name to use in error
+/// messages.
 fn open_or_stdin(path: Option<&Path>) -> Result<(&Path, Box<dyn BufRead>), FileError> {
     Ok(match path {
         Some(path) => (path, Box::new(open(path)?)),

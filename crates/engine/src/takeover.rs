@@ -1,4 +1,5 @@
-//! Connects a starting workflow to its master, even while a standby takes over.
+//! Connects a workflow to its master, waiting if a standby master is taking over from a failed
+//! primary.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::Clock;
 
-/// Connects to the master. A take-over needs a replicated catalog, so without one this fails early.
+/// Connects to the master. It waits for a takeover only if the catalog is replicated, because no
+/// takeover is possible otherwise.
 pub(crate) async fn connect(master: &MasterLocation) -> Result<Client, CommandError> {
     let is_replicated =
         matches!(master.relocation(), Relocation::Catalog(replicas) if replicas.len() > 1);
@@ -17,22 +19,24 @@ pub(crate) async fn connect(master: &MasterLocation) -> Result<Client, CommandEr
     }
     let (clock, timeout) = (Clock::start(), Duration::from_micros(TAKEOVER_TIMEOUT.0));
     let deadline = clock.now() + TAKEOVER_TIMEOUT;
-    let mut connected = master.connect(timeout).await;
-    // A mistyped project is refused at once, whereas a lost master lets the connection time out.
+    let mut result = master.connect(timeout).await;
+    // Do not retry if the first attempt returned quickly. A mistyped project name is refused at
+    // once, whereas a lost master makes the connection time out.
     if clock.until(deadline) > timeout - CONNECT_TIMEOUT {
-        return connected;
+        return result;
     }
     while clock.now() < deadline
-        && connected
+        && result
             .as_ref()
             .is_err_and(|error| error.exit_code() == ExitCode::Unreachable)
     {
-        // No other task runs on this runtime yet.
+        // Blocking is harmless here, because no other task runs on this runtime yet.
         std::thread::sleep(Duration::from_secs(1));
-        connected = master.connect(timeout).await;
+        result = master.connect(timeout).await;
     }
-    connected
+    result
 }
 
-/// Covers the standby's wait for its primary, and an election in the catalog.
+/// How long to wait for a takeover. This covers the standby's failure detection and a leader
+/// election in the catalog.
 const TAKEOVER_TIMEOUT: Span = Span::secs(60);

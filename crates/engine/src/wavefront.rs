@@ -1,6 +1,7 @@
 //! Computes a table in which each cell depends on its left, lower and diagonal neighbours.
 //!
-//! On workers, a `muster` process computes each block of cells from the block's borders.
+//! The values along the left and lower edges, called the borders, are the input. On workers, a
+//! `muster` process computes each rectangular block of cells from that block's borders.
 
 mod table;
 
@@ -29,15 +30,16 @@ pub struct WavefrontOptions {
     pub width: usize,
     /// The number of rows.
     pub height: usize,
-    /// The number of the first column and row, as the program sees them.
+    /// The coordinates that are passed to the program for the first cell.
     pub start: [usize; 2],
-    /// The file with the borders. Without it, each value is in a file `R.X.Y`.
+    /// The file with the border values. If `None`, the value of cell (X, Y) is in the file `R.X.Y`.
     pub input: Option<PathBuf>,
-    /// The file for the results as lines; `-` is standard output.
+    /// The file to which results are appended, one per line; `-` is standard output.
     pub results: Option<PathBuf>,
-    /// The file for the results as a table.
+    /// The `.csv` or `.npy` file for the finished table.
     pub output: Option<PathBuf>,
-    /// The columns and rows of a block at a worker. Chosen by time by default.
+    /// The side length of a block on a worker. By default it is derived from the measured time per
+    /// cell.
     pub block_size: Option<usize>,
     /// Where cells are computed.
     pub place: Place,
@@ -121,10 +123,10 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn run(mut self) -> Result<ExitCode, CommandError> {
-        let all = self.options.width * self.options.height;
+        let total = self.options.width * self.options.height;
         if self.known > 0 {
             self.reporter.message(&format!(
-                "resuming: {} of {all} cells are already in the results file; delete that file to \
+                "resuming: {} of {total} cells are already in the results file; delete that file to \
                  compute them again",
                 self.known
             ));
@@ -153,21 +155,21 @@ impl Run<'_> {
                 }
             }
             self.reporter
-                .progress(&format!("{} of {all} cells", self.wavefront.known()));
+                .progress(&format!("{} of {total} cells", self.wavefront.known()));
         }
         self.reporter.clear_progress();
         self.finish()
     }
 
     fn finish(&self) -> Result<ExitCode, CommandError> {
-        let (known, all) = (
+        let (known, total) = (
             self.wavefront.known(),
             self.options.width * self.options.height,
         );
         if let Some(failure) = &self.first_failure {
             let failure = escape_control(failure.trim());
             self.reporter.message(&format!(
-                "{known} of {all} cells are known. First failure: {failure}. Fix the cause, then \
+                "{known} of {total} cells are known. First failure: {failure}. Fix the cause, then \
                  run the same command again to resume"
             ));
             return Ok(ExitCode::Failed);
@@ -184,14 +186,14 @@ impl Run<'_> {
                 .matrix()
                 .write(output, format.ok_or_else(unknown)?)?;
         }
-        if known < all {
+        if known < total {
             self.reporter.message(&format!(
-                "{known} of {all} cells are known. The other cells depend on border cells that \
+                "{known} of {total} cells are known. The other cells depend on border cells that \
                  are missing from the input"
             ));
             return Ok(ExitCode::Failed);
         }
-        self.reporter.message(&format!("all {all} cells are known"));
+        self.reporter.message(&format!("all {total} cells are known"));
         Ok(ExitCode::Success)
     }
 
@@ -202,7 +204,7 @@ impl Run<'_> {
         }
         let seconds = self.seconds.unwrap_or(BLOCK_SECONDS);
         let side = (BLOCK_SECONDS / seconds.max(1e-6)).sqrt() as usize;
-        // Large blocks would wait for each other.
+        // Cap the size, because a few large blocks would mostly wait for each other.
         let max = self.options.width.min(self.options.height) / 8;
         self.options
             .block_size
@@ -234,9 +236,9 @@ impl Run<'_> {
         let function = self.function.program();
         let name = function.file_name().unwrap_or_default().to_string_lossy();
         let start = [0, 1].map(|axis| self.options.start[axis] + [block.x, block.y][axis] - 1);
-        let function_there = muster_proto::text::shell::quote(&format!("./{name}"));
+        let quoted_function = muster_proto::text::shell::quote(&format!("./{name}"));
         let command = format!(
-            "./muster wavefront -j 1 --start {},{} {function_there} {} {} borders -",
+            "./muster wavefront -j 1 --start {},{} {quoted_function} {} {} borders -",
             start[0], start[1], block.width, block.height
         );
         let inputs = vec![

@@ -1,4 +1,5 @@
-//! Compares the pairs of a block.
+//! Runs the all-pairs comparison function on a block (a batch of file pairs), and encodes blocks
+//! and their results.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -12,7 +13,7 @@ use super::Sets;
 use crate::find_program;
 use crate::jobs::Calls;
 
-/// A function of two files.
+/// The function that compares two files, with the two lists of files to which it applies.
 #[derive(Debug)]
 pub struct CompareFunction {
     /// `None` selects the built-in function `BITWISE`, which counts differing bytes.
@@ -22,15 +23,15 @@ pub struct CompareFunction {
 }
 
 impl CompareFunction {
-    /// Finds the program.
-    pub fn new(function: &str, words: &str, sets: &Sets) -> Result<CompareFunction, FileError> {
+    /// Locates the program named `function`, and splits `extra_args` as a shell would.
+    pub fn new(function: &str, extra_args: &str, sets: &Sets) -> Result<CompareFunction, FileError> {
         let program = match function {
             "BITWISE" => None,
             function => Some(find_program(function)?),
         };
         Ok(CompareFunction {
             program,
-            words: shlex::split(words).unwrap_or_else(|| vec![words.to_owned()]),
+            words: shlex::split(extra_args).unwrap_or_else(|| vec![extra_args.to_owned()]),
             files: sets
                 .members
                 .each_ref()
@@ -43,7 +44,8 @@ impl CompareFunction {
         self.program.as_deref()
     }
 
-    /// Compares the pairs of a block. Returns their results as [`frames`] reads them, and the first failure.
+    /// Compares the pairs in a block. Returns the results in the format that [`frames`] parses, and
+    /// the first failure.
     pub fn compute(&self, block: &PairBlock, calls: &Calls) -> (Vec<u8>, Option<String>) {
         let (mut output, mut failure) = (Vec::new(), None);
         for (column, row) in cells(block) {
@@ -51,9 +53,9 @@ impl CompareFunction {
             let result = match &self.program {
                 None => count_different_bytes(first, second),
                 Some(program) => {
-                    let words = self.words.iter().map(AsRef::as_ref);
+                    let extra_args = self.words.iter().map(AsRef::as_ref);
                     let files = [first.as_os_str(), second.as_os_str()];
-                    calls.call(program, words.chain(files), None)
+                    calls.call(program, extra_args.chain(files), None)
                 }
             };
             if calls.is_ended() {
@@ -64,8 +66,8 @@ impl CompareFunction {
                     output.extend(format!("{column} {row} {}\n", result.len()).as_bytes());
                     output.extend(result);
                 }
-                Err(why) if failure.is_none() => {
-                    failure = Some(format!("{} {}: {why}", first.display(), second.display()));
+                Err(error) if failure.is_none() => {
+                    failure = Some(format!("{} {}: {error}", first.display(), second.display()));
                 }
                 Err(_) => {}
             }
@@ -80,25 +82,25 @@ fn count_different_bytes(first: &Path, second: &Path) -> Result<Vec<u8>, String>
     let different = first
         .iter()
         .zip(&second)
-        .filter(|(one, other)| one != other)
+        .filter(|(left, right)| left != right)
         .count();
     Ok(format!("{different}\n").into_bytes())
 }
 
-/// Reads results: a line `COLUMN ROW BYTES`, then the bytes.
+/// Parses encoded results. Each is a header line `COLUMN ROW LENGTH` followed by `LENGTH` bytes.
 pub fn frames(mut output: &[u8]) -> impl Iterator<Item = (usize, usize, &[u8])> {
     std::iter::from_fn(move || {
         let end = output.iter().position(|byte| *byte == b'\n')?;
-        let mut words = str::from_utf8(&output[..end]).ok()?.split(' ');
-        let mut number = || words.next()?.parse::<usize>().ok();
-        let (column, row, bytes) = (number()?, number()?, number()?);
-        let result = output[end + 1..].get(..bytes)?;
-        output = &output[end + 1 + bytes..];
+        let mut fields = str::from_utf8(&output[..end]).ok()?.split(' ');
+        let mut number = || fields.next()?.parse::<usize>().ok();
+        let (column, row, length) = (number()?, number()?, number()?);
+        let result = output[end + 1..].get(..length)?;
+        output = &output[end + 1 + length..];
         Some((column, row, result))
     })
 }
 
-/// Writes the pairs of a block as lines `ROW START END`.
+/// Encodes a block as one line `ROW START END` for each range of columns.
 pub fn write_block(block: &PairBlock) -> Vec<u8> {
     let mut text = String::new();
     for (row, Range { start, end }) in block {
@@ -108,12 +110,12 @@ pub fn write_block(block: &PairBlock) -> Vec<u8> {
     text.into_bytes()
 }
 
-/// Reads what [`write_block`] writes.
+/// Parses the output of [`write_block`].
 pub fn read_block(text: &[u8]) -> PairBlock {
     let text = String::from_utf8_lossy(text);
-    let range = |line: &str| {
+    let parse_line = |line: &str| {
         let mut numbers = line.split(' ').map_while(|word| word.parse().ok());
         Some((numbers.next()?, numbers.next()?..numbers.next()?))
     };
-    text.lines().filter_map(range).collect()
+    text.lines().filter_map(parse_line).collect()
 }

@@ -1,4 +1,5 @@
-//! Reads set files, which list one path per line.
+//! Reads the two sets of files for an all-pairs comparison. Each set is given as a text file with
+//! one path per line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,46 +28,46 @@ pub struct SetMember {
 }
 
 impl Sets {
-    /// Reads two sets. Members are named by base name, unless base names collide within the set or
-    /// `has_whole_names` is set.
-    pub fn read(files: [&Path; 2], has_whole_names: bool) -> Result<Sets, FileError> {
+    /// Reads both sets. Results show a member's base name, unless base names collide within the set
+    /// or `use_full_paths` is set.
+    pub fn read(files: [&Path; 2], use_full_paths: bool) -> Result<Sets, FileError> {
         let lists = [read_list(files[0])?, read_list(files[1])?];
-        // At workers all files are in one directory.
-        let all: BTreeSet<&String> = lists.iter().flatten().collect();
-        let mut there: BTreeMap<&str, String> = BTreeMap::new();
-        let mut taken = BTreeSet::new();
-        for (number, path) in all.into_iter().enumerate() {
+        // Give each file a unique sandbox name, because a worker puts all files in one directory.
+        let all_paths: BTreeSet<&String> = lists.iter().flatten().collect();
+        let mut sandbox_names: BTreeMap<&str, String> = BTreeMap::new();
+        let mut used_names = BTreeSet::new();
+        for (index, path) in all_paths.into_iter().enumerate() {
             let mut name = base_name(path).to_owned();
-            while RESERVED.contains(&&*name) || !taken.insert(name.clone()) {
-                name = format!("{number}_{name}");
+            while RESERVED.contains(&&*name) || !used_names.insert(name.clone()) {
+                name = format!("{index}_{name}");
             }
-            there.insert(path, name);
+            sandbox_names.insert(path, name);
         }
         let members = lists.each_ref().map(|list| {
             let names: BTreeSet<&str> = list.iter().map(|path| base_name(path)).collect();
-            let has_whole_names = has_whole_names || names.len() < list.len();
+            let use_full_paths = use_full_paths || names.len() < list.len();
             let member = |path: &String| SetMember {
                 path: local_path(path),
-                name: if has_whole_names {
+                name: if use_full_paths {
                     path.clone()
                 } else {
                     base_name(path).to_owned()
                 },
-                there: there.get(&**path).cloned().unwrap_or_default(),
+                there: sandbox_names.get(&**path).cloned().unwrap_or_default(),
             };
             list.iter().map(member).collect::<Vec<SetMember>>()
         });
-        let numbers = members.each_ref().map(|members| {
-            let mut numbers: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
-            for (number, member) in members.iter().enumerate() {
-                numbers
+        let indices_by_name = members.each_ref().map(|members| {
+            let mut indices_by_name: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
+            for (index, member) in members.iter().enumerate() {
+                indices_by_name
                     .entry(member.name.as_bytes().to_vec())
                     .or_default()
-                    .push(number);
+                    .push(index);
             }
-            numbers
+            indices_by_name
         });
-        Ok(Sets { members, numbers })
+        Ok(Sets { members, numbers: indices_by_name })
     }
 
     /// Parses result lines into the indices of both members and the result text.
@@ -86,26 +87,26 @@ impl Sets {
         })
     }
 
-    /// Returns the files of the members that have results in these lines.
+    /// Returns the files that appear in the result lines in `text`.
     pub fn files_with_results(&self, text: &[u8]) -> Vec<&Path> {
         let mut has_result = self.members.each_ref().map(|set| vec![false; set.len()]);
         for (first, second, _) in self.results(text) {
             (has_result[0][first], has_result[1][second]) = (true, true);
         }
         let members = self.members.iter().flatten().zip(has_result.concat());
-        Vec::from_iter(members.filter_map(|(member, has)| has.then_some(member.path.as_path())))
+        Vec::from_iter(members.filter_map(|(member, is_present)| is_present.then_some(member.path.as_path())))
     }
 
     /// Returns, for each member, the first index of the same file in the other set, if any.
     pub fn places_in_other(&self) -> [Vec<Option<usize>>; 2] {
         [0, 1].map(|set| {
             let others = self.members[1 - set].iter().enumerate().rev();
-            let places: BTreeMap<&Path, usize> = others
-                .map(|(number, member)| (&*member.path, number))
+            let indices: BTreeMap<&Path, usize> = others
+                .map(|(index, member)| (&*member.path, index))
                 .collect();
             self.members[set]
                 .iter()
-                .map(|member| places.get(&*member.path).copied())
+                .map(|member| indices.get(&*member.path).copied())
                 .collect()
         })
     }

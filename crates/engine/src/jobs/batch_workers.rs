@@ -1,4 +1,7 @@
-//! Keeps workers running in batch jobs, with one factory for each set of batch options.
+//! Starts workers in batch jobs for a workflow.
+//!
+//! The batch jobs are submitted by factories, which are `work_queue_factory` child processes. There
+//! is one factory for each distinct set of batch options.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use muster_proto::counted::Counted;
 use muster_proto::text::shell::quote;
 
-/// The name prefix of the counted resources that tie jobs to their factories.
+/// Name prefix of the custom resources that tie jobs to the workers of one factory.
 pub const OPTIONS_RESOURCE: &str = "options-";
 
 /// The factories of a workflow. Dropping this waits until they have cancelled their batch jobs.
@@ -55,17 +58,17 @@ impl BatchWorkers {
         }
     }
 
-    /// Whether a job with these options can have a factory now.
+    /// Returns whether a job with these options can be added without exceeding `FACTORIES_MAX`.
     pub fn has_room_for(&self, options: Option<&str>) -> bool {
-        let others = self
+        let other_active = self
             .factories
             .iter()
-            .filter(|(known, factory)| factory.open_jobs > 0 && known.as_deref() != options);
-        others.count() < FACTORIES_MAX
+            .filter(|(factory_options, factory)| factory.open_jobs > 0 && factory_options.as_deref() != options);
+        other_active.count() < FACTORIES_MAX
     }
 
-    /// Counts a new job and starts its factory if necessary. Returns the counted resource that the
-    /// job must request.
+    /// Registers a new job and starts its factory if necessary. Returns the custom resource that
+    /// the job must request.
     pub fn add_job(&mut self, options: Option<&str>) -> io::Result<Counted> {
         let key = options.map(str::to_owned);
         let mut factory = self
@@ -78,7 +81,7 @@ impl BatchWorkers {
         Ok(counted)
     }
 
-    /// Notes that a job has ended.
+    /// Records that a job has ended.
     pub fn remove_job(&mut self, options: Option<&str>) {
         if let Some(factory) = self.factories.get_mut(&options.map(str::to_owned)) {
             factory.open_jobs = factory.open_jobs.saturating_sub(1);
@@ -115,8 +118,8 @@ impl BatchWorkers {
         self.started += 1;
         let counted =
             Counted::from_iter(options.map(|_| (format!("{OPTIONS_RESOURCE}{}", self.started), 1)));
-        let own = options.map(|options| {
-            // HTCondor's options are lines of a submit file.
+        let job_options = options.map(|options| {
+            // HTCondor options are submit file lines, so pass each line with `-append`.
             if self.system == "condor" && !options.starts_with('-') {
                 Vec::from_iter(
                     options
@@ -128,7 +131,7 @@ impl BatchWorkers {
                 options.to_owned()
             }
         });
-        let all = Vec::from_iter(self.common_options.iter().cloned().chain(own)).join(" ");
+        let all_options = Vec::from_iter(self.common_options.iter().cloned().chain(job_options)).join(" ");
         let mut command = Command::new(std::env::current_exe()?);
         command.args([
             "work_queue_factory",
@@ -140,7 +143,7 @@ impl BatchWorkers {
         ]);
         command.args([
             format!("--max-workers={}", self.workers_max),
-            format!("--batch-options={all}"),
+            format!("--batch-options={all_options}"),
         ]);
         command.args((!counted.is_empty()).then(|| format!("--resource={counted}")));
         command.arg("localhost").arg(self.master_port.to_string());

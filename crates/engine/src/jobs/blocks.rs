@@ -32,26 +32,26 @@ pub enum BlockEvent {
     Ended(JobEnd),
     /// No block ended within `WAIT`.
     Nothing,
-    /// The user has interrupted the command, and no block runs any more.
+    /// The user interrupted the command, and all local blocks have stopped.
     Interrupted,
 }
 
 impl fmt::Debug for Blocks {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = formatter.debug_struct("Blocks");
-        shown
+        let mut debug = formatter.debug_struct("Blocks");
+        debug
             .field("running", &self.running)
             .finish_non_exhaustive()
     }
 }
 
 impl Blocks {
-    /// Prepares the threads, or the queue for workers.
+    /// Starts the local threads, or opens the queue if blocks run on workers.
     ///
     /// # Errors
     /// Fails if the threads or the queue cannot be started.
     pub fn open(place: &Place, reporter: &dyn Reporter) -> Result<Blocks, CommandError> {
-        let (events, received) = mpsc::channel();
+        let (events, event_receiver) = mpsc::channel();
         send_interrupts(events.clone())?;
         let manager = place.open_manager(&events, reporter)?;
         let (compute, blocks) = mpsc::channel();
@@ -79,7 +79,7 @@ impl Blocks {
             compute,
             calls,
             manager,
-            received,
+            received: event_receiver,
             running: 0,
             limit,
         })
@@ -91,19 +91,19 @@ impl Blocks {
         self.running == 0 && !self.is_interrupted()
     }
 
-    /// Whether another block is wanted.
+    /// Returns whether another block can be started.
     pub fn has_room(&self) -> bool {
         self.running < self.limit && !self.calls.is_ended()
     }
 
     /// Queues a block for a local thread.
     pub fn compute(&mut self, number: u64, compute: Compute) {
-        // The receiving threads outlive `self`.
+        // Sending cannot fail, because the receiving threads outlive `self`.
         self.compute.send((number, compute)).ok();
         self.running += 1;
     }
 
-    /// Computes a block at a worker.
+    /// Submits a block as a job for a worker.
     ///
     /// # Errors
     /// Fails if the job cannot be submitted.
@@ -115,7 +115,7 @@ impl Blocks {
         Ok(())
     }
 
-    /// Whether the user has interrupted the command.
+    /// Returns whether the user has interrupted the command.
     pub fn is_interrupted(&self) -> bool {
         self.calls.is_ended()
     }
@@ -145,8 +145,8 @@ impl Blocks {
                     };
                     self.calls.end(signal);
                 }
-                Ok(WorkflowJobEvent::ManagerFailed(why)) => {
-                    return Err(why.into());
+                Ok(WorkflowJobEvent::ManagerFailed(error)) => {
+                    return Err(error.into());
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                     return Ok(BlockEvent::Nothing);

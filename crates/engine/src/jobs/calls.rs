@@ -1,4 +1,4 @@
-//! Runs the user's program and captures its output as a result.
+//! Runs the user's program as a child process and captures its standard output.
 
 use std::ffi::OsStr;
 use std::io::Read as _;
@@ -27,12 +27,12 @@ impl Calls {
     pub fn call<W: AsRef<OsStr>>(
         &self,
         program: &Path,
-        words: impl IntoIterator<Item = W>,
+        arguments: impl IntoIterator<Item = W>,
         directory: Option<&Path>,
     ) -> Result<Vec<u8>, String> {
         let mut command = Command::new(program);
         command
-            .args(words)
+            .args(arguments)
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
         // A separate process group keeps terminal signals from killing the program midway.
@@ -40,22 +40,22 @@ impl Calls {
         if let Some(directory) = directory {
             command.current_dir(directory);
         }
-        let failed = |error| format!("{}: {error}", program.display());
-        let mut child = command.spawn().map_err(failed)?;
+        let format_error = |error| format!("{}: {error}", program.display());
+        let mut child = command.spawn().map_err(format_error)?;
         let pid = Pid::from_child(&child);
         self.lock().push(pid);
         if self.is_ended() {
             kill_process_group(pid, Signal::TERM).ok();
         }
         let mut output = Vec::new();
-        let read = child
+        let read_result = child
             .stdout
             .take()
             .map(|mut pipe| pipe.read_to_end(&mut output));
         let status = child.wait();
         self.lock().retain(|running| *running != pid);
-        read.transpose().map_err(failed)?;
-        let status = status.map_err(failed)?;
+        read_result.transpose().map_err(format_error)?;
+        let status = status.map_err(format_error)?;
         if status.success() {
             Ok(output)
         } else {
@@ -67,12 +67,12 @@ impl Calls {
     pub fn end(&self, signal: Signal) {
         self.is_ended.store(true, Ordering::SeqCst);
         for pid in self.lock().iter() {
-            // The process may have exited already.
+            // Ignore a failure, because the process may have exited already.
             kill_process_group(*pid, signal).ok();
         }
     }
 
-    /// Whether `end` has been called.
+    /// Returns whether `end` has been called.
     pub fn is_ended(&self) -> bool {
         self.is_ended.load(Ordering::SeqCst)
     }

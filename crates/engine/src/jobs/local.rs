@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 use super::{JobEnd, JobSource, WorkflowJob, WorkflowJobEvent};
 
-/// Processes that run at the same time, each in a slot.
+/// Runs jobs in a fixed number of slots. Each slot has a thread that waits for the slot's process.
 #[derive(Debug)]
 pub struct LocalJobs {
     slots: Vec<Slot>,
@@ -36,7 +36,7 @@ struct Slot {
     running: Option<(u64, Pid)>,
 }
 
-/// A process, and what is to be done when it ends.
+/// A running job, which is handed to its slot's thread.
 #[derive(Debug)]
 struct Started {
     child: Child,
@@ -82,13 +82,13 @@ impl LocalJobs {
         })
     }
 
-    /// The number of jobs that run.
+    /// Returns the number of running jobs.
     pub fn running(&self) -> usize {
         let slots = self.slots.iter();
         slots.filter(|slot| slot.running.is_some()).count()
     }
 
-    /// Whether another job can start.
+    /// Returns whether a slot is free.
     pub fn has_room(&self) -> bool {
         self.running() < self.slots.len()
     }
@@ -118,14 +118,14 @@ impl LocalJobs {
         let child = command.spawn()?;
         let process = child.id();
         slot.running = Pid::from_raw(process as i32).map(|pid| (job.number, pid));
-        let at = self.clock.now();
+        let started_at = self.clock.now();
         let started = Started {
             child,
             job,
             directory,
-            at,
+            at: started_at,
         };
-        // The receiving thread outlives the slot.
+        // Sending cannot fail, because the receiving thread outlives the slot.
         slot.started.send(started).ok();
         Ok(process)
     }
@@ -142,7 +142,7 @@ impl LocalJobs {
     /// Sends a signal to all jobs.
     pub fn signal(&self, signal: Signal) {
         for (_, process) in self.slots.iter().filter_map(|slot| slot.running) {
-            // The process may have exited already.
+            // Ignore a failure, because the process may have exited already.
             kill_process_group(process, signal).ok();
         }
     }
@@ -154,16 +154,16 @@ fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
 
 /// Creates a sandbox that contains the job's inputs.
 fn own_directory(job: &WorkflowJob) -> io::Result<TempDir> {
-    let here = std::env::current_dir()?;
+    let current_dir = std::env::current_dir()?;
     let directory = tempfile::Builder::new()
         .prefix(".makeflow-")
-        .tempdir_in(&here)?;
+        .tempdir_in(&current_dir)?;
     for input in &job.inputs {
-        let there = directory.path().join(&input.there);
-        make_parent(&there)?;
+        let sandbox_path = directory.path().join(&input.there);
+        make_parent(&sandbox_path)?;
         match &input.here {
-            JobSource::Path(path) => std::os::unix::fs::symlink(here.join(path), there)?,
-            JobSource::Bytes(bytes) => fs::write(there, bytes)?,
+            JobSource::Path(path) => std::os::unix::fs::symlink(current_dir.join(path), sandbox_path)?,
+            JobSource::Bytes(bytes) => fs::write(sandbox_path, bytes)?,
             JobSource::Made(_) => {
                 return Err(io::Error::other(format!(
                     "the input {} has not been created yet",
@@ -182,7 +182,7 @@ fn make_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), fs::create_dir_all)
 }
 
-/// Waits for the end of a job.
+/// Waits for a job's process to exit, and collects its result.
 fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd {
     let status = match started.job.wall_max {
         None => started.child.wait().map(Some),
@@ -218,8 +218,8 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
     }
 }
 
-/// Returns a failure message if the current directory's disk is full, because the outputs may then
-/// be truncated (W4).
+/// Returns a failure message if the current directory's disk is full. A job must not count as
+/// successful then, because its outputs may be truncated (guarantee W4).
 fn describe_full_disk() -> Option<String> {
     let dir = File::open(".").ok()?;
     muster_store::FileSystem::of(&dir)
@@ -228,9 +228,9 @@ fn describe_full_disk() -> Option<String> {
     Some(describe_failure(&Failure::DirectoryFull))
 }
 
-/// Waits for a process. If it is still running at `end`, kills it and returns `None`.
-fn wait_until(child: &mut Child, clock: &Clock, end: Time) -> io::Result<Option<ExitStatus>> {
-    while clock.now() < end {
+/// Waits for a process. If it is still running at `deadline`, kills it and returns `None`.
+fn wait_until(child: &mut Child, clock: &Clock, deadline: Time) -> io::Result<Option<ExitStatus>> {
+    while clock.now() < deadline {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
         }
@@ -246,25 +246,26 @@ fn wait_until(child: &mut Child, clock: &Clock, end: Time) -> io::Result<Option<
 fn missing_output(started: &Started) -> Option<String> {
     let mut missing = None;
     for output in &started.job.outputs {
-        let JobSource::Path(here) = &output.here else {
+        let JobSource::Path(destination) = &output.here else {
             continue;
         };
         if let Some(directory) = &started.directory {
-            let there = directory.path().join(&output.there);
-            let moved = fs::symlink_metadata(&there)
-                .and_then(|_| make_parent(here))
-                .and_then(|()| merge_path(&there, here));
-            if let Err(error) = moved {
+            let sandbox_path = directory.path().join(&output.there);
+            let move_result = fs::symlink_metadata(&sandbox_path)
+                .and_then(|_| make_parent(destination))
+                .and_then(|()| merge_path(&sandbox_path, destination));
+            if let Err(error) = move_result {
                 missing.get_or_insert(format!("did not make {}: {error}", output.there));
             }
-        } else if fs::symlink_metadata(here).is_err() {
-            missing.get_or_insert(format!("did not make {}", here.display()));
+        } else if fs::symlink_metadata(destination).is_err() {
+            missing.get_or_insert(format!("did not make {}", destination.display()));
         }
     }
     missing
 }
 
-/// Moves a file, or the contents of a directory. Other files in the directory `to` stay.
+/// Moves a file, or merges a directory's contents into the directory `to`, keeping the other files
+/// there.
 fn merge_path(from: &Path, to: &Path) -> io::Result<()> {
     if !fs::symlink_metadata(from)?.is_dir() || !to.is_dir() {
         return move_path(from, to);
@@ -276,7 +277,7 @@ fn merge_path(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Moves a file or directory, also to another file system.
+/// Moves a file or directory, even across file systems.
 ///
 /// # Errors
 /// Fails if the path cannot be moved.
@@ -291,7 +292,7 @@ pub fn move_path(from: &Path, to: &Path) -> io::Result<()> {
                 .status()?;
             status.success().then_some(()).ok_or(error)
         }
-        renamed => renamed,
+        result => result,
     }
 }
 
@@ -303,9 +304,9 @@ pub fn describe(status: ExitStatus) -> String {
     }
 }
 
-/// Reads what was written, and empties the file for the next job.
+/// Reads a capture file, and truncates it for the next job.
 fn take(file: &mut File) -> io::Result<Vec<u8>> {
-    // Most jobs write nothing.
+    // Fast path: most jobs print nothing.
     if file.stream_position()? == 0 && file.metadata()?.len() == 0 {
         return Ok(Vec::new());
     }

@@ -1,4 +1,5 @@
-//! Runs jobs on workers, through an embedded or a remote master.
+//! Runs a workflow's jobs on workers, by submitting each job as a task to a master. The master is
+//! either embedded in this process or remote.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -58,7 +59,7 @@ pub struct JobManager {
     batch: Option<BatchWorkers>,
     queue: Arc<QueueHandle>,
     keys: PathBuf,
-    /// The policy and the excluded hosts of all jobs.
+    /// The scheduling policy and excluded hosts that apply to all jobs.
     settings: Template,
 }
 
@@ -75,10 +76,10 @@ impl JobManager {
         events: Sender<WorkflowJobEvent>,
     ) -> Result<JobManager, CommandError> {
         let queue = Arc::new(open_queue(place, keys.clone()).map_err(command_error)?);
-        let ended = Arc::clone(&queue);
+        let thread_queue = Arc::clone(&queue);
         let thread = thread::Builder::new().name("outcomes".to_owned());
         thread
-            .spawn(move || pass_on(ended.state(), &events))
+            .spawn(move || pass_on(thread_queue.state(), &events))
             .map_err(SystemError)?;
         Ok(JobManager {
             batch: None,
@@ -88,12 +89,12 @@ impl JobManager {
         })
     }
 
-    /// The address at which workers find the master.
+    /// Returns the address to which workers connect.
     pub fn address(&self) -> SocketAddr {
         self.queue.address()
     }
 
-    /// Starts a worker on this host as well.
+    /// Starts a worker on this host.
     ///
     /// # Errors
     /// Fails if the process cannot be started.
@@ -108,7 +109,7 @@ impl JobManager {
         self.queue.add_sites(workers).map_err(command_error)
     }
 
-    /// Starts workers in jobs of a batch system as well, as long as jobs wait.
+    /// Enables starting workers through a batch system whenever jobs are waiting.
     pub fn add_batch_workers(&mut self, system: &str, workers: usize, options: Option<&str>) {
         self.batch = Some(BatchWorkers::new(
             system,
@@ -119,14 +120,14 @@ impl JobManager {
         ));
     }
 
-    /// Whether a job with these options for the batch system can be submitted now.
+    /// Returns whether a job with these batch options can be submitted now.
     pub fn has_room_for(&self, batch_options: Option<&str>) -> bool {
         self.batch
             .as_ref()
             .is_none_or(|batch| batch.has_room_for(batch_options))
     }
 
-    /// Notes that a job with these options has ended.
+    /// Records that a job with these batch options has ended.
     pub fn note_end(&mut self, batch_options: Option<&str>) {
         self.batch
             .iter_mut()
@@ -145,7 +146,8 @@ impl JobManager {
             .map_err(SystemError)?)
     }
 
-    /// Whether a worker could not find the directory of an in-place job.
+    /// Returns whether a worker could not find the directory of an in-place job (a job that runs in
+    /// the user's directory instead of a sandbox).
     pub fn has_missed_directory(&self) -> bool {
         let losses = self
             .queue
@@ -158,8 +160,8 @@ impl JobManager {
         })
     }
 
-    /// Cancels the given jobs unless a worker already has them. A lost master is reported as an
-    /// event.
+    /// Cancels the given jobs unless a worker already has them. Errors are ignored, because a lost
+    /// master is reported as an event.
     pub fn take_back_waiting(&self, jobs: impl Iterator<Item = u64>) {
         let mut numbers: BTreeSet<u64> = jobs.map(number_of).collect();
         if let Ok(running) = self
@@ -206,42 +208,44 @@ impl JobManager {
             .to_vec())
     }
 
-    /// Waits until the master has all submitted jobs, passing task IDs to `note` as they arrive.
+    /// Waits until the master has all submitted jobs, passing their task IDs to `on_ids` as they
+    /// arrive.
     ///
     /// # Errors
-    /// Fails if the master cannot be reached any more, or `note` has failed.
+    /// Fails if the master is no longer reachable, or if `on_ids` fails.
     pub fn follow_ids(
         &self,
-        mut note: impl FnMut(Vec<(u64, TaskIdentity)>) -> Result<(), CommandError>,
+        mut on_ids: impl FnMut(Vec<(u64, TaskIdentity)>) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let received = self
+        let flush_reply = self
             .queue
             .send(QueueRequest::Flush)
             .map_err(command_error)?;
         loop {
-            let waited = received.recv_timeout(IDS_INTERVAL);
-            if matches!(waited, Err(RecvTimeoutError::Disconnected)) {
+            let flush_result = flush_reply.recv_timeout(IDS_INTERVAL);
+            if matches!(flush_result, Err(RecvTimeoutError::Disconnected)) {
                 return Err(self.queue.state().failure().into());
             }
-            let new = self.queue.state().take_new_ids().into_iter();
-            note(new.map(|(number, task)| (job_of(number), task)).collect())?;
-            if waited.is_ok() {
+            let new_ids = self.queue.state().take_new_ids().into_iter();
+            on_ids(new_ids.map(|(number, task)| (job_of(number), task)).collect())?;
+            if flush_result.is_ok() {
                 return Ok(());
             }
         }
     }
 
-    /// Begins to collect the ids of jobs.
+    /// Starts recording the task IDs that `follow_ids` reports.
     pub fn collect_ids(&self) {
         self.queue.state().take_new_ids();
     }
 
-    /// Notes that the result of a job is safe here, so the master may forget it.
+    /// Acknowledges a job's result, so that the master may discard it.
     pub fn accept(&self, task: Option<TaskId>) {
         self.queue.state().accept_outcomes(task);
     }
 
-    /// Takes over jobs that an earlier process has submitted, with their outputs.
+    /// Takes over jobs that an earlier run submitted, so that this process receives their results
+    /// and outputs.
     ///
     /// # Errors
     /// Fails if an output has no valid name in the sandbox.
@@ -264,7 +268,7 @@ impl JobManager {
             .in_place
             .as_ref()
             .map_or_else(Vec::new, |_| select_variables(&[], PassedVariables::All));
-        environment.retain(|(name, _)| job.environment.iter().all(|(own, _)| own != name));
+        environment.retain(|(name, _)| job.environment.iter().all(|(job_variable, _)| job_variable != name));
         environment.extend(job.environment.iter().cloned());
         let template = Template {
             environment,
@@ -293,7 +297,7 @@ impl JobManager {
         let mut prepared = prepared.map_err(command_error)?;
         let outputs = prepared.body.outputs.iter_mut();
         for output in outputs.filter(|output| output.when != ReturnWhen::Failure) {
-            // A job must make each of its files, also one whose name looks like a pattern.
+            // Every output is required, even if its name looks like a wildcard pattern.
             output.need = OutputNeed::Required;
         }
         Ok(prepared)
@@ -302,7 +306,7 @@ impl JobManager {
 
 impl Drop for JobManager {
     fn drop(&mut self) {
-        // Workers end while their master still runs.
+        // Stop the batch workers first, while their master is still running.
         drop(self.batch.take());
         self.queue.close(StopMode::Kill);
     }
@@ -337,7 +341,7 @@ fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallEr
     }
 }
 
-/// Returns the inputs of a job that exist already.
+/// Returns a job's inputs, except those that other jobs produce.
 fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
     let mut inputs = Vec::new();
     for input in &job.inputs {
@@ -356,13 +360,13 @@ fn inputs(job: &WorkflowJob) -> Result<Vec<NewInput>, CommandError> {
     Ok(inputs)
 }
 
-/// Returns the outputs of other jobs that a job waits for.
+/// Returns a dependency for each input that another job produces.
 fn dependencies(job: &WorkflowJob) -> Result<Vec<Dependency>, CommandError> {
     let mut dependencies = Vec::new();
     for input in &job.inputs {
-        if let JobSource::Made(maker) = input.here {
+        if let JobSource::Made(producer) = input.here {
             // The queue translates this number to the master's task ID.
-            let (first, last) = (TaskId(number_of(maker)), TaskId(number_of(maker)));
+            let (first, last) = (TaskId(number_of(producer)), TaskId(number_of(producer)));
             let kind = DependencyKind::Output(name_there(&input.there)?);
             dependencies.push(Dependency { first, last, kind });
         }
@@ -380,19 +384,19 @@ fn job_of(number: u64) -> u64 {
     number - 1
 }
 
-/// How often ids are noted while jobs are submitted.
+/// How often `follow_ids` reports new task IDs.
 const IDS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the outputs of a job, with their local destinations.
 fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
     let mut outputs = Vec::with_capacity(job.outputs.len());
     for output in &job.outputs {
-        let JobSource::Path(here) = &output.here else {
+        let JobSource::Path(local_path) = &output.here else {
             continue;
         };
         let name = name_there(&output.there)?.as_str().to_owned();
         // Download destinations must be absolute.
-        let path = std::path::absolute(here).map_err(SystemError)?;
+        let path = std::path::absolute(local_path).map_err(SystemError)?;
         let mut declared = NewOutput::required(name, path);
         if job.staying.contains(&output.there) {
             outputs.push(NewOutput {
@@ -409,17 +413,19 @@ fn outputs(job: &WorkflowJob) -> Result<Vec<NewOutput>, CommandError> {
     Ok(outputs)
 }
 
-/// Returns the checksum of the outputs that stay at the site of a task, if any do.
+/// Returns a checksum of the outputs that were kept at the task's site, or `None` if there are
+/// none.
 fn site_checksum(ended: &EndedTask) -> Option<String> {
-    let staying = &ended.downloaded.site_outputs;
+    let site_outputs = &ended.downloaded.site_outputs;
     let mut hasher = blake3::Hasher::new();
-    for (name, reference) in staying {
+    for (name, reference) in site_outputs {
         hasher.update(format!("{name}\0{reference}\0").as_bytes());
     }
-    // Archives contain timestamps, so a directory with symbolic links differs from run to run.
+    // Hash the directory layout rather than its archive. A directory with symbolic links is
+    // archived with timestamps, which differ from run to run.
     let layout = &ended.downloaded.site_layout;
     hasher.update(layout.join("\0").as_bytes());
-    (!staying.is_empty() || !layout.is_empty())
+    (!site_outputs.is_empty() || !layout.is_empty())
         .then(|| hasher.finalize().to_hex()[..CHECKSUM_DIGITS].to_owned())
 }
 
@@ -428,9 +434,9 @@ const CHECKSUM_DIGITS: usize = 16;
 
 fn name_there(name: &str) -> Result<RelPath, CommandError> {
     let parsed = parse_sandbox_path(name);
-    let parsed = parsed.map_err(|why| {
+    let parsed = parsed.map_err(|reason| {
         let text = format!(
-            "{why}. A rule that runs on a worker can only name files below the working directory: \
+            "{reason}. A rule that runs on a worker can only name files below the working directory: \
              mark the rule LOCAL, or rename the file with FILE->REMOTE_NAME"
         );
         FileError::new(Path::new(name), io::Error::other(text))
@@ -457,9 +463,9 @@ fn pass_on(state: &QueueState, events: &Sender<WorkflowJobEvent>) {
     loop {
         match state.wait_for_ended(WAIT) {
             Ok(_) => {}
-            Err(failed) => {
-                // The receiver is gone if the command is exiting.
-                events.send(WorkflowJobEvent::ManagerFailed(failed)).ok();
+            Err(failure) => {
+                // Ignore a send error, which means that the command is exiting.
+                events.send(WorkflowJobEvent::ManagerFailed(failure)).ok();
                 return;
             }
         }
@@ -481,7 +487,8 @@ fn end_of(ended: EndedTask) -> JobEnd {
         Some(Failure::TimeLimit) => Some("ran longer than its time limit".to_owned()),
         _ => ended.error.as_ref().map(ToString::to_string),
     };
-    // A stream is unreadable only if it was deleted with the job's directory.
+    // Treat an unreadable stream as empty. That happens only if it was deleted with the job's
+    // directory.
     let read = |stream: &muster_frontend::StreamContents| stream.read().unwrap_or_default();
     let mut stderr = read(&ended.downloaded.stderr);
     for name in &ended.downloaded.left_out {
@@ -525,12 +532,12 @@ fn end_of(ended: EndedTask) -> JobEnd {
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn write_port(path: &Path, port: u16) -> Result<(), FileError> {
-    let draft = path.with_extension("new");
-    let written = fs::write(&draft, format!("{port}\n")).and_then(|()| fs::rename(&draft, path));
-    written.map_err(|source| FileError::new(path, source))
+    let temp_path = path.with_extension("new");
+    let result = fs::write(&temp_path, format!("{port}\n")).and_then(|()| fs::rename(&temp_path, path));
+    result.map_err(|source| FileError::new(path, source))
 }
 
-/// The kind of program, as status pages show it.
+/// The client type shown on status pages.
 const PROGRAM: &str = "workflow";
 /// The timeout of each wait for job completions.
 const WAIT: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Converts signals into events.
+//! Converts SIGINT and SIGTERM into events for a workflow's main loop.
 
 use std::sync::mpsc::Sender;
 use std::thread;
@@ -12,7 +12,7 @@ use super::WorkflowJobEvent;
 /// Sends an event for each SIGINT and SIGTERM.
 ///
 /// # Errors
-/// Fails if the operating system refuses the request.
+/// Fails if the signal handlers or their thread cannot be set up.
 pub fn send_interrupts(events: Sender<WorkflowJobEvent>) -> Result<(), CommandError> {
     let runtime = runtime()?;
     let mut interrupt = runtime.block_on(async { Interrupt::listen() })?;

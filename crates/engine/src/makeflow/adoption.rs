@@ -1,8 +1,9 @@
-//! Decides which tasks of an earlier run can be reused at a running master.
+//! Adopts the tasks that an interrupted run of a workflow left at a separate master, so that their
+//! rules are not submitted again.
 //!
-//! A task is adopted only if its command, variables and files are unchanged. All other tasks are
-//! removed from the log before any rule starts, so a logged task never depends on a result that has
-//! since been replaced.
+//! A task is adopted only if its key, a hash of its command, variables and input files, is
+//! unchanged. All other tasks are removed from the workflow's log before any rule starts, so a
+//! logged task never depends on a result that has since been replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -24,7 +25,7 @@ use super::engine::Engine;
 use super::host_files::changed_us;
 use crate::jobs::WorkflowJob;
 
-/// The task of an earlier run that a rule takes over.
+/// A task from an earlier run that this run reuses.
 struct Adopted {
     task: TaskIdentity,
     key: String,
@@ -34,8 +35,8 @@ impl Engine<'_> {
     /// Adopts the rules that an earlier run submitted and whose outputs are not downloaded yet, and
     /// cancels that run's other tasks.
     ///
-    /// Then submits all rules that can wait at the master. Rejects a workflow that exceeds the
-    /// master's capacity.
+    /// Then submits the remaining rules ahead of time, wherever the master can track their
+    /// dependencies. Rejects a workflow that exceeds the master's capacity.
     pub fn adopt_rules(&mut self) -> Result<(), CommandError> {
         let logged = self.log.take_tasks();
         let Some(master) = self.options.place.master() else {
@@ -88,11 +89,11 @@ impl Engine<'_> {
     /// adopted.
     fn skip_unneeded_rules(&mut self) {
         for number in self.graph.order().into_iter().rev() {
-            let is_served =
+            let is_done_or_adopted =
                 |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
             if self.statuses[number as usize] == RuleStatus::Collected
                 && !self.is_at_project[number as usize]
-                && self.graph.followers[number as usize].iter().all(is_served)
+                && self.graph.followers[number as usize].iter().all(is_done_or_adopted)
             {
                 self.schedule.pass_over(self.makeflow, self.graph, number);
                 self.statuses[number as usize] = RuleStatus::UpToDate;
@@ -100,15 +101,16 @@ impl Engine<'_> {
         }
     }
 
-    /// Returns a digest of what a task is made from, except the files that other rules make.
+    /// Returns a task's key: a hash of its command, variables and inputs. Inputs that other rules
+    /// produce are left out.
     pub fn task_key(&self, rule: &Rule, job: &WorkflowJob, inputs: &[InputFile]) -> String {
-        let (sources, made): (Vec<&RuleFile>, _) =
+        let (sources, generated): (Vec<&RuleFile>, _) =
             rule.inputs.iter().partition(|input| self.is_source(input));
-        let made = made.iter().map(|input| self.name_there(input));
-        let made: BTreeSet<RelPath> = made
+        let generated = generated.iter().map(|input| self.name_there(input));
+        let generated: BTreeSet<RelPath> = generated
             .filter_map(|name| parse_sandbox_path(name).ok())
             .collect();
-        let made: BTreeSet<&str> = made.iter().map(RelPath::as_str).collect();
+        let generated: BTreeSet<&str> = generated.iter().map(RelPath::as_str).collect();
         let mut hasher = blake3::Hasher::new();
         let mut add = |text: &str| {
             hasher.update(&(text.len() as u64).to_le_bytes());
@@ -121,32 +123,34 @@ impl Engine<'_> {
         for input in inputs {
             let name = input.name.as_str();
             let mut parents = name.match_indices('/').map(|(end, _)| &name[..end]);
-            if !made.contains(name) && !parents.any(|parent| made.contains(parent)) {
+            if !generated.contains(name) && !parents.any(|parent| generated.contains(parent)) {
                 add(&format!("{name} {}", input.file.digest));
             }
         }
-        // Workers read these files in place.
+        // Workers read these files from a shared file system, so they have no digest. Use their
+        // size and modification time.
         let shared = sources.iter().map(|input| self.name_there(input));
         for name in shared.filter(|name| name.starts_with('/') || job.in_place.is_some()) {
-            let bytes = fs::metadata(local_path(name)).map_or(0, |found| found.len());
+            let bytes = fs::metadata(local_path(name)).map_or(0, |metadata| metadata.len());
             add(&format!("{name} {bytes} {}", changed_us(name).unwrap_or(0)));
         }
         hasher.finalize().to_hex()[..KEY_DIGITS].to_owned()
     }
 
-    /// Chooses the tasks to adopt, by the numbers of their rules, and removes the others.
+    /// Chooses the tasks to adopt and discards the others at the master. Returns the adopted tasks
+    /// by rule number.
     async fn reconcile(
         &mut self,
         client: &Client,
         logged: &BTreeMap<u64, RuleTask>,
     ) -> Result<BTreeMap<u32, Adopted>, CommandError> {
         let numbering = client.numbering().await?;
-        let own = logged
+        let logged_ids = logged
             .values()
             .filter_map(|task| identify(task, &numbering));
-        let own: TaskSet = own.map(|identity| (identity.task, identity.task)).collect();
-        client.rely_on(&own);
-        let pending = client.pending(&own).await?.unwrap_or(own);
+        let logged_ids: TaskSet = logged_ids.map(|identity| (identity.task, identity.task)).collect();
+        client.rely_on(&logged_ids);
+        let pending = client.pending(&logged_ids).await?.unwrap_or(logged_ids);
         let adopted = self.choose(logged, &numbering, &pending)?;
         self.replace_logged_tasks(logged, &adopted)?;
         let kept: TaskSet = adopted
@@ -158,10 +162,11 @@ impl Engine<'_> {
         let remote = (0..)
             .zip(&self.makeflow.rules)
             .filter(|(_, rule)| !rule.is_local);
-        let open = remote.filter(|(number, _)| self.schedule.is_waiting(*number));
-        let new = open.count().saturating_sub(adopted.len());
-        client.check_room(QueueSize::of(new as u64, 0)).await?;
-        // Older masters do not report which outputs they have recomputed.
+        let waiting = remote.filter(|(number, _)| self.schedule.is_waiting(*number));
+        let new_count = waiting.count().saturating_sub(adopted.len());
+        client.check_room(QueueSize::of(new_count as u64, 0)).await?;
+        // Keep intermediate files at sites only with a recent master, because older masters do not
+        // report which outputs they have recomputed.
         self.site_files.is_supported = client.stores_submits();
         Ok(adopted)
     }
@@ -173,7 +178,7 @@ impl Engine<'_> {
         pending: &TaskSet,
     ) -> Result<BTreeMap<u32, Adopted>, CommandError> {
         let mut adopted = BTreeMap::new();
-        let last_copy_end = numbering.last_before_copy();
+        let last_restored_task = numbering.last_before_copy();
         for number in self.graph.order() {
             let rule = &self.makeflow.rules[number as usize];
             let Some(entry) = logged.get(&fingerprint(self.makeflow, rule)) else {
@@ -184,15 +189,16 @@ impl Engine<'_> {
             else {
                 continue;
             };
-            // A restored master may run a rule again whose files are here already.
-            let is_restored = Some(task.task) <= last_copy_end;
-            let is_same_run = |maker: &u32| {
-                let has_run = self.statuses[*maker as usize] != RuleStatus::Outdated;
-                adopted.contains_key(maker) || !is_restored && has_run
+            // A master restored from a backup may rerun a producer whose outputs were already
+            // downloaded. So adopt a restored task only if its producers are adopted too.
+            let is_restored = Some(task.task) <= last_restored_task;
+            let is_producer_unchanged = |producer: &u32| {
+                let has_run = self.statuses[*producer as usize] != RuleStatus::Outdated;
+                adopted.contains_key(producer) || !is_restored && has_run
             };
             if self.schedule.is_waiting(number)
                 && !rule.is_local
-                && self.graph.needed[number as usize].iter().all(is_same_run)
+                && self.graph.needed[number as usize].iter().all(is_producer_unchanged)
                 && let Some(key) = self.unchanged_key(number, entry)?
             {
                 adopted.insert(number, Adopted { task, key });
@@ -201,7 +207,7 @@ impl Engine<'_> {
         Ok(adopted)
     }
 
-    /// Returns the key of a rule, if the inputs of its logged task are unchanged.
+    /// Returns a rule's current key, or `None` if the rule has changed since its task was logged.
     fn unchanged_key(&self, number: u32, entry: &RuleTask) -> Result<Option<String>, CommandError> {
         let (rule, Some(manager)) = (&self.makeflow.rules[number as usize], &self.manager) else {
             return Ok(None);
@@ -210,14 +216,14 @@ impl Engine<'_> {
         let sources: Vec<RuleFile> = sources.cloned().collect();
         let mut job = self.job(number, rule, &self.place_of(number))?;
         if job.in_place.is_none() {
-            let made = self.job_files(&rule.inputs, false);
+            let generated = self.job_files(&rule.inputs, false);
             job.inputs
-                .retain(|input| made.iter().all(|file| file.there != input.there));
+                .retain(|input| generated.iter().all(|file| file.there != input.there));
             job.inputs.splice(0..0, self.job_files(&sources, false));
         }
         let key = self.task_key(rule, &job, &manager.hash_inputs(&job)?);
         let is_older =
-            |input| changed_us(self.makeflow.name(input)).is_some_and(|at| at <= entry.at_us);
+            |input| changed_us(self.makeflow.name(input)).is_some_and(|modified_us| modified_us <= entry.at_us);
         let is_unchanged = match &entry.key {
             Some(logged) => *logged == key,
             None => sources.iter().all(is_older),
@@ -225,7 +231,7 @@ impl Engine<'_> {
         Ok(is_unchanged.then_some(key))
     }
 
-    /// Leaves only the adopted tasks in the log.
+    /// Updates the log so that it lists only the adopted tasks.
     fn replace_logged_tasks(
         &mut self,
         logged: &BTreeMap<u64, RuleTask>,
@@ -262,11 +268,12 @@ pub fn logged_task(task: TaskIdentity, key: String) -> RuleTask {
     }
 }
 
-/// Returns the identity of a logged task, if its incarnation matches the master's.
+/// Returns a logged task's identity, or `None` if its ID now refers to a different task because the
+/// master's state was replaced.
 pub fn identify(logged: &RuleTask, numbering: &Numbering) -> Option<TaskIdentity> {
-    let found = numbering.identify(TaskId(logged.task))?;
-    (logged_task(found, String::new()).incarnation == logged.incarnation).then_some(found)
+    let identity = numbering.identify(TaskId(logged.task))?;
+    (logged_task(identity, String::new()).incarnation == logged.incarnation).then_some(identity)
 }
 
-/// Hexadecimal digits of a key: 128 bits.
+/// Length of a key in hexadecimal digits (128 bits).
 const KEY_DIGITS: usize = 32;

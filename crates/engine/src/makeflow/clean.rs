@@ -23,7 +23,7 @@ use super::nesting::Nesting;
 use super::nesting_check::is_too_deep;
 use super::{MakeflowOptions, read_workflow};
 
-/// What is removed.
+/// Which generated files `--clean` removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CleanWhat {
     /// Every file that a rule creates.
@@ -41,7 +41,7 @@ pub enum CleanWhat {
 ///
 /// # Errors
 /// Fails if a file cannot be removed, or the workflow is running.
-pub fn clean(options: &MakeflowOptions, what: CleanWhat) -> Result<usize, CommandError> {
+pub fn clean(options: &MakeflowOptions, scope: CleanWhat) -> Result<usize, CommandError> {
     let log = &options.log;
     let (makeflow, graph) = &read_workflow(&options.file, &options.language, log)?;
     let nesting = Nesting::of_this_process(&options.file, log, makeflow);
@@ -50,7 +50,7 @@ pub fn clean(options: &MakeflowOptions, what: CleanWhat) -> Result<usize, Comman
     }
     let open_log = fs::File::options().append(true).open(log).ok();
     open_log.as_ref().map(|file| lock(file, log)).transpose()?;
-    if what == CleanWhat::All && !is_too_deep(makeflow, nesting.depth()) {
+    if scope == CleanWhat::All && !is_too_deep(makeflow, nesting.depth()) {
         clean_nested(makeflow, &nesting)?;
     }
     let mut is_needed = vec![false; makeflow.files.len()];
@@ -64,7 +64,7 @@ pub fn clean(options: &MakeflowOptions, what: CleanWhat) -> Result<usize, Comman
     for (number, rule) in makeflow.rules.iter().enumerate() {
         for output in &rule.outputs {
             let is_intermediate = is_needed[output.file as usize];
-            let is_selected = match what {
+            let is_selected = match scope {
                 CleanWhat::All => true,
                 CleanWhat::Outputs => !is_intermediate,
                 CleanWhat::Intermediates => is_intermediate,
@@ -74,17 +74,17 @@ pub fn clean(options: &MakeflowOptions, what: CleanWhat) -> Result<usize, Comman
                 count += usize::from(remove(&local_path(makeflow.name(output)))?);
             }
         }
-        if what == CleanWhat::All {
+        if scope == CleanWhat::All {
             remove(&failed_directory(number))?;
         }
     }
-    if what == CleanWhat::All {
+    if scope == CleanWhat::All {
         remove_log(log)?;
     }
     Ok(count)
 }
 
-/// Cleans the nested workflows whose files are there. Each reports its own errors.
+/// Cleans each nested workflow whose file exists, by running it with `--clean=all`.
 fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandError> {
     let uses = count_nested(makeflow);
     for (number, rule) in (0..).zip(&makeflow.rules) {
@@ -98,14 +98,14 @@ fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandErr
         if !directory.join(local_path(file)).exists() {
             continue;
         }
-        let mut words = own_program().map_err(SystemError)?;
-        words.push("--clean=all".to_owned());
-        let command = nested_command(words, makeflow, number, &uses);
-        let bytes = |text: &str| OsString::from_vec(os_text::decode(text).into_owned());
+        let mut arguments = own_program().map_err(SystemError)?;
+        arguments.push("--clean=all".to_owned());
+        let command = nested_command(arguments, makeflow, number, &uses);
+        let to_os_string = |text: &str| OsString::from_vec(os_text::decode(text).into_owned());
         let variables = rule.environment.iter().cloned().chain([nesting.variable()]);
         let status = Command::new("/bin/sh")
-            .args(["-c".into(), bytes(&command)])
-            .envs(variables.map(|(name, value)| (bytes(&name), bytes(&value))))
+            .args(["-c".into(), to_os_string(&command)])
+            .envs(variables.map(|(name, value)| (to_os_string(&name), to_os_string(&value))))
             .status()
             .map_err(SystemError)?;
         if !status.success() {
@@ -116,18 +116,19 @@ fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandErr
     Ok(())
 }
 
-/// Removes the log, except the tasks that may still be at a master. They lose their keys, so that
-/// the next run cancels them.
+/// Removes the log, but keeps the entries for tasks that may still be at a master. Their keys
+/// (hashes of their inputs) are overwritten, so that the next run cancels the tasks instead of
+/// reusing them.
 fn remove_log(path: &Path) -> Result<(), FileError> {
     let logged = log::read(&String::from_utf8_lossy(
         &fs::read(path).unwrap_or_default(),
     ));
-    let open = logged
+    let unfinished = logged
         .tasks
         .into_iter()
         .filter(|(rule, _)| !logged.finished.contains(rule));
     let key = Some("cleaned".to_owned());
-    let lines: String = open
+    let lines: String = unfinished
         .map(|(rule, task)| {
             RuleTask {
                 key: key.clone(),
@@ -143,45 +144,46 @@ fn remove_log(path: &Path) -> Result<(), FileError> {
         .map_err(|error| FileError::new(path, error))
 }
 
-/// The directory with what a failed rule has written.
+/// Returns the directory that keeps the outputs of a failed rule.
 pub fn failed_directory(rule: usize) -> std::path::PathBuf {
     format!("makeflow.failed.{rule}").into()
 }
 
-/// Removes a file or directory. Returns whether it was there.
+/// Removes a file or directory. Returns whether it existed.
 pub fn remove(path: &Path) -> Result<bool, FileError> {
-    let removed = match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path).or_else(|_| {
+    let result = match fs::symlink_metadata(path) {
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path).or_else(|_| {
             make_all_writable(path);
             fs::remove_dir_all(path)
         }),
         Ok(_) => fs::remove_file(path),
         Err(error) => Err(error),
     };
-    match removed {
+    match result {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(FileError::new(path, error)),
     }
 }
 
-/// Lets the owner remove the entries of a directory. If that fails, the removal reports it.
+/// Gives the owner full access to a directory, so that its entries can be removed. Errors are
+/// ignored, because the removal will report them.
 pub fn make_writable(directory: &Path) {
-    let found = fs::symlink_metadata(directory)
+    let metadata = fs::symlink_metadata(directory)
         .ok()
         .filter(fs::Metadata::is_dir);
-    let mode = found.map(|found| found.permissions().mode());
+    let mode = metadata.map(|metadata| metadata.permissions().mode());
     if let Some(mode) = mode.filter(|mode| mode & 0o700 != 0o700) {
         fs::set_permissions(directory, fs::Permissions::from_mode(mode | 0o700)).ok();
     }
 }
 
 fn make_all_writable(directory: &Path) {
-    let mut open = vec![directory.to_owned()];
-    while let Some(directory) = open.pop() {
+    let mut pending = vec![directory.to_owned()];
+    while let Some(directory) = pending.pop() {
         make_writable(&directory);
         let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
-        let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-        open.extend(below.map(|entry| entry.path()));
+        let subdirectories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        pending.extend(subdirectories.map(|entry| entry.path()));
     }
 }

@@ -1,4 +1,4 @@
-//! Handles rules that have finished or failed.
+//! Handles the end of a Makeflow rule's job: logs a success, or retries or fails the rule.
 
 use std::fs;
 
@@ -20,8 +20,8 @@ impl Engine<'_> {
         let number = u32::try_from(end.number).unwrap_or(u32::MAX);
         let running = self.running.remove(&number).unwrap_or_default();
         self.free(number);
-        let is_taken_back = end.is_cancelled && running.is_in_place && !self.has_project();
-        if let Some(skipped) = end.skipped.or(is_taken_back.then_some(Skipped::Delivered)) {
+        let was_withdrawn = end.is_cancelled && running.is_in_place && !self.has_project();
+        if let Some(skipped) = end.skipped.or(was_withdrawn.then_some(Skipped::Delivered)) {
             self.skip(number, skipped);
             return self.log_change(number, RuleState::Waiting);
         }
@@ -30,8 +30,8 @@ impl Engine<'_> {
             && !self.is_local(number)
             && !self.staying_outputs(number).is_empty()
         {
-            // Large numbers of small files are transferred in archives, which cannot stay at a
-            // site.
+            // Large numbers of small files are transferred in archives, which cannot be kept at the
+            // worker's site. Rerun the rule in the next pass and download its outputs instead.
             self.site_files.too_many.insert(number);
             self.site_files.needs_pass = true;
             self.skip(number, Skipped::Dependency);
@@ -56,8 +56,9 @@ impl Engine<'_> {
         }
     }
 
-    /// Retries a rule or gives it up. Of rules that fail in the same way, only the first is
-    /// reported here; the summary counts the others.
+    /// Retries a failed rule, or marks it as failed if it has no retries left. If several rules
+    /// fail in the same way, only the first is reported here, and the final summary counts the
+    /// others.
     fn failed(&mut self, number: u32, cause: &str, end: &JobEnd) -> Result<(), CommandError> {
         let rule = &self.makeflow.rules[number as usize];
         let files = rule.inputs.iter().chain(&rule.outputs);
@@ -77,9 +78,9 @@ impl Engine<'_> {
             self.schedule.retry(number);
             ("retrying".to_owned(), RuleState::Waiting)
         } else {
-            let kept = self.keep_failed(number, end)?;
+            let failure_dir = self.keep_failed(number, end)?;
             self.schedule.fail(number);
-            (format!("see {kept}"), RuleState::Failed)
+            (format!("see {failure_dir}"), RuleState::Failed)
         };
         if is_reported {
             let rule = self.describe(number);
@@ -113,8 +114,9 @@ impl Engine<'_> {
         Ok(self.log.add(number, state, 0, self.counts(), "")?)
     }
 
-    /// Whether a rule failed because Muster created a directory that the rule creates itself, or
-    /// the reverse. The rule is then retried once with the opposite choice.
+    /// Returns whether a rule failed because Muster guessed wrongly who creates its output
+    /// directories. Either Muster created a directory and the rule's `mkdir` failed, or Muster left
+    /// it to a rule that does not create it. The rule is then retried once with the opposite guess.
     fn has_misjudged_directories(
         &self,
         number: u32,
@@ -122,18 +124,18 @@ impl Engine<'_> {
         end: &JobEnd,
     ) -> bool {
         let stderr = String::from_utf8_lossy(&end.stderr);
-        let says = |texts: [&str; 2]| texts.iter().any(|text| stderr.contains(text));
+        let stderr_contains = |texts: [&str; 2]| texts.iter().any(|text| stderr.contains(text));
         if self.mkdir_retried.contains(&number) || self.has_project() && !self.is_local(number) {
             false
         } else if running.dirs_left_to_rule.is_empty() {
-            let is_removed = |directory: &&str| {
+            let try_remove = |directory: &&str| {
                 running.has_sandbox || fs::remove_dir(local_path(directory)).is_ok()
             };
             !running.created_dirs.is_empty()
-                && says(["File exists", "already exists"])
-                && running.created_dirs.iter().rev().all(is_removed)
+                && stderr_contains(["File exists", "already exists"])
+                && running.created_dirs.iter().rev().all(try_remove)
         } else {
-            says(["No such file", "nonexistent"])
+            stderr_contains(["No such file", "nonexistent"])
                 && running
                     .dirs_left_to_rule
                     .iter()
@@ -157,7 +159,8 @@ impl Engine<'_> {
             inputs: running.inputs,
             directories: running.directories,
             outputs: stamp_of_outputs(self.makeflow, rule, &self.outputs.owned, &mut self.files),
-            // A rule that runs here may itself write into a directory that it reads.
+            // A rule that runs in the user's directory may write into a directory that it also
+            // reads. Use its end time, so that those writes do not make it outdated.
             read_us: if self.is_local(number) || running.is_in_place {
                 now_us()
             } else {
@@ -181,26 +184,28 @@ impl Engine<'_> {
         Ok(self.invalidate_rules()?)
     }
 
-    /// Saves the streams and outputs of a failed rule. Returns the directory that holds them.
+    /// Saves a failed rule's standard output, standard error and output files. Returns the
+    /// directory that holds them.
     fn keep_failed(&self, number: u32, end: &JobEnd) -> Result<String, FileError> {
         let directory = failed_directory(number as usize);
-        let failed = |source| FileError::new(&directory, source);
+        let to_error = |source| FileError::new(&directory, source);
         remove(&directory)?;
-        fs::create_dir(&directory).map_err(failed)?;
-        fs::write(directory.join("stdout"), &end.stdout).map_err(failed)?;
-        fs::write(directory.join("stderr"), &end.stderr).map_err(failed)?;
-        for (at, name) in self.outputs.names(number).enumerate() {
+        fs::create_dir(&directory).map_err(to_error)?;
+        fs::write(directory.join("stdout"), &end.stdout).map_err(to_error)?;
+        fs::write(directory.join("stderr"), &end.stderr).map_err(to_error)?;
+        for (index, name) in self.outputs.names(number).enumerate() {
             let path = local_path(name);
-            if let Some(own_name) = path
+            if let Some(file_name) = path
                 .file_name()
                 .filter(|_| path.exists() && self.outputs.is_all_own(number, name))
             {
-                let mut kept = directory.join(own_name).into_os_string();
-                if fs::symlink_metadata(&kept).is_ok() {
-                    kept.push(format!(".{at}"));
+                let mut destination = directory.join(file_name).into_os_string();
+                if fs::symlink_metadata(&destination).is_ok() {
+                    destination.push(format!(".{index}"));
                 }
-                // An output that cannot be moved is removed before the rule runs again.
-                move_path(&path, kept.as_ref()).ok();
+                // Ignore a failure, because leftover outputs are removed before the rule runs
+                // again.
+                move_path(&path, destination.as_ref()).ok();
             }
         }
         Ok(directory.display().to_string())

@@ -1,4 +1,7 @@
-//! Runs the rules of a workflow.
+//! The main loop of a Makeflow run, which starts ready rules and waits for their jobs.
+//!
+//! An `Engine` makes one pass over the workflow. Another pass follows if completed rules turn out
+//! to be invalid, for example because an intermediate file was lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -26,7 +29,7 @@ use super::starts::RunningRule;
 use crate::Reporter;
 use crate::jobs::{JobManager, LocalJobs, WorkflowJobEvent};
 
-/// A run of a workflow.
+/// The state of one pass over a workflow.
 pub struct Engine<'a> {
     pub options: &'a MakeflowOptions,
     pub makeflow: &'a Makeflow,
@@ -35,13 +38,13 @@ pub struct Engine<'a> {
     pub schedule: Schedule,
     pub log: FileLog,
     pub outputs: Outputs<'a>,
-    /// The status of each rule at the start.
+    /// The status of each rule at the start of the pass.
     pub statuses: Vec<RuleStatus>,
     pub files: HostFiles<'a>,
     pub load: LocalLoad,
-    /// The directory in which rules at workers run, unless they have sandboxes.
+    /// Set if workers run rules directly in the user's directory instead of in sandboxes.
     pub shared: Option<SharedDirectory>,
-    /// Whether any rule has options of its own for the batch system.
+    /// Whether any rule sets `BATCH_OPTIONS`.
     pub has_batch_options: bool,
     pub nested_uses: NestedUses<'a>,
     pub local: LocalJobs,
@@ -52,34 +55,35 @@ pub struct Engine<'a> {
     pub failures: Failures,
     /// The number of unfinished rules submitted to workers.
     pub at_workers: usize,
-    /// Whether each rule is a task at a running master.
+    /// For each rule, whether it is submitted to a project's separately running master.
     pub is_at_project: Vec<bool>,
-    /// The keys of submitted rules whose tasks are not in the log yet.
+    /// For each submitted rule whose task ID is not logged yet, the hash of its command and inputs.
     pub task_keys: BTreeMap<u32, String>,
     pub running: BTreeMap<u32, RunningRule<'a>>,
-    /// The rules that are retried because Muster misjudged whether they create their directories.
+    /// The rules that were retried because Muster guessed wrongly whether they create their own
+    /// output directories.
     pub mkdir_retried: BTreeSet<u32>,
     pub site_files: &'a mut SiteFiles,
     pub reporter: &'a dyn Reporter,
 }
 
 impl Engine<'_> {
-    /// Runs all rules that can run. Returns no exit code if another pass has to follow.
+    /// Runs all rules that can run. Returns `None` if another pass is needed.
     pub fn run(mut self) -> Result<Option<ExitCode>, CommandError> {
         let [_, _, done, _] = self.schedule.counts();
-        let all = self.makeflow.rules.len();
-        if done == all {
+        let total = self.makeflow.rules.len();
+        if done == total {
             if self.void_changed_rules()? {
                 return Ok(None);
             }
             self.reporter
-                .message(&format!("nothing left to do: {}", all_complete(all)));
+                .message(&format!("nothing left to do: {}", all_complete(total)));
             self.log.end("COMPLETED")?;
             return Ok(Some(ExitCode::Success));
         }
         if done > 0 {
             self.reporter.message(&format!(
-                "resuming: {done} of {all} rules are already complete"
+                "resuming: {done} of {total} rules are already complete"
             ));
         }
         self.adopt_rules()?;
@@ -111,9 +115,9 @@ impl Engine<'_> {
                     }
                 }
                 Ok(WorkflowJobEvent::Interrupted) => return self.interrupt().map(Some),
-                Ok(WorkflowJobEvent::ManagerFailed(why)) => {
+                Ok(WorkflowJobEvent::ManagerFailed(error)) => {
                     self.log.end("ABORTED")?;
-                    return Err(why.into());
+                    return Err(error.into());
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                     self.show_progress();
@@ -123,7 +127,7 @@ impl Engine<'_> {
         }
     }
 
-    /// Whether a rule runs as a local process.
+    /// Returns whether a rule runs as a local process.
     pub fn is_local(&self, number: u32) -> bool {
         self.manager.is_none() || self.makeflow.rules[number as usize].is_local
     }
@@ -137,9 +141,9 @@ impl Engine<'_> {
     /// Describes a rule for use in messages.
     pub fn describe(&self, number: u32) -> String {
         let rule = &self.makeflow.rules[number as usize];
-        let made = self.first_output(number);
+        let output = self.first_output(number);
         let command: String = rule.command().chars().take(COMMAND_SHOWN_MAX).collect();
-        escape_control(&format!("rule {made} ({command})")).clone()
+        escape_control(&format!("rule {output} ({command})")).clone()
     }
 
     fn first_output(&self, number: u32) -> &str {
@@ -176,7 +180,7 @@ impl Engine<'_> {
         Ok(ExitCode::Failed)
     }
 
-    /// Counts and names the rules whose failures were not reported one by one.
+    /// Summarises a group of rules that failed in the same way.
     fn describe_repeats(&self, group: &FailureGroup) -> String {
         let shown = group.others.iter().take(RULES_SHOWN_MAX);
         let mut names: Vec<&str> = shown.map(|rule| self.first_output(*rule)).collect();
@@ -229,14 +233,14 @@ impl Engine<'_> {
         }
         self.log.end("ABORTED")?;
         let [_, _, complete, _] = self.schedule.counts();
-        let all = self.makeflow.rules.len();
+        let total = self.makeflow.rules.len();
         match self.options.place.project().filter(|_| self.at_workers > 0) {
             Some(project) => self.reporter.message(&format!(
-                "{complete} of {all} rules are complete. The rules submitted to {project} keep \
+                "{complete} of {total} rules are complete. The rules submitted to {project} keep \
                  running; run the same command again to fetch their outputs"
             )),
             None => self.reporter.message(&format!(
-                "interrupted after {complete} of {all} rules; run the same command again to \
+                "interrupted after {complete} of {total} rules; run the same command again to \
                  resume"
             )),
         }
@@ -250,12 +254,12 @@ impl Engine<'_> {
         }
         let mut categories: BTreeMap<&str, (usize, usize)> = Default::default();
         for (number, rule) in (0..).zip(&self.makeflow.rules) {
-            let (complete, all) = categories.entry(&rule.category).or_default();
+            let (complete, total) = categories.entry(&rule.category).or_default();
             *complete += usize::from(self.schedule.is_complete(number));
-            *all += 1;
+            *total += 1;
         }
         let parts = categories.iter();
-        let parts = parts.map(|(name, (complete, all))| format!("{name} {complete}/{all}"));
+        let parts = parts.map(|(name, (complete, total))| format!("{name} {complete}/{total}"));
         let parts: Vec<String> = parts.take(CATEGORIES_SHOWN_MAX).collect();
         let [_, running, _, failed] = self.schedule.counts();
         let line = format!("{}; {running} running, {failed} failed", parts.join(", "));
@@ -271,7 +275,7 @@ fn all_complete(rules: usize) -> String {
 }
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
-/// The time that processes have to exit.
+/// How long local jobs have to exit after SIGTERM.
 const GRACE: Duration = Duration::from_secs(10);
 const COMMAND_SHOWN_MAX: usize = 60;
 const RULES_SHOWN_MAX: usize = 5;

@@ -5,13 +5,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use muster_proto::logs::task_record::without_numbers;
 
-/// Equal for failures with the same cause and the same standard error, apart from the names of
-/// each rule's own files and from numbers in standard error.
+/// A hash of a failure's cause and standard error. It ignores the names of the rule's own files,
+/// and any numbers in standard error, so that similar failures get the same pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FailurePattern(u64);
 
 impl FailurePattern {
-    /// `files` are the inputs and outputs of the rule that failed.
+    /// Computes the pattern. `files` are the inputs and outputs of the rule that failed.
     pub fn new(cause: &str, stderr: &[u8], files: &BTreeSet<&str>) -> FailurePattern {
         let is_kept = |word: &&str| !files.contains(word.trim_matches(PUNCTUATION));
         let mut hasher = DefaultHasher::new();
@@ -36,7 +36,7 @@ pub struct Failures {
     groups: Vec<FailureGroup>,
 }
 
-/// Rules that have failed with one pattern and are not retried.
+/// Rules that failed permanently with the same pattern.
 #[derive(Debug, PartialEq, Eq)]
 pub struct FailureGroup {
     /// The cause of the first rule's failure.
@@ -68,13 +68,13 @@ impl Failures {
         true
     }
 
-    /// The groups, in the order of their first failures.
+    /// Returns the groups in the order in which they first failed.
     pub fn groups(&self) -> &[FailureGroup] {
         &self.groups
     }
 }
 
-/// What programs put around a file name in a message.
+/// Characters that commonly surround a file name in an error message.
 const PUNCTUATION: [char; 8] = ['\'', '"', '`', '\u{2018}', '\u{2019}', ':', ',', ';'];
 
 #[cfg(test)]

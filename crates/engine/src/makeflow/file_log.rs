@@ -1,4 +1,7 @@
-//! The log file next to a workflow. Only one run at a time can lock it.
+//! Reads and appends to a workflow's progress log (`*.makeflowlog`). The log is locked, so that
+//! only one run uses it at a time.
+//!
+//! The log identifies a rule by its fingerprint, a hash of the rule's definition.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -19,7 +22,7 @@ use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 use super::MakeflowError;
 use super::nesting::Nesting;
 
-/// The log of a run.
+/// An open, locked log.
 #[derive(Debug)]
 pub struct FileLog {
     path: PathBuf,
@@ -28,7 +31,7 @@ pub struct FileLog {
     site_tasks: BTreeMap<u64, RuleAtSite>,
 }
 
-/// Returns the decimal format recorded in a workflow's log.
+/// Returns how JX formats decimal numbers for this workflow, as recorded in its log.
 pub fn decimals_of(log: &Path) -> Decimals {
     log::decimals(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()))
 }
@@ -40,7 +43,7 @@ pub fn decimals_of(log: &Path) -> Decimals {
 pub fn lock(file: &File, path: &Path) -> Result<(), MakeflowError> {
     match file.try_lock() {
         Err(TryLockError::WouldBlock) => Err(MakeflowError::Running(path.display().to_string())),
-        // Some network file systems have no locks.
+        // Continue without a lock on network file systems that do not support locking.
         Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
     }
 }
@@ -55,19 +58,19 @@ impl FileLog {
         makeflow: &Makeflow,
         nesting: &Nesting,
     ) -> Result<(FileLog, Logged), CommandError> {
-        let failed = |source: io::Error| FileError::new(path, source);
+        let to_error = |source: io::Error| FileError::new(path, source);
         let mut file = File::options()
             .create(true)
             .read(true)
             .append(true)
             .open(path)
-            .map_err(failed)?;
-        let (is_file, mut bytes) = (file.metadata().map_err(failed)?.is_file(), Vec::new());
+            .map_err(to_error)?;
+        let (is_file, mut bytes) = (file.metadata().map_err(to_error)?.is_file(), Vec::new());
         if is_file && !nesting.shares_log() {
             lock(&file, path)?;
         }
         if is_file {
-            file.read_to_end(&mut bytes).map_err(failed)?;
+            file.read_to_end(&mut bytes).map_err(to_error)?;
         }
         let text = String::from_utf8_lossy(&bytes);
         if !log::is_log(&text) {
@@ -76,7 +79,8 @@ impl FileLog {
             return Err(super::invalid(path, &reason).into());
         }
         let mut logged = log::read(&text);
-        // If the log is shared with an enclosing workflow, its running jobs include this process.
+        // Kill nothing if an enclosing workflow shares the log, because its running jobs include
+        // this process.
         if !nesting.shares_log() {
             kill_orphaned_jobs(makeflow, &logged, nesting);
         }
@@ -97,12 +101,13 @@ impl FileLog {
         std::mem::take(&mut self.tasks)
     }
 
-    /// Removes and returns the tasks whose outputs have stayed at their sites, by fingerprint.
+    /// Removes and returns the logged tasks whose outputs were kept at a site instead of being
+    /// downloaded, by fingerprint.
     pub fn take_site_tasks(&mut self) -> BTreeMap<u64, RuleAtSite> {
         std::mem::take(&mut self.site_tasks)
     }
 
-    /// Logs a rule's state change, followed by the lines in `more`.
+    /// Logs a rule's state change, followed by `extra_lines`.
     ///
     /// # Errors
     /// Fails if the log cannot be written.
@@ -112,22 +117,22 @@ impl FileLog {
         state: RuleState,
         job: u64,
         counts: [usize; 5],
-        more: &str,
+        extra_lines: &str,
     ) -> Result<(), FileError> {
-        self.write(&(log::line(now_us(), rule, state, job, counts) + more))
+        self.write(&(log::line(now_us(), rule, state, job, counts) + extra_lines))
     }
 
-    /// Returns the line that says that a file was removed.
+    /// Returns the log line that records a file's removal.
     pub fn removal_line(name: &str) -> String {
         format!("# FILE {} {name} 4 0\n", now_us())
     }
 
-    /// Notes how the run has ended: `COMPLETED`, `FAILED` or `ABORTED`.
+    /// Logs the run's final status: `COMPLETED`, `FAILED` or `ABORTED`.
     ///
     /// # Errors
     /// Fails if the log cannot be written.
-    pub fn end(&mut self, how: &str) -> Result<(), FileError> {
-        self.write(&format!("# {how} {}\n", now_us()))
+    pub fn end(&mut self, status: &str) -> Result<(), FileError> {
+        self.write(&format!("# {status} {}\n", now_us()))
     }
 
     /// Appends text to the log.
@@ -135,8 +140,8 @@ impl FileLog {
     /// # Errors
     /// Fails if the log cannot be written.
     pub fn write(&mut self, text: &str) -> Result<(), FileError> {
-        let written = self.file.write_all(text.as_bytes());
-        written.map_err(|source| FileError::new(&self.path, source))
+        let result = self.file.write_all(text.as_bytes());
+        result.map_err(|source| FileError::new(&self.path, source))
     }
 }
 
@@ -148,19 +153,20 @@ pub fn now_us() -> u64 {
 /// Kills the rule processes left by a killed run.
 fn kill_orphaned_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
     for (rule, job) in &logged.running {
-        let read = |name: &str| fs::read(format!("/proc/{job}/{name}")).unwrap_or_default();
-        // Earlier releases set no marker variable, so also compare the command line.
-        let words = makeflow
+        let read_proc_file = |name: &str| fs::read(format!("/proc/{job}/{name}")).unwrap_or_default();
+        // The PID may have been reused, so check the process's environment for this workflow's
+        // marker. Earlier releases set no marker, so also accept a matching command line.
+        let expected_cmdline = makeflow
             .rules
             .get(*rule as usize)
             .map(|rule| [b"/bin/sh\0-c\0", &*os_text::decode(&rule.command()), b"\0"].concat());
         let is_rule_process =
-            || nesting.is_of_own_rule(&read("environ")) || Some(read("cmdline")) == words;
+            || nesting.is_of_own_rule(&read_proc_file("environ")) || Some(read_proc_file("cmdline")) == expected_cmdline;
         let process = i32::try_from(*job).ok().and_then(Pid::from_raw);
         if let Some(process) =
             process.filter(|pid| is_rule_process() && getpgid(Some(*pid)) == Ok(*pid))
         {
-            // The process may have exited already.
+            // Ignore a failure, because the process may have exited already.
             kill_process_group(process, Signal::KILL).ok();
             while is_rule_process() {
                 thread::sleep(Duration::from_millis(5));

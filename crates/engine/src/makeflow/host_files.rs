@@ -1,4 +1,5 @@
-//! Reads the states of a workflow's files on this host.
+//! Reads the sizes and modification times of a workflow's local files, which determine whether a
+//! rule is up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -13,7 +14,8 @@ use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;
 use muster_workflow::makeflow::up_to_date::{DirectoryState, FileState, Files};
 
-/// The files of this host. Each source directory is read once.
+/// The local file system. The state of each source directory (an input that no rule produces) is
+/// cached after the first scan.
 pub struct HostFiles<'a> {
     makeflow: &'a Makeflow,
     log: PathBuf,
@@ -24,15 +26,16 @@ pub struct HostFiles<'a> {
 /// The files that the workflow itself writes: rule outputs and the log.
 struct OwnFiles<'a> {
     names: BTreeSet<&'a str>,
-    /// The device and inode of each existing file, because a directory may have several names.
+    /// The device and inode of each existing file, because the same file may be reached through
+    /// several paths.
     inodes: BTreeSet<(u64, u64)>,
 }
 
 impl OwnFiles<'_> {
     fn has_below(&self, directory: &str) -> bool {
-        let start = format!("{}/", plain_name(directory));
-        let next = self.names.range(start.as_str()..).next();
-        next.is_some_and(|name| name.starts_with(&start))
+        let prefix = format!("{}/", plain_name(directory));
+        let next = self.names.range(prefix.as_str()..).next();
+        next.is_some_and(|name| name.starts_with(&prefix))
     }
 }
 
@@ -59,7 +62,7 @@ impl Files for HostFiles<'_> {
 
     fn directory_state(&mut self, directory: &str) -> DirectoryState {
         let makeflow = self.makeflow;
-        let own = self.own.get_or_insert_with(|| {
+        let generated = self.own.get_or_insert_with(|| {
             let outputs = makeflow.rules.iter().flat_map(|rule| &rule.outputs);
             let names =
                 BTreeSet::from_iter(outputs.map(|output| plain_name(makeflow.name(output))));
@@ -67,8 +70,8 @@ impl Files for HostFiles<'_> {
                 .iter()
                 .map(|name| local_path(name))
                 .chain([self.log.clone()]);
-            let found = paths.filter_map(|path| fs::metadata(path).ok());
-            let inodes = found
+            let stat = paths.filter_map(|path| fs::metadata(path).ok());
+            let inodes = stat
                 .map(|metadata| (metadata.dev(), metadata.ino()))
                 .collect();
             OwnFiles { names, inodes }
@@ -76,46 +79,46 @@ impl Files for HostFiles<'_> {
         *self
             .directories
             .entry(directory.to_owned())
-            .or_insert_with(|| directory_state(directory, own))
+            .or_insert_with(|| directory_state(directory, generated))
     }
 
     fn entries(&mut self, directory: &str) -> Vec<(String, FileState)> {
         let entries = entries_below(directory, |_| true).into_iter();
         entries
-            .map(|(path, found)| (path, state_of(&found)))
+            .map(|(path, stat)| (path, state_of(&stat)))
             .collect()
     }
 }
 
-/// Returns what is below a directory of a workflow, as [`directory_entries::entries_below`] does.
-pub fn entries_below(directory: &str, wanted: impl FnMut(&str) -> bool) -> Vec<(String, Metadata)> {
-    directory_entries::entries_below(plain_name(directory), wanted)
+/// Lists a directory recursively. See [`directory_entries::entries_below`].
+pub fn entries_below(directory: &str, filter: impl FnMut(&str) -> bool) -> Vec<(String, Metadata)> {
+    directory_entries::entries_below(plain_name(directory), filter)
 }
 
-/// The time of the last change of a file in microseconds since 1970.
+/// Returns a file's modification time in microseconds since 1970.
 pub fn changed_us(name: &str) -> Option<u64> {
     modified_us(&fs::metadata(local_path(name)).ok()?)
 }
 
 /// Returns the modification time in microseconds since 1970.
-pub fn modified_us(found: &Metadata) -> Option<u64> {
-    u64::try_from(state_of(found).modified_ns / 1_000).ok()
+pub fn modified_us(stat: &Metadata) -> Option<u64> {
+    u64::try_from(state_of(stat).modified_ns / 1_000).ok()
 }
 
-pub fn state_of(found: &Metadata) -> FileState {
+pub fn state_of(stat: &Metadata) -> FileState {
     FileState {
-        bytes: found.len(),
-        modified_ns: i128::from(found.mtime()) * 1_000_000_000 + i128::from(found.mtime_nsec()),
-        is_directory: found.is_dir(),
+        bytes: stat.len(),
+        modified_ns: i128::from(stat.mtime()) * 1_000_000_000 + i128::from(stat.mtime_nsec()),
+        is_directory: stat.is_dir(),
     }
 }
 
 /// Scans a source directory, following symbolic links and visiting each directory once.
-fn directory_state(top: &str, own: &OwnFiles<'_>) -> DirectoryState {
+fn directory_state(root: &str, generated: &OwnFiles<'_>) -> DirectoryState {
     let mut state = DirectoryState::default();
-    let (mut seen, mut open) = (BTreeSet::new(), vec![plain_name(top).to_owned()]);
-    let (mut last_change_us, mut is_written) = (0, false);
-    while let Some(name) = open.pop() {
+    let (mut seen, mut pending) = (BTreeSet::new(), vec![plain_name(root).to_owned()]);
+    let (mut last_change_us, mut has_generated_files) = (0, false);
+    while let Some(name) = pending.pop() {
         let path = local_path(&name);
         let Ok(link) = fs::symlink_metadata(&path) else {
             continue;
@@ -124,46 +127,47 @@ fn directory_state(top: &str, own: &OwnFiles<'_>) -> DirectoryState {
             .is_symlink()
             .then(|| fs::metadata(&path).ok())
             .flatten();
-        let found = target.as_ref().unwrap_or(&link);
-        let inode = (found.dev(), found.ino());
-        if own.inodes.contains(&inode) || own.names.contains(plain_name(&name)) {
-            is_written = true;
+        let stat = target.as_ref().unwrap_or(&link);
+        let inode = (stat.dev(), stat.ino());
+        if generated.inodes.contains(&inode) || generated.names.contains(plain_name(&name)) {
+            has_generated_files = true;
             continue;
         }
         last_change_us = last_change_us
             .max(inode_changed_us(&link))
-            .max(inode_changed_us(found));
-        let mut below = Vec::new();
-        if found.is_dir() && seen.insert(inode) {
+            .max(inode_changed_us(stat));
+        let mut children = Vec::new();
+        if stat.is_dir() && seen.insert(inode) {
             let entries = fs::read_dir(&path).into_iter().flatten().flatten();
-            below.extend(
+            children.extend(
                 entries.map(|entry| {
                     format!("{name}/{}", os_text::encode(entry.file_name().as_bytes()))
                 }),
             );
-            below.sort();
+            children.sort();
         }
-        // A directory's modification time reveals deleted files, unless rules write there.
+        // Include a directory's modification time, because it reveals deleted files. Skip it if the
+        // workflow itself writes to the directory.
         if name == "."
-            || below
+            || children
                 .iter()
-                .any(|child| own.names.contains(plain_name(child)))
+                .any(|child| generated.names.contains(plain_name(child)))
         {
-            is_written = true;
+            has_generated_files = true;
         } else {
-            state.modified_us = state.modified_us.max(modified_us(found).unwrap_or(0));
+            state.modified_us = state.modified_us.max(modified_us(stat).unwrap_or(0));
         }
         // Hash only the leaves, because rules may add files to the directories.
-        if below.is_empty() && !own.has_below(&name) {
-            let hashes = state_of(found).hashes(&name);
-            state.hashes = [0, 1].map(|at| state.hashes[at].wrapping_add(hashes[at]));
+        if children.is_empty() && !generated.has_below(&name) {
+            let hashes = state_of(stat).hashes(&name);
+            state.hashes = [0, 1].map(|index| state.hashes[index].wrapping_add(hashes[index]));
         }
-        open.extend(below);
+        pending.extend(children);
     }
-    state.changed_us = (!is_written).then_some(last_change_us);
+    state.changed_us = (!has_generated_files).then_some(last_change_us);
     state
 }
 
-fn inode_changed_us(found: &Metadata) -> u64 {
-    u64::try_from(found.ctime() * 1_000_000 + found.ctime_nsec() / 1_000).unwrap_or(0)
+fn inode_changed_us(stat: &Metadata) -> u64 {
+    u64::try_from(stat.ctime() * 1_000_000 + stat.ctime_nsec() / 1_000).unwrap_or(0)
 }

@@ -1,4 +1,7 @@
-//! Converts rules into jobs.
+//! Converts a Makeflow rule into a job: a shell command with its files, environment and resources.
+//!
+//! A job runs either in a sandbox, to which its files are transferred, or in place, which means
+//! directly in the user's directory.
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
@@ -19,35 +22,35 @@ use crate::Workers;
 use crate::jobs::{JobFile, JobSource, WorkflowJob};
 
 impl Engine<'_> {
-    /// Returns a rule as a job.
+    /// Builds the job for a rule.
     pub fn job(
         &self,
         number: u32,
         rule: &Rule,
-        place: &RunningRule<'_>,
+        placement: &RunningRule<'_>,
     ) -> Result<WorkflowJob, CommandError> {
-        let (needs, is_local) = (self.makeflow.resources(rule), self.is_local(number));
+        let (requested, is_local) = (self.makeflow.resources(rule), self.is_local(number));
         // Makeflow does not enforce time limits on local rules.
-        let wall_time = needs
+        let wall_time = requested
             .wall_time
             .filter(|_| !(is_local && self.options.has_original_name));
         let mut job = WorkflowJob {
             number: u64::from(number),
-            command: self.command(number, rule, is_local || place.is_in_place)?,
+            command: self.command(number, rule, is_local || placement.is_in_place)?,
             environment: self
-                .environment(number, needs, is_local || place.is_in_place)
+                .environment(number, requested, is_local || placement.is_in_place)
                 .into(),
-            is_apart: is_local && place.has_sandbox,
+            is_apart: is_local && placement.has_sandbox,
             in_place: self
                 .shared
                 .as_ref()
-                .filter(|_| place.is_in_place)
+                .filter(|_| placement.is_in_place)
                 .map(|shared| shared.place.clone()),
             batch_options: self.batch_options(rule),
-            resources: self.resources(needs),
+            resources: self.resources(requested),
             wall_max: wall_time.map(Span::secs),
-            // A project's master does the retries, so that dependent tasks see only a final
-            // failure.
+            // When submitting to a project, let its master do the retries, so that dependent tasks
+            // see only the final failure.
             retries: if self.has_project() {
                 self.options.retries
             } else {
@@ -57,13 +60,13 @@ impl Engine<'_> {
             has_side_effects: self.has_side_effects(number),
             ..WorkflowJob::default()
         };
-        if !place.is_in_place {
+        if !placement.is_in_place {
             self.add_files(number, rule, &mut job)?;
         }
         Ok(job)
     }
 
-    /// Gives a job the files of its rule, of the wrappers, and of a nested workflow.
+    /// Adds the files that the rule, its wrappers and any nested workflow need or produce.
     fn add_files(
         &self,
         number: u32,
@@ -71,7 +74,7 @@ impl Engine<'_> {
         job: &mut WorkflowJob,
     ) -> Result<(), CommandError> {
         let is_local = self.is_local(number);
-        let of_wrappers = |names: &[String]| {
+        let wrapper_files = |names: &[String]| {
             let names = names
                 .iter()
                 .map(|name| name.replace("%%", &number.to_string()));
@@ -83,25 +86,25 @@ impl Engine<'_> {
         };
         job.inputs = [
             self.job_files(&rule.inputs, is_local),
-            of_wrappers(&self.options.wrapper_inputs),
+            wrapper_files(&self.options.wrapper_inputs),
         ]
         .concat();
         job.outputs = [
             self.job_files(&rule.outputs, is_local),
-            of_wrappers(&self.options.wrapper_outputs),
+            wrapper_files(&self.options.wrapper_outputs),
         ]
         .concat();
         if self.has_project() && !is_local {
             job.staying = self.staying_names(number);
             let sources = rule.inputs.iter().filter_map(|input| {
-                let there = input.name_there.as_deref();
-                let there = there.unwrap_or_else(|| self.makeflow.name(input));
-                Some((there, self.source_at_project(input)?))
+                let sandbox_name = input.name_there.as_deref();
+                let sandbox_name = sandbox_name.unwrap_or_else(|| self.makeflow.name(input));
+                Some((sandbox_name, self.source_at_project(input)?))
             });
-            for (there, source) in sources {
+            for (sandbox_name, source) in sources {
                 let inputs = job.inputs.iter_mut();
                 inputs
-                    .filter(|input| input.there == there)
+                    .filter(|input| input.there == sandbox_name)
                     .for_each(|input| input.here = source.clone());
             }
         }
@@ -109,12 +112,12 @@ impl Engine<'_> {
             && (!is_local || job.is_apart)
         {
             let program = std::env::current_exe().map_err(SystemError)?;
-            for (here, there) in [(program, "makeflow"), (local_path(file), file)] {
-                let is_known = job.inputs.iter().any(|input| input.there == there);
+            for (source_path, sandbox_name) in [(program, "makeflow"), (local_path(file), file)] {
+                let is_known = job.inputs.iter().any(|input| input.there == sandbox_name);
                 if !is_known {
                     job.inputs.push(JobFile {
-                        here: JobSource::Path(here),
-                        there: there.to_owned(),
+                        here: JobSource::Path(source_path),
+                        there: sandbox_name.to_owned(),
                     });
                 }
             }
@@ -122,22 +125,23 @@ impl Engine<'_> {
         Ok(())
     }
 
-    /// Whether a rule writes outside its sandbox.
+    /// Returns whether a rule writes outside its sandbox.
     pub fn has_side_effects(&self, number: u32) -> bool {
         let mut outputs = self.makeflow.rules[number as usize].outputs.iter();
         outputs.any(|output| self.name_there(output).starts_with('/'))
     }
 
-    /// Returns the sandbox names of the rule's outputs that stay at their site.
+    /// Returns the sandbox names of the outputs that are kept at the worker's site instead of being
+    /// downloaded.
     pub fn staying_names(&self, number: u32) -> Vec<String> {
-        let staying = self.staying_outputs(number).into_iter();
-        staying
+        let site_outputs = self.staying_outputs(number).into_iter();
+        site_outputs
             .map(|output| self.name_there(output).to_owned())
             .collect()
     }
 
-    fn resources(&self, needs: RuleResources) -> Resources {
-        // Batch systems count in MiB, and workers of Work Queue in MB.
+    fn resources(&self, requested: RuleResources) -> Resources {
+        // Batch systems measure memory and disk in MiB, whereas Work Queue workers use MB.
         let unit = if matches!(self.options.place.workers, Workers::Batch { .. }) {
             1 << 20
         } else {
@@ -145,10 +149,10 @@ impl Engine<'_> {
         };
         let narrow = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
         Resources {
-            cores_milli: narrow(needs.cores.unwrap_or(1).saturating_mul(1_000)),
-            gpus: narrow(needs.gpus.unwrap_or(0)),
-            memory_bytes: needs.memory.unwrap_or(0).saturating_mul(unit),
-            disk_bytes: needs.disk.unwrap_or(0).saturating_mul(unit),
+            cores_milli: narrow(requested.cores.unwrap_or(1).saturating_mul(1_000)),
+            gpus: narrow(requested.gpus.unwrap_or(0)),
+            memory_bytes: requested.memory.unwrap_or(0).saturating_mul(unit),
+            disk_bytes: requested.disk.unwrap_or(0).saturating_mul(unit),
         }
     }
 
@@ -157,27 +161,27 @@ impl Engine<'_> {
     fn environment(
         &self,
         number: u32,
-        mut needs: RuleResources,
-        is_here: bool,
+        mut requested: RuleResources,
+        inherits_environment: bool,
     ) -> Vec<(String, String)> {
         let rule = &self.makeflow.rules[number as usize];
         let mut variables = Vec::new();
-        if is_here {
-            let threads = needs
+        if inherits_environment {
+            let threads = requested
                 .cores
                 .or(process_variable(THREADS).is_none().then_some(1));
             variables.extend(threads.map(|count| (THREADS.to_owned(), count.to_string())));
-            needs.cores = needs
+            requested.cores = requested
                 .cores
                 .or(process_variable("CORES").is_none().then_some(1));
             for name in RuleResources::NAMES {
-                let amount = needs.get_mut(name).and_then(|amount| *amount);
+                let amount = requested.get_mut(name).and_then(|amount| *amount);
                 variables.extend(amount.map(|amount| (name.to_owned(), amount.to_string())));
             }
             variables.retain(|(name, _)| rule.variable(name).is_none());
         }
         variables.extend(rule.environment.iter().cloned());
-        if is_here || matches!(rule.action, Action::Workflow { .. }) {
+        if inherits_environment || matches!(rule.action, Action::Workflow { .. }) {
             variables.push(self.nesting.variable());
             let mut files = HostFiles::new(self.makeflow, &self.options.log);
             let context = context_below(self.makeflow, self.graph, number, &mut files);
@@ -186,23 +190,25 @@ impl Engine<'_> {
         variables
     }
 
-    /// Returns a rule's own options for the batch system, if rules have any.
+    /// Returns a rule's `BATCH_OPTIONS`. Returns `None` if no batch system is used, or if neither
+    /// the environment nor any rule sets them.
     pub fn batch_options(&self, rule: &Rule) -> Option<String> {
-        let given = rule
+        let explicit = rule
             .variable(BATCH_OPTIONS)
             .map(str::to_owned)
             .or_else(|| process_variable(BATCH_OPTIONS));
-        given
+        explicit
             .or_else(|| self.has_batch_options.then(String::new))
             .filter(|_| matches!(self.options.place.workers, Workers::Batch { .. }))
     }
 
-    /// Wraps a rule's command with the steps that must run on the same host.
+    /// Wraps a rule's command with the setup and checks that must run on the host that executes it.
     ///
-    /// Outputs that are not transferred are checked on that host, and leftovers from a lost attempt
-    /// are deleted. Directories that the rule creates must not already exist in its sandbox.
+    /// Before the command, it deletes outputs left by a lost attempt, and removes the sandbox
+    /// directories that the rule creates itself. Afterwards, it checks that untransferred outputs
+    /// exist.
     pub fn guarded_command(&self, number: u32, command: &str, running: &RunningRule<'_>) -> String {
-        let (mut before, mut after) = (String::new(), String::new());
+        let (mut prefix, mut suffix) = (String::new(), String::new());
         for output in &self.makeflow.rules[number as usize].outputs {
             let name = output
                 .name_there
@@ -214,44 +220,44 @@ impl Engine<'_> {
                     && local_path(name).symlink_metadata().is_err();
                 // Never delete recursively in a directory that only the worker sees.
                 let flags = if running.is_in_place { "-rf" } else { "-f" };
-                before += &if is_new {
+                prefix += &if is_new {
                     format!("rm {flags} -- {quoted} 2> /dev/null; ")
                 } else {
                     String::new()
                 };
-                after += &format!(
+                suffix += &format!(
                     " && {{ [ -e {quoted} ] || [ -L {quoted} ] || ! echo did not make {quoted} >&2; }}"
                 );
             }
             if self.options.refuses_empty_outputs {
-                after += &format!(" && {{ [ -s {quoted} ] || ! echo left {quoted} empty >&2; }}");
+                suffix += &format!(" && {{ [ -s {quoted} ] || ! echo left {quoted} empty >&2; }}");
             }
-            let own = directories_above(name)
+            let rule_dirs = directories_above(name)
                 .skip_while(|directory| !running.dirs_left_to_rule.contains(directory));
-            for directory in Vec::from_iter(own.filter(|_| running.has_sandbox))
+            for directory in Vec::from_iter(rule_dirs.filter(|_| running.has_sandbox))
                 .into_iter()
                 .rev()
             {
-                before += &format!("rmdir -- {} 2> /dev/null; ", quote(directory));
+                prefix += &format!("rmdir -- {} 2> /dev/null; ", quote(directory));
             }
         }
-        if before.is_empty() && after.is_empty() {
+        if prefix.is_empty() && suffix.is_empty() {
             return command.to_owned();
         }
-        format!("{before}/bin/sh -c {}{after}", quote(command))
+        format!("{prefix}/bin/sh -c {}{suffix}", quote(command))
     }
 
     /// Converts a rule's files to job files.
     pub fn job_files(&self, files: &[RuleFile], is_local: bool) -> Vec<JobFile> {
         let named = files.iter().map(|file| (self.makeflow.name(file), file));
         // Absolute paths are assumed to be visible on workers, and are transferred only if renamed.
-        let sent = named
+        let transferred = named
             .filter(|(name, file)| is_local || file.name_there.is_some() || !name.starts_with('/'));
         let file = |(name, file): (&str, &RuleFile)| JobFile {
             here: JobSource::Path(local_path(name)),
             there: file.name_there.as_deref().unwrap_or(name).to_owned(),
         };
-        sent.map(file).collect()
+        transferred.map(file).collect()
     }
 
     /// Returns a rule's command with the wrappers applied.

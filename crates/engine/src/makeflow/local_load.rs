@@ -22,32 +22,32 @@ impl LocalLoad {
         }
     }
 
-    /// Whether a rule may start. A rule larger than the host runs alone. While no rule requests
-    /// cores, only `-j` limits concurrency.
-    pub fn has_room(&self, needs: &RuleResources) -> bool {
-        let (cores, memory) = amounts(needs);
-        let has_cores = self.stated == 0 && needs.cores.is_none()
+    /// Returns whether a rule may start now. A rule that is larger than the host runs alone. As
+    /// long as no rule requests cores, they are not limited here, and only the option `-j` applies.
+    pub fn has_room(&self, request: &RuleResources) -> bool {
+        let (cores, memory) = amounts(request);
+        let has_cores = self.stated == 0 && request.cores.is_none()
             || self.cores + cores <= self.cores_max.into();
         self.cores == 0 || has_cores && self.memory + memory <= self.memory_max.into()
     }
 
-    pub fn add(&mut self, needs: &RuleResources) {
-        let (cores, memory) = amounts(needs);
+    pub fn add(&mut self, request: &RuleResources) {
+        let (cores, memory) = amounts(request);
         (self.cores, self.memory) = (self.cores + cores, self.memory + memory);
-        self.stated += usize::from(needs.cores.is_some());
+        self.stated += usize::from(request.cores.is_some());
     }
 
-    pub fn remove(&mut self, needs: &RuleResources) {
-        let (cores, memory) = amounts(needs);
+    pub fn remove(&mut self, request: &RuleResources) {
+        let (cores, memory) = amounts(request);
         (self.cores, self.memory) = (self.cores - cores, self.memory - memory);
-        self.stated -= usize::from(needs.cores.is_some());
+        self.stated -= usize::from(request.cores.is_some());
     }
 }
 
-fn amounts(needs: &RuleResources) -> (u128, u128) {
+fn amounts(request: &RuleResources) -> (u128, u128) {
     (
-        needs.cores.unwrap_or(1).max(1).into(),
-        needs.memory.unwrap_or(0).into(),
+        request.cores.unwrap_or(1).max(1).into(),
+        request.memory.unwrap_or(0).into(),
     )
 }
 
@@ -62,23 +62,23 @@ mod tests {
             memory,
             ..RuleResources::default()
         };
-        let at_once = |needs: RuleResources, then: RuleResources| {
+        let count_concurrent = |request: RuleResources, later_request: RuleResources| {
             let mut load = LocalLoad::new(4, 1_000);
-            assert!(load.has_room(&needs));
-            load.add(&needs);
+            assert!(load.has_room(&request));
+            load.add(&request);
             1 + (0..9)
-                .take_while(|_| load.has_room(&then).then(|| load.add(&then)).is_some())
+                .take_while(|_| load.has_room(&later_request).then(|| load.add(&later_request)).is_some())
                 .count()
         };
         let plain = rule(None, None);
-        assert_eq!(at_once(plain, plain), 10);
-        assert_eq!(at_once(rule(Some(2), None), rule(Some(2), None)), 2);
-        assert_eq!(at_once(rule(Some(2), None), plain), 3);
-        assert_eq!(at_once(rule(None, Some(300)), rule(None, Some(300))), 3);
+        assert_eq!(count_concurrent(plain, plain), 10);
+        assert_eq!(count_concurrent(rule(Some(2), None), rule(Some(2), None)), 2);
+        assert_eq!(count_concurrent(rule(Some(2), None), plain), 3);
+        assert_eq!(count_concurrent(rule(None, Some(300)), rule(None, Some(300))), 3);
         assert_eq!(
             (
-                at_once(rule(Some(64), None), plain),
-                at_once(rule(None, Some(5_000)), plain)
+                count_concurrent(rule(Some(64), None), plain),
+                count_concurrent(rule(None, Some(5_000)), plain)
             ),
             (1, 1)
         );

@@ -29,17 +29,18 @@ pub fn count_nested(makeflow: &Makeflow) -> NestedUses<'_> {
 /// Returns the arguments that start `muster makeflow` on this host.
 pub fn own_program() -> io::Result<Vec<String>> {
     let program = std::env::current_exe()?;
-    let mut words = vec![program.display().to_string()];
+    let mut argv = vec![program.display().to_string()];
     // An executable named `makeflow`, such as the copy on a worker, needs no subcommand.
     if !program.ends_with("makeflow") {
-        words.push("makeflow".to_owned());
+        argv.push("makeflow".to_owned());
     }
-    Ok(words)
+    Ok(argv)
 }
 
-/// Returns the command of a rule. For a nested workflow, the command begins with `words`.
+/// Returns a rule's shell command. For a nested workflow, its arguments are appended to `argv`,
+/// which names the Makeflow program.
 pub fn nested_command(
-    mut words: Vec<String>,
+    mut argv: Vec<String>,
     makeflow: &Makeflow,
     number: u32,
     uses: &NestedUses<'_>,
@@ -56,21 +57,21 @@ pub fn nested_command(
     // Rules that run the same workflow file need separate logs.
     if uses[&(file.as_str(), directory.as_deref())] > 1 {
         let first = rule.outputs.first();
-        let own = first.map_or(number.into(), |output| name_hash(makeflow.name(output)));
-        words.push(format!("--makeflow-log={file}.{own:x}.makeflowlog"));
+        let log_id = first.map_or(number.into(), |output| name_hash(makeflow.name(output)));
+        argv.push(format!("--makeflow-log={file}.{log_id:x}.makeflowlog"));
     }
     if let Some(directory) = directory {
-        words.extend(["-X".to_owned(), directory.to_owned()]);
+        argv.extend(["-X".to_owned(), directory.to_owned()]);
     }
     if let Some(arguments) = arguments {
-        words.push("--jx".to_owned());
+        argv.push("--jx".to_owned());
         let fields: Option<serde_json::Map<String, serde_json::Value>> =
             serde_json::from_str(arguments).ok();
         for (name, value) in fields.into_iter().flatten() {
-            words.extend(["--jx-define".to_owned(), format!("{name}={value}")]);
+            argv.extend(["--jx-define".to_owned(), format!("{name}={value}")]);
         }
     }
-    words.push(file.to_owned());
-    let words: Vec<String> = words.iter().map(|word| quote(word)).collect();
-    words.join(" ")
+    argv.push(file.to_owned());
+    let argv: Vec<String> = argv.iter().map(|argument| quote(argument)).collect();
+    argv.join(" ")
 }

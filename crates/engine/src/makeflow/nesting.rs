@@ -23,11 +23,11 @@ pub struct Nesting {
 }
 
 impl Nesting {
-    /// Reads the place of this process's workflow from the environment.
+    /// Reads the chain of enclosing workflows from this process's environment.
     pub fn of_this_process(file: &Path, log: &Path, makeflow: &Makeflow) -> Nesting {
         let mut hasher = DefaultHasher::new();
         std::path::absolute(log).ok().hash(&mut hasher);
-        let of_log = hasher.finish();
+        let log_hash = hasher.finish();
         for rule in makeflow.rules.iter().take(HASHED_RULES_MAX) {
             rule.action.hash(&mut hasher);
         }
@@ -35,29 +35,30 @@ impl Nesting {
         Nesting {
             file: file.to_owned(),
             parents: parents.split_whitespace().map(str::to_owned).collect(),
-            own: format!("{of_log:x}.{:x}", hasher.finish()),
+            own: format!("{log_hash:x}.{:x}", hasher.finish()),
         }
     }
 
-    /// Returns the number of workflows above this one.
+    /// Returns the number of enclosing workflows.
     pub fn depth(&self) -> usize {
         self.parents.len()
     }
 
-    /// Returns whether the same workflow runs above this one. It then runs one rule at a time.
-    /// Otherwise two rules that start it again would double the processes at each level.
+    /// Returns whether this workflow is nested inside itself. It must then run one rule at a time,
+    /// because two recursive rules would double the number of processes at each level.
     pub fn is_repeated(&self) -> bool {
         self.parents.contains(&self.own)
     }
 
-    /// Returns whether a workflow above this one has the same log.
+    /// Returns whether an enclosing workflow uses the same log.
     pub fn shares_log(&self) -> bool {
         self.parents
             .iter()
             .any(|parent| parent.split('.').next() == self.own.split('.').next())
     }
 
-    /// Returns whether a process's environment shows that a run with this log started it.
+    /// Returns whether a process was started by a workflow that uses this log, given the contents
+    /// of its `/proc/PID/environ`.
     pub fn is_of_own_rule(&self, environment: &[u8]) -> bool {
         let text = String::from_utf8_lossy(environment);
         let mut values = text
@@ -69,7 +70,8 @@ impl Nesting {
         parent.is_some_and(|parent| parent.split('.').next() == self.own.split('.').next())
     }
 
-    /// Returns the environment variable for rules that may start a workflow.
+    /// Returns the environment variable that passes the chain, including this workflow, to nested
+    /// workflows.
     pub fn variable(&self) -> (String, String) {
         (
             PARENTS_VARIABLE.to_owned(),
@@ -77,7 +79,8 @@ impl Nesting {
         )
     }
 
-    /// Returns the variable that passes a rule's context hash to its nested workflow.
+    /// Returns the variable that passes a rule's context hash to its nested workflow. When the hash
+    /// changes, the nested rules become outdated.
     pub fn context_variable(hash: u64) -> (String, String) {
         (CONTEXT_VARIABLE.to_owned(), format!("{hash:x}"))
     }

@@ -1,4 +1,4 @@
-//! Finds workflows that are nested too deeply before any rule runs.
+//! Checks, before any rule runs, whether workflows are nested too deeply.
 //!
 //! A check at run time would come too late, because a workflow that includes itself twice would
 //! start 2^64 processes. The search is depth-first. It skips files that cannot be read yet, because
@@ -15,7 +15,8 @@ use muster_workflow::makeflow::{Action, Makeflow, Rule, from_json, parse};
 
 use super::source::{process_variable, read_file};
 
-/// Returns whether a workflow at `depth`, or one that it includes, is known to be beyond the limit.
+/// Returns whether a workflow at `depth`, or any workflow that it includes, is known to exceed the
+/// depth limit.
 pub fn is_too_deep(makeflow: &Makeflow, depth: usize) -> bool {
     let dir = std::env::current_dir().unwrap_or_default();
     Search::default().is_too_deep(
@@ -34,13 +35,13 @@ struct Invocation {
     dir: PathBuf,
     file: String,
     arguments: Option<String>,
-    /// The variables that the workflows above export.
+    /// The variables exported by the enclosing workflows.
     environment: BTreeMap<String, String>,
 }
 
 #[derive(Default)]
 struct Search {
-    /// The invocations from the top to the present one.
+    /// The current chain of invocations, outermost first.
     stack: Vec<Invocation>,
     /// The invocations that were already read, with their depths.
     visited: BTreeSet<(usize, Invocation)>,
@@ -49,14 +50,14 @@ struct Search {
 }
 
 impl Search {
-    fn is_too_deep(&mut self, makeflow: &Makeflow, own: &Invocation, depth: usize) -> bool {
+    fn is_too_deep(&mut self, makeflow: &Makeflow, current: &Invocation, depth: usize) -> bool {
         if WORKFLOW_DEPTH.check(depth).is_err() {
             return true;
         }
         let mut nested = makeflow
             .rules
             .iter()
-            .filter_map(|rule| own.nested(rule))
+            .filter_map(|rule| current.nested(rule))
             .peekable();
         if nested.peek().is_some() {
             let outputs = makeflow.rules.iter().flat_map(|rule| &rule.outputs);
@@ -65,11 +66,11 @@ impl Search {
                 input
                     .name_there
                     .as_deref()
-                    .filter(|there| *there != makeflow.name(input))
+                    .filter(|sandbox_name| *sandbox_name != makeflow.name(input))
             });
             let names = outputs.map(|output| makeflow.name(output)).chain(renamed);
             self.generated
-                .extend(names.map(|name| own.dir.join(local_path(name))));
+                .extend(names.map(|name| current.dir.join(local_path(name))));
         }
         nested.any(|inner| self.stack.contains(&inner) || self.visit(&inner, depth + 1))
     }
@@ -90,7 +91,7 @@ impl Search {
 }
 
 impl Invocation {
-    /// Returns the workflow that a rule starts.
+    /// Returns the nested workflow that `rule` starts, if any.
     fn nested(&self, rule: &Rule) -> Option<Invocation> {
         let Action::Workflow {
             file,
@@ -128,14 +129,14 @@ impl Invocation {
             };
             return parse(&text, &variable).ok();
         }
-        let given = self
+        let variables = self
             .arguments
             .as_deref()
             .and_then(|text| serde_json::from_str(text).ok());
         from_json(
             &jx::evaluate(
                 &text,
-                &given.unwrap_or_default(),
+                &variables.unwrap_or_default(),
                 &files,
                 jx::Decimals::default(),
             )
@@ -145,7 +146,7 @@ impl Invocation {
     }
 }
 
-/// The regular files that no rule makes.
+/// File access for the check. It reads only regular files that no rule generates.
 struct SourceFiles<'a> {
     dir: &'a Path,
     generated: &'a BTreeSet<PathBuf>,

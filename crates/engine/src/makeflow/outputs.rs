@@ -1,4 +1,5 @@
-//! Tracks the files that each rule created, and deletes them before the rule runs again.
+//! Tracks the files that each Makeflow rule created, and deletes them before the rule runs again. A
+//! rule is said to own those files. Ownership is recorded in the workflow's log.
 //!
 //! A directory that a rule created may now contain unrelated files. These files are moved aside
 //! while the rule runs, so that its `mkdir` succeeds, and are restored afterwards.
@@ -20,7 +21,7 @@ use muster_workflow::makeflow::{Graph, Makeflow, Schedule};
 use super::clean::make_writable;
 use super::host_files::{entries_below, modified_us, state_of};
 
-/// What the rules of a workflow have made.
+/// The files that each rule owns.
 pub struct Outputs<'a> {
     makeflow: &'a Makeflow,
     graph: &'a Graph,
@@ -44,7 +45,7 @@ impl<'a> Outputs<'a> {
         }
     }
 
-    /// Returns the outputs of a rule.
+    /// Returns the names of a rule's outputs.
     pub fn names(&self, rule: u32) -> impl Iterator<Item = &'a str> + use<'a> {
         let makeflow = self.makeflow;
         makeflow.rules[rule as usize]
@@ -53,38 +54,40 @@ impl<'a> Outputs<'a> {
             .map(|output| plain_name(makeflow.name(output)))
     }
 
-    /// Takes ownership of the outputs of a rule that Makeflow or an earlier release ran. In a
-    /// directory, the rule owns the files written within `period_us`. Returns lines for the log.
+    /// Infers ownership for a rule that was run by Makeflow or an earlier release, which did not
+    /// log it. Within a directory, the rule owns the files written during `period_us`. Returns
+    /// lines for the log.
     pub fn inherit(&mut self, rule: u32, period_us: [u64; 2]) -> String {
-        let is_within = |found: &Metadata| {
-            let created = found
+        let is_within = |metadata: &Metadata| {
+            let created = metadata
                 .created()
                 .ok()
-                .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-            let created_us = created.and_then(|at| u64::try_from(at.as_micros()).ok());
-            let is_late = |at: u64| at > period_us[1].saturating_add(SLACK_US);
-            let is_early = |at: u64| at + SLACK_US < period_us[0];
-            // Programs such as `tar` give old times to new files.
-            let is_created = created_us.is_some_and(|at| !is_early(at) && !is_late(at));
+                .and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            let created_us = created.and_then(|time| u64::try_from(time.as_micros()).ok());
+            let is_late = |time: u64| time > period_us[1].saturating_add(SLACK_US);
+            let is_early = |time: u64| time + SLACK_US < period_us[0];
+            // Also consider the creation time, because programs such as `tar` give new files old
+            // modification times.
+            let is_created = created_us.is_some_and(|time| !is_early(time) && !is_late(time));
             !created_us.is_some_and(is_early)
-                && modified_us(found).is_some_and(|at| {
-                    (is_created || !is_early(at)) && (found.is_dir() || !is_late(at))
+                && modified_us(metadata).is_some_and(|time| {
+                    (is_created || !is_early(time)) && (metadata.is_dir() || !is_late(time))
                 })
         };
         let mut lines = String::new();
         for name in self.names(rule) {
-            let Ok(found) = fs::symlink_metadata(local_path(name)) else {
+            let Ok(metadata) = fs::symlink_metadata(local_path(name)) else {
                 continue;
             };
-            let owned = if found.is_file() || found.is_symlink() && is_within(&found) {
+            let owned = if metadata.is_file() || metadata.is_symlink() && is_within(&metadata) {
                 Owned::file()
             } else {
                 let entries = self
                     .entries(rule, name)
                     .into_iter()
-                    .chain([(name.to_owned(), found)]);
+                    .chain([(name.to_owned(), metadata)]);
                 let names =
-                    entries.filter(|(_, found)| is_within(found) && !contains_current_dir(name));
+                    entries.filter(|(_, metadata)| is_within(metadata) && !contains_current_dir(name));
                 Owned::only(0, names.map(|(path, _)| name_hash(&path)).collect())
             };
             lines += &self.note(name, owned);
@@ -95,30 +98,30 @@ impl<'a> Outputs<'a> {
     /// Removes the files that a rule created. Returns an example of an unrelated file that remains
     /// in one of the rule's directories.
     pub fn remove(&self, rule: u32, schedule: &Schedule) -> Result<Option<String>, FileError> {
-        let mut other = None;
+        let mut unrelated = None;
         for name in self.names(rule) {
             self.remove_former_file_above(name)?;
             let Some(owned) = self.owned.get(&name_hash(name)) else {
                 self.remove_former_outputs(rule, name)?;
                 continue;
             };
-            let top = top_of(name, owned);
-            let path = local_path(top);
-            let failed = |source| FileError::new(&path, source);
-            let Ok(found) = fs::symlink_metadata(&path) else {
+            let root = top_of(name, owned);
+            let path = local_path(root);
+            let to_error = |source| FileError::new(&path, source);
+            let Ok(metadata) = fs::symlink_metadata(&path) else {
                 continue;
             };
-            if is_own_file(top, &found, owned) {
-                fs::remove_file(&path).map_err(failed)?;
+            if is_own_file(root, &metadata, owned) {
+                fs::remove_file(&path).map_err(to_error)?;
             } else if path.is_dir() {
-                let left = self.remove_directory(rule, top, owned, schedule);
-                other = other.or(left.map_err(failed)?);
+                let leftover = self.remove_directory(rule, root, owned, schedule);
+                unrelated = unrelated.or(leftover.map_err(to_error)?);
             }
         }
-        Ok(other)
+        Ok(unrelated)
     }
 
-    /// Removes a former output that is a file where the directory of an output has to be.
+    /// Removes any former output file whose path is now needed as a parent directory of `name`.
     fn remove_former_file_above(&self, name: &str) -> Result<(), FileError> {
         for above in directories_above(name) {
             let path = local_path(above);
@@ -134,10 +137,10 @@ impl<'a> Outputs<'a> {
         Ok(())
     }
 
-    /// Removes the files at the place of a new output that a rule has made under another name: as
-    /// part of a directory above it, or as an output below it.
+    /// Removes files at the path of a new output that an earlier version of the workflow generated
+    /// under a different output name, either a parent directory of `name` or a path inside it.
     fn remove_former_outputs(&self, rule: u32, name: &str) -> Result<(), FileError> {
-        let Ok(found) = fs::symlink_metadata(local_path(name)) else {
+        let Ok(metadata) = fs::symlink_metadata(local_path(name)) else {
             return Ok(());
         };
         let is_former = |path: &str| {
@@ -152,12 +155,12 @@ impl<'a> Outputs<'a> {
             })
         };
         let mut entries = self.entries(rule, name);
-        entries.insert(0, (name.to_owned(), found));
+        entries.insert(0, (name.to_owned(), metadata));
         entries.retain(|(path, _)| is_former(path) && !self.is_source(path));
         let has_any = !entries.is_empty() && !contains_current_dir(name);
-        for (path, found) in entries.iter().rev().filter(|_| has_any) {
+        for (path, metadata) in entries.iter().rev().filter(|_| has_any) {
             let path = local_path(path);
-            if found.is_dir() {
+            if metadata.is_dir() {
                 // Fails harmlessly if the directory contains other files.
                 fs::remove_dir(&path).ok();
             } else {
@@ -178,82 +181,83 @@ impl<'a> Outputs<'a> {
     fn remove_directory(
         &self,
         rule: u32,
-        top: &str,
+        root: &str,
         owned: &Owned,
         schedule: &Schedule,
     ) -> io::Result<Option<String>> {
         let mut is_in_use = false;
-        let mut is_of_other = |path: &str| {
+        let mut is_foreign = |path: &str| {
             let (other, is_source) = (self.other_maker(rule, path), self.is_source(path));
             is_in_use |= is_source || other.is_some_and(|other| !schedule.is_waiting(other));
             is_source || other.is_some()
         };
-        let entries = entries_below(top, |path| !is_of_other(path));
-        let directories = entries.iter().filter(|(_, found)| found.is_dir());
-        for path in directories.map(|(path, _)| path.as_str()).chain([top]) {
+        let entries = entries_below(root, |path| !is_foreign(path));
+        let directories = entries.iter().filter(|(_, metadata)| metadata.is_dir());
+        for path in directories.map(|(path, _)| path.as_str()).chain([root]) {
             if owned.has(path) {
                 make_writable(&local_path(path));
             }
         }
         let (command, mut other) = (self.makeflow.rules[rule as usize].command(), None);
-        for (path, found) in entries.into_iter().rev() {
-            if owned.has(&path) && found.is_dir() {
+        for (path, metadata) in entries.into_iter().rev() {
+            if owned.has(&path) && metadata.is_dir() {
                 // Fails harmlessly if the directory contains other files.
                 fs::remove_dir(local_path(&path)).ok();
             } else if owned.has(&path) {
                 fs::remove_file(local_path(&path))?;
-            } else if !found.is_dir() {
+            } else if !metadata.is_dir() {
                 is_in_use |= command.contains(&path);
                 other = Some(path);
             }
         }
-        let path = local_path(top);
+        let path = local_path(root);
         move_back(&aside(&path), &path);
-        let is_own = owned.has(top) && !path.is_symlink();
-        if is_own && fs::remove_dir(&path).is_err() && !is_in_use && !aside(&path).exists() {
+        let is_owned = owned.has(root) && !path.is_symlink();
+        if is_owned && fs::remove_dir(&path).is_err() && !is_in_use && !aside(&path).exists() {
             fs::rename(&path, aside(&path))?;
         }
-        Ok(other.filter(|_| is_own))
+        Ok(other.filter(|_| is_owned))
     }
 
     /// Records that a rule is starting, and returns the lines to log.
     ///
-    /// `own_directory` returns the ancestor directory of an output that the rule creates itself.
-    /// With `is_again`, the lines cover all outputs. Otherwise they cover only the outputs that
-    /// `# BEGIN` does not describe.
+    /// `rule_created_parent` returns the ancestor of an output that the rule creates itself, if
+    /// any. If the rule `is_recreating` garbage-collected files, a line is returned for every
+    /// output. Otherwise, outputs in the default state are omitted, because the log's `# BEGIN`
+    /// line implies that state.
     pub fn begin(
         &mut self,
         rule: u32,
-        is_again: bool,
-        own_directory: impl Fn(&'a str) -> Option<&'a str>,
+        is_recreating: bool,
+        rule_created_parent: impl Fn(&'a str) -> Option<&'a str>,
     ) -> String {
-        let (mut lines, mut tops) = (String::new(), BTreeSet::new());
+        let (mut lines, mut roots) = (String::new(), BTreeSet::new());
         for name in self.names(rule) {
             let mut owned = Owned::default();
             match fs::symlink_metadata(local_path(name)) {
-                Ok(found) if found.is_file() => {
-                    owned.names.insert(state_of(&found).hashes(name)[0]);
+                Ok(metadata) if metadata.is_file() => {
+                    owned.names.insert(state_of(&metadata).hashes(name)[0]);
                 }
                 Ok(_) if contains_current_dir(name) => owned.is_listed = true,
-                Ok(found) => {
+                Ok(metadata) => {
                     let paths = self
                         .entries(rule, name)
                         .into_iter()
                         .map(|(path, _)| name_hash(&path));
-                    let was_own = self
+                    let was_owned = self
                         .owned
                         .get(&name_hash(name))
-                        .is_some_and(|previous| previous.has(name) && found.is_dir());
-                    owned.names = paths.chain((!was_own).then(|| name_hash(name))).collect();
+                        .is_some_and(|previous| previous.has(name) && metadata.is_dir());
+                    owned.names = paths.chain((!was_owned).then(|| name_hash(name))).collect();
                 }
                 Err(_) => {
-                    let top = own_directory(name).filter(|top| tops.insert(*top));
-                    owned.levels = top.map_or(0, |top| name[top.len()..].matches('/').count());
+                    let root = rule_created_parent(name).filter(|root| roots.insert(*root));
+                    owned.levels = root.map_or(0, |root| name[root.len()..].matches('/').count());
                 }
             }
-            let is_usual = owned == Owned::default() && !is_again;
+            let is_default = owned == Owned::default() && !is_recreating;
             let line = self.note(name, owned);
-            lines += if is_usual { "" } else { &line };
+            lines += if is_default { "" } else { &line };
         }
         lines
     }
@@ -270,38 +274,41 @@ impl<'a> Outputs<'a> {
             else {
                 continue;
             };
-            let top = top_of(name, owned);
-            let path = local_path(top);
-            let made = match fs::symlink_metadata(&path) {
-                Ok(found) if owned.levels == 0 && is_own_file(top, &found, owned) => Owned::file(),
-                Ok(found) if found.is_file() => Owned::only(owned.levels, BTreeSet::new()),
+            let root = top_of(name, owned);
+            let path = local_path(root);
+            let created = match fs::symlink_metadata(&path) {
+                Ok(metadata) if owned.levels == 0 && is_own_file(root, &metadata, owned) => Owned::file(),
+                Ok(metadata) if metadata.is_file() => Owned::only(owned.levels, BTreeSet::new()),
                 Ok(_) => {
-                    let entries = self.entries(rule, top).into_iter().map(|(path, _)| path);
+                    let entries = self.entries(rule, root).into_iter().map(|(path, _)| path);
                     let paths = entries
-                        .chain([top.to_owned()])
+                        .chain([root.to_owned()])
                         .filter(|entry| owned.has(entry));
                     Owned::only(owned.levels, paths.map(|entry| name_hash(&entry)).collect())
                 }
-                // On a shared file system, the output may become visible later.
+                // Leave the ownership unchanged, because on a shared file system the output may
+                // become visible later.
                 Err(_) if has_succeeded => continue,
-                // Files that were moved aside are restored in a directory that belongs to the rule.
+                // Restoring the files that were moved aside will recreate the directory, so record
+                // that the rule owns it.
                 Err(_) => {
-                    let names = aside(&path).exists().then(|| name_hash(top));
+                    let names = aside(&path).exists().then(|| name_hash(root));
                     Owned::only(owned.levels, BTreeSet::from_iter(names))
                 }
             };
-            lines += &self.note(name, made);
+            lines += &self.note(name, created);
         }
         lines
     }
 
-    /// Returns the lines for the log that say what a rule has made.
+    /// Returns the log lines that record which files a rule owns.
     pub fn lines(&self, rule: u32) -> String {
         let line = |name| Some(self.owned.get(&name_hash(name))?.line(name));
         self.names(rule).filter_map(line).collect()
     }
 
-    /// Moves back what was set aside for a rule. The log must have the lines of [`Outputs::end`].
+    /// Restores the files that were moved aside for a rule. Write the lines from [`Outputs::end`]
+    /// to the log first.
     pub fn restore(&self, rule: u32) {
         for name in self.names(rule) {
             if let Some(owned) = self
@@ -315,23 +322,24 @@ impl<'a> Outputs<'a> {
         }
     }
 
-    /// Whether everything at an output's path, now or later, comes from this run of its rule.
+    /// Returns whether the current run of `rule` is the only possible source of files at or under
+    /// the output `name`.
     pub fn is_all_own(&self, rule: u32, name: &str) -> bool {
         let mut below = self
             .makers()
             .range(name..)
             .take_while(|(other, _)| other.starts_with(name));
-        let is_own = |owned: &Owned| match fs::symlink_metadata(local_path(name)) {
-            Ok(found) if found.is_file() => !is_untouched(name, &found, owned),
+        let is_owned = |owned: &Owned| match fs::symlink_metadata(local_path(name)) {
+            Ok(metadata) if metadata.is_file() => !is_untouched(name, &metadata, owned),
             Ok(_) | Err(_) => owned.names.is_empty(),
         };
         self.owned
             .get(&name_hash(name))
-            .is_some_and(|owned| !owned.is_listed && is_own(owned))
-            && below.all(|(other, maker)| *maker == rule || !other[name.len()..].starts_with('/'))
+            .is_some_and(|owned| !owned.is_listed && is_owned(owned))
+            && below.all(|(other, producer)| *producer == rule || !other[name.len()..].starts_with('/'))
     }
 
-    /// Whether a file is, or has below it, something that no rule is known to have made.
+    /// Returns whether `name` is, or contains, a file that no rule is known to own.
     pub fn has_other_files(&self, name: &str) -> bool {
         let name = plain_name(name);
         let mut outputs = directories_above(name).chain([name]).rev();
@@ -343,7 +351,8 @@ impl<'a> Outputs<'a> {
         output != Some(name) && !owned.has(name) || entries.iter().any(|(path, _)| !owned.has(path))
     }
 
-    /// Returns the directory above an output that its rule made the last time.
+    /// Returns the ancestor directory of an output that its rule created in its previous run, if
+    /// any.
     pub fn made_directory<'n>(&self, name: &'n str) -> Option<&'n str> {
         self.owned
             .get(&name_hash(name))
@@ -357,12 +366,12 @@ impl<'a> Outputs<'a> {
         line
     }
 
-    /// Returns what is below a directory, except the outputs of other rules.
+    /// Lists a directory recursively, skipping the outputs of other rules.
     fn entries(&self, rule: u32, directory: &str) -> Vec<(String, Metadata)> {
         entries_below(directory, |path| self.other_maker(rule, path).is_none())
     }
 
-    /// Whether `path` is an input that no rule produces.
+    /// Returns whether `path` is an input that no rule produces.
     fn is_source(&self, path: &str) -> bool {
         let file = self.makeflow.files.find(path);
         file.is_some_and(|file| self.graph.maker_of(self.makeflow, file).is_none())
@@ -372,7 +381,7 @@ impl<'a> Outputs<'a> {
         self.makers()
             .get(path)
             .copied()
-            .filter(|maker| *maker != rule)
+            .filter(|producer| *producer != rule)
     }
 
     fn makers(&self) -> &BTreeMap<&'a str, u32> {
@@ -385,35 +394,36 @@ impl<'a> Outputs<'a> {
     }
 }
 
-/// Whether an output is a file or symbolic link that its rule created.
-fn is_own_file(name: &str, found: &Metadata, owned: &Owned) -> bool {
-    let is_open = !owned.is_listed && owned.has(name) && !is_untouched(name, found, owned);
-    (found.is_file() || found.is_symlink()) && (owned.is_file || is_open)
+/// Returns whether an output is a file or symbolic link that its rule created.
+fn is_own_file(name: &str, metadata: &Metadata, owned: &Owned) -> bool {
+    let is_newly_written = !owned.is_listed && owned.has(name) && !is_untouched(name, metadata, owned);
+    (metadata.is_file() || metadata.is_symlink()) && (owned.is_file || is_newly_written)
 }
 
-/// Whether a file was there before its rule began, and has not changed.
-fn is_untouched(name: &str, found: &Metadata, owned: &Owned) -> bool {
-    owned.names.contains(&state_of(found).hashes(name)[0])
+/// Returns whether a file existed before its rule started and is unchanged.
+fn is_untouched(name: &str, metadata: &Metadata, owned: &Owned) -> bool {
+    owned.names.contains(&state_of(metadata).hashes(name)[0])
 }
 
-/// Returns the output, or the directory above it that its rule makes.
+/// Returns the topmost path that the rule creates for an output: the output itself or one of its
+/// ancestors.
 fn top_of<'n>(name: &'n str, owned: &Owned) -> &'n str {
     let above = owned
         .levels
         .checked_sub(1)
-        .and_then(|more| directories_above(name).nth_back(more));
+        .and_then(|extra_levels| directories_above(name).nth_back(extra_levels));
     above.unwrap_or(name)
 }
 
-/// Whether a directory is the current one, or above it.
+/// Returns whether `name` is the current directory or one of its ancestors.
 fn contains_current_dir(name: &str) -> bool {
     let both = fs::canonicalize(local_path(name))
         .ok()
         .zip(std::env::current_dir().ok());
-    both.is_some_and(|(directory, here)| here.starts_with(directory))
+    both.is_some_and(|(directory, current_dir)| current_dir.starts_with(directory))
 }
 
-/// Returns where the other files of a directory are while its rule runs.
+/// Returns the path to which a directory's unrelated files are moved while its rule runs.
 fn aside(directory: &Path) -> PathBuf {
     let mut name = directory.as_os_str().to_owned();
     name.push(".makeflow-kept");
@@ -422,7 +432,7 @@ fn aside(directory: &Path) -> PathBuf {
 
 /// Restores files that were moved aside, skipping any whose name is now taken.
 fn move_back(from: &Path, to: &Path) {
-    let is_directory = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
+    let is_directory = |path: &Path| fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_dir());
     if fs::symlink_metadata(to).is_err() {
         fs::rename(from, to).ok();
     } else if is_directory(from) && is_directory(to) {

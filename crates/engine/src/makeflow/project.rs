@@ -1,4 +1,4 @@
-//! Submits rules to a project's running master.
+//! Submits Makeflow rules to a project, whose master runs separately from this command.
 //!
 //! A rule is submitted as soon as the rules that produce its inputs have been submitted. The master
 //! then has the whole graph and continues even if this command exits. The log maps rules to tasks,
@@ -15,7 +15,7 @@ use super::engine::Engine;
 use crate::jobs::{JobSource, Skipped};
 
 impl Engine<'_> {
-    /// Whether rules run at a running master.
+    /// Returns whether rules are submitted to a project.
     pub fn has_project(&self) -> bool {
         self.options.place.project().is_some()
     }
@@ -28,23 +28,23 @@ impl Engine<'_> {
         planned
     }
 
-    /// Submits the rules of [`Engine::plan_ahead`].
+    /// Submits the rules that [`Engine::plan_ahead`] returned.
     pub fn submit_planned(&mut self, planned: Vec<u32>) -> Result<(), CommandError> {
         planned.into_iter().try_for_each(|rule| self.start(rule))?;
         self.note_tasks()
     }
 
-    /// Starts a ready rule. With a project, also submits the successors that can wait at the
-    /// master.
+    /// Starts a ready rule. With a project, also submits the dependent rules whose inputs will all
+    /// be available at the master.
     pub fn start_with_followers(&mut self, number: u32) -> Result<(), CommandError> {
         let mut planned = vec![number];
         let may_add = self.has_project() && self.options.place.max_remote.is_none();
         let mut next = usize::from(!(may_add && self.plan_at_project(number)));
         while let Some(&rule) = planned.get(next) {
-            for &follower in &self.graph.followers[rule as usize] {
-                let inputs = &self.makeflow.rules[follower as usize].inputs;
-                if inputs.len() <= FOLLOWER_INPUTS_MAX && self.plan_at_project(follower) {
-                    planned.push(follower);
+            for &successor in &self.graph.followers[rule as usize] {
+                let inputs = &self.makeflow.rules[successor as usize].inputs;
+                if inputs.len() <= FOLLOWER_INPUTS_MAX && self.plan_at_project(successor) {
+                    planned.push(successor);
                 }
             }
             next += 1;
@@ -58,13 +58,14 @@ impl Engine<'_> {
         let rule = &self.makeflow.rules[number as usize];
         let is_nested = matches!(rule.action, Action::Workflow { .. });
         let mut inputs = rule.inputs.iter();
-        // A rule with more predecessors gets their files from here, in archives.
-        let may_follow = inputs.len() <= PREDECESSORS_MAX;
+        // A rule with too many inputs waits until they have been downloaded, and then uploads them
+        // in archives.
+        let can_submit_early = inputs.len() <= PREDECESSORS_MAX;
         let is_new = self.schedule.is_waiting(number)
             && !self.is_at_project[number as usize]
             && !rule.is_local
             && !is_nested
-            && inputs.all(|input| self.is_here(input) || may_follow && self.is_coming(input));
+            && inputs.all(|input| self.is_here(input) || can_submit_early && self.is_coming(input));
         self.is_at_project[number as usize] |= is_new;
         is_new
     }
@@ -75,9 +76,9 @@ impl Engine<'_> {
         let Some(manager) = self.manager.as_ref().filter(|_| !self.task_keys.is_empty()) else {
             return Ok(());
         };
-        manager.follow_ids(|new| {
+        manager.follow_ids(|new_ids| {
             let mut lines = String::new();
-            for (job, task) in new {
+            for (job, task) in new_ids {
                 let Some((number, key)) = u32::try_from(job)
                     .ok()
                     .and_then(|rule| self.task_keys.remove_entry(&rule))
@@ -90,55 +91,59 @@ impl Engine<'_> {
             }
             Ok(self.log.write(&lines)?)
         })?;
-        // The master rejected the remaining rules.
+        // Any rule that still has no task ID was rejected by the master, so drop its key.
         self.task_keys.clear();
         Ok(())
     }
 
-    /// The rule that makes a file and is not complete.
+    /// Returns the rule that produces `input`, unless that rule is complete.
     fn unfinished_producer(&self, input: &RuleFile) -> Option<u32> {
-        let maker = self.graph.maker_of(self.makeflow, input.file);
-        maker.filter(|maker| !self.schedule.is_complete(*maker))
+        let producer = self.graph.maker_of(self.makeflow, input.file);
+        producer.filter(|producer| !self.schedule.is_complete(*producer))
     }
 
     fn is_here(&self, input: &RuleFile) -> bool {
         self.unfinished_producer(input).is_none()
     }
 
-    /// Whether a task at the project makes a file under the name that another one needs.
+    /// Returns whether a task at the master will produce `input` under the sandbox name that its
+    /// consumer expects.
     fn is_coming(&self, input: &RuleFile) -> bool {
         let is_transferred = self.shared.is_none()
             && (input.name_there.is_some() || !self.makeflow.name(input).starts_with('/'));
-        let maker = self
+        let producer = self
             .unfinished_producer(input)
-            .filter(|maker| is_transferred && self.is_at_project[*maker as usize]);
-        let outputs = maker.map(|maker| &self.makeflow.rules[maker as usize].outputs);
+            .filter(|producer| is_transferred && self.is_at_project[*producer as usize]);
+        let outputs = producer.map(|producer| &self.makeflow.rules[producer as usize].outputs);
         let mut outputs = outputs.into_iter().flatten();
         outputs.any(|output| output.file == input.file && output.name_there == input.name_there)
     }
 
-    /// Where a job at the project gets a file.
+    /// Returns the job at the master that will produce `input`, if any.
     pub fn source_at_project(&self, input: &RuleFile) -> Option<JobSource> {
-        let maker = self
+        let producer = self
             .unfinished_producer(input)
             .filter(|_| self.is_coming(input))?;
-        Some(JobSource::Made(u64::from(maker)))
+        Some(JobSource::Made(u64::from(producer)))
     }
 
-    /// Notes that a rule has not run.
+    /// Handles a rule whose job ended without a result, by either retrying the rule or holding it
+    /// back.
     pub fn skip(&mut self, number: u32, skipped: Skipped) {
         self.is_at_project[number as usize] = false;
-        let mut needed = self.graph.needed[number as usize].iter();
-        // Outputs that an earlier run received are missing or modified, so the rule must run again.
+        let mut predecessors = self.graph.needed[number as usize].iter();
+        // `Delivered` means that an earlier run received the outputs. They have since been deleted
+        // or modified, so the rule must run again.
         let is_ready =
-            skipped == Skipped::Delivered && needed.all(|rule| self.schedule.is_complete(*rule));
+            skipped == Skipped::Delivered && predecessors.all(|rule| self.schedule.is_complete(*rule));
         let mut inputs = self.makeflow.rules[number as usize].inputs.iter();
         let is_missing = |input: &RuleFile| {
             local_path(self.makeflow.name(input))
                 .symlink_metadata()
                 .is_err()
         };
-        // An input may have stayed at its site. The next pass makes it again.
+        // An input that was kept at a site does not exist locally. Request another pass over the
+        // workflow, which recreates it.
         let lacks_input = is_ready && self.site_files.is_supported && inputs.any(is_missing);
         self.site_files.needs_pass |= lacks_input;
         if is_ready && !lacks_input {

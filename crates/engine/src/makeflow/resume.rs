@@ -1,4 +1,4 @@
-//! Restores the progress of earlier runs.
+//! Reads a workflow's log to find out which rules earlier runs have completed.
 
 use std::path::Path;
 
@@ -44,7 +44,8 @@ pub fn open_log<'a>(
     Ok((log, outputs, statuses))
 }
 
-/// Returns log lines that restate, in the current format, what Makeflow or an earlier release did.
+/// Converts log entries written by Makeflow or an earlier release to the current format. Returns
+/// the lines to append.
 fn inherit(
     makeflow: &Makeflow,
     graph: &Graph,
@@ -54,7 +55,7 @@ fn inherit(
     files: &mut HostFiles<'_>,
 ) -> String {
     let (mut lines, inherited) = (String::new(), &logged.inherited);
-    let outdated = statuses
+    let outdated_count = statuses
         .iter()
         .filter(|status| **status == RuleStatus::Outdated)
         .count();
@@ -62,7 +63,7 @@ fn inherit(
         let rule = &makeflow.rules[number as usize];
         let success =
             last_success(makeflow, logged, number).filter(|success| success.stamp.is_none());
-        let is_known = outputs
+        let has_recorded_outputs = outputs
             .names(number)
             .any(|name| outputs.owned.contains_key(&name_hash(name)));
         let has_run = if inherited.files.is_empty() {
@@ -72,7 +73,7 @@ fn inherit(
                 .names(number)
                 .any(|name| inherited.files.contains_key(&name_hash(name)))
         };
-        if !is_known && (has_run || success.is_some()) {
+        if !has_recorded_outputs && (has_run || success.is_some()) {
             let has_ended =
                 !logged.running.contains_key(&number) && inherited.rules.contains(&number);
             let last_us = if has_ended {
@@ -93,7 +94,7 @@ fn inherit(
                 directories: stamp_of_directories(makeflow, graph, rule, files),
                 read_us: now_us(),
             };
-            let counts = [outdated, 0, statuses.len() - outdated, 0, 0];
+            let counts = [outdated_count, 0, statuses.len() - outdated_count, 0, 0];
             lines += &log::line(now_us(), number, RuleState::Complete, 0, counts);
             lines += &stamp.lines(number, fingerprint(makeflow, rule));
         }

@@ -1,4 +1,5 @@
-//! Runs rules on workers directly in the user's directory, provided that the workers can access it.
+//! Lets workers run Makeflow rules in place, which means directly in the user's directory on a
+//! shared file system instead of in a sandbox.
 
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::CommandError;
@@ -8,7 +9,7 @@ use super::MakeflowOptions;
 use super::engine::Engine;
 use crate::{Reporter, Workers};
 
-/// The user's directory, marked so that workers can recognise it.
+/// The user's directory, with a marker by which workers check that they see the same directory.
 #[derive(Debug)]
 pub struct SharedDirectory {
     pub place: InPlace,
@@ -18,19 +19,19 @@ pub struct SharedDirectory {
 }
 
 impl SharedDirectory {
-    /// Marks the directory if rules are to run in it.
+    /// Creates the marker if the options call for in-place execution. Otherwise returns `None`.
     pub fn open(
         options: &MakeflowOptions,
         has_workers: bool,
         reporter: &dyn Reporter,
     ) -> Option<SharedDirectory> {
-        let is_usual =
+        let has_shared_file_system =
             matches!(&options.place.workers, Workers::Batch { system, .. } if system != "condor");
         if !has_workers || options.sandbox {
             return None;
         }
-        if !(options.in_place || is_usual && options.has_original_name) {
-            if is_usual {
+        if !(options.in_place || has_shared_file_system && options.has_original_name) {
+            if has_shared_file_system {
                 reporter.message(
                     "rules run in sandboxes with the files that they name; --in-place \
                      runs them in this directory",
@@ -42,12 +43,12 @@ impl SharedDirectory {
             .place
             .project()
             .map_or(MarkerLifetime::Command, |_| MarkerLifetime::Queue);
-        let marked = DirectoryMarker::create(lifetime).inspect_err(|error| {
+        let marker_result = DirectoryMarker::create(lifetime).inspect_err(|error| {
             reporter.message(&format!(
                 "warning: workers cannot recognise this directory ({error}), so {SANDBOXES}"
             ));
         });
-        marked.ok().map(|(_marker, place)| SharedDirectory {
+        marker_result.ok().map(|(_marker, place)| SharedDirectory {
             place,
             is_unseen: false,
             _marker,
@@ -56,8 +57,11 @@ impl SharedDirectory {
 }
 
 impl Engine<'_> {
-    /// Fails if a batch factory has exited. Cancels waiting in-place rules if a worker cannot see
-    /// the directory, except at a separate master, whose other workers may see it.
+    /// Checks the workers, and fails if batch jobs can no longer be submitted.
+    ///
+    /// If a worker cannot see the directory, waiting in-place rules are cancelled so that they run
+    /// in sandboxes instead. This is not done for a separate master, because its other workers may
+    /// see the directory.
     pub fn look_after_workers(&mut self) -> Result<(), CommandError> {
         let has_project = self.has_project();
         let Some(manager) = &mut self.manager else {

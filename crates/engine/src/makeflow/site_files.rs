@@ -1,8 +1,10 @@
-//! Intermediate files that stay at the sites of a project, because `--gc` would remove them.
+//! Keeps a workflow's intermediate files at the sites where they were produced. Downloading these
+//! site files would be wasted when garbage collection (`--gc`) would delete them anyway.
 //!
-//! The log records these files as removed. The master keeps the producing rule's result until all
-//! readers have succeeded, so that a later run can adopt it. If a file is recomputed with different
-//! contents, its rule and all dependent rules run again in another pass.
+//! The log records site files as removed. The master keeps the producing rule's result until all
+//! consumers have succeeded, so that a later run can reuse it. The master recomputes a lost file.
+//! If the contents then differ, its rule and all dependent rules run again in another pass over the
+//! workflow.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,16 +26,16 @@ use super::engine::Engine;
 use super::file_log::FileLog;
 use crate::jobs::JobEnd;
 
-/// The files of a run that stay at sites.
+/// The state of a run's site files.
 #[derive(Debug, Default)]
 pub struct SiteFiles {
-    /// Whether there is a project whose master can keep such files.
+    /// Whether the rules are submitted to a master that supports site files.
     pub is_supported: bool,
-    /// The task of each rule at the project, until it has succeeded.
+    /// The task of each submitted rule that has not succeeded yet.
     pub identities: BTreeMap<u32, TaskIdentity>,
-    /// The tasks that left files at a site, by rule fingerprint.
+    /// The tasks that left files at a site, by rule fingerprint (a hash of the rule's definition).
     pub tasks: BTreeMap<u64, RuleAtSite>,
-    /// Rules whose outputs are too many to stay at a site.
+    /// Rules that have too many output files to keep them at a site.
     pub too_many: BTreeSet<u32>,
     /// Rules that were rerun because their files were permanently lost. A rule is rerun only once.
     pub lost: BTreeSet<u32>,
@@ -42,18 +44,19 @@ pub struct SiteFiles {
     /// Whether a rule in `varying` changed a second time. Those rules then share consumers, and
     /// would keep invalidating each other unless they run in the same pass.
     has_varied_again: bool,
-    /// Rules whose tasks an earlier run has submitted.
+    /// Rules whose tasks were submitted by an earlier run and are reused.
     pub adopted: BTreeSet<u32>,
-    /// The results that the master keeps, each with the number of readers that are not complete.
+    /// The results that are not yet acknowledged to the master, each with its number of unfinished
+    /// consumers.
     held: BTreeMap<u32, (TaskId, usize)>,
     /// Rules whose results are invalid, each with the reason.
     changed: BTreeMap<u32, &'static str>,
-    /// Whether rules are left for another pass.
+    /// Whether another pass is needed.
     pub needs_pass: bool,
 }
 
 impl SiteFiles {
-    /// Returns what the next pass has to know.
+    /// Returns the state that carries over to the next pass.
     pub fn for_next_pass(self) -> SiteFiles {
         SiteFiles {
             too_many: self.too_many,
@@ -68,38 +71,39 @@ impl Engine<'_> {
     /// Returns the outputs that need no download, because they would be garbage-collected and all
     /// their consumers get them from the rule's task.
     pub fn staying_outputs(&self, number: u32) -> Vec<&RuleFile> {
-        let is_served =
+        let is_done_or_submitted =
             |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
         let may_stay = self.site_files.is_supported
             && !self.has_side_effects(number)
             && self.options.collection != Collection::None
             && self.shared.is_none()
             && !self.site_files.too_many.contains(&number)
-            && self.graph.followers[number as usize].iter().all(is_served);
+            && self.graph.followers[number as usize].iter().all(is_done_or_submitted);
         let outputs = self.makeflow.rules[number as usize].outputs.iter();
-        // An existing local file would be mistaken for the new output.
+        // Download an output that already exists locally, because the old file would be mistaken
+        // for the new output.
         let is_absent = |output: &RuleFile| {
             local_path(self.makeflow.name(output))
                 .symlink_metadata()
                 .is_err()
         };
-        let staying = outputs.filter(|output| {
+        let site_outputs = outputs.filter(|output| {
             may_stay && self.schedule.is_collected(output.file) && is_absent(output)
         });
-        staying.collect()
+        site_outputs.collect()
     }
 
     /// Records the files that a successful rule left at its site. Returns lines for the log.
     pub fn note_site_files(&mut self, number: u32, end: &JobEnd) -> String {
         let rule = &self.makeflow.rules[number as usize];
         let key = fingerprint(self.makeflow, rule);
-        let earlier = self.site_files.tasks.remove(&key);
+        let previous = self.site_files.tasks.remove(&key);
         let has_read = |rule: &u32| {
             self.statuses[*rule as usize] == RuleStatus::UpToDate
                 || self.site_files.adopted.contains(rule)
         };
         let is_changed = self.statuses[number as usize] == RuleStatus::Collected
-            && earlier.is_some_and(|earlier| earlier.task.key != end.site_checksum)
+            && previous.is_some_and(|previous| previous.task.key != end.site_checksum)
             && self.graph.followers[number as usize].iter().any(has_read);
         if is_changed {
             self.site_files.has_varied_again |= !self.site_files.varying.insert(number);
@@ -122,8 +126,9 @@ impl Engine<'_> {
         lines
     }
 
-    /// Lets the master forget the result of a rule that has ended, unless readers need its files.
-    /// A success also releases the results that only this rule still needed.
+    /// Acknowledges a finished rule's result, so that the master may discard it, unless consumers
+    /// still need its files. If the rule succeeded, also acknowledges the results for which it was
+    /// the last consumer.
     pub fn accept_result(&mut self, number: u32, task: Option<TaskId>) {
         let Some(manager) = &self.manager else {
             return;
@@ -132,34 +137,34 @@ impl Engine<'_> {
         if !self.schedule.is_complete(number) {
             return manager.accept(task);
         }
-        for maker in &self.graph.needed[number as usize] {
-            if let Some((task, readers)) = held.get_mut(maker) {
-                *readers -= 1;
-                if *readers == 0 {
+        for producer in &self.graph.needed[number as usize] {
+            if let Some((task, consumer_count)) = held.get_mut(producer) {
+                *consumer_count -= 1;
+                if *consumer_count == 0 {
                     manager.accept(Some(*task));
-                    held.remove(maker);
+                    held.remove(producer);
                 }
             }
         }
         let key = fingerprint(self.makeflow, &self.makeflow.rules[number as usize]);
         let followers = self.graph.followers[number as usize].iter();
-        let readers = followers
+        let consumer_count = followers
             .filter(|follower| !self.schedule.is_complete(**follower))
             .count();
         let is_held =
-            readers > 0 && held.len() < HELD_MAX && self.site_files.tasks.contains_key(&key);
+            consumer_count > 0 && held.len() < HELD_MAX && self.site_files.tasks.contains_key(&key);
         match task.filter(|_| is_held) {
-            Some(task) => drop(held.insert(number, (task, readers))),
+            Some(task) => drop(held.insert(number, (task, consumer_count))),
             None => manager.accept(task),
         }
     }
 
-    /// Invalidates the rules whose site files a job could not get and the master could not
-    /// recompute. Returns whether the job is left for another pass.
+    /// Invalidates the rules whose site files a failed job needed but the master could not
+    /// recompute. Returns whether the job should run again in the next pass.
     pub fn void_lost_rules(&mut self, number: u32, end: &JobEnd) -> Result<bool, FileError> {
-        let own = end.lacks_output.then_some(&number);
-        let makers = self.graph.needed[number as usize].iter();
-        let suspects = makers.filter(|_| end.lacks_input).chain(own);
+        let this_rule = end.lacks_output.then_some(&number);
+        let producers = self.graph.needed[number as usize].iter();
+        let suspects = producers.filter(|_| end.lacks_input).chain(this_rule);
         let files = &mut self.site_files;
         let mut has_lost = false;
         for &rule in suspects {
@@ -177,12 +182,12 @@ impl Engine<'_> {
     /// Returns whether another pass is needed.
     pub fn void_changed_rules(&mut self) -> Result<bool, CommandError> {
         let recomputed = self.recomputed_rules()?;
-        for (number, how) in &recomputed {
+        for (number, change) in &recomputed {
             let mut outputs = self.makeflow.rules[*number as usize].outputs.iter();
-            let has_kept = outputs.any(|output| !self.schedule.is_collected(output.file));
-            // A lost chain is made again as a whole.
-            let is_reader_new = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
-            if has_kept || *how == ChangedOutputs::Read && !is_reader_new {
+            let has_downloaded_output = outputs.any(|output| !self.schedule.is_collected(output.file));
+            // If the only consumer was recomputed too, it has already used the new contents.
+            let is_consumer_recomputed = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
+            if has_downloaded_output || *change == ChangedOutputs::Read && !is_consumer_recomputed {
                 self.site_files.changed.insert(*number, OTHER_BYTES);
             }
         }
@@ -197,7 +202,8 @@ impl Engine<'_> {
         Ok(self.site_files.needs_pass)
     }
 
-    /// Logs that the results of the changed rules, and of their readers, are void.
+    /// Logs the rules in `changed` as invalid, so that the next pass reruns them and their
+    /// consumers.
     pub fn invalidate_rules(&mut self) -> Result<(), FileError> {
         for (number, reason) in std::mem::take(&mut self.site_files.changed) {
             self.reporter.message(&format!(
@@ -207,9 +213,10 @@ impl Engine<'_> {
             let rule = &self.makeflow.rules[number as usize];
             let mut lines = begin_line(self.makeflow, rule) + &self.outputs.lines(number);
             let key = fingerprint(self.makeflow, rule);
-            if let Some(earlier) = self.site_files.tasks.remove(&key) {
-                // Logging the checksum as the task's key prevents its adoption.
-                lines += &earlier.task.line(key);
+            if let Some(previous) = self.site_files.tasks.remove(&key) {
+                // Log the task with its output checksum in place of its input hash. The two never
+                // match, so the task is not reused.
+                lines += &previous.task.line(key);
             }
             self.log.write(&lines)?;
             self.site_files.needs_pass = true;
@@ -221,12 +228,12 @@ impl Engine<'_> {
     fn recomputed_rules(&self) -> Result<BTreeMap<u32, ChangedOutputs>, CommandError> {
         let rules = (0..).zip(&self.makeflow.rules);
         let unchecked = rules.filter_map(|(number, rule)| {
-            let found = self
+            let site_task = self
                 .site_files
                 .tasks
                 .get(&fingerprint(self.makeflow, rule))?;
-            (!found.is_checked && self.schedule.is_complete(number))
-                .then_some((number, &found.task))
+            (!site_task.is_checked && self.schedule.is_complete(number))
+                .then_some((number, &site_task.task))
         });
         let has_any = self.site_files.tasks.values().any(|task| !task.is_checked);
         let Some(master) = self.options.place.master().filter(|_| has_any) else {
@@ -247,7 +254,7 @@ impl Engine<'_> {
             let changed =
                 changed.flat_map(|state| tasks_of(state.range).map(|task| (task, state.changed)));
             Ok(changed
-                .filter_map(|(task, how)| Some((*rules.get(&task)?, how)))
+                .filter_map(|(task, change)| Some((*rules.get(&task)?, change)))
                 .collect())
         })
     }

@@ -1,4 +1,5 @@
-//! Reads the file of a workflow.
+//! Reads a workflow file, written either in Makeflow's Make-like syntax or in JX (JSON with
+//! expressions).
 
 use std::env;
 use std::fs;
@@ -18,10 +19,10 @@ use serde_json::Value;
 use super::file_log::decimals_of;
 use super::{graph_of, invalid};
 
-/// The language of a workflow's file.
+/// Options that control how a workflow file is parsed.
 #[derive(Clone, Debug, Default)]
 pub struct Language {
-    /// Whether the file is JX or JSON, whatever its first character is.
+    /// Forces parsing as JX or JSON, instead of detecting the language.
     pub is_jx: bool,
     /// Files with variables for JX.
     pub jx_args: Vec<PathBuf>,
@@ -30,7 +31,7 @@ pub struct Language {
 }
 
 /// Reads a workflow, detecting the language from its first character unless `language` forces JX.
-/// The log determines the format of decimal numbers.
+/// `log` is consulted so that JX formats decimal numbers as it did in earlier runs.
 pub fn read_workflow(
     file: &Path,
     language: &Language,
@@ -40,7 +41,7 @@ pub fn read_workflow(
     // Accept a last line without a newline.
     let text = plain_text(&bytes) + "\n";
     let is_json = text.trim_start().starts_with('{');
-    // JX is a superset of JSON.
+    // JX is a superset of JSON, so one evaluator handles both.
     let makeflow = if language.is_jx || is_json {
         let decimals = decimals_of(log);
         let value = jx::evaluate(&text, &variables(language, decimals)?, &Files, decimals);
@@ -58,7 +59,8 @@ pub fn process_variable(name: &str) -> Option<String> {
     Some(os_text::encode(env::var_os(name)?.as_bytes()).into_owned())
 }
 
-/// Reads a file of a workflow, up to the limit. A pipe or device may have no end.
+/// Reads a file, and fails if it exceeds `limits::FILE_BYTES`. The limit is also enforced while
+/// reading, because a pipe or device may never end.
 pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = fs::File::open(path)?;
     let limit = limits::FILE_BYTES;
@@ -67,8 +69,8 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
         .map_err(io::Error::other)?;
     let mut bytes = Vec::new();
     let length = file.by_ref().take(limit.max).read_to_end(&mut bytes)?;
-    let more = file.take(1).read_to_end(&mut Vec::new())?;
-    limit.check(length + more).map_err(io::Error::other)?;
+    let excess = file.take(1).read_to_end(&mut Vec::new())?;
+    limit.check(length + excess).map_err(io::Error::other)?;
     Ok(bytes)
 }
 
@@ -76,7 +78,7 @@ fn read_text(path: &Path) -> io::Result<String> {
     Ok(plain_text(&read_file(path)?))
 }
 
-/// Returns the variables that the user gives.
+/// Returns the JX variables from `--jx-args` and `--jx-define`.
 fn variables(language: &Language, decimals: Decimals) -> Result<Variables, CommandError> {
     let mut variables = Variables::new();
     for file in &language.jx_args {
@@ -98,15 +100,15 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
         }
     }
     for definition in &language.jx_define {
-        let place = Path::new("--jx-define");
+        let option_name = Path::new("--jx-define");
         let (name, value) = definition
             .split_once('=')
-            .ok_or_else(|| invalid(place, &"expected NAME=VALUE"))?;
+            .ok_or_else(|| invalid(option_name, &"expected NAME=VALUE"))?;
         // A value that is not valid JX, such as an unquoted word, is a string.
         let value = match jx::evaluate(value, &variables, &Files, decimals) {
             Ok(value) => value,
             Err(error) if error.is_over_limit => {
-                return Err(invalid(place, &error).into());
+                return Err(invalid(option_name, &error).into());
             }
             Err(_) => value.into(),
         };
@@ -115,7 +117,7 @@ fn variables(language: &Language, decimals: Decimals) -> Result<Variables, Comma
     Ok(variables)
 }
 
-/// The files of this host.
+/// Gives JX expressions access to the local file system.
 struct Files;
 
 impl External for Files {

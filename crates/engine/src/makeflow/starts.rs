@@ -1,4 +1,5 @@
-//! Starts rules.
+//! Starts Makeflow rules: records the state of their inputs, prepares their output directories, and
+//! runs or submits their jobs.
 
 use std::fs;
 
@@ -17,7 +18,8 @@ use super::file_log::now_us;
 /// The state recorded when a rule starts.
 #[derive(Debug, Default)]
 pub struct RunningRule<'a> {
-    /// The stamp of the rule's inputs, taken at `read_us`.
+    /// Hashes of the state of the rule's inputs at the time `read_us`. A later run compares them to
+    /// detect changes.
     pub inputs: [u64; 2],
     pub directories: [u64; 2],
     pub read_us: u64,
@@ -35,19 +37,20 @@ impl<'a> Engine<'a> {
     pub fn start_ready(&mut self) -> Result<(), CommandError> {
         let remote_max = self.options.place.max_remote.unwrap_or(REMOTE_MAX);
         loop {
-            let (has_local, has_remote) = (self.local.has_room(), self.at_workers < remote_max);
+            let (has_local_slot, has_remote_slot) = (self.local.has_room(), self.at_workers < remote_max);
             let fits = |number: &u32| {
                 let rule = &self.makeflow.rules[*number as usize];
                 if self.is_local(*number) {
-                    has_local && self.load.has_room(&self.makeflow.resources(rule))
+                    has_local_slot && self.load.has_room(&self.makeflow.resources(rule))
                 } else {
-                    has_remote
+                    has_remote_slot
                         && self.manager.as_ref().is_some_and(|manager| {
                             manager.has_room_for(self.batch_options(rule).as_deref())
                         })
                 }
             };
-            // Looking further would take long if many wait for a slot.
+            // Limit the search, because scanning all ready rules would be slow when many are
+            // waiting for a slot.
             let Some(rule) = self.schedule.ready().take(LOOK_AHEAD).find(fits) else {
                 return Ok(());
             };
@@ -63,7 +66,7 @@ impl<'a> Engine<'a> {
         self.prepare_outputs(number, &mut running)?;
         let mut job = self.job(number, rule, &running)?;
         let command = self.guarded_command(number, &job.command, &running);
-        let own_command = std::mem::replace(&mut job.command, command);
+        let unwrapped_command = std::mem::replace(&mut job.command, command);
         let process = if is_local {
             self.load.add(&self.makeflow.resources(rule));
             u64::from(self.local.start(job).map_err(SystemError)?)
@@ -71,7 +74,7 @@ impl<'a> Engine<'a> {
             if let Some(manager) = &mut self.manager {
                 let inputs = manager.submit(&job)?;
                 if self.has_project() {
-                    job.command = own_command;
+                    job.command = unwrapped_command;
                     self.task_keys
                         .insert(number, self.task_key(rule, &job, &inputs));
                 }
@@ -87,7 +90,7 @@ impl<'a> Engine<'a> {
             .add(number, RuleState::Running, process, counts, "")?)
     }
 
-    /// Returns what a rule reads, and where it runs, if it starts now.
+    /// Records the current state of a rule's inputs, and where the rule will run.
     pub fn observe_start(&mut self, number: u32) -> RunningRule<'a> {
         let rule = &self.makeflow.rules[number as usize];
         RunningRule {
@@ -98,7 +101,8 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Returns where a rule runs.
+    /// Decides whether a rule runs in a sandbox or in the user's directory. Only `is_in_place` and
+    /// `has_sandbox` are set in the result.
     pub fn place_of(&self, number: u32) -> RunningRule<'a> {
         let (renames, is_local) = (
             self.makeflow.rules[number as usize].renames(),
@@ -118,18 +122,19 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Removes what a rule has made before, and makes the directories that it does not make itself.
+    /// Deletes a rule's previous outputs, and creates the parent directories that its command does
+    /// not create itself.
     fn prepare_outputs(
         &mut self,
         number: u32,
         running: &mut RunningRule<'a>,
     ) -> Result<(), FileError> {
         let rule = &self.makeflow.rules[number as usize];
-        if let Some(other) = self.outputs.remove(number, &self.schedule)? {
+        if let Some(unrelated) = self.outputs.remove(number, &self.schedule)? {
             self.reporter.message(&format!(
                 "warning: {} runs again; {} is not deleted first, because the rule did not create it",
                 self.describe(number),
-                escape_control(&other)
+                escape_control(&unrelated)
             ));
         }
         let (command, is_mkdir_retry) = (rule.command(), self.mkdir_retried.contains(&number));
@@ -137,53 +142,54 @@ impl<'a> Engine<'a> {
             running.has_sandbox && !directory.starts_with('/') || !local_path(directory).exists()
         };
         let names = Vec::from_iter(self.outputs.names(number));
-        let guess = |name: &'a str| {
+        let guess_rule_dir = |name: &'a str| {
             self.outputs
                 .made_directory(name)
                 .or_else(|| made_directory(&command, name))
                 .filter(is_missing)
         };
-        // Most rules have their outputs in directories that are there.
-        let in_missing = || {
+        // Consider only the outputs whose parent directory is missing. Most rules have none.
+        let outputs_without_parent = || {
             names.iter().copied().filter(|name| {
                 directories_above(name)
                     .next_back()
                     .is_some_and(|parent| is_missing(&parent))
             })
         };
-        let mut left = Vec::from_iter(in_missing().filter_map(guess));
+        let mut rule_dirs = Vec::from_iter(outputs_without_parent().filter_map(guess_rule_dir));
         if is_mkdir_retry {
             let outermost =
-                in_missing().filter_map(|name| directories_above(name).find(is_missing));
-            left = Vec::from_iter(outermost.filter(|_| left.is_empty()));
+                outputs_without_parent().filter_map(|name| directories_above(name).find(is_missing));
+            rule_dirs = Vec::from_iter(outermost.filter(|_| rule_dirs.is_empty()));
         }
-        left.dedup();
-        let own_directory = |name: &'a str| {
+        rule_dirs.dedup();
+        let find_rule_dir = |name: &'a str| {
             directories_above(name)
-                .find(|directory| !running.has_sandbox && left.contains(directory))
+                .find(|directory| !running.has_sandbox && rule_dirs.contains(directory))
         };
-        let mut made = Vec::new();
-        for name in in_missing() {
-            let own = own_directory(name);
+        let mut created = Vec::new();
+        for name in outputs_without_parent() {
+            let rule_dir = find_rule_dir(name);
             for directory in directories_above(name)
-                .take_while(|directory| Some(*directory) != own)
+                .take_while(|directory| Some(*directory) != rule_dir)
                 .filter(is_missing)
             {
                 let path = local_path(directory);
                 fs::create_dir_all(&path).map_err(|source| FileError::new(&path, source))?;
-                made.push(directory);
+                created.push(directory);
             }
         }
-        // Successors stay up to date if the rule only recreates garbage-collected files.
-        let is_again = self.statuses[number as usize] == RuleStatus::Collected;
-        let begin = if is_again {
+        // Omit the `# BEGIN` line if the rule only recreates garbage-collected files, so that its
+        // successors stay up to date.
+        let is_recreating = self.statuses[number as usize] == RuleStatus::Collected;
+        let begin = if is_recreating {
             String::new()
         } else {
             begin_line(self.makeflow, rule)
         };
         self.log
-            .write(&(begin + &self.outputs.begin(number, is_again, own_directory)))?;
-        (running.created_dirs, running.dirs_left_to_rule) = (made, left);
+            .write(&(begin + &self.outputs.begin(number, is_recreating, find_rule_dir)))?;
+        (running.created_dirs, running.dirs_left_to_rule) = (created, rule_dirs);
         Ok(())
     }
 }

@@ -1,4 +1,7 @@
-//! Aligns pairs of reads.
+//! The alignment step of `muster sand`, which turns candidate pairs of genome reads into overlaps.
+//!
+//! The pairs are split into blocks. Each block is aligned by the built-in aligner (the kernel) or
+//! by an external program.
 
 use std::collections::HashMap;
 use std::fs;
@@ -20,25 +23,27 @@ use crate::{Place, Reporter};
 /// The options of the alignment step.
 #[derive(Debug)]
 pub struct AlignOptions {
-    /// The pairs that the filter has found.
+    /// The file of candidate pairs from the filter step.
     pub pairs: PathBuf,
-    /// The packed reads.
+    /// The file of reads from `muster sand compress`.
     pub reads: PathBuf,
     /// The file for the overlaps.
     pub output: PathBuf,
     /// The number of pairs in a block.
     pub block_size: u32,
-    /// How the built-in kernel aligns.
+    /// Options for the built-in aligner.
     pub kernel: KernelOptions,
-    /// A program that aligns instead of the built-in kernel.
+    /// An external aligner to use instead of the built-in one.
     pub program: Option<PathBuf>,
-    /// The arguments of `program`, or `kernel` as arguments of `muster sand align-kernel`.
+    /// The aligner's command-line arguments. Without `program`, they repeat `kernel` for `muster
+    /// sand align-kernel`.
     pub arguments: String,
     /// Where blocks are computed.
     pub place: Place,
 }
 
-/// Aligns the pairs of one list, which is standard input by default. Returns the overlaps.
+/// Aligns one block of pairs, read from the file `list` or from standard input. Returns the
+/// overlaps.
 ///
 /// # Errors
 /// Fails if the list is invalid or cannot be read.
@@ -65,12 +70,12 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
     let mut by_name = HashMap::new();
     let mut input = open(reads)?;
     while let Some(read) = read_packed(&mut input).map_err(|error| reads_error(reads, error))? {
-        if let Some(same) = by_name.insert(read.name.clone(), read) {
-            let what = format!(
+        if let Some(duplicate) = by_name.insert(read.name.clone(), read) {
+            let message = format!(
                 "two reads are called {}; `muster sand compress` gives them different names",
-                same.name.escape_ascii()
+                duplicate.name.escape_ascii()
             );
-            return Err(FileError::new(reads, io::Error::other(what)).into());
+            return Err(FileError::new(reads, io::Error::other(message)).into());
         }
     }
     let mut source = Lists {
@@ -117,15 +122,15 @@ impl BlockSource for Lists<'_> {
         let Some(program) = self.options.program.clone() else {
             return Ok(Some(Block::Here(Box::new(move |_: &Calls| {
                 let mut output = Vec::new();
-                let done = kernel::run(&mut &list[..], &mut output, &options);
-                (output, done.err().map(|error| error.to_string()))
+                let result = kernel::run(&mut &list[..], &mut output, &options);
+                (output, result.err().map(|error| error.to_string()))
             }))));
         };
-        let words = shlex::split(&self.options.arguments).unwrap_or_default();
+        let program_args = shlex::split(&self.options.arguments).unwrap_or_default();
         Ok(Some(Block::Here(Box::new(
-            move |calls: &Calls| match call(&program, words, &list, calls) {
+            move |calls: &Calls| match call(&program, program_args, &list, calls) {
                 Ok(output) => (output, None),
-                Err(why) => (Vec::new(), Some(why)),
+                Err(reason) => (Vec::new(), Some(reason)),
             },
         ))))
     }
@@ -148,20 +153,20 @@ impl BlockSource for Lists<'_> {
     }
 }
 
-/// Runs a program that aligns the pairs of a list.
-fn call(program: &Path, words: Vec<String>, list: &[u8], calls: &Calls) -> Result<Vec<u8>, String> {
-    let failed = |error: io::Error| error.to_string();
-    let file = tempfile::NamedTempFile::new().map_err(failed)?;
-    fs::write(file.path(), list).map_err(failed)?;
-    let words = words.into_iter().map(Into::into);
+/// Writes a list of pairs to a temporary file, and runs an external aligner on it.
+fn call(program: &Path, program_args: Vec<String>, list: &[u8], calls: &Calls) -> Result<Vec<u8>, String> {
+    let to_message = |error: io::Error| error.to_string();
+    let file = tempfile::NamedTempFile::new().map_err(to_message)?;
+    fs::write(file.path(), list).map_err(to_message)?;
+    let program_args = program_args.into_iter().map(Into::into);
     let file = [file.path().as_os_str().to_owned()];
-    calls.call(program, words.chain(file), None)
+    calls.call(program, program_args.chain(file), None)
 }
 
 impl Lists<'_> {
     /// Returns the next list, which is empty if there are no more pairs.
     fn next_list(&mut self) -> Result<Vec<u8>, FileError> {
-        let (mut list, mut last, mut line) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut list, mut previous_name, mut line) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..self.options.block_size {
             if self.is_ended {
                 break;
@@ -169,14 +174,14 @@ impl Lists<'_> {
             line.clear();
             let read = self.pairs.read_until(b'\n', &mut line);
             read.map_err(|source| FileError::new(&self.options.pairs, source))?;
-            let wrong = |what: String| FileError::new(&self.options.pairs, io::Error::other(what));
+            let invalid_input = |message: String| FileError::new(&self.options.pairs, io::Error::other(message));
             let text = line.trim_ascii_end();
             if text == b"EOF" {
                 self.is_ended = true;
                 break;
             }
             if text.is_empty() {
-                return Err(wrong(
+                return Err(invalid_input(
                     "the last line is not EOF: the filter that writes this file has not finished"
                         .to_owned(),
                 ));
@@ -185,7 +190,7 @@ impl Lists<'_> {
             let mut read = || -> Result<&Read, FileError> {
                 let name = fields.next().unwrap_or_default();
                 let unknown = || {
-                    wrong(format!(
+                    invalid_input(format!(
                         "there is no read {}",
                         String::from_utf8_lossy(name)
                     ))
@@ -193,16 +198,16 @@ impl Lists<'_> {
                 self.reads.get(name).ok_or_else(unknown)
             };
             let (first, second) = (read()?, read()?);
-            let common = fields.next().unwrap_or_default();
-            if last != first.name {
-                if !last.is_empty() {
+            let match_info = fields.next().unwrap_or_default();
+            if previous_name != first.name {
+                if !previous_name.is_empty() {
                     list.extend(b">>\n");
                 }
                 // Writing to a `Vec` cannot fail.
                 write_packed(&mut list, first, Some(b"")).ok();
-                last.clone_from(&first.name);
+                previous_name.clone_from(&first.name);
             }
-            write_packed(&mut list, second, Some(common)).ok();
+            write_packed(&mut list, second, Some(match_info)).ok();
         }
         Ok(list)
     }

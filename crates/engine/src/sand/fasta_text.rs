@@ -8,19 +8,19 @@ use muster_proto::os_text;
 
 /// Returns a reader of the decoded text. All input is streamed, except UTF-16.
 pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
-    let (mut start, mut input) = peek(input)?;
-    if start.starts_with(b"\x1f\x8b") {
-        (start, input) = peek(Box::new(BufReader::new(MultiGzDecoder::new(input))))?;
+    let (mut prefix, mut input) = peek(input)?;
+    if prefix.starts_with(b"\x1f\x8b") {
+        (prefix, input) = peek(Box::new(BufReader::new(MultiGzDecoder::new(input))))?;
     }
-    if start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff") {
+    if prefix.starts_with(b"\xff\xfe") || prefix.starts_with(b"\xfe\xff") {
         let mut bytes = Vec::new();
         input.read_to_end(&mut bytes)?;
         return Ok(Box::new(Cursor::new(
             os_text::decode(&plain_text(&bytes)).into_owned(),
         )));
     }
-    if start == b"\xef\xbb\xbf" {
-        input.read_exact(&mut start)?;
+    if prefix == b"\xef\xbb\xbf" {
+        input.read_exact(&mut prefix)?;
     }
     Ok(Box::new(BufReader::with_capacity(
         1 << 16,
@@ -30,12 +30,13 @@ pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
 
 /// Returns the first three bytes, and a reader that still yields the whole input.
 fn peek(mut input: Box<dyn BufRead>) -> io::Result<(Vec<u8>, Box<dyn BufRead>)> {
-    let mut start = Vec::new();
-    input.by_ref().take(3).read_to_end(&mut start)?;
-    Ok((start.clone(), Box::new(Cursor::new(start).chain(input))))
+    let mut prefix = Vec::new();
+    input.by_ref().take(3).read_to_end(&mut prefix)?;
+    Ok((prefix.clone(), Box::new(Cursor::new(prefix).chain(input))))
 }
 
-/// Reads carriage returns as line feeds. Empty lines mean nothing in FASTA.
+/// Converts carriage returns to line feeds. This turns CRLF into an extra empty line, which FASTA
+/// ignores.
 struct LineFeeds(Box<dyn BufRead>);
 
 impl Read for LineFeeds {

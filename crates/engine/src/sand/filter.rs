@@ -1,4 +1,7 @@
-//! Finds pairs of reads that may overlap.
+//! The filter step of `muster sand`, which finds pairs of genome reads that may overlap because
+//! they share a k-mer (a run of k bases).
+//!
+//! The reads are split into groups, and each pair of groups is compared as one block of work.
 
 use std::fs;
 use std::io::{BufWriter, Write as _};
@@ -19,15 +22,15 @@ use crate::{Place, Reporter};
 /// The options of the filter step.
 #[derive(Debug)]
 pub struct FilterOptions {
-    /// The packed reads.
+    /// The file of reads from `muster sand compress`.
     pub reads: PathBuf,
     /// The file for the pairs.
     pub output: PathBuf,
-    /// The number of reads in a block.
+    /// The number of reads in a group.
     pub block_size: u32,
     /// Which k-mers are compared.
     pub pieces: PieceOptions,
-    /// The file that records the progress. Beside the output by default.
+    /// The file that records progress. By default it is next to the output.
     pub checkpoint: Option<PathBuf>,
     /// Where blocks are computed.
     pub place: Place,
@@ -38,7 +41,7 @@ pub struct FilterOptions {
 pub struct PieceOptions {
     /// The k-mer length in bases.
     pub k: u32,
-    /// The number of consecutive k-mers from which one minimizer is chosen.
+    /// The number of consecutive k-mers from which one representative (the minimizer) is chosen.
     pub window: u32,
     /// A file with k-mers that are ignored.
     pub repeats: Option<PathBuf>,
@@ -52,8 +55,8 @@ impl PieceOptions {
             repeats: Default::default(),
         };
         if let Some(file) = &self.repeats {
-            let added = pieces.add_repeats(open(file)?);
-            added.map_err(|source| FileError::new(file, source))?;
+            let result = pieces.add_repeats(open(file)?);
+            result.map_err(|source| FileError::new(file, source))?;
         }
         Ok(pieces)
     }
@@ -77,10 +80,10 @@ pub fn compare_files(
 }
 
 fn find(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<u8> {
-    let found = candidates(first, second, pieces);
+    let pairs = candidates(first, second, pieces);
     let mut output = Vec::new();
     // Writing to a `Vec` cannot fail.
-    write_candidates(&mut output, &found, [first, second], pieces).ok();
+    write_candidates(&mut output, &pairs, [first, second], pieces).ok();
     output
 }
 
@@ -118,7 +121,7 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
     let output = OrderedOutput {
         path: &options.output,
         progress: options.checkpoint.as_deref(),
-        // Progress files of earlier releases begin with this text.
+        // Keep this exact format, so that progress files from earlier releases still match.
         inputs: format!(
             "{} {} PieceArgs {{ k: {k}, window: {window}, repeats: {repeats:?} }}",
             file_stamp(&options.reads)?,
@@ -131,14 +134,14 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
 
 /// Returns a file's path, size and modification time as one string.
 pub(super) fn file_stamp(path: &Path) -> Result<String, FileError> {
-    let found = fs::metadata(path).map_err(|source| FileError::new(path, source))?;
-    let changed = found.modified().ok();
-    let changed = changed.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    let metadata = fs::metadata(path).map_err(|source| FileError::new(path, source))?;
+    let modified = metadata.modified().ok();
+    let modified = modified.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
     Ok(format!(
         "{:?} {} {}",
         path,
-        found.len(),
-        changed.unwrap_or_default().as_nanos()
+        metadata.len(),
+        modified.unwrap_or_default().as_nanos()
     ))
 }
 
@@ -152,7 +155,7 @@ fn pack(reads: &[Read]) -> Arc<[u8]> {
     packed.into_inner().unwrap_or_default().into()
 }
 
-/// All pairs of groups of reads.
+/// Yields one block for each pair of groups, including each group with itself.
 struct Groups<'a> {
     options: &'a FilterOptions,
     pieces: Arc<Pieces>,
@@ -190,7 +193,7 @@ impl BlockSource for Groups<'_> {
 
 impl Groups<'_> {
     fn job(&self, later: usize, earlier: usize) -> WorkflowJob {
-        let packed = |group: usize, there| JobFile::bytes(Arc::clone(&self.packed[group]), there);
+        let packed = |group: usize, sandbox_name| JobFile::bytes(Arc::clone(&self.packed[group]), sandbox_name);
         let pieces = &self.options.pieces;
         let mut command = format!(
             "./muster sand filter-kernel -k {} -w {}",

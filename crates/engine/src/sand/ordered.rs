@@ -1,4 +1,4 @@
-//! Computes blocks, and writes their results in the order of the blocks.
+//! Computes blocks of work in parallel, and writes their results to one file in block order.
 //!
 //! A file next to the output records the output's length after each block, so that a later run can
 //! resume.
@@ -15,12 +15,12 @@ use muster_proto::text::escape::escape_control;
 use crate::jobs::{BlockEvent, Blocks, Compute, JobEnd, WorkflowJob};
 use crate::{Place, Reporter};
 
-/// A result that is made of blocks.
+/// Produces the blocks of a computation, in order.
 pub trait BlockSource {
-    /// Returns the next block, or none if there are no more.
+    /// Returns the next block, or `None` after the last one.
     fn next(&mut self) -> Result<Option<Block>, CommandError>;
 
-    /// Returns what a block adds to the output.
+    /// Converts a block's standard output into the bytes to append to the output file.
     fn result(&self, stdout: Vec<u8>) -> Result<Vec<u8>, String> {
         Ok(stdout)
     }
@@ -28,20 +28,20 @@ pub trait BlockSource {
 
 /// A unit of work whose result is appended to the output.
 pub enum Block {
-    /// Computed here.
+    /// Computed by a local thread.
     Here(Compute),
-    /// Computed at a worker.
+    /// Computed on a worker.
     There(Box<WorkflowJob>),
 }
 
-/// Where the result goes.
+/// The output file, with the information needed to resume it.
 pub struct OrderedOutput<'a> {
     pub path: &'a Path,
     /// The progress file. Defaults to `path` with the suffix `.progress`.
     pub progress: Option<&'a Path>,
     /// Identifies the inputs and options. A run resumes only if this string is unchanged.
     pub inputs: String,
-    /// What is written after the last block.
+    /// A trailer that is written after the last block.
     pub end: &'a [u8],
 }
 
@@ -53,13 +53,13 @@ struct Writer {
     progress: File,
     /// The number of blocks written.
     written: u64,
-    /// Results that wait for earlier ones.
+    /// Results that arrived out of order, by block number.
     waiting: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Writer {
     fn open(output: &OrderedOutput<'_>) -> Result<Writer, FileError> {
-        let failed = |source| FileError::new(output.path, source);
+        let to_error = |source| FileError::new(output.path, source);
         let progress_path = output.progress.map_or_else(
             || {
                 let mut name = output.path.as_os_str().to_owned();
@@ -68,34 +68,34 @@ impl Writer {
             },
             Path::to_owned,
         );
-        let before = fs::read_to_string(&progress_path).unwrap_or_default();
+        let saved_progress = fs::read_to_string(&progress_path).unwrap_or_default();
         // Ignore a truncated last line.
-        let mut lines = before
+        let mut lines = saved_progress
             .split_inclusive('\n')
             .filter_map(|line| line.strip_suffix('\n'));
-        let is_same = lines.next() == Some(&output.inputs);
+        let has_same_inputs = lines.next() == Some(&output.inputs);
         let lengths: Vec<u64> = lines.map_while(|line| line.parse().ok()).collect();
         let file = File::options()
             .create(true)
             .truncate(false)
             .write(true)
             .open(output.path);
-        let mut file = file.map_err(failed)?;
-        let has = file.metadata().map_err(failed)?.len();
+        let mut file = file.map_err(to_error)?;
+        let file_len = file.metadata().map_err(to_error)?.len();
         let done = lengths
             .iter()
-            .take_while(|length| is_same && **length <= has)
+            .take_while(|length| has_same_inputs && **length <= file_len)
             .count();
         let length = done.checked_sub(1).map_or(0, |last| lengths[last]);
-        file.set_len(length).map_err(failed)?;
-        file.seek(SeekFrom::Start(length)).map_err(failed)?;
-        let failed = |source| FileError::new(&progress_path, source);
-        let mut progress = File::create(&progress_path).map_err(failed)?;
+        file.set_len(length).map_err(to_error)?;
+        file.seek(SeekFrom::Start(length)).map_err(to_error)?;
+        let to_error = |source| FileError::new(&progress_path, source);
+        let mut progress = File::create(&progress_path).map_err(to_error)?;
         let lengths: String = lengths[..done]
             .iter()
             .map(|length| format!("{length}\n"))
             .collect();
-        write!(progress, "{}\n{lengths}", output.inputs).map_err(failed)?;
+        write!(progress, "{}\n{lengths}", output.inputs).map_err(to_error)?;
         Ok(Writer {
             path: output.path.to_owned(),
             file,
@@ -112,15 +112,15 @@ impl Writer {
         while let Some(result) = self.waiting.remove(&self.written) {
             self.write(&result)?;
             self.written += 1;
-            let noted = writeln!(self.progress, "{}", self.length);
-            noted.map_err(|source| FileError::new(&self.progress_path, source))?;
+            let progress_result = writeln!(self.progress, "{}", self.length);
+            progress_result.map_err(|source| FileError::new(&self.progress_path, source))?;
         }
         Ok(())
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), FileError> {
-        let written = self.file.write_all(bytes);
-        written.map_err(|source| FileError::new(&self.path, source))?;
+        let result = self.file.write_all(bytes);
+        result.map_err(|source| FileError::new(&self.path, source))?;
         self.length += bytes.len() as u64;
         Ok(())
     }
@@ -178,7 +178,7 @@ pub fn run_blocks(
     }
     reporter.clear_progress();
     writer.write(output.end)?;
-    // A leftover progress file is harmless.
+    // Ignore a failure, because a leftover progress file is harmless.
     fs::remove_file(&writer.progress_path).ok();
     reporter.message(&format!(
         "{} computed",
@@ -192,7 +192,7 @@ fn result_of(source: &impl BlockSource, end: &JobEnd, reporter: &dyn Reporter) -
     let failure = match &end.failure {
         None => match source.result(end.stdout.clone()) {
             Ok(result) => return Some(result),
-            Err(why) => why,
+            Err(reason) => reason,
         },
         Some(failure) => failure.clone(),
     };

@@ -1,4 +1,5 @@
-//! The values of a table, and the function that computes them.
+//! Stores the cells of a wavefront computation, and runs the user's program to compute a cell from
+//! its left, lower and diagonal neighbours.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +12,7 @@ use muster_workflow::wavefront::WavefrontBlock;
 use crate::jobs::Calls;
 use crate::matrix::Matrix;
 
-/// The values of a table. Row and column 0 are the borders.
+/// The cell values. Row 0 and column 0 are the borders, which the user supplies.
 #[derive(Debug)]
 pub struct WavefrontTable {
     size: [usize; 2],
@@ -20,17 +21,17 @@ pub struct WavefrontTable {
     pub values: Values,
 }
 
-/// Where values are.
+/// Where the cell values are stored.
 #[derive(Debug)]
 pub enum Values {
-    /// In row-major order.
+    /// In memory, in row-major order.
     Memory(Vec<Option<Box<[u8]>>>),
-    /// In files `R.X.Y`.
+    /// In one file per cell, named `R.X.Y`.
     Files,
 }
 
 impl WavefrontTable {
-    /// A table whose values are in files. The borders must be there.
+    /// Creates a table that stores its values in files. Fails if a border file is missing.
     pub fn of_files(size: [usize; 2]) -> Result<WavefrontTable, FileError> {
         let columns = (0..=size[0]).map(|x| (x, 0));
         let rows = (0..=size[1]).map(|y| (0, y));
@@ -74,22 +75,22 @@ impl WavefrontTable {
         y * (self.size[0] + 1) + x
     }
 
-    /// Adds lines `X Y VALUE`.
+    /// Parses lines of the form `X Y VALUE` and stores the values. Invalid lines are skipped.
     pub fn add(&mut self, lines: &[u8]) {
         for line in lines.split(|byte| *byte == b'\n') {
             let line = line.trim_ascii_start();
-            let mut words = line.splitn(3, |byte| b" \t,;".contains(byte));
+            let mut fields = line.splitn(3, |byte| b" \t,;".contains(byte));
             let mut number = |axis: usize| -> Option<usize> {
-                let number: usize = str::from_utf8(words.next()?).ok()?.parse().ok()?;
+                let number: usize = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
                 let number = (number + 1).checked_sub(self.start[axis])?;
                 Some(number).filter(|number| *number <= self.size[axis])
             };
             let (Some(x), Some(y)) = (number(0), number(1)) else {
                 continue;
             };
-            let place = self.place(x, y);
-            if let (Values::Memory(values), Some(value)) = (&mut self.values, words.next()) {
-                values[place] = Some(value.trim_ascii_end().into());
+            let index = self.place(x, y);
+            if let (Values::Memory(values), Some(value)) = (&mut self.values, fields.next()) {
+                values[index] = Some(value.trim_ascii_end().into());
             }
         }
     }
@@ -106,15 +107,15 @@ impl WavefrontTable {
         [(x - 1, y), (x, y - 1), (x - 1, y - 1)].map(|(x, y)| self.value(x, y).into())
     }
 
-    /// Returns the borders of a block as lines.
+    /// Returns the cells to the left of and below a block, as `X Y VALUE` lines.
     pub fn borders(&self, block: WavefrontBlock) -> Vec<u8> {
         let (left, below) = (block.x - 1, block.y - 1);
         let row = (left..block.x + block.width).map(|x| (x, below));
         let column = (block.y..block.y + block.height).map(|y| (left, y));
         let lines = row.chain(column).map(|(x, y)| {
-            let [x_there, y_there] = [x + self.start[0] - 1, y + self.start[1] - 1];
+            let [global_x, global_y] = [x + self.start[0] - 1, y + self.start[1] - 1];
             [
-                format!("{x_there} {y_there} ").as_bytes(),
+                format!("{global_x} {global_y} ").as_bytes(),
                 self.value(x, y),
                 b"\n",
             ]
@@ -147,7 +148,8 @@ pub struct CellFunction {
 }
 
 impl CellFunction {
-    /// `start` has the numbers of the first column and row.
+    /// Creates the function. `start` gives the coordinates that the program receives for the first
+    /// cell.
     pub fn new(program: PathBuf, start: [usize; 2]) -> CellFunction {
         CellFunction { program, start }
     }
@@ -156,7 +158,8 @@ impl CellFunction {
         &self.program
     }
 
-    /// Computes a cell from its neighbours' values. Returns its line.
+    /// Computes a cell from its neighbours' values. Returns either an `X Y VALUE` line or an error
+    /// message.
     pub fn compute(
         &self,
         x: usize,
@@ -170,7 +173,7 @@ impl CellFunction {
                 [format!("{x} {y} ").as_bytes(), &value, b"\n"].concat(),
                 None,
             ),
-            Err(why) => (Vec::new(), Some(format!("cell {x} {y}: {why}"))),
+            Err(reason) => (Vec::new(), Some(format!("cell {x} {y}: {reason}"))),
         }
     }
 
@@ -181,15 +184,15 @@ impl CellFunction {
         neighbours: &[Box<[u8]>; 3],
         calls: &Calls,
     ) -> Result<Vec<u8>, String> {
-        let failed = |error: std::io::Error| error.to_string();
-        let directory = tempfile::tempdir().map_err(failed)?;
-        let mut words = vec![x.to_string().into(), y.to_string().into()];
+        let to_message = |error: std::io::Error| error.to_string();
+        let directory = tempfile::tempdir().map_err(to_message)?;
+        let mut arguments = vec![x.to_string().into(), y.to_string().into()];
         for (name, value) in ["xfile", "yfile", "dfile"].iter().zip(neighbours) {
             let file = directory.path().join(name);
-            fs::write(&file, [value, &b"\n"[..]].concat()).map_err(failed)?;
-            words.push(file.into_os_string());
+            fs::write(&file, [value, &b"\n"[..]].concat()).map_err(to_message)?;
+            arguments.push(file.into_os_string());
         }
-        let output = calls.call(&self.program, words, None)?;
+        let output = calls.call(&self.program, arguments, None)?;
         let value = output.trim_ascii_end();
         if value.contains(&b'\n') {
             Err("the function printed more than one line".to_owned())
@@ -206,12 +209,12 @@ impl CellFunction {
             value_file(x - 1, y - 1),
         ];
         let output = calls.call(&self.program, files, None);
-        let written = output.and_then(|output| {
+        let result = output.and_then(|output| {
             fs::write(value_file(x, y), output).map_err(|error| error.to_string())
         });
         (
             Vec::new(),
-            written.err().map(|why| format!("cell {x} {y}: {why}")),
+            result.err().map(|reason| format!("cell {x} {y}: {reason}")),
         )
     }
 }
