@@ -1,9 +1,9 @@
 //! Makeflow workflows, in which each rule runs one command to produce output files from input
 //! files.
 //!
-//! [`parse`] reads Make syntax, [`from_json`] reads JSON, and [`jx`] evaluates the JX language to
-//! JSON. [`Graph`] maps files to the rules that produce them, [`Schedule`] chooses the next rule,
-//! and [`log`] records progress so that a killed run can resume.
+//! [`parse`] reads Make syntax, [`from_json`] reads JSON, and [`jx`] evaluates JX (JSON with
+//! expressions) to JSON. [`Graph`] maps files to the rules that produce them, [`Schedule`] chooses
+//! the next rule, and [`log`] records progress so that a killed run can resume.
 
 pub mod directories;
 mod error;
@@ -32,7 +32,7 @@ pub use schedule::{Collection, Schedule, StorageError};
 /// A parsed workflow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Makeflow {
-    /// The rules, as they are written.
+    /// The rules, in source order.
     pub rules: Vec<Rule>,
     /// All file names that rules mention. Rules refer to files by index into this table.
     pub files: FileNames,
@@ -51,9 +51,10 @@ pub struct Makeflow {
 /// Settings outside the workflow file that may change the result of any rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RuleContext {
-    /// The wrappers, and a hash of the variables and wrappers of the workflows above.
+    /// The wrapper commands that surround each rule's command, and a hash of the enclosing
+    /// workflows' variables and wrappers.
     pub texts: Vec<String>,
-    /// The files of the wrappers; `%%` is the rule's number.
+    /// The wrappers' input files. `%%` in a name stands for the rule's number.
     pub files: Vec<String>,
 }
 
@@ -77,9 +78,9 @@ pub struct Rule {
 /// What a rule does.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
-    /// A command for a shell.
+    /// A shell command.
     Command(String),
-    /// Another workflow.
+    /// A nested workflow.
     Workflow {
         file: String,
         /// The working directory, if it differs from the enclosing workflow's.
@@ -89,7 +90,7 @@ pub enum Action {
     },
 }
 
-/// A file of a rule.
+/// An input or output of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleFile {
     /// An index into [`Makeflow::files`].
@@ -122,14 +123,14 @@ pub struct FileNames {
 impl FileNames {
     /// Returns the index of a name, adding the name if it is new.
     pub fn add(&mut self, name: &str) -> u32 {
-        if let Some(place) = self.places.get(name) {
-            return *place;
+        if let Some(index) = self.places.get(name) {
+            return *index;
         }
-        let place = u32::try_from(self.names.len()).unwrap_or(u32::MAX);
+        let index = u32::try_from(self.names.len()).unwrap_or(u32::MAX);
         let name: Arc<str> = name.into();
         self.names.push(Arc::clone(&name));
-        self.places.insert(name, place);
-        place
+        self.places.insert(name, index);
+        index
     }
 
     /// Returns the index of a known name.
@@ -138,16 +139,14 @@ impl FileNames {
     }
 
     /// Returns the name at an index.
-    pub fn name(&self, place: u32) -> &str {
-        &self.names[place as usize]
+    pub fn name(&self, index: u32) -> &str {
+        &self.names[index as usize]
     }
 
-    /// The number of names.
     pub fn len(&self) -> usize {
         self.names.len()
     }
 
-    /// Returns whether the table is empty.
     pub fn is_empty(&self) -> bool {
         self.names.is_empty()
     }
@@ -159,7 +158,7 @@ impl FileNames {
 }
 
 impl RuleResources {
-    /// Every resource with its name in workflows.
+    /// The variable names with which a workflow sets each resource.
     pub const NAMES: [&str; 6] = [
         "CORES",
         "MEMORY",
@@ -169,7 +168,7 @@ impl RuleResources {
         "MPI_PROCESSES",
     ];
 
-    /// The resource with this name.
+    /// Returns the field for one of the `NAMES`.
     pub fn get_mut(&mut self, name: &str) -> Option<&mut Option<u64>> {
         Some(match name {
             "CORES" => &mut self.cores,
@@ -211,11 +210,11 @@ impl Rule {
 
     /// Returns the value of a variable in the rule's environment.
     pub fn variable(&self, name: &str) -> Option<&str> {
-        let found = self.environment.iter().rfind(|(known, _)| known == name);
-        found.map(|(_, value)| value.as_str())
+        let entry = self.environment.iter().rfind(|(key, _)| key == name);
+        entry.map(|(_, value)| value.as_str())
     }
 
-    /// Whether any of the rule's files has a different name in the sandbox.
+    /// Returns whether any of the rule's files has a different name in the sandbox.
     pub fn renames(&self) -> bool {
         let mut files = self.inputs.iter().chain(&self.outputs);
         files.any(|file| file.name_there.is_some())
@@ -235,15 +234,15 @@ impl Makeflow {
         }
     }
 
-    /// The name of a rule's file.
+    /// Returns the local name of a rule's file.
     pub fn name(&self, file: &RuleFile) -> &str {
         self.files.name(file.file)
     }
 }
 
-/// The category of rules that name none.
+/// The category of rules that do not specify one.
 pub const DEFAULT_CATEGORY: &str = "default";
-/// The variable with a rule's options for the batch system.
+/// The name of the variable that holds a rule's batch system options.
 pub const BATCH_OPTIONS: &str = "BATCH_OPTIONS";
 const WARNINGS_MAX: usize = 20;
 

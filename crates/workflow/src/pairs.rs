@@ -1,19 +1,22 @@
-//! All pairs of two sets: cells of a table, computed in blocks.
+//! Splits an all-pairs comparison of two sets into blocks of work.
+//!
+//! Each pair is a cell in a table. A cell is open until it is taken, either for a block or because
+//! its result is not needed.
 
 use std::ops::Range;
 
-/// The cells that are not computed yet. Columns are members of the first set, rows are members of the second.
+/// Tracks the open cells. Columns are members of the first set, and rows are members of the second.
 #[derive(Clone, Debug)]
 pub struct Pairs {
     width: usize,
     height: usize,
     is_open: Vec<bool>,
     open: usize,
-    /// All cells before this one are taken.
+    /// The row-major index at which to search for the next open cell.
     next: usize,
 }
 
-/// Cells that are computed together, as rows with ranges of columns.
+/// Cells that are computed together, as `(row, column range)` entries.
 pub type PairBlock = Vec<(usize, Range<usize>)>;
 
 impl Pairs {
@@ -28,22 +31,24 @@ impl Pairs {
         }
     }
 
-    /// Removes one cell from each pair of cells that compare the same files in opposite order.
+    /// For a symmetric comparison, removes one of each two cells that compare the same files in
+    /// opposite order.
     ///
-    /// The argument gives, for each member, the first index of its file in the other set. If the
-    /// sets are equal, the remaining cells have a column no greater than their row.
+    /// `in_second` maps each member of the first set to the first index of the same file in the
+    /// second set, and `in_first` does the reverse. If the sets are equal, the cells with `column
+    /// <= row` remain.
     pub fn take_mirrored(&mut self, [in_second, in_first]: &[Vec<Option<usize>>; 2]) {
-        let first_places = Vec::from_iter(in_second.iter().map(|place| in_first[(*place)?]));
+        let first_occurrences = Vec::from_iter(in_second.iter().map(|index| in_first[(*index)?]));
         for (row, mirrored) in in_first.iter().enumerate() {
-            for (column, own) in first_places.iter().enumerate() {
-                if mirrored.is_some() && own > mirrored {
+            for (column, first_occurrence) in first_occurrences.iter().enumerate() {
+                if mirrored.is_some() && first_occurrence > mirrored {
                     self.take(column, row);
                 }
             }
         }
     }
 
-    /// The number of cells that are in no block yet.
+    /// Returns the number of open cells.
     pub fn open(&self) -> usize {
         self.open
     }
@@ -55,7 +60,8 @@ impl Pairs {
         *is_open = false;
     }
 
-    /// Takes the next cells that lie in a rectangle of at most this size. Returns none if all are taken.
+    /// Takes the open cells in the next rectangle of at most `width` by `height`. Returns `None` if
+    /// no cell is open.
     pub fn next_block(&mut self, width: usize, height: usize) -> Option<PairBlock> {
         while !*self.is_open.get(self.next)? {
             self.next += 1;
@@ -79,7 +85,7 @@ impl Pairs {
     }
 }
 
-/// Returns the cells of a block as columns and rows.
+/// Returns the cells of a block as `(column, row)` pairs.
 pub fn cells(block: &PairBlock) -> impl Iterator<Item = (usize, usize)> {
     let cells = |(row, columns): &(usize, Range<usize>)| {
         let row = *row;
@@ -92,14 +98,13 @@ pub fn cells(block: &PairBlock) -> impl Iterator<Item = (usize, usize)> {
 mod tests {
     use super::*;
 
-    /// Each cell is in one block, whatever is known before.
     #[test]
     fn blocks_have_each_open_cell_once() {
         for (symmetric, expected) in [(false, 7 * 5 - 2), (true, 15 + 2 * 5 - 2)] {
             let mut pairs = Pairs::new(7, 5);
             if symmetric {
                 pairs.take_mirrored(
-                    &[7, 5].map(|count| (0..count).map(|at| (at < 5).then_some(at)).collect()),
+                    &[7, 5].map(|count| (0..count).map(|index| (index < 5).then_some(index)).collect()),
                 );
             }
             pairs.take(1, 2);
@@ -107,8 +112,8 @@ mod tests {
             assert_eq!(pairs.open(), expected);
             let mut seen = std::collections::BTreeSet::new();
             while let Some(block) = pairs.next_block(3, 2) {
-                let found = cells(&block).count();
-                assert!((1..=6).contains(&found));
+                let cell_count = cells(&block).count();
+                assert!((1..=6).contains(&cell_count));
                 for (column, row) in cells(&block) {
                     assert!(
                         seen.insert((column, row)) && (!symmetric || column <= row || column >= 5)

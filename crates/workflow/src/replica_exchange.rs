@@ -1,11 +1,11 @@
-//! Replica exchange: simulates copies of one system at a ladder of temperatures, and swaps them
-//! according to the Metropolis criterion.
+//! Replica exchange: simulates copies (replicas) of one system at a ladder of temperatures, and
+//! swaps them according to the Metropolis criterion. Each temperature is called a rung.
 //!
 //! Each round runs every replica once at its temperature, then tries to swap neighbours on the
 //! ladder: the even pairs (0-1, 2-3, ...) in even rounds, the odd pairs in odd rounds. A hot
-//! replica crosses barriers that hold a cold one, and swaps carry what it found down the ladder,
-//! while every rung keeps sampling its own canonical ensemble (Sugita and Okamoto, Chem. Phys.
-//! Lett. 314:141, 1999).
+//! replica can cross energy barriers that trap a cold one, and swaps move its configurations to
+//! lower temperatures. Every rung still samples its own canonical ensemble (Sugita and Okamoto,
+//! Chem. Phys. Lett. 314:141, 1999).
 //!
 //! An [`Exchange`] lists the tasks of a round and takes their energies. Random numbers depend only
 //! on the seed, the round and the position, so replaying the same energies restores the same state.
@@ -28,7 +28,8 @@ pub struct ExchangePlan {
     pub ladder: Ladder,
     /// The seed of all random numbers.
     pub seed: u64,
-    /// Rounds at the beginning that are not counted, until the replicas are in equilibrium.
+    /// Number of initial rounds that are left out of the statistics, while the replicas reach
+    /// equilibrium.
     pub equilibration_rounds: u32,
 }
 
@@ -81,7 +82,7 @@ impl Exchange {
             seed: draw::word(self.plan.seed, draw::Purpose::Task { round, replica }),
             state_in: round
                 .checked_sub(1)
-                .map(|before| state_name(replica, before)),
+                .map(|previous_round| state_name(replica, previous_round)),
             state_out: state_name(replica, round),
         }
     }
@@ -100,8 +101,8 @@ impl Exchange {
         if let Some(rung) = energies.iter().position(|energy| !energy.is_finite()) {
             return Err(InvalidRound::NotFinite { rung });
         }
-        let counted = self.round >= self.plan.equilibration_rounds;
-        if counted {
+        let is_equilibrated = self.round >= self.plan.equilibration_rounds;
+        if is_equilibrated {
             for (statistics, energy) in self.energies.iter_mut().zip(energies) {
                 statistics.add(*energy);
             }
@@ -112,7 +113,7 @@ impl Exchange {
             .map(|rung| self.attempt(rung, energies))
             .collect();
         for swap in &tried {
-            if counted {
+            if is_equilibrated {
                 self.pairs[swap.rung].count(swap);
             }
             if swap.result == SwapResult::Accepted {
@@ -127,21 +128,22 @@ impl Exchange {
         Ok(Swaps { round, tried })
     }
 
-    /// Metropolis' rule for the pair of `rung` and the next: p = min(1, exp((1/T_i - 1/T_j)(E_i - E_j))).
+    /// Tries to swap `rung` with the next rung, using the Metropolis probability `min(1, exp((1/T_i
+    /// - 1/T_j)(E_i - E_j)))`.
     fn attempt(&self, rung: usize, energies: &[f64]) -> Swap {
         let temperatures = self.plan.ladder.temperatures();
         let inverse_gap = 1.0 / temperatures[rung] - 1.0 / temperatures[rung + 1];
         let probability = (inverse_gap * (energies[rung] - energies[rung + 1]))
             .exp()
             .min(1.0);
-        let drawn = draw::unit(
+        let random = draw::unit(
             self.plan.seed,
             draw::Purpose::Swap {
                 round: self.round,
                 rung,
             },
         );
-        let result = if drawn < probability {
+        let result = if random < probability {
             SwapResult::Accepted
         } else {
             SwapResult::Refused
@@ -188,13 +190,13 @@ impl Exchange {
         &self.energies
     }
 
-    /// Returns the swaps counted between each rung and the next, coldest first, since equilibration.
+    /// Returns the swap statistics since equilibration for each pair of neighbouring rungs, coldest
+    /// first.
     pub fn pairs(&self) -> &[Pair] {
         &self.pairs
     }
 
-    /// Returns the rungs each replica stood on: at the start and after each round. Indexed by replica; one
-    /// entry a round.
+    /// Returns, for each replica, its rung at the start and after each round.
     pub fn paths(&self) -> &[Vec<usize>] {
         &self.paths
     }
@@ -203,9 +205,9 @@ impl Exchange {
 /// A task that simulates one replica at one temperature for one round.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RoundTask {
-    /// Counted from 0.
+    /// The round number, starting at 0.
     pub round: u32,
-    /// The place on the ladder, 0 the coldest.
+    /// The index on the ladder, where 0 is the coldest.
     pub rung: usize,
     /// The replica, named by the rung it started on.
     pub replica: usize,
@@ -227,11 +229,11 @@ fn state_name(replica: usize, round: u32) -> String {
 pub struct Swaps {
     /// The round that ended.
     pub round: u32,
-    /// Coldest pair first.
+    /// The attempted swaps, coldest pair first.
     pub tried: Vec<Swap>,
 }
 
-/// One swap tried.
+/// One attempted swap.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Swap {
     /// The colder rung of the pair.
@@ -253,7 +255,7 @@ pub enum SwapResult {
     Refused,
 }
 
-/// The swaps counted between a rung and the next.
+/// Swap statistics for two neighbouring rungs.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Pair {
     pub tried: u32,
@@ -263,12 +265,13 @@ pub struct Pair {
 }
 
 impl Pair {
-    /// Returns the accepted fraction; none if nothing was tried.
+    /// Returns the fraction of swaps that were accepted, or `None` if none was tried.
     pub fn acceptance(&self) -> Option<f64> {
         (self.tried > 0).then(|| f64::from(self.accepted) / f64::from(self.tried))
     }
 
-    /// Returns the mean probability of acceptance, a less noisy estimate of the same number; none if nothing was tried.
+    /// Returns the mean acceptance probability, or `None` if no swap was tried. It estimates the
+    /// same quantity as `acceptance`, with less noise.
     pub fn acceptance_expected(&self) -> Option<f64> {
         (self.tried > 0).then(|| self.probability_sum / f64::from(self.tried))
     }
@@ -280,17 +283,17 @@ impl Pair {
     }
 }
 
-/// The reason why energies cannot end a round.
+/// Why `finish_round` rejected the energies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InvalidRound {
-    /// There is not one energy for each task.
+    /// The number of energies differs from the number of tasks.
     Count {
-        /// Energies given.
+        /// The number of energies given.
         found: usize,
-        /// Tasks of a round.
+        /// The number of tasks in a round.
         wanted: usize,
     },
-    /// The task of this rung reported no finite number.
+    /// An energy is NaN or infinite.
     NotFinite {
         /// The first rung with a non-finite energy.
         rung: usize,

@@ -1,4 +1,5 @@
-//! A table in which each cell depends on its left, lower and diagonal neighbours.
+//! Schedules a wavefront computation: a table in which each cell depends on its left, lower and
+//! diagonal neighbours.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +13,7 @@ pub struct Wavefront {
     ready: BTreeSet<usize>,
 }
 
-/// Cells that are computed together.
+/// A rectangle of cells that are computed together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WavefrontBlock {
     /// The first column.
@@ -37,19 +38,20 @@ impl Wavefront {
         }
     }
 
-    /// The number of cells that are known.
+    /// Returns the number of computed cells, not counting the borders.
     pub fn known(&self) -> usize {
         let rows = self.rows[1..].iter();
         rows.map(|(known, _)| known.saturating_sub(1)).sum()
     }
 
-    /// Takes ready cells: a rectangle with at most `side` columns and rows. Returns none if no cell is ready.
+    /// Claims the next rectangle that can be computed, with at most `side` columns and rows.
+    /// Returns `None` if no cell is ready.
     pub fn next_block(&mut self, side: usize) -> Option<WavefrontBlock> {
         while let Some(y) = self.ready.pop_first() {
-            let (x, taken) = self.rows[y];
+            let (x, claimed) = self.rows[y];
             let end = self.rows[y - 1].0.min(self.width + 1).min(x + side);
             // Skip the row unless its next cell has known left and lower neighbours.
-            if x == 0 || taken != x || end <= x {
+            if x == 0 || claimed != x || end <= x {
                 continue;
             }
             let rows = self.rows[y..].iter().take(side);
@@ -67,7 +69,7 @@ impl Wavefront {
         None
     }
 
-    /// Notes that a block is computed.
+    /// Marks a block as computed.
     pub fn complete(&mut self, block: WavefrontBlock) {
         let rows = block.y..block.y + block.height;
         for row in rows.clone() {
@@ -100,8 +102,8 @@ mod tests {
                     running.push_back(block);
                 }
                 // Complete the blocks out of order.
-                let turn = known.len() % running.len().max(1);
-                running.rotate_left(turn);
+                let rotation = known.len() % running.len().max(1);
+                running.rotate_left(rotation);
                 let Some(block) = running.pop_front() else {
                     break;
                 };

@@ -1,4 +1,5 @@
-//! Finds the directories that a command creates itself, which must not exist before it runs.
+//! Guesses which output directories a rule's command creates itself. Muster must not create those
+//! in advance, or commands such as `mkdir` would fail.
 
 /// Strips a leading `./` and trailing slashes from a name.
 pub fn plain_name(name: &str) -> &str {
@@ -6,19 +7,19 @@ pub fn plain_name(name: &str) -> &str {
     if plain.is_empty() { name } else { plain }
 }
 
-/// Returns the directories above a file, outermost first.
+/// Returns a path's ancestor directories, outermost first.
 pub fn directories_above(name: &str) -> impl DoubleEndedIterator<Item = &str> {
     let name = plain_name(name);
     name.match_indices('/')
         .map(move |(end, _)| &name[..end])
-        .filter(|above| !above.is_empty())
+        .filter(|ancestor| !ancestor.is_empty())
 }
 
 /// Returns the outermost ancestor of `output` that the command appears to create, either with
 /// `mkdir` without `-p` or as the target of `cp`, `mv` or `ln`.
 pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
-    let makes = |directory: &str, simple: &str| {
-        let words = simple
+    let creates = |directory: &str, simple_command: &str| {
+        let words = simple_command
             .split_whitespace()
             .map(|word| word.trim_matches(['"', '\'']));
         let mut words = words.skip_while(|word| ["then", "else", "do", "{"].contains(word));
@@ -33,20 +34,20 @@ pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
                         .any(|operand| plain_name(operand) == directory)
             }
             (Some("cp" | "mv" | "ln"), [source, target]) => {
-                let inside = format!(
+                let copied_into = format!(
                     "{directory}/{}/",
                     plain_name(source).rsplit('/').next().unwrap_or_default()
                 );
                 target.trim_start_matches("./") == directory
                     && !source.contains(['*', '?', '[', '$'])
-                    && !format!("{}/", plain_name(output)).starts_with(&inside)
+                    && !format!("{}/", plain_name(output)).starts_with(&copied_into)
             }
             _ => false,
         }
     };
     let simple_commands = || command.split([';', '&', '|', '(', ')', '\n']);
     directories_above(output)
-        .find(|directory| simple_commands().any(|simple| makes(directory, simple)))
+        .find(|directory| simple_commands().any(|simple_command| creates(directory, simple_command)))
 }
 
 #[cfg(test)]
@@ -55,7 +56,7 @@ mod tests {
 
     #[test]
     fn only_commands_that_need_a_missing_directory_get_one() {
-        for (command, output, made) in [
+        for (command, output, expected) in [
             ("mkdir out && echo a > out/a", "out/a", Some("out")),
             ("true; /bin/mkdir './a/b/'", "./a/b/c", Some("a/b")),
             ("cp -r template run", "run/conf", Some("run")),
@@ -64,7 +65,7 @@ mod tests {
             ("mv *.txt out", "out/a.txt", None),
             ("solve --outdir out", "out/a", None),
         ] {
-            assert_eq!(made_directory(command, output), made, "{command}");
+            assert_eq!(made_directory(command, output), expected, "{command}");
         }
     }
 }

@@ -5,9 +5,9 @@ use std::fmt;
 /// An error in a workflow's text, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SyntaxError {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// The column, from 1, in characters.
+    /// The column in characters, starting at 1.
     pub column: usize,
     /// The offending line, shortened if it is long.
     pub text: String,
@@ -28,9 +28,9 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Puts the name of a file, or a place in it, before the message.
-    pub(super) fn in_file(self, place: &str) -> Problem {
-        let message = format!("{place}: {}", self.message);
+    /// Prefixes the message with a file name or a location in a file.
+    pub(super) fn in_file(self, location: &str) -> Problem {
+        let message = format!("{location}: {}", self.message);
         Problem { message, ..self }
     }
 }
@@ -60,7 +60,7 @@ impl From<&str> for Problem {
 }
 
 impl SyntaxError {
-    /// Makes an error at a byte of `text`.
+    /// Creates an error at byte `offset` of `text`.
     pub fn at(text: &str, offset: usize, problem: impl Into<Problem>) -> SyntaxError {
         let Problem {
             message,
@@ -70,13 +70,13 @@ impl SyntaxError {
         let start = text[..offset].rfind('\n').map_or(0, |end| end + 1);
         let line = text[start..].lines().next().unwrap_or_default();
         let column = text[start..offset].chars().count();
-        // A generated line may have a million words.
+        // Show only the part around the error, because a generated line may be extremely long.
         let first = column.saturating_sub(SHOWN_MAX / 2);
-        let shown: String = line.chars().skip(first).take(SHOWN_MAX).collect();
+        let excerpt: String = line.chars().skip(first).take(SHOWN_MAX).collect();
         SyntaxError {
             line: text[..start].matches('\n').count() + 1,
             column: column + 1,
-            text: shown,
+            text: excerpt,
             message,
             is_over_limit,
         }
@@ -94,7 +94,7 @@ pub(super) fn floor_boundary(text: &str, at: usize) -> usize {
 
 impl std::error::Error for SyntaxError {}
 
-/// Displays `line 3, column 7: what is wrong`, and the line with a mark below.
+/// Displays `line 3, column 7: MESSAGE`, followed by the source line with a caret under the error.
 impl fmt::Display for SyntaxError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let SyntaxError {
@@ -108,13 +108,13 @@ impl fmt::Display for SyntaxError {
         if text.trim().is_empty() {
             return Ok(());
         }
-        let before = (column - 1).min(SHOWN_MAX / 2);
-        // Tabs keep their width.
-        let keep = |c: char| if c == '\t' { '\t' } else { ' ' };
-        let mark: String = text.chars().take(before).map(keep).collect();
-        write!(f, "\n  {text}\n  {mark}^")
+        let indent = (column - 1).min(SHOWN_MAX / 2);
+        // Keep tabs in the padding, so that the caret lines up.
+        let to_padding = |c: char| if c == '\t' { '\t' } else { ' ' };
+        let padding: String = text.chars().take(indent).map(to_padding).collect();
+        write!(f, "\n  {text}\n  {padding}^")
     }
 }
 
-/// Characters of a long line that are shown.
+/// Maximum number of characters of the source line to show.
 const SHOWN_MAX: usize = 100;

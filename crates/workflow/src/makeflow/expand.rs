@@ -1,4 +1,4 @@
-//! Replaces variables in the text of a workflow, and divides it into words.
+//! Expands variables in Makeflow's Make-like syntax, and splits file lists into words.
 //!
 //! Variables are written `$NAME`, `$(NAME)` or `${NAME}`, and are not expanded inside single
 //! quotes. A backslash escapes the next character, so a `$` for the shell is written `\$`.
@@ -11,7 +11,7 @@ use super::SyntaxError;
 use super::limits::{COPIED_BYTES, EXPANDED_BYTES, RULE_FILES, TEXT_BYTES};
 use crate::makeflow::error::Problem;
 
-/// The variables that a text may name.
+/// The variables that are visible during expansion, in order of precedence.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     /// The rule's variables.
@@ -26,13 +26,14 @@ pub(super) struct Scope<'a> {
 
 impl<'a> Scope<'a> {
     pub fn get(&self, name: &str) -> Option<Cow<'a, str>> {
-        let own = self.rule.and_then(|variables| variables.get(name));
-        let known = own.or_else(|| self.workflow.get(name)).map(Cow::from);
-        known.or_else(|| (self.process)(name).map(Cow::from))
+        let from_rule = self.rule.and_then(|variables| variables.get(name));
+        let defined = from_rule.or_else(|| self.workflow.get(name)).map(Cow::from);
+        defined.or_else(|| (self.process)(name).map(Cow::from))
     }
 }
 
-/// Counts the bytes that the values of variables add to a workflow.
+/// Tracks how many bytes variable expansion currently holds and has copied in total, to limit
+/// memory and time.
 #[derive(Default)]
 pub(super) struct ExpansionBudget {
     held: Cell<u64>,
@@ -40,7 +41,7 @@ pub(super) struct ExpansionBudget {
 }
 
 impl ExpansionBudget {
-    /// Counts bytes that are about to be copied.
+    /// Accounts for bytes that are about to be copied. Fails if that exceeds a limit.
     pub fn charge(&self, bytes: usize) -> Result<(), Problem> {
         self.held.set(self.held.get() + bytes as u64);
         self.copied.set(self.copied.get() + bytes as u64);
@@ -48,7 +49,7 @@ impl ExpansionBudget {
         COPIED_BYTES.check(self.copied.get())
     }
 
-    /// Counts bytes that are freed.
+    /// Accounts for bytes that were freed.
     pub fn release(&self, bytes: usize) {
         self.held.set(self.held.get().saturating_sub(bytes as u64));
     }
@@ -62,11 +63,11 @@ pub(super) struct Part<'a> {
     pub end: usize,
 }
 
-/// A word of a list of files.
+/// A token in a file list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Word {
     Name(String),
-    /// `->`
+    /// `->`, which renames a file in the sandbox.
     Arrow,
 }
 
@@ -82,44 +83,44 @@ impl<'a> Part<'a> {
         SyntaxError::at(self.text, offset, message)
     }
 
-    /// Returns the offset of the first unquoted character in `wanted`, ignoring comments.
-    pub fn find(self, wanted: &[char]) -> Option<usize> {
+    /// Returns the offset of the first unquoted occurrence of any of `targets`, ignoring comments.
+    pub fn find(self, targets: &[char]) -> Option<usize> {
         let mut quote = Quote::None;
         let mut chars = self.text[self.start..self.end].char_indices();
-        while let Some((at, c)) = chars.next() {
+        while let Some((position, c)) = chars.next() {
             match (quote, c) {
                 (_, '\\') => drop(chars.next()),
                 (Quote::None, '#') => return None,
-                (Quote::None, c) if wanted.contains(&c) => return Some(self.start + at),
+                (Quote::None, c) if targets.contains(&c) => return Some(self.start + position),
                 _ => quote = quote.after(c),
             }
         }
         None
     }
 
-    /// Returns the text with its variables replaced, and without comment and backslashes.
+    /// Returns the text with variables expanded, escapes resolved and any comment removed.
     pub fn expand(self, scope: Scope<'_>) -> Result<String, SyntaxError> {
         let mut expanded = String::with_capacity(self.end - self.start);
         let mut quote = (Quote::None, self.start);
-        let mut at = self.start;
-        while let Some(c) = self.text[at..self.end].chars().next() {
-            let next = at + c.len_utf8();
+        let mut position = self.start;
+        while let Some(c) = self.text[position..self.end].chars().next() {
+            let next = position + c.len_utf8();
             match (quote.0, c) {
                 (Quote::None, '#') => break,
-                (inside, '\\') => {
+                (quoting, '\\') => {
                     let escaped = self.text[next..self.end].chars().next();
-                    at = next + escaped.map_or(0, char::len_utf8);
-                    expanded.extend(escaped.and_then(|c| unescape(inside, c)));
+                    position = next + escaped.map_or(0, char::len_utf8);
+                    expanded.extend(escaped.and_then(|c| unescape(quoting, c)));
                     continue;
                 }
                 (Quote::None | Quote::Double, '$') => {
-                    at = match self.variable(next) {
+                    position = match self.variable(next) {
                         Some((name, end)) => {
-                            let value = scope.get(name).ok_or_else(|| self.unknown(at, name))?;
+                            let value = scope.get(name).ok_or_else(|| self.unknown(position, name))?;
                             TEXT_BYTES
                                 .check(expanded.len() + value.len())
                                 .and_then(|()| scope.budget.charge(value.len()))
-                                .map_err(|message| self.error(at, message))?;
+                                .map_err(|message| self.error(position, message))?;
                             expanded += &value;
                             end
                         }
@@ -133,12 +134,12 @@ impl<'a> Part<'a> {
                 (before, c) => {
                     let after = before.after(c);
                     if after != before {
-                        quote = (after, at);
+                        quote = (after, position);
                     }
                     expanded.push(c);
                 }
             }
-            at = next;
+            position = next;
         }
         match quote.0 {
             Quote::None => Ok(expanded),
@@ -146,18 +147,18 @@ impl<'a> Part<'a> {
         }
     }
 
-    fn unknown(self, at: usize, name: &str) -> SyntaxError {
+    fn unknown(self, position: usize, name: &str) -> SyntaxError {
         let message = format!(
             "there is no variable {name}; for a shell variable or command substitution, write \\$ \
              instead of $"
         );
-        self.error(at, message)
+        self.error(position, message)
     }
 
     /// Reads the variable name after a `$`. Returns the name and its end offset, or `None` if the
     /// `$` is meant for the shell.
-    fn variable(self, at: usize) -> Option<(&'a str, usize)> {
-        let rest = &self.text[at..self.end];
+    fn variable(self, position: usize) -> Option<(&'a str, usize)> {
+        let rest = &self.text[position..self.end];
         let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let close = match rest.chars().next()? {
             '(' => Some(')'),
@@ -173,12 +174,12 @@ impl<'a> Part<'a> {
         match close {
             Some(close) => inner[length..]
                 .starts_with(close)
-                .then_some((name, at + length + 2)),
-            None => Some((name, at + length)),
+                .then_some((name, position + length + 2)),
+            None => Some((name, position + length)),
         }
     }
 
-    /// Divides a list of files into words.
+    /// Expands a file list and splits it into words.
     pub fn words(self, scope: Scope<'_>) -> Result<Vec<Word>, SyntaxError> {
         let mut words = Words::default();
         words.add(self, Some(scope))?;
@@ -233,9 +234,9 @@ impl Words {
     /// Adds the words of a text. The values of unquoted variables are split into words too.
     fn add(&mut self, part: Part<'_>, scope: Option<Scope<'_>>) -> Result<(), SyntaxError> {
         let mut quote = (Quote::None, part.start);
-        let mut at = part.start;
-        while let Some(c) = part.text[at..part.end].chars().next() {
-            let next = at + c.len_utf8();
+        let mut position = part.start;
+        while let Some(c) = part.text[position..part.end].chars().next() {
+            let next = position + c.len_utf8();
             let rest = &part.text[next..part.end];
             let mut end = next;
             match (quote.0, c) {
@@ -254,19 +255,19 @@ impl Words {
                         escaped => escaped.into_iter().for_each(|c| self.push(c)),
                     }
                 }
-                (inside @ (Quote::None | Quote::Double), '$') if scope.is_some() => {
-                    if let Some((name, behind)) = part.variable(next) {
+                (quoting @ (Quote::None | Quote::Double), '$') if scope.is_some() => {
+                    if let Some((name, variable_end)) = part.variable(next) {
                         let value = scope.and_then(|scope| scope.get(name));
-                        let value = value.ok_or_else(|| part.unknown(at, name))?;
+                        let value = value.ok_or_else(|| part.unknown(position, name))?;
                         let before = self.found.len();
-                        self.add_value(&value, inside)
+                        self.add_value(&value, quoting)
                             .and_then(|()| {
                                 let bytes =
                                     value.len() + (self.found.len() - before) * size_of::<Word>();
                                 scope.map_or(Ok(()), |scope| scope.budget.charge(bytes))
                             })
-                            .map_err(|message| part.error(at, message))?;
-                        end = behind;
+                            .map_err(|message| part.error(position, message))?;
+                        end = variable_end;
                     } else {
                         self.push('$');
                     }
@@ -276,7 +277,7 @@ impl Words {
                     if after == before {
                         self.push(c);
                     } else {
-                        quote = (after, at);
+                        quote = (after, position);
                         // A quote starts a word. The word is dropped if it stays empty.
                         self.open.get_or_insert_default();
                     }
@@ -284,8 +285,8 @@ impl Words {
             }
             RULE_FILES
                 .check(self.found.len())
-                .map_err(|message| part.error(at, message))?;
-            at = end;
+                .map_err(|message| part.error(position, message))?;
+            position = end;
         }
         match quote.0 {
             Quote::None => Ok(()),

@@ -24,10 +24,10 @@ impl<'a> Forecast<'a> {
         }
     }
 
-    /// Returns the workflow's duration if `jobs` rules run at a time.
+    /// Returns the workflow's duration in microseconds if up to `jobs` rules run concurrently.
     pub fn end(&self, jobs: usize) -> u64 {
-        let none = vec![false; self.run_times.len()];
-        let mut schedule = Schedule::new(self.makeflow, self.graph, &none, Collection::None);
+        let none_complete = vec![false; self.run_times.len()];
+        let mut schedule = Schedule::new(self.makeflow, self.graph, &none_complete, Collection::None);
         let (mut running, mut now) = (BinaryHeap::new(), 0);
         loop {
             while running.len() < jobs.max(1) {
@@ -47,29 +47,30 @@ impl<'a> Forecast<'a> {
 
     /// Returns the rules on the critical path, and the path's duration.
     pub fn critical_path(&self) -> (Vec<u32>, u64) {
-        let mut ends = vec![0; self.run_times.len()];
+        let mut finish_times = vec![0; self.run_times.len()];
         for rule in self.graph.order() {
             let needed = self.graph.needed[rule as usize].iter();
-            let start = needed.map(|needed| ends[*needed as usize]).max();
-            ends[rule as usize] = start.unwrap_or(0) + self.run_times[rule as usize];
+            let start = needed.map(|needed| finish_times[*needed as usize]).max();
+            finish_times[rule as usize] = start.unwrap_or(0) + self.run_times[rule as usize];
         }
-        let latest =
-            |rules: &mut dyn Iterator<Item = u32>| rules.max_by_key(|rule| ends[*rule as usize]);
-        let numbers = 0..u32::try_from(ends.len()).unwrap_or(u32::MAX);
+        let last_to_finish =
+            |rules: &mut dyn Iterator<Item = u32>| rules.max_by_key(|rule| finish_times[*rule as usize]);
+        let numbers = 0..u32::try_from(finish_times.len()).unwrap_or(u32::MAX);
         let mut path = Vec::new();
-        let mut next = latest(&mut numbers.into_iter());
+        let mut next = last_to_finish(&mut numbers.into_iter());
         while let Some(rule) = next {
             path.push(rule);
-            next = latest(&mut self.graph.needed[rule as usize].iter().copied());
+            next = last_to_finish(&mut self.graph.needed[rule as usize].iter().copied());
         }
         path.reverse();
-        (path, ends.into_iter().max().unwrap_or(0))
+        (path, finish_times.into_iter().max().unwrap_or(0))
     }
 
-    /// Returns the least number of rules at a time with which the workflow ends at most 5 % after the critical path.
+    /// Returns the lowest concurrency at which the workflow takes at most 5% longer than its
+    /// critical path.
     pub fn best_jobs(&self) -> usize {
-        let (_, least) = self.critical_path();
-        let is_enough = |jobs| self.end(jobs) <= least + least / 20;
+        let (_, critical_duration) = self.critical_path();
+        let is_enough = |jobs| self.end(jobs) <= critical_duration + critical_duration / 20;
         let (mut low, mut high) = (0, 1);
         while high < self.run_times.len() && !is_enough(high) {
             (low, high) = (high, high * 2);

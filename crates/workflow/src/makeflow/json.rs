@@ -1,4 +1,4 @@
-//! Reads workflows in JSON.
+//! Parses Makeflow workflows in JSON format.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,14 +18,14 @@ pub struct InvalidWorkflow {
     pub message: String,
 }
 
-fn invalid(place: &str, message: impl Into<String>) -> InvalidWorkflow {
+fn invalid(path: &str, message: impl Into<String>) -> InvalidWorkflow {
     InvalidWorkflow {
-        place: place.to_owned(),
+        place: path.to_owned(),
         message: message.into(),
     }
 }
 
-/// Reads a workflow out of JSON.
+/// Converts a JSON value into a workflow.
 ///
 /// # Errors
 /// Fails if the value is not a valid workflow.
@@ -40,64 +40,66 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     ];
     let mut makeflow = Makeflow::default();
     let workflow = object("the workflow", value, &known, &mut makeflow)?;
-    let common = environment("environment", workflow.get("environment"))?;
+    let global_variables = environment("environment", workflow.get("environment"))?;
     let mut categories = BTreeMap::new();
-    if let Some(all) = workflow.get("categories") {
-        let all = all.as_object();
-        for (name, value) in all.ok_or_else(|| invalid("categories", "must be an object"))? {
-            let place = format!("categories.{name}");
+    if let Some(entries) = workflow.get("categories") {
+        let entries = entries.as_object();
+        for (name, value) in entries.ok_or_else(|| invalid("categories", "must be an object"))? {
+            let path = format!("categories.{name}");
             let category = object(
-                &place,
+                &path,
                 value,
                 &["environment", "resources", "allocation"],
                 &mut makeflow,
             )?;
-            let own = environment(&place, category.get("environment"))?;
-            let resources = resources(&place, category.get("resources"))?;
+            let variables = environment(&path, category.get("environment"))?;
+            let resources = resources(&path, category.get("resources"))?;
             makeflow.categories.insert(name.as_str().into(), resources);
-            categories.insert(name.clone(), own);
+            categories.insert(name.clone(), variables);
         }
     }
-    let usual = workflow.get("default_category").and_then(Value::as_str);
-    let usual: Arc<str> = usual.unwrap_or(DEFAULT_CATEGORY).into();
+    let default_category = workflow.get("default_category").and_then(Value::as_str);
+    let default_category: Arc<str> = default_category.unwrap_or(DEFAULT_CATEGORY).into();
     let rules = workflow.get("rules").and_then(Value::as_array);
     let rules = rules.ok_or_else(|| invalid("rules", "there must be a list of rules"))?;
     let budget = ExpansionBudget::default();
-    // Per category, the last rule's variables and environment, which the next rule may share.
-    let mut last = BTreeMap::new();
+    // Cache the previous rule's variables and merged environment for each category, so that
+    // consecutive rules with the same variables share one allocation.
+    let mut cache = BTreeMap::new();
     for (number, value) in rules.iter().enumerate() {
-        let place = format!("rules[{number}]");
-        let (category, own) = rule(&place, value, &usual, &mut makeflow)?;
-        if last.get(&category).is_none_or(|(known, _)| *known != own) {
-            let mut all = common.clone();
-            all.extend(
+        let path = format!("rules[{number}]");
+        let (category, variables) = rule(&path, value, &default_category, &mut makeflow)?;
+        if cache.get(&category).is_none_or(|(known, _)| *known != variables) {
+            let mut entries = global_variables.clone();
+            entries.extend(
                 categories
                     .get(category.as_ref())
                     .cloned()
                     .unwrap_or_default(),
             );
-            all.insert("CATEGORY".to_owned(), category.to_string());
-            all.extend(own.clone());
-            let bytes = all
+            entries.insert("CATEGORY".to_owned(), category.to_string());
+            entries.extend(variables.clone());
+            let bytes = entries
                 .iter()
                 .map(|(name, value)| size_of::<(String, String)>() + name.len() + value.len());
             budget
                 .charge(bytes.sum())
-                .map_err(|problem| invalid(&place, problem.message))?;
-            last.insert(Arc::clone(&category), (own, Arc::from_iter(all)));
+                .map_err(|problem| invalid(&path, problem.message))?;
+            cache.insert(Arc::clone(&category), (variables, Arc::from_iter(entries)));
         }
         if let Some(rule) = makeflow.rules.last_mut() {
-            rule.environment = Arc::clone(&last[&category].1);
+            rule.environment = Arc::clone(&cache[&category].1);
         }
     }
     Ok(makeflow)
 }
 
-/// Adds a rule. Returns its category and its own variables.
+/// Parses a rule and adds it to `makeflow`. Returns its category and the variables that the rule
+/// itself sets.
 fn rule(
-    place: &str,
+    path: &str,
     value: &Value,
-    usual: &Arc<str>,
+    default_category: &Arc<str>,
     makeflow: &mut Makeflow,
 ) -> Result<(Arc<str>, BTreeMap<String, String>), InvalidWorkflow> {
     let known = [
@@ -112,11 +114,11 @@ fn rule(
         "allocation",
         "environment",
     ];
-    let fields = object(place, value, &known, makeflow)?;
+    let fields = object(path, value, &known, makeflow)?;
     let text = |name: &str| match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text.clone())),
-        Some(_) => Err(invalid(&format!("{place}.{name}"), "must be a string")),
+        Some(_) => Err(invalid(&format!("{path}.{name}"), "must be a string")),
     };
     let action = match (text("command")?, text("workflow")?) {
         (Some(command), None) => Action::Command(command),
@@ -127,7 +129,7 @@ fn rule(
         },
         _ => {
             return Err(invalid(
-                place,
+                path,
                 "a rule must have exactly one of \"command\" and \"workflow\"",
             ));
         }
@@ -136,10 +138,10 @@ fn rule(
         .inspect_err(|_| makeflow.warn("ignoring a category that is not a string".to_owned()));
     let category: Arc<str> = category
         .unwrap_or_default()
-        .map_or_else(|| Arc::clone(usual), Into::into);
-    let inputs = files(&format!("{place}.inputs"), fields.get("inputs"), makeflow)?;
-    let outputs = files(&format!("{place}.outputs"), fields.get("outputs"), makeflow)?;
-    let resources = resources(place, fields.get("resources"))?;
+        .map_or_else(|| Arc::clone(default_category), Into::into);
+    let inputs = files(&format!("{path}.inputs"), fields.get("inputs"), makeflow)?;
+    let outputs = files(&format!("{path}.outputs"), fields.get("outputs"), makeflow)?;
+    let resources = resources(path, fields.get("resources"))?;
     makeflow.rules.push(Rule {
         line: 0,
         action,
@@ -150,17 +152,17 @@ fn rule(
         resources,
         environment: Arc::new([]),
     });
-    Ok((category, environment(place, fields.get("environment"))?))
+    Ok((category, environment(path, fields.get("environment"))?))
 }
 
 fn object<'a>(
-    place: &str,
+    path: &str,
     value: &'a Value,
     known: &[&str],
     makeflow: &mut Makeflow,
 ) -> Result<&'a Map<String, Value>, InvalidWorkflow> {
     let fields = value.as_object();
-    let fields = fields.ok_or_else(|| invalid(place, "must be an object in braces"))?;
+    let fields = fields.ok_or_else(|| invalid(path, "must be an object in braces"))?;
     for name in fields.keys().filter(|name| !known.contains(&name.as_str())) {
         makeflow.warn(format!(
             "ignoring the unknown key {name:?}; known keys: {}",
@@ -171,21 +173,21 @@ fn object<'a>(
 }
 
 fn files(
-    place: &str,
+    path: &str,
     value: Option<&Value>,
     makeflow: &mut Makeflow,
 ) -> Result<Vec<RuleFile>, InvalidWorkflow> {
-    let wrong = || {
+    let type_error = || {
         let message = "must be a list of names or of {\"dag_name\": ..., \"task_name\": ...}";
-        invalid(place, message)
+        invalid(path, message)
     };
     let list = match value {
         None | Some(Value::Null) => return Ok(Vec::new()),
-        Some(value) => value.as_array().ok_or_else(wrong)?,
+        Some(value) => value.as_array().ok_or_else(type_error)?,
     };
     let mut files = Vec::with_capacity(list.len());
     for value in list {
-        let (name, there) = match value {
+        let (name, sandbox_name) = match value {
             Value::String(name) => (Some(name.as_str()), None),
             Value::Object(fields) => {
                 let field = |name: &str| fields.get(name).and_then(Value::as_str);
@@ -193,24 +195,24 @@ fn files(
             }
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::Array(_) => (None, None),
         };
-        let name = name.filter(|name| !name.is_empty()).ok_or_else(wrong)?;
+        let name = name.filter(|name| !name.is_empty()).ok_or_else(type_error)?;
         files.push(RuleFile {
             file: makeflow.files.add(name),
-            name_there: there.filter(|there| *there != name).map(Into::into),
+            name_there: sandbox_name.filter(|sandbox_name| *sandbox_name != name).map(Into::into),
         });
     }
     Ok(files)
 }
 
 fn environment(
-    place: &str,
+    path: &str,
     value: Option<&Value>,
 ) -> Result<BTreeMap<String, String>, InvalidWorkflow> {
     let Some(value) = value.filter(|value| !value.is_null()) else {
         return Ok(BTreeMap::new());
     };
     let fields = value.as_object();
-    let fields = fields.ok_or_else(|| invalid(place, "variables must be an object"))?;
+    let fields = fields.ok_or_else(|| invalid(path, "variables must be an object"))?;
     let variables = fields.iter().map(|(name, value)| {
         let value = value
             .as_str()
@@ -220,20 +222,20 @@ fn environment(
     Ok(variables.collect())
 }
 
-fn resources(place: &str, value: Option<&Value>) -> Result<RuleResources, InvalidWorkflow> {
+fn resources(path: &str, value: Option<&Value>) -> Result<RuleResources, InvalidWorkflow> {
     let mut resources = RuleResources::default();
     let Some(value) = value.filter(|value| !value.is_null()) else {
         return Ok(resources);
     };
-    let place = format!("{place}.resources");
+    let path = format!("{path}.resources");
     let fields = value.as_object();
-    for (name, value) in fields.ok_or_else(|| invalid(&place, "must be an object"))? {
+    for (name, value) in fields.ok_or_else(|| invalid(&path, "must be an object"))? {
         let upper = name.to_uppercase().replace('-', "_");
         let resource = resources.get_mut(&upper);
         let resource = resource.ok_or_else(|| {
             let known = "cores, memory, disk, gpus, wall-time, mpi-processes";
             invalid(
-                &place,
+                &path,
                 format!("unknown resource {name:?}; known resources: {known}"),
             )
         })?;
@@ -241,7 +243,7 @@ fn resources(place: &str, value: Option<&Value>) -> Result<RuleResources, Invali
             .as_f64()
             .filter(|number| *number >= 0.0)
             .map(|number| number.ceil() as u64);
-        let message = || invalid(&place, format!("{name} must be a number"));
+        let message = || invalid(&path, format!("{name} must be a number"));
         *resource = Some(number.ok_or_else(message)?);
     }
     Ok(resources)

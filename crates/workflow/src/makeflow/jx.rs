@@ -28,30 +28,31 @@ pub trait External {
     /// Returns the contents of a file.
     ///
     /// # Errors
-    /// Fails if the stored data cannot be read.
+    /// Fails if the file cannot be read.
     fn read(&self, file: &str) -> Result<String, String>;
 
     /// Returns the names in a directory.
     ///
     /// # Errors
-    /// Fails if the stored data cannot be read.
+    /// Fails if the directory cannot be read.
     fn list(&self, directory: &str) -> Result<Vec<String>, String>;
 }
 
 /// Variables by name.
 pub type Variables = BTreeMap<String, Json>;
 
-/// Evaluates a JX workflow. Variables in `given` override the workflow's `define` section.
+/// Evaluates a JX workflow. The variables in `overrides` take precedence over the workflow's
+/// `define` section.
 ///
 /// # Errors
 /// Fails if the text cannot be read or evaluated, or exceeds one of the [limits](super::limits).
 pub fn evaluate(
     text: &str,
-    given: &Variables,
+    overrides: &Variables,
     external: &dyn External,
     decimals: Decimals,
 ) -> Result<Json, SyntaxError> {
-    let variables = given
+    let variables = overrides
         .iter()
         .map(|(name, value)| (name.as_str().into(), Value::from_json(value)));
     let value = Evaluator {
@@ -70,27 +71,28 @@ pub fn evaluate(
 /// Evaluates one file.
 struct Evaluator<'a> {
     text: &'a str,
-    /// The offset of the last variable, operator or loop, where an exceeded limit is reported.
+    /// Byte offset of the most recent variable, operator or loop. An exceeded limit is reported
+    /// there.
     at: usize,
     external: &'a dyn External,
     decimals: Decimals,
     variables: BTreeMap<Rc<str>, Value>,
-    /// The number of files that are fetching this one.
+    /// The number of nested `fetch` calls that led to this file.
     fetch_depth: u32,
     usage: Usage,
 }
 
-/// What an evaluation has used of its limits, in all of its files.
+/// The resources that an evaluation has used, including in fetched files.
 #[derive(Clone, Copy, Default)]
 struct Usage {
     steps: u64,
     recursion: u32,
-    /// An estimate of the memory of the values that are alive.
+    /// The estimated memory of all live values.
     held_bytes: u64,
 }
 
 impl Usage {
-    /// Counts the time that copying or comparing takes: a step for 256 bytes.
+    /// Charges for copying or comparing data, at one step per 256 bytes.
     fn count_copy(&mut self, bytes: u64) {
         self.steps += bytes / 256;
     }
@@ -104,10 +106,10 @@ impl Evaluator<'_> {
             let is_definition = |name: &Expression| *name == Expression::Value("define".into());
             let definitions = fields.iter().find(|(name, _)| is_definition(name));
             if let Some((_, Expression::Object(definitions))) = definitions {
-                let given = self.variables.clone();
+                let overrides = self.variables.clone();
                 for (name, value) in definitions {
                     if let Value::String(name) = self.value(name)?
-                        && !given.contains_key(&name)
+                        && !overrides.contains_key(&name)
                     {
                         let value = self.value(value)?;
                         self.variables.insert(name, value);
@@ -118,47 +120,47 @@ impl Evaluator<'_> {
         self.value(&expression)
     }
 
-    /// Evaluates an expression. Every value passes here, so none is beyond a limit.
+    /// Evaluates an expression and enforces the limits. All evaluation goes through this function.
     fn value(&mut self, expression: &Expression) -> Result<Value, SyntaxError> {
         self.usage.steps += 1;
         self.usage.recursion += 1;
         self.check(JX_STEPS, self.usage.steps)?;
         self.check(JX_RECURSION, self.usage.recursion.into())?;
-        let before = self.usage.held_bytes;
+        let held_before = self.usage.held_bytes;
         let value = self.compute(expression)?;
         self.usage.recursion -= 1;
-        self.keep_only(before, &value)?;
+        self.keep_only(held_before, &value)?;
         Ok(value)
     }
 
     fn compute(&mut self, expression: &Expression) -> Result<Value, SyntaxError> {
         match expression {
             Expression::Value(value) => Ok(value.clone()),
-            Expression::Name(at, name) => {
-                self.at = *at;
+            Expression::Name(offset, name) => {
+                self.at = *offset;
                 let value = self.variables.get(name.as_str()).cloned();
-                value.ok_or_else(|| self.error(*at, format!("there is no variable {name}")))
+                value.ok_or_else(|| self.error(*offset, format!("there is no variable {name}")))
             }
             Expression::Object(fields) => self.object(fields),
             Expression::List(items) => self.list(items),
-            Expression::Unary(at, operator, operand) => {
+            Expression::Unary(offset, operator, operand) => {
                 let operand = self.value(operand)?;
-                self.count_result(*at, operators::unary(operator, &operand))
+                self.count_result(*offset, operators::unary(operator, &operand))
             }
             Expression::Chain(first, operations) => self.chain(first, operations),
-            Expression::Index(at, parts) => {
-                let (whole, index) = (self.value(&parts.0)?, self.value(&parts.1)?);
-                operators::index(&whole, &index).map_err(|message| self.error(*at, message))
+            Expression::Index(offset, parts) => {
+                let (container, index) = (self.value(&parts.0)?, self.value(&parts.1)?);
+                operators::index(&container, &index).map_err(|message| self.error(*offset, message))
             }
-            Expression::Slice(at, whole, ends) => {
-                let whole = self.value(whole)?;
+            Expression::Slice(offset, container, ends) => {
+                let container = self.value(container)?;
                 let mut bounds = [None, None];
                 for (bound, end) in bounds.iter_mut().zip(ends.iter()) {
                     *bound = end.as_ref().map(|end| self.value(end)).transpose()?;
                 }
-                self.count_result(*at, operators::slice(&whole, &bounds))
+                self.count_result(*offset, operators::slice(&container, &bounds))
             }
-            Expression::Call(at, name, arguments) => self.call(*at, name, arguments),
+            Expression::Call(offset, name, arguments) => self.call(*offset, name, arguments),
         }
     }
 
@@ -167,10 +169,10 @@ impl Evaluator<'_> {
         first: &Expression,
         operations: &[Operation],
     ) -> Result<Value, SyntaxError> {
-        let before = self.usage.held_bytes;
+        let held_before = self.usage.held_bytes;
         let mut left = self.value(first)?;
         for Operation {
-            at,
+            at: offset,
             operator,
             right,
         } in operations
@@ -182,10 +184,10 @@ impl Evaluator<'_> {
             let right = self.value(right)?;
             self.usage.count_copy(left.bytes().min(right.bytes()));
             left = self.count_result(
-                *at,
+                *offset,
                 operators::binary(operator, &left, &right, self.decimals),
             )?;
-            self.keep_only(before, &left)?;
+            self.keep_only(held_before, &left)?;
         }
         Ok(left)
     }
@@ -215,9 +217,9 @@ impl Evaluator<'_> {
         for item in items {
             if let Some(first) = item.loops.first() {
                 self.at = first.at;
-                let least = estimate::least_size(item, &self.variables);
-                self.check(JX_ITEMS, least.items)?;
-                self.check(JX_BYTES, least.bytes)?;
+                let min_size = estimate::least_size(item, &self.variables);
+                self.check(JX_ITEMS, min_size.items)?;
+                self.check(JX_BYTES, min_size.bytes)?;
             }
             self.add_items(&item.value, &item.loops, &mut list)?;
         }
@@ -236,33 +238,33 @@ impl Evaluator<'_> {
             list.push(self.value(item)?);
             return Ok(list.last().map_or(0, Value::bytes));
         };
-        let before = self.usage.held_bytes;
-        let Value::Array(turns) = self.value(&first.list)? else {
+        let held_before = self.usage.held_bytes;
+        let Value::Array(elements) = self.value(&first.list)? else {
             return Err(self.error(first.at, "expected a list after `in`"));
         };
         self.usage.recursion += 1;
-        let hidden = self.bind(&first.name, None);
+        let shadowed = self.bind(&first.name, None);
         let mut added = 0;
-        for turn in turns.iter() {
-            self.bind(&first.name, Some(turn.clone()));
+        for element in elements.iter() {
+            self.bind(&first.name, Some(element.clone()));
             if self.holds(first.condition.as_ref())? {
                 added += self.add_items(item, rest, list)?;
                 self.check(JX_BYTES, added)?;
             }
         }
-        self.bind(&first.name, hidden);
+        self.bind(&first.name, shadowed);
         self.usage.recursion -= 1;
-        self.usage.held_bytes = self.usage.held_bytes.min(before + added);
+        self.usage.held_bytes = self.usage.held_bytes.min(held_before + added);
         Ok(added)
     }
 
-    /// Returns whether a loop has no condition, or a true one.
+    /// Evaluates a loop's condition. A missing condition counts as true.
     fn holds(&mut self, condition: Option<&Expression>) -> Result<bool, SyntaxError> {
-        let before = self.usage.held_bytes;
+        let held_before = self.usage.held_bytes;
         let value = condition
             .map(|condition| self.value(condition))
             .transpose()?;
-        self.usage.held_bytes = before;
+        self.usage.held_bytes = held_before;
         Ok(matches!(value, None | Some(Value::Bool(true))))
     }
 
@@ -274,23 +276,23 @@ impl Evaluator<'_> {
         }
     }
 
-    /// Counts the time and memory of a value that the operation at `at` has created.
+    /// Charges the time and memory for the result of the operation at `offset`.
     fn count_result(
         &mut self,
-        at: usize,
+        offset: usize,
         result: Result<Value, Problem>,
     ) -> Result<Value, SyntaxError> {
-        self.at = at;
-        let value = result.map_err(|message| self.error(at, message))?;
+        self.at = offset;
+        let value = result.map_err(|message| self.error(offset, message))?;
         self.usage.count_copy(value.shallow_bytes());
         self.usage.held_bytes += value.shallow_bytes();
         Ok(value)
     }
 
-    /// Releases the temporaries counted since usage was `before`, keeping only `value`, and checks
-    /// the limits.
-    fn keep_only(&mut self, before: u64, value: &Value) -> Result<(), SyntaxError> {
-        self.usage.held_bytes = (self.usage.held_bytes + SLOT_BYTES).min(before + value.bytes());
+    /// Resets the memory estimate to `held_before` plus the size of `value`, which releases
+    /// temporaries, and checks the limits.
+    fn keep_only(&mut self, held_before: u64, value: &Value) -> Result<(), SyntaxError> {
+        self.usage.held_bytes = (self.usage.held_bytes + SLOT_BYTES).min(held_before + value.bytes());
         self.check(JX_DEPTH, value.depth().into())?;
         self.check(JX_BYTES, value.bytes().max(self.usage.held_bytes))
     }
@@ -301,7 +303,7 @@ impl Evaluator<'_> {
             .map_err(|message| self.error(self.at, message))
     }
 
-    fn error(&self, at: usize, message: impl Into<Problem>) -> SyntaxError {
-        SyntaxError::at(self.text, at, message)
+    fn error(&self, offset: usize, message: impl Into<Problem>) -> SyntaxError {
+        SyntaxError::at(self.text, offset, message)
     }
 }

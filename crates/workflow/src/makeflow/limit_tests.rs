@@ -1,5 +1,6 @@
-//! A workflow that exceeds a limit gets an error naming the limit. Large workflows within the
-//! limits are accepted.
+//! Tests the size limits of Makeflow workflows, both in Make syntax and in the JX expression
+//! language. Exceeding a limit must give an error that names it, and large workflows within the
+//! limits must be accepted.
 
 use serde_json::{Value, json};
 
@@ -9,39 +10,39 @@ use super::*;
 
 #[test]
 fn jx_beyond_a_limit_is_refused_by_its_name() {
-    let wrapped = |text: &str, depth| format!("{}{text}{}", "[".repeat(depth), "]".repeat(depth));
-    let repeat = |first: &str, next: &str| {
-        let again = format!(r#", "a": {next}"#).repeat(200);
-        format!(r#"{{"define": {{"a": {first}{again}}}}}"#)
+    let nest_in_lists = |text: &str, depth| format!("{}{text}{}", "[".repeat(depth), "]".repeat(depth));
+    let redefine = |first: &str, next: &str| {
+        let redefinitions = format!(r#", "a": {next}"#).repeat(200);
+        format!(r#"{{"define": {{"a": {first}{redefinitions}}}}}"#)
     };
-    let each = " for i in range(1000)";
+    let for_clause = " for i in range(1000)";
     for (text, limit) in [
         (
             r#"[fetch("self"), fetch("self")]"#.to_owned(),
             JX_FETCH_DEPTH,
         ),
-        (wrapped(r#"fetch("self")"#, 120), JX_RECURSION),
+        (nest_in_lists(r#"fetch("self")"#, 120), JX_RECURSION),
         (
             format!("[1{}]", " for i in [1]".repeat(10_000)),
             JX_RECURSION,
         ),
-        (wrapped("1", 100_000), JX_DEPTH),
+        (nest_in_lists("1", 100_000), JX_DEPTH),
         (format!("a{}", "[0]".repeat(100_000)), JX_DEPTH),
         (format!("a{}", ".len()".repeat(100_000)), JX_DEPTH),
         (
             "(".repeat(50) + "a" + &("[0]".repeat(50) + ")").repeat(50),
             JX_DEPTH,
         ),
-        (repeat("1", "[a]"), JX_DEPTH),
-        (repeat("1", "[a, a]"), JX_BYTES),
-        (repeat("[1]", "a + a"), JX_ITEMS),
-        (repeat(r#""x""#, "a + a"), TEXT_BYTES),
-        (repeat(r#""x""#, "join(range(1000), a)"), TEXT_BYTES),
-        (repeat(r#""x""#, r#"template("{a}{a}")"#), TEXT_BYTES),
-        (repeat(r#""x""#, r#"format("%s%s", a, a)"#), TEXT_BYTES),
+        (redefine("1", "[a]"), JX_DEPTH),
+        (redefine("1", "[a, a]"), JX_BYTES),
+        (redefine("[1]", "a + a"), JX_ITEMS),
+        (redefine(r#""x""#, "a + a"), TEXT_BYTES),
+        (redefine(r#""x""#, "join(range(1000), a)"), TEXT_BYTES),
+        (redefine(r#""x""#, r#"template("{a}{a}")"#), TEXT_BYTES),
+        (redefine(r#""x""#, r#"format("%s%s", a, a)"#), TEXT_BYTES),
         ("range(0, -10000001, -1)".to_owned(), JX_ITEMS),
-        (format!("[1{each}{each}{each}]"), JX_ITEMS),
-        (format!("[[[1{each}]{each}]{each}]"), JX_BYTES),
+        (format!("[1{for_clause}{for_clause}{for_clause}]"), JX_ITEMS),
+        (format!("[[[1{for_clause}]{for_clause}]{for_clause}]"), JX_BYTES),
     ] {
         let message = evaluate(&text).expect_err("a refusal").message;
         assert!(
@@ -128,7 +129,7 @@ fn a_variable_may_be_built_by_many_assignments() {
     }
 }
 
-/// Evaluates a text that is also the contents of every file.
+/// Evaluates JX. Every `fetch` returns `text` itself, so that tests can build fetch cycles.
 fn evaluate(text: &str) -> Result<Value, SyntaxError> {
     jx::evaluate(
         text,

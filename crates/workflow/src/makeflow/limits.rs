@@ -1,5 +1,5 @@
-//! Size limits for workflows, high enough for a million rules. `docs/reference/makeflow.md` lists
-//! them.
+//! Size limits for Makeflow workflows and their expression language JX. They are high enough for a
+//! million rules. `docs/reference/makeflow.md` lists them.
 
 use super::error::Problem;
 
@@ -7,7 +7,7 @@ use super::error::Problem;
 #[derive(Clone, Copy, Debug)]
 pub struct Limit {
     pub max: u64,
-    /// What is counted, as it follows the number in a message.
+    /// The text that follows the number in an error message, such as "files in one list".
     unit: &'static str,
 }
 
@@ -16,7 +16,7 @@ impl Limit {
         Limit { max, unit }
     }
 
-    /// Checks an amount.
+    /// Checks `amount` against the limit.
     ///
     /// # Errors
     /// Fails if the value exceeds the limit. The message names the limit.
@@ -36,30 +36,33 @@ impl Limit {
     }
 }
 
-/// The nesting depth of workflows. Each level is a process.
+/// Maximum nesting depth of workflows. Each level runs as a process.
 pub const WORKFLOW_DEPTH: Limit = Limit::new(64, "levels of nested workflows");
-/// The length of a file that is read.
+/// Maximum size of a workflow file, or of a file that it reads.
 pub const FILE_BYTES: Limit = Limit::new(1 << 30, "bytes in a workflow's file");
-/// The length of a computed text: a million file names of 128 bytes.
+/// Maximum length of a computed string: enough for a million file names of 128 bytes.
 pub(super) const TEXT_BYTES: Limit =
     Limit::new(128 << 20, "bytes in one text or expanded variable");
 
-/// What variables add to the rules and to other variables: 1 KiB for each of a million rules.
+/// Maximum total size of expanded variables: 1 KiB for each of a million rules.
 pub(super) const EXPANDED_BYTES: Limit = Limit::new(1 << 30, "bytes of variable expansion");
-/// Like `EXPANDED_BYTES`, but including overwritten values. `A=$(A) x` copies `A` each time.
+/// Like `EXPANDED_BYTES`, but also counts values that were later overwritten. For example, each
+/// `A=$(A) x` copies `A`.
 pub(super) const COPIED_BYTES: Limit = Limit::new(64 << 30, "bytes copied by variable expansion");
-/// The inputs or outputs of one rule in Make syntax.
+/// Maximum number of inputs, or of outputs, of one rule in Make syntax.
 pub(super) const RULE_FILES: Limit = Limit::new(5_000_000, "files in one list");
 
-/// The depth of a syntax tree, and of a value. Both are read and dropped by recursion.
+/// Maximum depth of a syntax tree or value, because both are traversed and dropped recursively.
 pub(super) const JX_DEPTH: Limit = Limit::new(128, "levels of nested JX expressions or values");
-/// The recursion of the evaluator, through loops and fetched files. Fits a stack of 2 MiB.
+/// Maximum recursion depth of the evaluator, including loops and fetched files. This fits in a 2
+/// MiB stack.
 pub(super) const JX_RECURSION: Limit = Limit::new(1_000, "levels of nested JX evaluation");
-/// Files that fetch each other.
+/// Maximum depth of nested `fetch()` calls.
 pub(super) const JX_FETCH_DEPTH: Limit = Limit::new(64, "levels of nested fetch()");
-/// The length of a list or range.
+/// Maximum length of a list or range.
 pub(super) const JX_ITEMS: Limit = Limit::new(10_000_000, "items in a JX list");
-/// The estimated size of one value, and of all live values. A rule takes 500 to 1 000 bytes.
+/// Maximum estimated memory of one value, and of all live values together. A rule takes 500 to 1000
+/// bytes.
 pub(super) const JX_BYTES: Limit = Limit::new(1_536 << 20, "bytes of JX values");
-/// Evaluated expressions and copied items: a matter of seconds.
+/// Maximum number of evaluated expressions and copied items. This limits an evaluation to seconds.
 pub(super) const JX_STEPS: Limit = Limit::new(200_000_000, "steps of JX evaluation");

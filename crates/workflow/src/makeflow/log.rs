@@ -1,12 +1,14 @@
-//! The log of a workflow, in Makeflow's format: one line for each change of a rule.
+//! Reads and writes a workflow's progress log, in the format of the original Makeflow. Each change
+//! of a rule's state is one line:
 //!
 //! ```text
 //! <µs since 1970> <rule> <state> <job> <waiting> <running> <complete> <failed> <aborted> <all>
 //! ```
 //!
-//! Other lines begin with `#`, and the original Makeflow ignores any that it does not recognise.
-//! Numbers in these lines are hexadecimal, except times, rules and tasks. A `name` is a
-//! [`name_hash`].
+//! Muster adds lines that begin with `#`, which the original Makeflow ignores. Numbers in these
+//! lines are hexadecimal, except times, rule numbers and task IDs. A `name` is a [`name_hash`]. A
+//! `fingerprint` is a hash of a rule's command and file names, and identifies the rule even if
+//! rules are reordered. An `incarnation` identifies the master instance that issued a task ID.
 //!
 //! | line | meaning |
 //! |---|---|
@@ -25,7 +27,7 @@ use super::directories::plain_name;
 use super::jx::Decimals;
 use super::{Makeflow, Rule};
 
-/// The state of a rule, with its number in the log.
+/// The state of a rule. The discriminant is its code in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleState {
     Waiting = 0,
@@ -40,17 +42,18 @@ pub enum RuleState {
 pub struct Logged {
     /// The last success of each rule, by its fingerprint.
     pub done: BTreeMap<u64, Success>,
-    /// The last line at which a rule has begun to make each file.
+    /// For each output, the number of the log line at which its rule last started.
     pub begun: BTreeMap<u64, u64>,
     /// The files that each rule created, by output.
     pub owned: BTreeMap<u64, Owned>,
     /// What Makeflow or an earlier release logged since this release last ran.
     pub inherited: Inherited,
-    /// Jobs that ran when the log ended, by their rules.
+    /// The job or process ID of each rule that was still running when the log ended.
     pub running: BTreeMap<u32, u64>,
-    /// Tasks at a project's master, by rule fingerprint. They may outlive the command.
+    /// The tasks submitted to a separate master, by rule fingerprint. They may still be running.
     pub tasks: BTreeMap<u64, RuleTask>,
-    /// The tasks that have left outputs at their sites, by the fingerprints of their rules.
+    /// The tasks whose outputs were kept at a site instead of being downloaded, by rule
+    /// fingerprint.
     pub site_tasks: BTreeMap<u64, RuleAtSite>,
     /// The fingerprints of rules that have succeeded after their last `# TASK` line.
     pub finished: BTreeSet<u64>,
@@ -61,17 +64,19 @@ pub struct Logged {
 /// Log entries from Makeflow or an earlier release, which lack this release's extra lines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inherited {
-    /// The time of the first start, in microseconds since 1970.
+    /// The start time of the first run, in microseconds since 1970.
     pub since_us: Option<u64>,
-    /// The time of the last change of a rule.
+    /// The time of the last rule state change.
     pub until_us: u64,
-    /// Whether this release has run. Its own lines then say which rules have begun.
+    /// Whether the log has a `# MUSTER` line. If so, the `# BEGIN` lines record which rules have
+    /// started.
     pub is_of_this_release: bool,
     /// The numbers of rules that have run.
     pub rules: BTreeSet<u32>,
     /// The rules that Makeflow completed, by rule number.
     pub complete: BTreeMap<u32, Success>,
-    /// The outputs that Makeflow logged, each with its success unless it was started again later.
+    /// The outputs that Makeflow logged. The value is `None` if the output's rule has not succeeded
+    /// since it last started.
     pub files: BTreeMap<u64, Option<Success>>,
 }
 
@@ -86,8 +91,9 @@ pub struct Success {
     pub stamp: Option<RuleStamp>,
 }
 
-/// The state of what a rule has read and made. Each pair has a hash with exact times, and one with
-/// whole seconds, which is all that `tar` and `scp -p` keep.
+/// Hashes of the state of a rule's inputs and outputs, used to detect changes. In each pair, the
+/// first hash uses exact times. The second uses whole seconds, which is all that `tar` and `scp -p`
+/// preserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RuleStamp {
     /// Covers the rule's variables and arguments, and the sizes and times of its source files.
@@ -96,7 +102,7 @@ pub struct RuleStamp {
     pub outputs: [u64; 2],
     /// Covers the names, sizes and times of the files in source directories.
     pub directories: [u64; 2],
-    /// When the rule read its directories. It has not seen later changes.
+    /// When the rule read its source directories. Changes after this time make the rule outdated.
     pub read_us: u64,
 }
 
@@ -110,8 +116,8 @@ pub struct Owned {
     pub is_listed: bool,
     /// Whether the output is a file or symbolic link. A directory that replaces it is not owned.
     pub is_file: bool,
-    /// Hashes of paths as the workflow would write them. A pre-existing file is listed by the hash
-    /// of its state, so that it becomes the rule's when it changes.
+    /// The `name_hash` of each path. A pre-existing output file is instead listed by the hash of
+    /// its size and time, so that it counts as created by the rule once it changes.
     pub names: BTreeSet<u64>,
 }
 
@@ -126,7 +132,7 @@ impl RuleStamp {
         })
     }
 
-    /// Returns the lines that follow the success of a rule.
+    /// Returns the `# DONE` and `# STAMP` lines for a successful rule.
     pub fn lines(&self, rule: u32, fingerprint: u64) -> String {
         let hashes = in_hex(
             [self.inputs, self.outputs, self.directories]
@@ -159,7 +165,7 @@ impl Owned {
         }
     }
 
-    /// Whether the rule has made this path.
+    /// Returns whether the rule created `path`.
     pub fn has(&self, path: &str) -> bool {
         self.names.contains(&name_hash(path)) == self.is_listed
     }
@@ -182,7 +188,7 @@ impl Owned {
     }
 }
 
-/// Returns the line that says that a rule begins to make its outputs.
+/// Returns the `# BEGIN` line for a rule that is starting.
 pub fn begin_line(makeflow: &Makeflow, rule: &Rule) -> String {
     let names = rule
         .outputs
@@ -191,7 +197,7 @@ pub fn begin_line(makeflow: &Makeflow, rule: &Rule) -> String {
     format!("# BEGIN{}\n", in_hex(names))
 }
 
-/// Returns the line with which a run of this release begins.
+/// Returns the `# MUSTER` line that starts a run.
 pub fn release_line(decimals: Decimals) -> &'static str {
     match decimals {
         Decimals::AsMakeflow => "# MUSTER makeflow\n",
@@ -199,16 +205,18 @@ pub fn release_line(decimals: Decimals) -> &'static str {
     }
 }
 
-/// Returns a log's decimal format, which is JSON's if a release with wire version 8 started it.
+/// Returns the format of floating-point numbers for the workflow with this log. Workflows started
+/// by early Muster releases (wire version 8) keep the JSON format.
 pub fn decimals(text: &str) -> Decimals {
-    let is_earlier = |line: &str| {
-        // Makeflow has microsecond timestamps, and its logs start with a different line.
+    let is_from_early_release = |line: &str| {
+        // Early releases began the log with `# STARTED` and a time in whole milliseconds. Makeflow
+        // uses microseconds and a different first line.
         let has_whole_milliseconds =
             text.starts_with(line) && line.starts_with("# STARTED ") && line.ends_with("000");
         has_whole_milliseconds || line.starts_with("# DONE ") || line.starts_with("# TASK ")
     };
-    let stated = text.lines().find_map(|line| line.strip_prefix("# MUSTER "));
-    if stated.map_or_else(|| text.lines().any(is_earlier), |word| word == "json") {
+    let recorded_format = text.lines().find_map(|line| line.strip_prefix("# MUSTER "));
+    if recorded_format.map_or_else(|| text.lines().any(is_from_early_release), |field| field == "json") {
         Decimals::AsJson
     } else {
         Decimals::AsMakeflow
@@ -219,19 +227,20 @@ fn in_hex(numbers: impl Iterator<Item = u64>) -> String {
     Vec::from_iter(numbers.map(|number| format!(" {number:x}"))).concat()
 }
 
-fn from_hex(words: &[&str]) -> Option<Vec<u64>> {
-    words
+fn from_hex(fields: &[&str]) -> Option<Vec<u64>> {
+    fields
         .iter()
-        .map(|word| u64::from_str_radix(word, 16).ok())
+        .map(|field| u64::from_str_radix(field, 16).ok())
         .collect()
 }
 
-/// The task of a rule at a running master.
+/// The task as which a rule was submitted to a separate master.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleTask {
     /// The task ID at the master.
     pub task: u64,
-    /// The incarnation that issued the number; in logs without keys, the master's id.
+    /// The incarnation that issued the task ID. Entries without a `key` hold the master's ID
+    /// instead.
     pub incarnation: String,
     /// The digest of the task's command, variables and source files. Earlier releases wrote none.
     pub key: Option<String>,
@@ -253,7 +262,7 @@ impl RuleTask {
 /// The successful task of a rule whose outputs stayed at a site.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuleAtSite {
-    /// The task. Its key is the checksum of these outputs.
+    /// The task, with the checksum of its outputs as `key`.
     pub task: RuleTask,
     /// Whether a run has completed since, so that the master no longer recomputes the outputs.
     pub is_checked: bool,
@@ -266,18 +275,18 @@ impl RuleAtSite {
     }
 }
 
-/// The line that voids the tasks before it.
+/// The line that cancels all earlier `# TASK` lines.
 pub const FORGET_TASKS: &str = "# FORGET TASKS\n";
 
 /// Appended to a truncated last line, so that readers keep ignoring it.
 pub const CUT: &str = " (this line was cut)\n";
 
-/// Whether a text looks like a log: it has a recognised line, or no complete line.
+/// Returns whether `text` looks like a log: it has a recognised line, or no complete line.
 pub fn is_log(text: &str) -> bool {
     let is_known = |line: &str| {
-        let mut words = line.split_ascii_whitespace();
+        let mut fields = line.split_ascii_whitespace();
         line.starts_with("# ")
-            || words.clone().count() == 10 && words.all(|word| word.parse::<u64>().is_ok())
+            || fields.clone().count() == 10 && fields.all(|field| field.parse::<u64>().is_ok())
     };
     let mut lines = whole_lines(text).peekable();
     lines.peek().is_none() || lines.any(is_known)
@@ -303,26 +312,26 @@ pub fn read(text: &str) -> Logged {
 struct Reader {
     logged: Logged,
     line: u64,
-    /// The time of the last change of a rule.
+    /// The time of the last rule state change.
     at_us: u64,
-    /// The rules with a `# SITE` line since the last run that has completed.
+    /// Fingerprints of the rules with a `# SITE` line since the last completed run.
     unchecked: Vec<u64>,
 }
 
 impl Reader {
     fn read_line(&mut self, line: &str) -> Option<()> {
-        let (words, logged) = (
+        let (fields, logged) = (
             Vec::from_iter(line.split_ascii_whitespace()),
             &mut self.logged,
         );
-        match words[..] {
+        match fields[..] {
             ["#", "MUSTER", _] => {
                 logged.inherited = Inherited {
                     is_of_this_release: true,
                     ..Inherited::default()
                 }
             }
-            ["#", "STARTED", at] => drop(logged.inherited.since_us.get_or_insert(at.parse().ok()?)),
+            ["#", "STARTED", time] => drop(logged.inherited.since_us.get_or_insert(time.parse().ok()?)),
             ["#", "BEGIN", ref names @ ..] => {
                 for name in from_hex(names)? {
                     logged.begun.insert(name, self.line);
@@ -363,23 +372,23 @@ impl Reader {
                     key: key.first().map(ToString::to_string),
                     at_us: self.at_us,
                 };
-                self.read_task(words[1], from_hex(&[rule])?[0], task);
+                self.read_task(fields[1], from_hex(&[rule])?[0], task);
             }
             ["#", "COMPLETED", _] => self.mark_checked(),
-            ["#", "FILE", at, .., state, _] => {
+            ["#", "FILE", time, .., state, _] => {
                 let name = line.splitn(4, ' ').nth(3)?.rsplitn(3, ' ').nth(2)?;
-                self.read_file_state(name_hash(name), at.parse().ok()?, state);
+                self.read_file_state(name_hash(name), time.parse().ok()?, state);
             }
-            [at, rule, state, job, _, _, _, _, _, _] => {
-                self.read_rule_state(at.parse().ok()?, rule.parse().ok()?, state, job)?;
+            [time, rule, state, job, _, _, _, _, _, _] => {
+                self.read_rule_state(time.parse().ok()?, rule.parse().ok()?, state, job)?;
             }
             _ => {}
         }
         Some(())
     }
 
-    /// Records that a run has completed, and has checked its files at sites against the versions
-    /// that its rules read.
+    /// Handles `# COMPLETED`. A completed run has verified that the outputs kept at sites match the
+    /// versions that its rules read.
     fn mark_checked(&mut self) {
         for rule in std::mem::take(&mut self.unchecked) {
             let task = self.logged.site_tasks.entry(rule);
@@ -465,16 +474,16 @@ pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
             started.remove(&rule);
             times.insert(rule, us);
         }
-        let mut words = line.split(' ').map_while(|word| word.parse::<u64>().ok());
-        let (Some(at), Some(rule), Some(state)) = (words.next(), words.next(), words.next()) else {
+        let mut fields = line.split(' ').map_while(|field| field.parse::<u64>().ok());
+        let (Some(time), Some(rule), Some(state)) = (fields.next(), fields.next(), fields.next()) else {
             continue;
         };
         let rule = u32::try_from(rule).unwrap_or(u32::MAX);
         match state {
-            1 => drop(started.insert(rule, at)),
+            1 => drop(started.insert(rule, time)),
             2 => {
-                let began = started.remove(&rule);
-                times.extend(began.map(|began| (rule, at.saturating_sub(began))));
+                let start_us = started.remove(&rule);
+                times.extend(start_us.map(|start_us| (rule, time.saturating_sub(start_us))));
             }
             _ => {}
         }
@@ -486,9 +495,9 @@ pub fn run_times(text: &str) -> BTreeMap<u32, u64> {
 /// complete, failed and aborted rules.
 pub fn line(now_us: u64, rule: u32, state: RuleState, job: u64, counts: [usize; 5]) -> String {
     let [waiting, running, complete, failed, aborted] = counts;
-    let all: usize = counts.iter().sum();
+    let total: usize = counts.iter().sum();
     format!(
-        "{now_us} {rule} {} {job} {waiting} {running} {complete} {failed} {aborted} {all}\n",
+        "{now_us} {rule} {} {job} {waiting} {running} {complete} {failed} {aborted} {total}\n",
         state as u8
     )
 }
@@ -514,7 +523,8 @@ pub fn name_hash(name: &str) -> u64 {
     hash.0
 }
 
-/// FNV-1a of texts. It has the same value in every release.
+/// An FNV-1a hash of a sequence of strings. It must be stable across releases, because it is stored
+/// in logs.
 #[derive(Clone, Copy)]
 pub(super) struct TextHash(pub u64);
 

@@ -1,4 +1,4 @@
-//! Reads workflows in Make syntax.
+//! Parses workflows in Makeflow's Make-like syntax.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,18 +36,18 @@ pub fn parse(
     while let Some(line) = parser.next_line() {
         parser.read_line(line)?;
     }
-    let wanted = parser.variables.get("MAKEFLOW_OUTPUTS").cloned();
+    let declared_outputs = parser.variables.get("MAKEFLOW_OUTPUTS").cloned();
     let mut makeflow = parser.makeflow;
-    if let Some(wanted) = wanted.filter(|wanted| !wanted.is_empty()) {
+    if let Some(declared_outputs) = declared_outputs.filter(|declared_outputs| !declared_outputs.is_empty()) {
         let whole = Part {
-            text: &wanted,
+            text: &declared_outputs,
             start: 0,
-            end: wanted.len(),
+            end: declared_outputs.len(),
         };
-        let none = BTreeMap::new();
+        let no_variables = BTreeMap::new();
         let scope = Scope {
             rule: None,
-            workflow: &none,
+            workflow: &no_variables,
             process: &|_| None,
             budget: &parser.budget,
         };
@@ -71,7 +71,7 @@ struct Parser<'a> {
     process: &'a dyn Fn(&str) -> Option<String>,
     variables: BTreeMap<String, String>,
     budget: ExpansionBudget,
-    /// The variables that processes get.
+    /// Names of the variables that are exported to the rules' commands.
     exported: BTreeSet<String>,
     category: Arc<str>,
     /// The previous rule's environment, which the next rule usually shares.
@@ -157,7 +157,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Reads a line such as `NAME=value` or `NAME+=value`. None if it is something else.
+    /// Parses `NAME=value` or `NAME+=value`. Returns `None` if the line is not an assignment.
     fn assignment(&self, line: Part<'a>) -> Result<Option<Assignment<'a>>, SyntaxError> {
         let Some(equals) = line.find(&['=', ':']) else {
             return Ok(None);
@@ -165,9 +165,9 @@ impl<'a> Parser<'a> {
         if !line.text[equals..].starts_with('=') {
             return Ok(None);
         }
-        let before = &line.text[line.start..equals];
-        let adds = before.ends_with('+');
-        let name = before.trim_end_matches('+').trim();
+        let left_side = &line.text[line.start..equals];
+        let appends = left_side.ends_with('+');
+        let name = left_side.trim_end_matches('+').trim();
         let name = name.strip_prefix('@').unwrap_or(name);
         if name.is_empty() {
             return Err(self.error(equals, "the variable has no name"));
@@ -180,15 +180,15 @@ impl<'a> Parser<'a> {
             start: equals + 1,
             ..line
         });
-        Ok(Some(Assignment { name, adds, value }))
+        Ok(Some(Assignment { name, adds: appends, value }))
     }
 
     fn assign(&mut self, assignment: &Assignment<'a>) -> Result<(), SyntaxError> {
         let name = assignment.name;
         let added = assignment.value.expand(self.scope(None))?;
-        // The old value is moved, so that a million `+=` take linear time.
-        let before = self.variables.remove(name).or_else(|| (self.process)(name));
-        let value = self.combine(assignment, before.unwrap_or_default(), &added)?;
+        // Move the old value instead of copying it, so that a million `+=` take linear time.
+        let old_value = self.variables.remove(name).or_else(|| (self.process)(name));
+        let value = self.combine(assignment, old_value.unwrap_or_default(), &added)?;
         if name == "CATEGORY" {
             self.category = unquoted(&value).into();
         }
@@ -209,8 +209,8 @@ impl<'a> Parser<'a> {
         true
     }
 
-    /// Parses an amount if `name` is a resource. An invalid value only warns, as Makeflow accepts
-    /// it.
+    /// Parses `value` if `name` is a resource such as `CORES`. An invalid value is only a warning,
+    /// because Makeflow accepts it.
     fn amount(&mut self, name: &str, value: &str) -> Option<u64> {
         if !RuleResources::NAMES.contains(&name) {
             return None;
@@ -230,15 +230,15 @@ impl<'a> Parser<'a> {
             .zip(factor)
             .map(|(number, factor)| (number * factor).ceil() as u64);
         if amount.is_none() {
-            let shown: String = value.chars().take(40).collect();
+            let excerpt: String = value.chars().take(40).collect();
             self.makeflow.warn(format!(
-                "ignoring {name}={shown}: the value is not a number"
+                "ignoring {name}={excerpt}: the value is not a number"
             ));
         }
         amount
     }
 
-    /// Returns the value of a rule's own variable.
+    /// Evaluates an assignment that is local to a rule.
     fn rule_value(
         &self,
         assignment: &Assignment<'a>,
@@ -246,31 +246,32 @@ impl<'a> Parser<'a> {
     ) -> Result<String, SyntaxError> {
         let scope = self.scope(Some(rule));
         let added = assignment.value.expand(scope)?;
-        let before = scope
+        let old_value = scope
             .get(assignment.name)
             .filter(|_| assignment.adds)
             .unwrap_or_default();
         self.budget
-            .charge(before.len())
+            .charge(old_value.len())
             .map_err(|message| self.error(assignment.value.start, message))?;
-        self.combine(assignment, before.into_owned(), &added)
+        self.combine(assignment, old_value.into_owned(), &added)
     }
 
-    /// Returns a variable's new value, given its old value `before` and the expanded text `added`.
+    /// Returns a variable's new value, given its `old_value` and the expanded right-hand side
+    /// `added`.
     fn combine(
         &self,
         assignment: &Assignment<'a>,
-        before: String,
+        old_value: String,
         added: &str,
     ) -> Result<String, SyntaxError> {
-        if !assignment.adds || before.is_empty() {
-            self.budget.release(before.len());
+        if !assignment.adds || old_value.is_empty() {
+            self.budget.release(old_value.len());
             return Ok(added.trim().to_owned());
         }
         TEXT_BYTES
-            .check(before.len() + added.len())
+            .check(old_value.len() + added.len())
             .map_err(|message| self.error(assignment.value.start, message))?;
-        Ok(before + " " + added.trim())
+        Ok(old_value + " " + added.trim())
     }
 
     fn read_directive(&mut self, part: Part<'a>) -> Result<(), SyntaxError> {
@@ -297,8 +298,8 @@ impl<'a> Parser<'a> {
                 return self.set_size(part, &file, words.next().unwrap_or_default());
             }
             name => {
-                // Makeflow also rejects a non-numeric directive, although it accepts such a
-                // variable.
+                // Like Makeflow, reject a non-numeric value in a directive, although it is
+                // tolerated in a variable.
                 if RuleResources::NAMES.contains(&name) && self.amount(name, value).is_none() {
                     return Err(self.error(part.start, NO_NUMBER));
                 }
@@ -347,7 +348,7 @@ impl<'a> Parser<'a> {
         let header = |start, end| Part { start, end, ..line };
         let outputs = self.rule_files(header(line.start, colon))?;
         let inputs = self.rule_files(header(colon + 1, line.end))?;
-        let mut own = BTreeMap::new();
+        let mut rule_variables = BTreeMap::new();
         let command = loop {
             let next = self.next_line();
             let Some(next) = next else {
@@ -359,33 +360,33 @@ impl<'a> Parser<'a> {
                 continue;
             }
             let is_indented = content.start > next.start;
-            let is_own = content.text[content.start..].starts_with('@');
-            if is_indented && !is_own {
+            let is_rule_variable = content.text[content.start..].starts_with('@');
+            if is_indented && !is_rule_variable {
                 break content;
             }
             match self.assignment(content)? {
                 Some(assignment) => {
-                    let value = self.rule_value(&assignment, &own)?;
-                    own.insert(assignment.name.to_owned(), value);
+                    let value = self.rule_value(&assignment, &rule_variables)?;
+                    rule_variables.insert(assignment.name.to_owned(), value);
                 }
                 None => return Err(self.error(line.start, "this rule has no command")),
             }
         };
         let mut resources = RuleResources::default();
-        for (name, value) in &own {
+        for (name, value) in &rule_variables {
             if let Some(resource) = resources.get_mut(name) {
                 *resource = self.amount(name, unquoted(value));
             }
         }
-        let category = own.get("CATEGORY").map(|name| unquoted(name).into());
+        let category = rule_variables.get("CATEGORY").map(|name| unquoted(name).into());
         let category: Arc<str> = category.unwrap_or_else(|| Arc::clone(&self.category));
-        own.insert("CATEGORY".to_owned(), category.as_ref().to_owned());
-        let text = command.expand(self.scope(Some(&own)))?;
+        rule_variables.insert("CATEGORY".to_owned(), category.as_ref().to_owned());
+        let text = command.expand(self.scope(Some(&rule_variables)))?;
         let (is_local, action) = action(text.trim());
-        let is_always_local = own.get("BATCH_LOCAL").map(|value| unquoted(value));
+        let is_always_local = rule_variables.get("BATCH_LOCAL").map(|value| unquoted(value));
         let is_always_local = is_always_local.is_some_and(|value| ["1", "TRUE"].contains(&value));
         let environment = self
-            .environment(&own, resources)
+            .environment(&rule_variables, resources)
             .map_err(|message| self.error(line.start, message))?;
         self.makeflow.rules.push(Rule {
             line: number,
@@ -421,15 +422,15 @@ impl<'a> Parser<'a> {
         Ok(files)
     }
 
-    /// Returns the exported variables, and the variables that state the rule's resources.
+    /// Builds a rule's environment from the exported variables, its category and its resources.
     fn environment(
         &mut self,
-        own: &BTreeMap<String, String>,
+        rule_variables: &BTreeMap<String, String>,
         resources: RuleResources,
     ) -> Result<Arc<[(String, String)]>, String> {
-        let category = &own["CATEGORY"];
-        let known = self.makeflow.categories.get(category.as_str()).copied();
-        let mut resources = resources.or(known.unwrap_or_default());
+        let category = &rule_variables["CATEGORY"];
+        let category_resources = self.makeflow.categories.get(category.as_str()).copied();
+        let mut resources = resources.or(category_resources.unwrap_or_default());
         let mut environment = vec![("CATEGORY".to_owned(), category.clone())];
         for name in RuleResources::NAMES {
             let value = resources.get_mut(name).and_then(|resource| *resource);
@@ -437,13 +438,13 @@ impl<'a> Parser<'a> {
         }
         let mut bytes = 0;
         let options = BATCH_OPTIONS.to_owned();
-        let is_set = own.contains_key(&options) || self.variables.contains_key(&options);
+        let is_set = rule_variables.contains_key(&options) || self.variables.contains_key(&options);
         for name in self
             .exported
             .iter()
             .chain(Some(&options).filter(|variable| is_set && !self.exported.contains(*variable)))
         {
-            let value = own.get(name).or_else(|| self.variables.get(name));
+            let value = rule_variables.get(name).or_else(|| self.variables.get(name));
             let value = value.map(|value| unquoted(value).to_owned());
             let value = value.or_else(|| (self.process)(name));
             let length = value.as_ref().map_or(0, String::len);
@@ -464,15 +465,15 @@ impl<'a> Parser<'a> {
 
 /// Parses the `LOCAL` and `MAKEFLOW` prefixes. Returns whether the rule is local, and its action.
 fn action(text: &str) -> (bool, Action) {
-    let after = |text: &str, word: &str| {
+    let strip_keyword = |text: &str, word: &str| {
         let rest = text.strip_prefix(word)?;
         rest.starts_with(char::is_whitespace)
             .then(|| rest.trim_start().to_owned())
     };
-    let local = after(text, "LOCAL");
+    let local = strip_keyword(text, "LOCAL");
     let is_local = local.is_some();
     let command = local.unwrap_or_else(|| text.to_owned());
-    let Some(nested) = after(&command, "MAKEFLOW") else {
+    let Some(nested) = strip_keyword(&command, "MAKEFLOW") else {
         return (is_local, Action::Command(command));
     };
     let mut words = nested
@@ -493,7 +494,7 @@ fn trimmed(part: Part<'_>) -> Part<'_> {
     Part { start, end, ..part }
 }
 
-/// Takes away the quotes around a whole value.
+/// Strips the quotes that enclose a whole value, if any.
 fn unquoted(value: &str) -> &str {
     let inner = |quote| value.strip_prefix(quote)?.strip_suffix(quote);
     inner('"').or_else(|| inner('\'')).unwrap_or(value)

@@ -1,4 +1,4 @@
-//! Decides which rule runs next, and which files are not needed any more.
+//! Decides which Makeflow rule runs next, and which intermediate files can be deleted.
 //!
 //! Rules are ordered so that one branch completes before the next begins ([`Graph::order`]). Under
 //! a storage limit, a rule may run early only if its files leave enough space for the rules that
@@ -35,7 +35,7 @@ pub struct Schedule {
     unneeded: Vec<u32>,
     /// The bytes available to rules that run out of order, if storage is limited.
     spare: Option<u64>,
-    /// Bytes of the outputs of each rule, if storage is limited.
+    /// Total size of each rule's outputs in bytes. Empty unless storage is limited.
     sizes: Vec<u64>,
     ahead: BTreeSet<u32>,
     /// The number of rules in each state.
@@ -50,7 +50,7 @@ enum State {
     Failed,
 }
 
-/// A workflow needs more storage than it may have.
+/// The workflow cannot run within the storage limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the files of this workflow need {needed} bytes at a time; --storage-limit is {limit} bytes"
@@ -62,7 +62,7 @@ pub struct StorageError {
 }
 
 impl Schedule {
-    /// Plans the rules of a workflow that are not complete.
+    /// Creates a schedule. `complete` marks the rules that an earlier run finished.
     pub fn new(
         makeflow: &Makeflow,
         graph: &Graph,
@@ -70,12 +70,12 @@ impl Schedule {
         collection: Collection,
     ) -> Schedule {
         let order = graph.order();
-        let mut places = vec![0; order.len()];
-        for (place, rule) in (0..).zip(&order) {
-            places[*rule as usize] = place;
+        let mut positions = vec![0; order.len()];
+        for (position, rule) in (0..).zip(&order) {
+            positions[*rule as usize] = position;
         }
         let mut schedule = Schedule {
-            places,
+            places: positions,
             states: vec![State::Waiting; order.len()],
             missing: graph
                 .needed
@@ -102,12 +102,14 @@ impl Schedule {
             schedule.ready.remove(&schedule.places[rule as usize]);
             schedule.complete(makeflow, graph, rule);
         }
-        // Files that a killed run did not remove are harmless.
+        // Do not collect the inputs of rules that were already complete. Any that a killed run left
+        // behind are harmless.
         schedule.unneeded.clear();
         schedule
     }
 
-    /// Limits the bytes that files may take at a time. Files are removed when they are not needed any more.
+    /// Limits the total size of the workflow's files at any time. This also makes files be deleted
+    /// as soon as they are unneeded.
     ///
     /// # Errors
     /// Fails if the workflow needs more storage even when its rules run one at a time.
@@ -122,13 +124,13 @@ impl Schedule {
         self.sizes = (0..self.order.len() as u32)
             .map(|rule| outputs(rule).map(|output| size(output.file)).sum())
             .collect();
-        let (mut uses, mut present, mut needed) = (uses_of_files(makeflow, graph), 0, 0);
+        let (mut uses, mut current_bytes, mut needed) = (uses_of_files(makeflow, graph), 0, 0);
         for rule in &self.order {
-            present += self.sizes[*rule as usize];
-            needed = present.max(needed);
+            current_bytes += self.sizes[*rule as usize];
+            needed = current_bytes.max(needed);
             for input in &makeflow.rules[*rule as usize].inputs {
                 if release(&mut uses, input.file) {
-                    present -= size(input.file);
+                    current_bytes -= size(input.file);
                 }
             }
         }
@@ -140,10 +142,10 @@ impl Schedule {
         Ok(())
     }
 
-    /// Returns the rules that may start now, best first.
+    /// Returns the rules that may start now, in schedule order.
     pub fn ready(&self) -> impl Iterator<Item = u32> {
-        let places = self.ready.iter();
-        let rules = places.map(|place| self.order[*place as usize]);
+        let positions = self.ready.iter();
+        let rules = positions.map(|position| self.order[*position as usize]);
         rules.filter(|rule| self.has_room(*rule))
     }
 
@@ -154,26 +156,27 @@ impl Schedule {
         if self.places[rule as usize] as usize == self.first {
             return true;
         }
-        let ahead: u64 = self
+        let early_bytes: u64 = self
             .ahead
             .iter()
             .map(|rule| self.sizes[*rule as usize])
             .sum();
-        // A rule without a known size may write anything.
-        spare > 0 && ahead + self.sizes[rule as usize].max(1) <= spare
+        // Count at least one byte, because a rule whose output size is unknown may still write
+        // files.
+        spare > 0 && early_bytes + self.sizes[rule as usize].max(1) <= spare
     }
 
-    /// Notes that a rule runs.
+    /// Records that a rule has started.
     pub fn start(&mut self, rule: u32) {
-        let place = self.places[rule as usize];
-        self.ready.remove(&place);
+        let position = self.places[rule as usize];
+        self.ready.remove(&position);
         self.set_state(rule, State::Running);
-        if self.spare.is_some() && place as usize != self.first {
+        if self.spare.is_some() && position as usize != self.first {
             self.ahead.insert(rule);
         }
     }
 
-    /// Whether a rule waits for others, or to be started.
+    /// Returns whether a rule has yet to start.
     pub fn is_waiting(&self, rule: u32) -> bool {
         self.states[rule as usize] == State::Waiting
     }
@@ -183,7 +186,7 @@ impl Schedule {
         self.set_state(rule, State::Waiting);
     }
 
-    /// Notes that a rule did not succeed and is tried again.
+    /// Makes a failed rule ready to run again.
     pub fn retry(&mut self, rule: u32) {
         self.set_state(rule, State::Waiting);
         self.ready.insert(self.places[rule as usize]);
@@ -195,7 +198,7 @@ impl Schedule {
         self.advance();
     }
 
-    /// Notes that a rule has succeeded. Returns files that are to be removed.
+    /// Records that a rule has succeeded. Returns the files to delete now.
     pub fn succeed(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) -> Vec<u32> {
         self.complete(makeflow, graph, rule);
         match self.collection {
@@ -235,23 +238,23 @@ impl Schedule {
         }
     }
 
-    /// The number of rules that wait, run, are complete and have failed.
+    /// Returns the numbers of waiting, running, complete and failed rules.
     pub fn counts(&self) -> [usize; 4] {
         self.counts
     }
 
     fn set_state(&mut self, rule: u32, state: State) {
-        let before = std::mem::replace(&mut self.states[rule as usize], state);
-        self.counts[before as usize] -= 1;
+        let previous = std::mem::replace(&mut self.states[rule as usize], state);
+        self.counts[previous as usize] -= 1;
         self.counts[state as usize] += 1;
     }
 
-    /// Whether a file may be garbage-collected once its consumers are complete.
+    /// Returns whether a file may be garbage-collected once its consumers are complete.
     pub fn is_collected(&self, file: u32) -> bool {
         self.uses[file as usize].is_some()
     }
 
-    /// Notes that a waiting rule need not run after all.
+    /// Marks a waiting rule as complete without running it.
     pub fn pass_over(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) {
         self.ready.remove(&self.places[rule as usize]);
         self.complete(makeflow, graph, rule);
@@ -285,9 +288,9 @@ fn release(uses: &mut [Option<u32>], file: u32) -> bool {
     let uses = &mut uses[file as usize];
     match uses {
         Some(0) | None => false,
-        Some(left) => {
-            *left -= 1;
-            *left == 0
+        Some(remaining) => {
+            *remaining -= 1;
+            *remaining == 0
         }
     }
 }

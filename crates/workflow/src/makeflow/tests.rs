@@ -56,8 +56,8 @@ fn jx_makes_a_rule_for_each_value() {
     let makeflow = from_json(&value).expect("a workflow");
     let commands: Vec<String> = makeflow.rules.iter().map(Rule::command).collect();
     assert_eq!(commands, ["touch 0", "touch 1", "touch 2"]);
-    let given = Variables::from([("n".to_owned(), json!(1))]);
-    let value = jx::evaluate(text, &given, &NoFiles, jx::Decimals::default()).expect("a value");
+    let overrides = Variables::from([("n".to_owned(), json!(1))]);
+    let value = jx::evaluate(text, &overrides, &NoFiles, jx::Decimals::default()).expect("a value");
     assert_eq!(value["rules"].as_array().map(Vec::len), Some(1));
 }
 
@@ -189,6 +189,6 @@ fn a_forecast_has_the_end_the_critical_path_and_the_best_number() {
     let graph = Graph::of(&makeflow).expect("a graph");
     let forecast = Forecast::new(&makeflow, &graph, &[1, 5, 5, 5, 2]);
     assert_eq!([1, 2, 3].map(|jobs| forecast.end(jobs)), [18, 13, 8]);
-    let (path, least) = forecast.critical_path();
-    assert_eq!((path.len(), least, forecast.best_jobs()), (3, 8, 3));
+    let (path, duration) = forecast.critical_path();
+    assert_eq!((path.len(), duration, forecast.best_jobs()), (3, 8, 3));
 }

@@ -1,4 +1,7 @@
-//! Decides which rules need not run again.
+//! Decides which Makeflow rules are up to date and need not run again.
+//!
+//! When a rule succeeds, the log stores a stamp: hashes of the sizes and modification times of its
+//! files. This module computes stamps and compares them with the logged ones.
 
 use std::collections::BTreeMap;
 
@@ -6,9 +9,9 @@ use super::log::{Logged, Owned, Success, TextHash, fingerprint, name_hash};
 use super::schedule::uses_of_files;
 use super::{Action, BATCH_OPTIONS, Graph, Makeflow, Rule, RuleResources};
 
-/// The files of the user's host.
+/// Read access to the file system on the user's host.
 pub trait Files {
-    /// Returns the state of a file, if it is there.
+    /// Returns the state of a file, or `None` if it does not exist.
     fn state(&mut self, name: &str) -> Option<FileState>;
 
     /// Returns the state of a directory tree, excluding the files that the workflow writes.
@@ -22,7 +25,7 @@ pub trait Files {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileState {
     pub bytes: u64,
-    /// The time of its last change, in nanoseconds since 1970.
+    /// The modification time, in nanoseconds since 1970.
     pub modified_ns: i128,
     /// For a directory, the size and time are ignored.
     pub is_directory: bool,
@@ -51,18 +54,20 @@ pub enum RuleStatus {
 
 /// Returns the status of each rule. A rule is up to date if all of this holds:
 ///
-/// 1. The log has a success of a rule with the same command, inputs and outputs.
-/// 2. The rules that make its inputs are up to date.
-/// 3. Since that success, no rule has begun to make one of its outputs or inputs.
-/// 4. Its variables, arguments and [context](super::RuleContext) are the same. Variables that only
-///    size or place its job do not count.
-/// 5. The inputs that no rule makes have the sizes and times that they had when it began. In a
-///    directory among them this holds for every file, or else no inode has changed since it read them.
-/// 6. Its outputs have the sizes and times that they had when it ended, or were removed to save
-///    space and are still not wanted in the end. Of a directory, this concerns what the rule has put there.
+/// 1. The log records a success for a rule with the same command, inputs and outputs.
+/// 2. The rules that produce its inputs are up to date.
+/// 3. Since that success, no rule that produces one of its inputs or outputs has started.
+/// 4. Its variables, arguments and [context](super::RuleContext) are unchanged. Variables that only
+///    affect resources or placement are ignored.
+/// 5. Its source files (inputs that no rule produces) have the same sizes and times as when it
+///    started. For a source directory, either that holds for every file in it, or no inode in it
+///    has changed since the rule read it.
+/// 6. Its outputs have the same sizes and times as when it ended, or were garbage-collected and are
+///    not final outputs. In an output directory, only the files that the rule created are compared.
 ///
-/// Makeflow and earlier releases did not log the state for conditions 4 to 6. For their entries, no
-/// file of the rule may be newer than the success instead. Makeflow did not log commands either.
+/// Makeflow and earlier Muster releases did not log stamps. For their entries, conditions 4 to 6
+/// are replaced by a check that none of the rule's files is newer than the success. Makeflow did
+/// not log commands either.
 pub fn up_to_date(
     makeflow: &Makeflow,
     graph: &Graph,
@@ -70,8 +75,9 @@ pub fn up_to_date(
     files: &mut dyn Files,
 ) -> Vec<RuleStatus> {
     let mut statuses = vec![RuleStatus::Outdated; makeflow.rules.len()];
-    // The last line at which each rule has begun, or else ended if the log has no beginnings.
-    let mut made_at = vec![0; makeflow.rules.len()];
+    // For each rule, the log line at which it last started. Older logs do not record starts, so the
+    // line of its success is used.
+    let mut started_at_line = vec![0; makeflow.rules.len()];
     let order = graph.order();
     let uses = uses_of_files(makeflow, graph);
     for &number in &order {
@@ -79,30 +85,30 @@ pub fn up_to_date(
         let Some(success) = last_success(makeflow, logged, number) else {
             continue;
         };
-        let begun = rule
+        let start_line = rule
             .outputs
             .iter()
             .filter_map(|output| logged.begun.get(&name_hash(makeflow.name(output))));
-        let begun = begun.copied().max();
-        made_at[number as usize] = begun.unwrap_or(if success.stamp.is_some() {
+        let start_line = start_line.copied().max();
+        started_at_line[number as usize] = start_line.unwrap_or(if success.stamp.is_some() {
             0
         } else {
             success.line
         });
-        let is_made_before = |maker: &u32| {
-            statuses[*maker as usize] == RuleStatus::UpToDate
-                && made_at[*maker as usize] < success.line
+        let is_producer_current = |producer: &u32| {
+            statuses[*producer as usize] == RuleStatus::UpToDate
+                && started_at_line[*producer as usize] < success.line
         };
-        let mut wanted = rule
+        let mut final_outputs = rule
             .outputs
             .iter()
             .filter(|output| uses[output.file as usize].is_none());
-        if begun < Some(success.line)
-            && wanted.all(|output| {
+        if start_line < Some(success.line)
+            && final_outputs.all(|output| {
                 !logged.removed.contains(&name_hash(makeflow.name(output)))
                     || files.state(makeflow.name(output)).is_some()
             })
-            && graph.needed[number as usize].iter().all(is_made_before)
+            && graph.needed[number as usize].iter().all(is_producer_current)
             && has_same_inputs(makeflow, graph, number, &success, files)
             && has_same_outputs(makeflow, logged, rule, &success, files)
         {
@@ -128,19 +134,19 @@ pub fn up_to_date(
 pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option<Success> {
     let (rule, inherited) = (&makeflow.rules[number as usize], &logged.inherited);
     // Rule numbers shift when rules are added, so match by output name if the log has names.
-    let of_original = if inherited.files.is_empty() || rule.outputs.is_empty() {
+    let from_makeflow = if inherited.files.is_empty() || rule.outputs.is_empty() {
         inherited.complete.get(&number).copied()
     } else {
-        let made = rule
+        let successes = rule
             .outputs
             .iter()
             .map(|output| *inherited.files.get(&name_hash(makeflow.name(output)))?);
-        made.collect::<Option<Vec<_>>>()
-            .and_then(|made| made.into_iter().max_by_key(|success| success.line))
+        successes.collect::<Option<Vec<_>>>()
+            .and_then(|successes| successes.into_iter().max_by_key(|success| success.line))
     };
-    let own = logged.done.get(&fingerprint(makeflow, rule)).copied();
-    own.into_iter()
-        .chain(of_original)
+    let from_muster = logged.done.get(&fingerprint(makeflow, rule)).copied();
+    from_muster.into_iter()
+        .chain(from_makeflow)
         .max_by_key(|success| success.line)
 }
 
@@ -164,7 +170,7 @@ fn has_same_inputs(
                 .all(|state| state.modified_us <= success.at_us + SLACK_US);
     };
     let is_untouched =
-        |state: &DirectoryState| state.changed_us.is_some_and(|at| at <= stamp.read_us);
+        |state: &DirectoryState| state.changed_us.is_some_and(|changed_us| changed_us <= stamp.read_us);
     stamp
         .inputs
         .contains(&stamp_of_inputs(makeflow, graph, number, files)[0])
@@ -218,7 +224,7 @@ pub fn stamp_of_inputs(
         let path = directory
             .as_ref()
             .filter(|_| !file.starts_with('/'))
-            .map_or(file.clone(), |above| format!("{above}/{file}"));
+            .map_or(file.clone(), |parent| format!("{parent}/{file}"));
         if !is_made(makeflow, graph, file) {
             add_state(&mut hashes, files.state(&path));
         }
@@ -229,8 +235,8 @@ pub fn stamp_of_inputs(
     hashes.map(|hash| hash.0)
 }
 
-/// Returns a hash of the variables and the context of a rule, if it has any. It becomes part of the
-/// context of a workflow that the rule starts.
+/// Returns a hash of a rule's variables and context, or `None` if it has neither. A nested workflow
+/// that the rule starts includes this hash in its own context.
 pub fn context_below(
     makeflow: &Makeflow,
     graph: &Graph,
@@ -248,11 +254,11 @@ fn hashes_of_context(
     files: &mut dyn Files,
 ) -> [TextHash; 2] {
     let mut hash = TextHash::default();
-    let is_about_job = |name: &str| {
+    let is_scheduling_variable = |name: &str| {
         RuleResources::NAMES.contains(&name) || ["CATEGORY", BATCH_OPTIONS].contains(&name)
     };
     let variables = makeflow.rules[number as usize].environment.iter();
-    for (name, value) in variables.filter(|(name, _)| !is_about_job(name)) {
+    for (name, value) in variables.filter(|(name, _)| !is_scheduling_variable(name)) {
         hash.add(&format!("{name}={value}"));
     }
     for text in &makeflow.context.texts {
@@ -281,10 +287,10 @@ pub fn stamp_of_directories(
     files: &mut dyn Files,
 ) -> [u64; 2] {
     let states = directory_states(makeflow, graph, rule, files);
-    [0, 1].map(|at| {
+    [0, 1].map(|index| {
         states
             .iter()
-            .fold(0, |sum: u64, state| sum.wrapping_add(state.hashes[at]))
+            .fold(0, |sum: u64, state| sum.wrapping_add(state.hashes[index]))
     })
 }
 
@@ -301,7 +307,7 @@ fn directory_states(
     sources(makeflow, graph, rule).filter_map(state).collect()
 }
 
-/// Returns the hashes of what a rule has made.
+/// Returns the hashes of a rule's outputs.
 pub fn stamp_of_outputs(
     makeflow: &Makeflow,
     rule: &Rule,
@@ -339,7 +345,7 @@ fn add_state([exact, coarse]: &mut [TextHash; 2], state: Option<FileState>) {
     ));
 }
 
-/// Returns the inputs of a rule that no rule makes.
+/// Returns the rule's inputs that no rule produces.
 fn sources<'a>(
     makeflow: &'a Makeflow,
     graph: &'a Graph,

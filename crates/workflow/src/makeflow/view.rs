@@ -1,4 +1,4 @@
-//! Workflows as graphs and as JSON.
+//! Exports a Makeflow workflow as a Graphviz graph or as JSON, and measures its depth and width.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -107,7 +107,7 @@ fn rule_json(makeflow: &Makeflow, rule: &Rule) -> Value {
 }
 
 fn resources_json(resources: super::RuleResources) -> Value {
-    let known = [
+    let amounts = [
         ("cores", resources.cores),
         ("memory", resources.memory),
         ("disk", resources.disk),
@@ -115,10 +115,10 @@ fn resources_json(resources: super::RuleResources) -> Value {
         ("wall-time", resources.wall_time),
         ("mpi-processes", resources.mpi_processes),
     ];
-    let known = known
+    let amounts = amounts
         .into_iter()
         .filter_map(|(name, value)| Some((name.to_owned(), value?.into())));
-    Value::Object(known.collect())
+    Value::Object(amounts.collect())
 }
 
 /// A workflow's depth and width: how many rules run in sequence, and how many can run in parallel.
@@ -132,14 +132,14 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Measures a workflow.
+    /// Computes the depth and width of a dependency graph.
     pub fn of(graph: &Graph) -> Shape {
         let mut levels = vec![0_usize; graph.needed.len()];
         let mut widths: BTreeMap<usize, usize> = BTreeMap::new();
         for rule in graph.order() {
             let needed = &graph.needed[rule as usize];
-            let above = needed.iter().map(|needed| levels[*needed as usize]).max();
-            let level = above.map_or(1, |above| above + 1);
+            let predecessor_level = needed.iter().map(|needed| levels[*needed as usize]).max();
+            let level = predecessor_level.map_or(1, |predecessor_level| predecessor_level + 1);
             levels[rule as usize] = level;
             *widths.entry(level).or_default() += 1;
         }

@@ -13,17 +13,17 @@ pub enum Purpose {
 
 /// Returns 64 random bits.
 pub fn word(seed: u64, purpose: Purpose) -> u64 {
-    let next = |seed| Rng::new(seed).next();
-    let (kind, round, place) = match purpose {
+    let mix = |seed| Rng::new(seed).next();
+    let (kind, round, index) = match purpose {
         Purpose::Task { round, replica } => (1, round, replica),
         Purpose::Swap { round, rung } => (2, round, rung),
     };
-    [kind, u64::from(round), place as u64]
+    [kind, u64::from(round), index as u64]
         .into_iter()
-        .fold(next(seed), |word, part| next(word ^ part))
+        .fold(mix(seed), |word, part| mix(word ^ part))
 }
 
-/// Draws from [0, 1): the upper 53 bits, as many as a float holds.
+/// Returns a uniform number in [0, 1), using the upper 53 bits, which is the precision of an `f64`.
 pub fn unit(seed: u64, purpose: Purpose) -> f64 {
     (word(seed, purpose) >> 11) as f64 / (1u64 << 53) as f64
 }

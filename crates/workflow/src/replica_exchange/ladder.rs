@@ -1,17 +1,19 @@
-//! The temperatures of an ensemble.
+//! The temperature ladder of a replica exchange. Each temperature is called a rung.
 
 use std::fmt;
 
-/// Rising temperatures, at least two.
+/// At least two temperatures, in increasing order.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Ladder {
     temperatures: Vec<f64>,
 }
 
 impl Ladder {
-    /// Makes a ladder of `rungs` temperatures from `coldest` to `hottest`, each the same multiple of the one before.
+    /// Creates `rungs` temperatures from `coldest` to `hottest`, with a constant ratio between
+    /// neighbours.
     ///
-    /// Equal ratios give equal acceptance where the heat capacity is constant (Kofke, J. Chem. Phys. 117:6911, 2002).
+    /// A constant ratio gives all neighbours the same swap acceptance rate if the heat capacity is
+    /// constant (Kofke, J. Chem. Phys. 117:6911, 2002).
     pub fn geometric(coldest: f64, hottest: f64, rungs: usize) -> Result<Ladder, InvalidLadder> {
         if !(2..=RUNGS_MAX).contains(&rungs) {
             return Err(InvalidLadder::Rungs { rungs });
@@ -24,7 +26,7 @@ impl Ladder {
         let temperatures: Vec<f64> = (0..rungs)
             .map(|rung| coldest * ratio.powf(rung as f64 / last))
             .collect();
-        // If the ends are too close, rounding makes neighbouring temperatures equal.
+        // Reject a range so narrow that rounding makes neighbouring temperatures equal.
         if !temperatures.is_sorted_by(|cold, hot| cold < hot) {
             return Err(InvalidLadder::Ends { coldest, hottest });
         }

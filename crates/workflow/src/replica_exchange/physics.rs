@@ -1,4 +1,5 @@
-//! Physical consistency checks that apply to any simulated system.
+//! Checks that the results of a replica exchange are physically plausible. The checks apply to any
+//! simulated system. A rung is an index into the list of temperatures.
 
 use super::{Pair, Statistics};
 
@@ -25,21 +26,21 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> 
     faults
 }
 
-/// Returns a message unless the mean energy rises from `cold` to `hot` by more than `errors_wanted`
-/// standard errors. Its slope is the energy's variance over T^2, so it must rise unless the system
-/// is frozen.
+/// Returns a message unless the mean energy rises from rung `cold` to rung `hot` by more than
+/// `min_errors` standard errors. The derivative of the mean energy by temperature is the energy's
+/// variance divided by T^2, so it is positive unless the system is frozen.
 fn fall(
     temperatures: &[f64],
     energies: &[Statistics],
     cold: usize,
     hot: usize,
-    errors_wanted: f64,
+    min_errors: f64,
 ) -> Option<String> {
     let rise = energies[hot].mean() - energies[cold].mean();
     let error = energies[cold]
         .standard_error()
         .hypot(energies[hot].standard_error());
-    (rise <= errors_wanted * error).then(|| {
+    (rise <= min_errors * error).then(|| {
         format!(
             "the mean energy does not rise from temperature {:.4} to {:.4}: {:.3} \
              to {:.3}, each difference accurate to {error:.3}",
@@ -54,7 +55,7 @@ fn fall(
 /// Returns a message if neighbours never swap, which splits the ensemble, or always swap, which
 /// means that their temperatures are effectively equal.
 fn stuck(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
-    let word = match (pair.tried, pair.accepted) {
+    let verdict = match (pair.tried, pair.accepted) {
         (0, _) => "were never tried",
         (_, 0) => "were never accepted",
         (tried, accepted) if tried == accepted => "were always accepted",
@@ -62,7 +63,7 @@ fn stuck(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
     };
     let (cold, hot) = (temperatures[cold], temperatures[cold + 1]);
     Some(format!(
-        "swaps between temperatures {cold:.4} and {hot:.4} {word} ({} of {})",
+        "swaps between temperatures {cold:.4} and {hot:.4} {verdict} ({} of {})",
         pair.accepted, pair.tried
     ))
 }
@@ -70,10 +71,10 @@ fn stuck(temperatures: &[f64], pair: &Pair, cold: usize) -> Option<String> {
 /// The minimum number of rounds for a meaningful standard deviation.
 const COUNT_MIN: u32 = 10;
 
-/// The tolerated fall between neighbours, in standard errors. Equal means exceed it by chance once
-/// in 40 times.
+/// How far the mean energy may fall between neighbouring rungs, in standard errors. If the true
+/// means are equal, the chance of exceeding this is 1 in 40.
 const FALL_ERRORS_MAX: f64 = 2.0;
 
-/// The required rise from coldest to hottest, in standard errors. Equal means reach it by chance
-/// once in 30 000 times.
+/// How far the mean energy must rise from the coldest to the hottest rung, in standard errors. If
+/// the true means are equal, the chance of reaching this is 1 in 30 000.
 const RISE_ERRORS_MIN: f64 = 4.0;

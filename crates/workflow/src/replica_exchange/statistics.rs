@@ -1,4 +1,5 @@
-//! Mean and spread of a stream of numbers in one pass (Welford, Technometrics 4:419, 1962).
+//! Computes the mean and standard deviation of a stream of numbers in one pass (Welford,
+//! Technometrics 4:419, 1962).
 
 /// The statistics of the numbers added so far.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -9,12 +10,11 @@ pub struct Statistics {
 }
 
 impl Statistics {
-    /// Adds a number.
     pub fn add(&mut self, number: f64) {
         self.count += 1;
-        let before = number - self.mean;
-        self.mean += before / f64::from(self.count);
-        self.square_sum += before * (number - self.mean);
+        let delta = number - self.mean;
+        self.mean += delta / f64::from(self.count);
+        self.square_sum += delta * (number - self.mean);
     }
 
     /// Returns how many numbers were added.

@@ -1,7 +1,8 @@
 //! Tests replica exchange with a two-dimensional oscillator instead of a protein.
 //!
 //! The potential energy at temperature T is distributed as exp(-E/T)/T, so its mean and standard
-//! deviation are both T. Neighbours at T and rT accept 2 / (1 + r) of their swaps.
+//! deviation are both T. Neighbouring temperatures (rungs) T and rT accept the fraction 2 / (1 + r)
+//! of their swaps.
 
 use super::*;
 
@@ -10,19 +11,20 @@ fn neighbours_accept_as_often_as_theory_says() {
     let exchange = ensemble(plan(1.0, 5.0625, 5, 21, 100), Memory::None, 20_000);
     for pair in exchange.pairs() {
         assert_eq!(pair.tried, 9_950);
-        // The ladder's ratio is 1.5.
-        let (counted, expected) = (
+        // The temperature ratio is 1.5, so theory predicts 2 / 2.5 = 0.8.
+        let (observed, expected) = (
             pair.acceptance().unwrap(),
             pair.acceptance_expected().unwrap(),
         );
-        assert!((counted - 0.8).abs() < 0.02, "{counted}");
+        assert!((observed - 0.8).abs() < 0.02, "{observed}");
         assert!((expected - 0.8).abs() < 0.01, "{expected}");
     }
 }
 
 #[test]
 fn swaps_keep_every_rung_canonical() {
-    // A replica keeps its energy through most rounds, so that what a rung sees is mostly what swaps brought it.
+    // With long memory, a replica usually keeps its energy, so each rung's distribution depends
+    // mostly on the swaps.
     let exchange = ensemble(plan(1.0, 8.0, 6, 4, 100), Memory::Long, 100_000);
     for (temperature, energy) in exchange
         .plan()
@@ -54,7 +56,7 @@ fn every_replica_visits_every_rung_alike() {
             "a swap moves a replica by one rung"
         );
         for rung in 0..4 {
-            let share = walk.iter().filter(|at| **at == rung).count() as f64 / walk.len() as f64;
+            let share = walk.iter().filter(|visited| **visited == rung).count() as f64 / walk.len() as f64;
             assert!((share - 0.25).abs() < 0.03, "rung {rung}: {share}");
         }
     }
@@ -164,9 +166,9 @@ fn invalid_energies_leave_the_state_unchanged() {
         short.to_string(),
         "a round of 2 tasks needs as many energies, not 1"
     );
-    let hollow = exchange.finish_round(&[1.0, f64::NAN]).unwrap_err();
+    let not_finite = exchange.finish_round(&[1.0, f64::NAN]).unwrap_err();
     assert_eq!(
-        hollow.to_string(),
+        not_finite.to_string(),
         "the task on rung 1 reported an energy that is not a number"
     );
     assert_eq!(exchange, before);
@@ -175,32 +177,32 @@ fn invalid_energies_leave_the_state_unchanged() {
 #[test]
 fn a_geometric_ladder_climbs_by_equal_ratios_and_meets_its_ends() {
     let ladder = Ladder::geometric(1.0, 8.0, 4).unwrap();
-    for (found, wanted) in ladder.temperatures().iter().zip([1.0, 2.0, 4.0, 8.0]) {
-        assert!((found - wanted).abs() < 1e-12, "{found}");
+    for (actual, expected) in ladder.temperatures().iter().zip([1.0, 2.0, 4.0, 8.0]) {
+        assert!((actual - expected).abs() < 1e-12, "{actual}");
     }
-    let refused = |coldest, hottest, rungs| {
+    let error_for = |coldest, hottest, rungs| {
         Ladder::geometric(coldest, hottest, rungs)
             .unwrap_err()
             .to_string()
     };
     assert_eq!(
-        refused(1.0, 2.0, 1),
+        error_for(1.0, 2.0, 1),
         "a ladder needs 2 to 10000 temperatures, not 1"
     );
-    let rises = "the temperatures of a ladder must be positive and increasing";
-    assert_eq!(refused(2.0, 1.0, 3), format!("{rises}, not from 2 to 1"));
-    assert_eq!(refused(0.0, 1.0, 3), format!("{rises}, not from 0 to 1"));
+    let message = "the temperatures of a ladder must be positive and increasing";
+    assert_eq!(error_for(2.0, 1.0, 3), format!("{message}, not from 2 to 1"));
+    assert_eq!(error_for(0.0, 1.0, 3), format!("{message}, not from 0 to 1"));
     assert_eq!(
-        refused(1.0, f64::INFINITY, 3),
-        format!("{rises}, not from 1 to inf")
+        error_for(1.0, f64::INFINITY, 3),
+        format!("{message}, not from 1 to inf")
     );
     assert_eq!(
-        refused(f64::NAN, 1.0, 3),
-        format!("{rises}, not from NaN to 1")
+        error_for(f64::NAN, 1.0, 3),
+        format!("{message}, not from NaN to 1")
     );
     assert_eq!(
-        refused(1.0, 1.0 + f64::EPSILON, 3),
-        format!("{rises}, not from 1 to 1.0000000000000002")
+        error_for(1.0, 1.0 + f64::EPSILON, 3),
+        format!("{message}, not from 1 to 1.0000000000000002")
     );
 }
 
@@ -267,7 +269,8 @@ fn rungs_too_far_apart_or_too_near_are_found_out() {
     );
 }
 
-/// The part of a replica's state that outlives a round.
+/// Whether a replica's energy is resampled in every round (`None`) or kept in 70% of rounds
+/// (`Long`).
 enum Memory {
     None,
     Long,
@@ -282,11 +285,11 @@ fn ensemble(plan: ExchangePlan, memory: Memory, rounds: u32) -> Exchange {
             .round_tasks()
             .iter()
             .map(|task| {
-                let keeps = match memory {
+                let keeps_energy = match memory {
                     Memory::None => false,
                     Memory::Long => task.seed % 10 < 7,
                 };
-                if !keeps {
+                if !keeps_energy {
                     states[task.replica] = task.temperature * exponential(task.round, task.replica);
                 }
                 states[task.replica]
@@ -311,7 +314,7 @@ fn plan(
     }
 }
 
-/// An exponential deviate of mean 1, from a stream of its own.
+/// Returns an exponential deviate with mean 1, independent of the ensemble's own random numbers.
 fn exponential(round: u32, replica: usize) -> f64 {
     -(1.0 - draw::unit(77, draw::Purpose::Task { round, replica })).ln()
 }

@@ -1,17 +1,18 @@
-//! Formats floating-point numbers.
+//! Formats floating-point numbers for JX, Makeflow's expression language.
 
 /// The format of floating-point numbers. A workflow keeps its format across runs, because file
 /// names depend on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Decimals {
-    /// As `%.16g` of C: `1`, `0.3`, `1e-05`.
+    /// Like C's `%.16g`, as Makeflow does: `1`, `0.3`, `1e-05`.
     #[default]
     AsMakeflow,
-    /// As releases of wire version 8: `1.0`, `0.30000000000000004`, `0.00001`.
+    /// Like JSON, as early Muster releases (wire version 8) did: `1.0`, `0.30000000000000004`,
+    /// `0.00001`.
     AsJson,
 }
 
-/// Writes a number as `%e` of C does, with at least two digits of the exponent.
+/// Formats a number like C's `%e`, with an exponent of at least two digits.
 pub(super) fn with_exponent(number: f64, precision: usize) -> String {
     let (digits, exponent) = split_exponent(number, precision);
     format!("{digits}e{exponent:+03}")
@@ -21,7 +22,7 @@ pub(super) fn with_exponent(number: f64, precision: usize) -> String {
 pub(super) fn general(number: f64, significant: usize) -> String {
     let precision = significant.max(1) - 1;
     let (digits, exponent) = split_exponent(number, precision);
-    let trimmed = |digits: &str| {
+    let trim_zeros = |digits: &str| {
         let shorter = digits.trim_end_matches('0').trim_end_matches('.');
         if digits.contains('.') {
             shorter
@@ -31,8 +32,8 @@ pub(super) fn general(number: f64, significant: usize) -> String {
         .to_owned()
     };
     match usize::try_from(precision as i64 - exponent) {
-        Ok(places) if exponent >= -4 => trimmed(&format!("{number:.places$}")),
-        Ok(_) | Err(_) => format!("{}e{exponent:+03}", trimmed(&digits)),
+        Ok(places) if exponent >= -4 => trim_zeros(&format!("{number:.places$}")),
+        Ok(_) | Err(_) => format!("{}e{exponent:+03}", trim_zeros(&digits)),
     }
 }
 
@@ -49,8 +50,8 @@ mod tests {
     #[test]
     fn numbers_have_the_digits_that_makeflow_writes() {
         let numbers = [1.0, 0.1 * 3.0, 1e-5, 0.0001, 1e15, 1e16, -1.0 / 3.0, 0.0];
-        let written = "1 0.3 1e-05 0.0001 1000000000000000 1e+16 -0.3333333333333333 0";
-        assert_eq!(numbers.map(|number| general(number, 16)).join(" "), written);
+        let expected = "1 0.3 1e-05 0.0001 1000000000000000 1e+16 -0.3333333333333333 0";
+        assert_eq!(numbers.map(|number| general(number, 16)).join(" "), expected);
         assert_eq!(general(1_234_567.0, 6), "1.23457e+06");
     }
 }

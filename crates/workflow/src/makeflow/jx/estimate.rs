@@ -1,5 +1,5 @@
-//! Estimates the minimum size of a comprehension, so that an oversized list is rejected before it
-//! fills memory.
+//! Estimates the minimum size of a list comprehension in JX (Makeflow's expression language), so
+//! that an oversized list is rejected before it fills memory.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -8,7 +8,7 @@ use super::functions::range_numbers;
 use super::parse::{Expression, Item};
 use super::value::{SLOT_BYTES, Value};
 
-/// A lower bound on what an item adds to its list.
+/// A lower bound on the number of items and bytes that a comprehension produces.
 pub(super) struct LeastSize {
     pub items: u64,
     pub bytes: u64,
@@ -31,14 +31,14 @@ struct Estimator<'a> {
 
 impl<'a> Estimator<'a> {
     fn least_size(&mut self, item: &'a Item) -> LeastSize {
-        let outside = self.shadowed.len();
+        let outer_count = self.shadowed.len();
         let mut items = 1_u64;
-        for each in &item.loops {
-            let turns = self
-                .known_length(&each.list)
-                .filter(|_| each.condition.is_none());
-            items = items.saturating_mul(turns.unwrap_or(0) as u64);
-            self.shadowed.push(&each.name);
+        for clause in &item.loops {
+            let iterations = self
+                .known_length(&clause.list)
+                .filter(|_| clause.condition.is_none());
+            items = items.saturating_mul(iterations.unwrap_or(0) as u64);
+            self.shadowed.push(&clause.name);
         }
         let mut bytes = SLOT_BYTES;
         if let Expression::List(list) = &item.value {
@@ -47,7 +47,7 @@ impl<'a> Estimator<'a> {
                 .map(|inner| self.least_size(inner).bytes)
                 .fold(bytes, u64::saturating_add);
         }
-        self.shadowed.truncate(outside);
+        self.shadowed.truncate(outer_count);
         LeastSize {
             items,
             bytes: bytes.saturating_mul(items),

@@ -1,4 +1,6 @@
-//! The functions of JX.
+//! The built-in functions of JX, Makeflow's expression language.
+//!
+//! Each call is charged to the evaluation's limits: time is counted in steps, and memory in bytes.
 
 use std::rc::Rc;
 
@@ -15,13 +17,14 @@ const READ_STEPS: u64 = 150;
 impl Evaluator<'_> {
     pub(super) fn call(
         &mut self,
-        at: usize,
+        offset: usize,
         name: &str,
         arguments: &[Expression],
     ) -> Result<Value, SyntaxError> {
-        // These evaluate their last argument for each item.
-        if let ("select" | "where" | "project", [list, each]) = (name, arguments) {
-            return self.for_each(at, name == "project", list, each);
+        // These functions evaluate their last argument once per item, so it must not be evaluated
+        // up front.
+        if let ("select" | "where" | "project", [list, body]) = (name, arguments) {
+            return self.for_each(offset, name == "project", list, body);
         }
         let values = arguments.iter().map(|argument| self.value(argument));
         let values: Vec<Value> = values.collect::<Result<_, _>>()?;
@@ -31,8 +34,8 @@ impl Evaluator<'_> {
             }
         }
         let result = match (name, &values[..]) {
-            ("template", [Value::String(pattern), more @ ..]) => {
-                self.template(pattern, more.first())
+            ("template", [Value::String(pattern), overrides @ ..]) => {
+                self.template(pattern, overrides.first())
             }
             ("listdir", [Value::String(directory)]) => {
                 let names = self.external.list(directory);
@@ -41,12 +44,12 @@ impl Evaluator<'_> {
                     .map(|names| names.into_iter().map(Value::from).collect())
                     .map_err(|error| format!("{directory}: {error}").into())
             }
-            ("fetch", [Value::String(file)]) => return self.fetch(at, file),
+            ("fetch", [Value::String(file)]) => return self.fetch(offset, file),
             _ => call_string_function(name, &values, self.decimals)
                 .or_else(|| call_collection_function(name, &values, self.decimals))
                 .unwrap_or_else(|| Err(mismatch(name, &values).into())),
         };
-        let result = self.count_result(at, result)?;
+        let result = self.count_result(offset, result)?;
         // Count the deep size, because the result's items may be newly allocated too.
         self.usage.held_bytes += result.bytes();
         if let Value::Array(items) = &result {
@@ -55,19 +58,19 @@ impl Evaluator<'_> {
         Ok(result)
     }
 
-    /// Evaluates `each` with every item's fields bound as variables. Returns the results if
-    /// `keeps_values` is set, and otherwise the items for which `each` is true.
+    /// Evaluates `body` with each item's fields bound as variables. Returns the results if
+    /// `keeps_values` is set, and otherwise the items for which `body` is true.
     fn for_each(
         &mut self,
-        at: usize,
+        offset: usize,
         keeps_values: bool,
         list: &Expression,
-        each: &Expression,
+        body: &Expression,
     ) -> Result<Value, SyntaxError> {
         let Value::Array(items) = self.value(list)? else {
-            return Err(self.error(at, "the first argument must be a list"));
+            return Err(self.error(offset, "the first argument must be a list"));
         };
-        let mut kept = Vec::new();
+        let mut results = Vec::new();
         for item in items.iter() {
             let fields = item
                 .as_object()
@@ -76,27 +79,27 @@ impl Evaluator<'_> {
             let bind = |(name, value): &(Rc<str>, Value)| {
                 (Rc::clone(name), self.bind(name, Some(value.clone())))
             };
-            let hidden: Vec<_> = fields.map(bind).collect();
-            self.usage.steps += hidden.len() as u64;
-            let value = self.value(each)?;
-            for (name, value) in hidden {
+            let shadowed: Vec<_> = fields.map(bind).collect();
+            self.usage.steps += shadowed.len() as u64;
+            let value = self.value(body)?;
+            for (name, value) in shadowed {
                 self.bind(&name, value);
             }
             match (keeps_values, value) {
-                (true, value) => kept.push(value),
-                (false, Value::Bool(true)) => kept.push(item.clone()),
+                (true, value) => results.push(value),
+                (false, Value::Bool(true)) => results.push(item.clone()),
                 (false, _) => {}
             }
         }
-        Ok(kept.into())
+        Ok(results.into())
     }
 
-    fn fetch(&mut self, at: usize, file: &str) -> Result<Value, SyntaxError> {
+    fn fetch(&mut self, offset: usize, file: &str) -> Result<Value, SyntaxError> {
         let fetch_depth = self.fetch_depth + 1;
         let text = JX_FETCH_DEPTH
             .check(fetch_depth)
             .and_then(|()| Ok(self.external.read(file)?));
-        let text = text.map_err(|error| self.error(at, error.in_file(file)))?;
+        let text = text.map_err(|error| self.error(offset, error.in_file(file)))?;
         let mut inner = Evaluator {
             text: &text,
             at: 0,
@@ -108,7 +111,7 @@ impl Evaluator<'_> {
                 steps: self.usage.steps
                     + READ_STEPS
                     + (self.variables.len() + text.len() / 8) as u64,
-                // The text and its syntax tree.
+                // Charge for the text and an estimate of its syntax tree.
                 held_bytes: self.usage.held_bytes + 8 * text.len() as u64,
                 ..self.usage
             },
@@ -117,16 +120,18 @@ impl Evaluator<'_> {
         self.usage = inner.usage;
         value.map_err(|error| {
             let (line, problem) = (error.line, Problem::from(error));
-            // A cycle would name its files 64 times.
+            // Name only the outermost file in a limit error, because a `fetch` cycle would
+            // otherwise repeat its file names 64 times.
             if fetch_depth > 1 && problem.is_over_limit {
-                return self.error(at, problem);
+                return self.error(offset, problem);
             }
-            self.error(at, problem.in_file(&format!("{file}, line {line}")))
+            self.error(offset, problem.in_file(&format!("{file}, line {line}")))
         })
     }
 
-    /// Replaces names in braces by their values.
-    fn template(&self, pattern: &str, more: Option<&Value>) -> Result<Value, Problem> {
+    /// Replaces each `{name}` with the value from `overrides`, or else with the variable of that
+    /// name.
+    fn template(&self, pattern: &str, overrides: Option<&Value>) -> Result<Value, Problem> {
         let mut text = String::new();
         let mut rest = pattern;
         while let Some((before, after)) = rest.split_once(['{', '}']) {
@@ -142,8 +147,8 @@ impl Evaluator<'_> {
                 return Err("unmatched brace in the template".into());
             };
             let name = name.trim();
-            let own = more.and_then(|more| more.as_object()?.field(name));
-            let value = own.or_else(|| self.variables.get(name));
+            let overridden = overrides.and_then(|overrides| overrides.as_object()?.field(name));
+            let value = overridden.or_else(|| self.variables.get(name));
             let value = value.ok_or_else(|| format!("there is no variable {name}"))?;
             append_text(&mut text, &text_of(value, self.decimals)?)?;
             rest = after;
@@ -182,11 +187,11 @@ fn call_string_function(
             Ok(last.strip_suffix(suffix).unwrap_or(last).into())
         }
         ("dirname", [Value::String(path)]) => {
-            let above = path.trim_end_matches('/').rsplit_once('/');
-            let above = above
-                .map(|(above, _)| above.trim_end_matches('/'))
-                .filter(|above| !above.is_empty());
-            Ok(above
+            let parent = path.trim_end_matches('/').rsplit_once('/');
+            let parent = parent
+                .map(|(parent, _)| parent.trim_end_matches('/'))
+                .filter(|parent| !parent.is_empty());
+            Ok(parent
                 .unwrap_or(if path.starts_with('/') { "/" } else { "." })
                 .into())
         }
@@ -256,7 +261,7 @@ const FUNCTIONS: [&str; 21] = [
     "like",
 ];
 
-/// Returns the type of each field that the objects of a list have, by its first value.
+/// Maps each field name in a list of objects to the type of its first value.
 fn schema(list: &[Value]) -> Value {
     let fields = list
         .iter()
@@ -280,10 +285,10 @@ fn schema(list: &[Value]) -> Value {
 }
 
 fn join(list: &[Value], separator: Option<&Value>, decimals: Decimals) -> Result<Value, Problem> {
-    let separator = separator.map_or(Ok(" ".into()), |given| text_of(given, decimals))?;
+    let separator = separator.map_or(Ok(" ".into()), |argument| text_of(argument, decimals))?;
     let mut text = String::new();
-    for (at, item) in list.iter().enumerate() {
-        if at > 0 {
+    for (index, item) in list.iter().enumerate() {
+        if index > 0 {
             append_text(&mut text, &separator)?;
         }
         append_text(&mut text, &text_of(item, decimals)?)?;
@@ -295,7 +300,7 @@ fn range(arguments: &[Value]) -> Result<Value, Problem> {
     Ok(range_numbers(arguments)?.map(Value::from).collect())
 }
 
-/// Returns the numbers of `range` with these arguments.
+/// Returns the numbers that `range(arguments)` yields.
 pub(super) fn range_numbers(
     arguments: &[Value],
 ) -> Result<impl ExactSizeIterator<Item = i64> + use<>, Problem> {
@@ -310,7 +315,7 @@ pub(super) fn range_numbers(
     let (start, step) = (i128::from(start), i128::from(step));
     let count = ((i128::from(stop) - start + step - step.signum()) / step).max(0);
     JX_ITEMS.check(count)?;
-    Ok((0..count as usize).map(move |at| (start + step * at as i128) as i64))
+    Ok((0..count as usize).map(move |index| (start + step * index as i128) as i64))
 }
 
 /// Formats values as C's `printf` does.
@@ -381,14 +386,14 @@ fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result
         "G" => general(float()?, precision.unwrap_or(6)).to_uppercase(),
         _ => return Err(format!("unknown conversion %{letter}").into()),
     };
-    let missing = width.saturating_sub(text.chars().count());
+    let padding = width.saturating_sub(text.chars().count());
     Ok(match (is_left, is_padded) {
-        (true, _) => text + &" ".repeat(missing),
+        (true, _) => text + &" ".repeat(padding),
         (false, true) => match text.strip_prefix('-') {
-            Some(digits) => format!("-{}{digits}", "0".repeat(missing)),
-            None => "0".repeat(missing) + &text,
+            Some(digits) => format!("-{}{digits}", "0".repeat(padding)),
+            None => "0".repeat(padding) + &text,
         },
-        (false, false) => " ".repeat(missing) + &text,
+        (false, false) => " ".repeat(padding) + &text,
     })
 }
 

@@ -1,4 +1,4 @@
-//! Evaluates the operators of JX.
+//! Evaluates the operators of JX, Makeflow's expression language.
 
 use std::cmp::Ordering;
 
@@ -18,7 +18,7 @@ fn number(value: f64) -> Result<Value, Problem> {
 
 pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, Problem> {
     match (operator, operand) {
-        ("not", Value::Bool(holds)) => Ok((!holds).into()),
+        ("not", Value::Bool(flag)) => Ok((!flag).into()),
         ("-", Value::Number(n)) => match n.as_i64() {
             Some(n) => n
                 .checked_neg()
@@ -126,38 +126,38 @@ fn place(index: &Value, length: usize) -> Option<i64> {
     Some(if index < 0 { index + length } else { index })
 }
 
-pub(super) fn index(whole: &Value, index: &Value) -> Result<Value, Problem> {
-    let found = match (whole, index) {
+pub(super) fn index(container: &Value, index: &Value) -> Result<Value, Problem> {
+    let element = match (container, index) {
         (Value::Array(list), Value::Number(_)) => {
-            let place = place(index, list.len()).and_then(|place| usize::try_from(place).ok());
-            place.and_then(|place| list.get(place))
+            let position = place(index, list.len()).and_then(|position| usize::try_from(position).ok());
+            position.and_then(|position| list.get(position))
         }
         (Value::Object(fields), Value::String(name)) => fields.field(name),
         _ => {
-            let (whole, index) = (kind_of(whole), kind_of(index));
-            return Err(format!("cannot index {whole} with {index}").into());
+            let (container, index) = (kind_of(container), kind_of(index));
+            return Err(format!("cannot index {container} with {index}").into());
         }
     };
-    found
+    element
         .cloned()
         .ok_or_else(|| format!("no element has the index or key {}", index.to_json()).into())
 }
 
-pub(super) fn slice(whole: &Value, bounds: &[Option<Value>; 2]) -> Result<Value, Problem> {
-    let Value::Array(list) = whole else {
-        return Err(format!("cannot slice {}", kind_of(whole)).into());
+pub(super) fn slice(container: &Value, bounds: &[Option<Value>; 2]) -> Result<Value, Problem> {
+    let Value::Array(list) = container else {
+        return Err(format!("cannot slice {}", kind_of(container)).into());
     };
     let mut ends = [0, list.len()];
     for (end, bound) in ends.iter_mut().zip(bounds) {
         if let Some(bound) = bound {
-            let place = place(bound, list.len());
-            let place = place.ok_or_else(|| {
+            let position = place(bound, list.len());
+            let position = position.ok_or_else(|| {
                 format!(
                     "the bound of a slice must be an integer, not {}",
                     kind_of(bound)
                 )
             })?;
-            *end = usize::try_from(place.max(0))
+            *end = usize::try_from(position.max(0))
                 .unwrap_or(usize::MAX)
                 .min(list.len());
         }

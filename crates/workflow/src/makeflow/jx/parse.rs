@@ -1,4 +1,5 @@
-//! Parses JX expressions.
+//! A recursive descent parser for JX, Makeflow's expression language: JSON with variables,
+//! operators, function calls and list comprehensions.
 
 use std::rc::Rc;
 
@@ -22,7 +23,8 @@ pub(super) enum Expression {
     Object(Vec<(Expression, Expression)>),
     /// `-a`
     Unary(usize, &'static str, Box<Expression>),
-    /// `a + b - c`: operators of one level, from left to right. Its length adds no depth.
+    /// `a + b - c`: left-associative operators of equal precedence. They are stored flat, so that a
+    /// long chain does not deepen the tree.
     Chain(Box<Expression>, Vec<Operation>),
     /// `a[b]`
     Index(usize, Box<(Expression, Expression)>),
@@ -32,7 +34,7 @@ pub(super) enum Expression {
     Call(usize, String, Vec<Expression>),
 }
 
-/// An operator of a chain, and its right side.
+/// One operator in a `Chain`, with its right operand.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Operation {
     pub at: usize,
@@ -40,7 +42,7 @@ pub(super) struct Operation {
     pub right: Expression,
 }
 
-/// An item of a list, with its loops.
+/// A list element, which is a comprehension if it has `for` clauses.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Item {
     pub value: Expression,
@@ -53,13 +55,13 @@ pub(super) struct Item {
 pub(super) struct Loop {
     /// The byte offset of `for`.
     pub at: usize,
-    /// The variable.
+    /// The loop variable.
     pub name: Rc<str>,
     pub list: Expression,
     pub condition: Option<Expression>,
 }
 
-/// Reads a text with one expression.
+/// Parses `text` as a single expression.
 ///
 /// # Errors
 /// Fails if the text is not exactly one expression.
@@ -83,7 +85,7 @@ struct Parser<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
-    /// The greatest depth within the current operand. Each `[i]` or `.f()` behind it adds one.
+    /// The greatest tree depth within the current operand. Each postfix `[i]` or `.f()` adds one.
     deepest: usize,
 }
 
@@ -107,7 +109,7 @@ impl Parser<'_> {
         &self.text[self.at..]
     }
 
-    /// Skips blanks and comments.
+    /// Skips whitespace and comments.
     fn skip(&mut self) {
         loop {
             let rest = self.rest();
@@ -119,21 +121,21 @@ impl Parser<'_> {
         }
     }
 
-    /// Reads a token if it is next.
+    /// Consumes `token` if it comes next, and returns whether it did.
     fn take(&mut self, token: &str) -> bool {
         self.skip();
         let rest = self.rest();
         let is_word = token.starts_with(|c: char| c.is_ascii_alphabetic());
-        let follows = rest.get(token.len()..).unwrap_or_default();
-        let goes_on = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        let is_next = rest.starts_with(token) && !(is_word && follows.starts_with(goes_on));
+        let after_token = rest.get(token.len()..).unwrap_or_default();
+        let continues_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
+        let is_next = rest.starts_with(token) && !(is_word && after_token.starts_with(continues_word));
         if is_next {
             self.at += token.len();
         }
         is_next
     }
 
-    /// Reads an operator if it is next, as a word or as in C.
+    /// Like `take`, but also accepts `&&` for `and` and `||` for `or`.
     fn take_operator(&mut self, operator: &str) -> bool {
         self.take(operator)
             || match operator {
@@ -151,7 +153,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Notes that the syntax tree reaches `depth`.
+    /// Records that the syntax tree reaches `depth`, and fails if that exceeds the limit.
     fn reach(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.deepest = self.deepest.max(depth);
         JX_DEPTH.check(depth).map_err(|message| self.error(message))
@@ -170,19 +172,19 @@ impl Parser<'_> {
             return self.unary();
         };
         self.skip();
-        let at = self.at;
+        let offset = self.at;
         if level == COMPARISON && self.take("not") {
             self.depth += 1;
             self.reach(self.depth)?;
             let operand = self.binary(level)?;
             self.depth -= 1;
-            return Ok(Expression::Unary(at, "not", Box::new(operand)));
+            return Ok(Expression::Unary(offset, "not", Box::new(operand)));
         }
         let first = self.binary(level + 1)?;
         let mut operations = Vec::new();
         loop {
             self.skip();
-            let at = self.at;
+            let offset = self.at;
             let Some(operator) = operators
                 .iter()
                 .find(|operator| self.take_operator(operator))
@@ -191,7 +193,7 @@ impl Parser<'_> {
             };
             let right = self.binary(level + 1)?;
             operations.push(Operation {
-                at,
+                at: offset,
                 operator,
                 right,
             });
@@ -204,54 +206,54 @@ impl Parser<'_> {
 
     fn unary(&mut self) -> Result<Expression, SyntaxError> {
         self.skip();
-        let at = self.at;
+        let offset = self.at;
         for (token, sign) in [("-", "-"), ("+", "+"), ("!", "not")] {
             if self.take(token) {
                 self.depth += 1;
                 self.reach(self.depth)?;
                 let operand = self.unary()?;
                 self.depth -= 1;
-                return Ok(Expression::Unary(at, sign, Box::new(operand)));
+                return Ok(Expression::Unary(offset, sign, Box::new(operand)));
             }
         }
-        let outside = std::mem::replace(&mut self.deepest, self.depth);
-        let mut whole = self.primary()?;
+        let outer_deepest = std::mem::replace(&mut self.deepest, self.depth);
+        let mut base = self.primary()?;
         loop {
             self.skip();
-            let at = self.at;
+            let offset = self.at;
             if self.take("[") {
-                whole = self.lookup(at, whole)?;
+                base = self.lookup(offset, base)?;
             } else if self.rest().starts_with('.') {
                 self.at += 1;
-                // The first argument precedes the function name.
+                // `a.f(b)` is shorthand for `f(a, b)`.
                 let name = self.name()?;
                 self.expect("(")?;
-                let mut arguments = vec![whole];
+                let mut arguments = vec![base];
                 arguments.extend(self.arguments()?);
-                whole = Expression::Call(at, name, arguments);
+                base = Expression::Call(offset, name, arguments);
             } else {
-                self.deepest = self.deepest.max(outside);
-                return Ok(whole);
+                self.deepest = self.deepest.max(outer_deepest);
+                return Ok(base);
             }
             self.reach(self.deepest + 1)?;
         }
     }
 
-    fn lookup(&mut self, at: usize, whole: Expression) -> Result<Expression, SyntaxError> {
-        let mut ends = [None, None];
+    fn lookup(&mut self, offset: usize, base: Expression) -> Result<Expression, SyntaxError> {
+        let mut bounds = [None, None];
         if !self.take(":") {
             let first = self.expression()?;
             if self.take("]") {
-                return Ok(Expression::Index(at, Box::new((whole, first))));
+                return Ok(Expression::Index(offset, Box::new((base, first))));
             }
-            ends[0] = Some(first);
+            bounds[0] = Some(first);
             self.expect(":")?;
         }
         if !self.take("]") {
-            ends[1] = Some(self.expression()?);
+            bounds[1] = Some(self.expression()?);
             self.expect("]")?;
         }
-        Ok(Expression::Slice(at, Box::new(whole), Box::new(ends)))
+        Ok(Expression::Slice(offset, Box::new(base), Box::new(bounds)))
     }
 
     fn name(&mut self) -> Result<String, SyntaxError> {
@@ -281,7 +283,7 @@ impl Parser<'_> {
 
     fn primary(&mut self) -> Result<Expression, SyntaxError> {
         self.skip();
-        let at = self.at;
+        let offset = self.at;
         match self.rest().chars().next() {
             Some('(') => {
                 self.at += 1;
@@ -307,9 +309,9 @@ impl Parser<'_> {
                     _ => {}
                 }
                 if self.take("(") {
-                    Ok(Expression::Call(at, name, self.arguments()?))
+                    Ok(Expression::Call(offset, name, self.arguments()?))
                 } else {
-                    Ok(Expression::Name(at, name))
+                    Ok(Expression::Name(offset, name))
                 }
             }
             _ => Err(self.error("a value is expected here")),
@@ -335,7 +337,7 @@ impl Parser<'_> {
         let mut loops = Vec::new();
         loop {
             self.skip();
-            let at = self.at;
+            let offset = self.at;
             if !self.take("for") {
                 return Ok(loops);
             }
@@ -347,7 +349,7 @@ impl Parser<'_> {
                 .check(loops.len())
                 .map_err(|message| self.error(message))?;
             loops.push(Loop {
-                at,
+                at: offset,
                 name: name.into(),
                 list,
                 condition,
@@ -389,18 +391,18 @@ impl Parser<'_> {
     fn number(&mut self) -> Result<Expression, SyntaxError> {
         let rest = self.rest();
         let mut length = 0;
-        let mut before = ' ';
+        let mut previous = ' ';
         for c in rest.chars() {
-            let is_exponent = matches!(before, 'e' | 'E') && matches!(c, '+' | '-');
+            let is_exponent = matches!(previous, 'e' | 'E') && matches!(c, '+' | '-');
             if !(c.is_ascii_digit() || matches!(c, '.' | 'e' | 'E') || is_exponent) {
                 break;
             }
             length += 1;
-            before = c;
+            previous = c;
         }
         let text = &rest[..length];
-        let whole = text.parse::<i64>().ok().map(Number::from);
-        let number = whole.or_else(|| Number::from_f64(text.parse().ok()?));
+        let integer = text.parse::<i64>().ok().map(Number::from);
+        let number = integer.or_else(|| Number::from_f64(text.parse().ok()?));
         let number = number.ok_or_else(|| self.error("invalid number"))?;
         self.at += length;
         Ok(Expression::Value(Value::Number(number)))

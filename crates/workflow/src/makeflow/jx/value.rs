@@ -1,5 +1,5 @@
-//! The values of JX during an evaluation. They share their parts and know their size and depth, so
-//! reading a variable and checking a limit take constant time.
+//! Run-time values of JX, Makeflow's expression language. Values are reference-counted and cache
+//! their size and depth, so reading a variable and checking a limit take constant time.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -32,9 +32,10 @@ pub(super) struct Container<T> {
     items: Box<[T]>,
 }
 
-/// The size of a value in its container.
+/// The bytes that one value occupies inside a list or object.
 pub(super) const SLOT_BYTES: u64 = size_of::<Value>() as u64;
-/// The reference counts and the allocator's overhead of a text. A container has two allocations.
+/// Estimated overhead of one allocation, including reference counts. A string has one allocation,
+/// and a container has two.
 const ALLOCATION_BYTES: u64 = 32;
 
 impl Value {
@@ -101,7 +102,7 @@ impl Value {
     pub fn from_json(json: &Json) -> Value {
         match json {
             Json::Null => Value::Null,
-            Json::Bool(holds) => Value::Bool(*holds),
+            Json::Bool(flag) => Value::Bool(*flag),
             Json::Number(number) => Value::Number(number.clone()),
             Json::String(text) => text.as_str().into(),
             Json::Array(list) => list.iter().map(Value::from_json).collect(),
@@ -117,7 +118,7 @@ impl Value {
     pub fn to_json(&self) -> Json {
         match self {
             Value::Null => Json::Null,
-            Value::Bool(holds) => Json::Bool(*holds),
+            Value::Bool(flag) => Json::Bool(*flag),
             Value::Number(number) => Json::Number(number.clone()),
             Value::String(text) => Json::from(&**text),
             Value::Array(list) => list.iter().map(Value::to_json).collect(),
@@ -163,8 +164,8 @@ impl Value {
 
 impl Container<(Rc<str>, Value)> {
     pub fn field(&self, name: &str) -> Option<&Value> {
-        let at = self.binary_search_by_key(&name, |(name, _)| name).ok()?;
-        Some(&self.items[at].1)
+        let index = self.binary_search_by_key(&name, |(name, _)| name).ok()?;
+        Some(&self.items[index].1)
     }
 }
 
@@ -193,8 +194,8 @@ impl FromIterator<Value> for Value {
 }
 
 impl From<bool> for Value {
-    fn from(holds: bool) -> Value {
-        Value::Bool(holds)
+    fn from(flag: bool) -> Value {
+        Value::Bool(flag)
     }
 }
 
@@ -236,14 +237,14 @@ pub(super) fn text_of(value: &Value, decimals: Decimals) -> Result<Cow<'_, str>,
     Ok(value.to_json().to_string().into())
 }
 
-/// Appends to a text, unless it would be too long.
-pub(super) fn append_text(text: &mut String, more: &str) -> Result<(), Problem> {
-    TEXT_BYTES.check(text.len() + more.len())?;
-    text.push_str(more);
+/// Appends `suffix` to `text`. Fails if the result would exceed `TEXT_BYTES`.
+pub(super) fn append_text(text: &mut String, suffix: &str) -> Result<(), Problem> {
+    TEXT_BYTES.check(text.len() + suffix.len())?;
+    text.push_str(suffix);
     Ok(())
 }
 
-/// A value's kind, for errors.
+/// Describes a value's type for error messages.
 pub(super) fn kind_of(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
