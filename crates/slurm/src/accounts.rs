@@ -1,7 +1,7 @@
-//! `sacctmgr` and `sshare`: list the user.
+//! Minimal emulations of Slurm's `sacctmgr` and `sshare`, which list only a user name.
 //!
-//! Muster accepts any account name. These commands list no accounts, because workflow systems
-//! reject every unlisted account unless the list is empty.
+//! Muster accepts any account name. These commands print an empty account list, because workflow
+//! systems check account names against the list unless it is empty.
 
 use anyhow::{Result, ensure};
 use clap::Parser;
@@ -40,22 +40,22 @@ pub struct ShareArgs {
 }
 
 pub fn sacctmgr(args: &ManagerArgs) -> Result<u8> {
-    let words: Vec<String> = args.words.iter().map(|word| word.to_lowercase()).collect();
-    let is_list = matches!(&words[..], [verb, what, ..] if ["list", "show"].contains(&verb.as_str()) && ["user", "assoc"].iter().any(|known| what.starts_with(known)));
+    let arguments: Vec<String> = args.words.iter().map(|argument| argument.to_lowercase()).collect();
+    let is_list = matches!(&arguments[..], [verb, what, ..] if ["list", "show"].contains(&verb.as_str()) && ["user", "assoc"].iter().any(|known| what.starts_with(known)));
     ensure!(
         is_list,
         "`{}` is not supported; Muster's sacctmgr supports only `list user`",
         args.words.join(" ")
     );
-    let format = words
+    let format = arguments
         .iter()
-        .find_map(|word| word.strip_prefix("format="))
+        .find_map(|argument| argument.strip_prefix("format="))
         .unwrap_or("User,Account");
     let names = args.words[2..]
         .iter()
-        .map(|word| word.trim_start_matches("name=").trim_start_matches("user="));
-    let name = names.rev().find(|word| {
-        !word.contains('=') && !["where", "withassoc"].contains(&word.to_lowercase().as_str())
+        .map(|argument| argument.trim_start_matches("name=").trim_start_matches("user="));
+    let name = names.rev().find(|argument| {
+        !argument.contains('=') && !["where", "withassoc"].contains(&argument.to_lowercase().as_str())
     });
     print(
         &TableFormat::of_list(format, FIELDS)?

@@ -1,4 +1,5 @@
-//! A numbered job, with its environment variables and the files for its standard streams.
+//! An emulated Slurm job that has been given its job number. Provides the job's `SLURM_*` variables
+//! and the paths of its standard streams.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,10 +14,11 @@ use crate::host::{host_name, os_string};
 use crate::job::{Element, SbatchJob};
 use crate::spool::SpooledJob;
 
-/// The variable that tells `srun` its job. Some workflow systems remove Slurm's own variables.
+/// The environment variable that passes the allocation to `srun`. It is separate from the `SLURM_*`
+/// variables because some workflow systems remove those.
 pub const VARIABLE: &str = "MUSTER_SLURM_JOB";
 
-/// A job, or one job of an array.
+/// A single job, or one element of a job array.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Allocation {
     pub number: u64,
@@ -24,7 +26,7 @@ pub struct Allocation {
     pub job: Rc<SbatchJob>,
 }
 
-/// A task of a step.
+/// Identifies one process of a job step (one call of `srun`).
 #[derive(Clone, Copy, Debug)]
 pub struct StepTask {
     pub step: u32,
@@ -76,13 +78,13 @@ impl Allocation {
         set("JOB_GID", &rustix::process::getegid().as_raw());
         set("CPUS_ON_NODE JOB_CPUS_PER_NODE", &job.cores());
         set("TASKS_PER_NODE", &job.tasks.unwrap_or(1));
-        let asked = [
+        let requested = [
             ("NTASKS NPROCS", job.tasks.unwrap_or(0).into()),
             ("CPUS_PER_TASK", job.cpus_per_task.unwrap_or(0).into()),
             ("GPUS GPUS_ON_NODE", job.gpus.into()),
             ("MEM_PER_NODE", job.memory_mib),
         ];
-        asked
+        requested
             .iter()
             .filter(|(_, amount)| *amount > 0)
             .for_each(|(names, amount)| set(names, amount));
@@ -99,15 +101,15 @@ impl Allocation {
         Ok(variables)
     }
 
-    /// The files of the script's standard input, output and error.
+    /// Returns the paths of the script's standard input, output and error.
     pub fn stream_paths(&self) -> [PathBuf; 3] {
         let job = &self.job;
-        let usual = if self.element.is_some() {
+        let default_output = if self.element.is_some() {
             "slurm-%A_%a.out"
         } else {
             "slurm-%j.out"
         };
-        let output = job.output.as_deref().unwrap_or(usual);
+        let output = job.output.as_deref().unwrap_or(default_output);
         let patterns = [
             job.input.as_deref().unwrap_or("none"),
             output,
@@ -181,7 +183,7 @@ pub fn open_output(path: &Path, job: &SbatchJob) -> Result<File> {
     open().with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// What Slurm writes for the index of a job without an array.
+/// The value that Slurm substitutes for `%a` in a job that is not part of an array.
 const NO_INDEX: u32 = u32::MAX - 1;
 
 #[cfg(test)]

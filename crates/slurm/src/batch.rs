@@ -1,7 +1,8 @@
-//! The task that runs a job's script on a worker and handles requests from the Slurm commands.
+//! The wrapper that runs an `sbatch` job's script on a worker. It polls the job's spool directory
+//! for signal and requeue requests from commands such as `scancel`.
 //!
-//! The worker enforces the limits, tells all processes of a cancelled job to exit, and kills any
-//! processes that the script leaves behind.
+//! The worker, not the wrapper, enforces limits, signals all processes of a cancelled job, and
+//! kills any processes that the script leaves behind.
 
 use std::env;
 use std::fs::File;
@@ -24,10 +25,11 @@ use crate::host::{host_name, now_s, os_string};
 use crate::job::{Element, SbatchJob};
 use crate::spool::{ControlRequest, Run, SpooledJob};
 
-/// The name of this command.
+/// The name of the subcommand that runs the wrapper.
 pub const NAME: &str = "batch";
 
-/// How a script has ended. The task writes it to standard error, because exit codes have meanings of their own to the master.
+/// How a script ended. The wrapper reports this on standard error, because the master gives some
+/// exit codes a special meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScriptEnd {
     Exit(i32),
@@ -54,16 +56,16 @@ impl ScriptEnd {
     }
 }
 
-pub async fn run(words: &[String]) -> Result<u8> {
+pub async fn run(arguments: &[String]) -> Result<u8> {
     let job: SbatchJob = serde_json::from_str(&env::var(BATCH_JOB)?)?;
     let number = job.number.unwrap_or(env::var("MUSTER_TASK_ID")?.parse()?);
     let allocation = Allocation {
         number,
-        element: Element::of_command(words),
+        element: Element::of_command(arguments),
         job: job.into(),
     };
     let files = allocation.files();
-    let restarts = files.run().map_or(0, |before| before.restarts + 1);
+    let restarts = files.run().map_or(0, |previous| previous.restarts + 1);
     if restarts > 0 && allocation.job.is_never_requeued {
         return ScriptEnd::Interrupted.report();
     }
@@ -108,7 +110,7 @@ fn start(allocation: &Allocation, restarts: u32) -> Result<Child> {
         .environment
         .into_iter()
         .chain(allocation.variables()?);
-    let of_worker = env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_passed_on));
+    let worker_variables = env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_passed_on));
     let mut command = Command::new(files.script());
     command
         .args(launch.arguments.iter().map(os_string))
@@ -116,7 +118,7 @@ fn start(allocation: &Allocation, restarts: u32) -> Result<Child> {
     command
         .env_clear()
         .envs(variables.map(|(name, value)| (os_string(name), os_string(value))))
-        .envs(of_worker);
+        .envs(worker_variables);
     command
         .env("PWD", env::current_dir()?)
         .envs((restarts > 0).then(|| ("SLURM_RESTART_COUNT", restarts.to_string())));
@@ -128,10 +130,11 @@ fn start(allocation: &Allocation, restarts: u32) -> Result<Child> {
             .spawn()
             .context("the interpreter of the script cannot be started")
     });
-    started.inspect_err(|why| drop(writeln!(error, "sbatch: error: {why:#}")))
+    started.inspect_err(|cause| drop(writeln!(error, "sbatch: error: {cause:#}")))
 }
 
-/// Whether a variable that the worker has given the task describes its attempt or its devices.
+/// Returns whether the script inherits this variable from the worker. Only variables that describe
+/// the attempt or its devices are inherited.
 fn is_passed_on(name: &str) -> bool {
     matches!(
         name,
@@ -139,13 +142,15 @@ fn is_passed_on(name: &str) -> bool {
     ) || name.ends_with("_VISIBLE_DEVICES")
 }
 
-/// Waits for the script, and passes signals on. Returns its status; none if the job is requeued.
+/// Waits for the script and forwards requested signals. Returns its exit status, or `None` if the
+/// job is requeued.
 async fn watch(
     mut script: Child,
     job: &SbatchJob,
     files: &SpooledJob,
 ) -> Result<Option<ExitStatus>> {
-    // Survive SIGTERM. The worker also sends it to the script, which gets a grace period.
+    // Catch SIGTERM so that the wrapper keeps running. The worker also sends it to the script,
+    // which gets a grace period.
     let (_terminate, mut child_ended) = (
         signal(SignalKind::terminate())?,
         signal(SignalKind::child())?,
@@ -160,30 +165,30 @@ async fn watch(
             } else {
                 ControlRequest::SignalSteps(warning.signal, None)
             };
-            // Even a signal that is due at once leaves the script a moment to install its handler.
+            // Wait at least one second, so that the script can install its signal handler.
             (
                 clock.now() + Span::secs((60 * minutes).saturating_sub(warning.before_s).max(1)),
                 request,
             )
         });
-    let (mut handled, mut requeue_at) = (0, None);
+    let (mut handled_count, mut requeue_at) = (0, None);
     loop {
         let (status, requests) = (script.try_wait()?, files.requests());
         if requests.contains(&ControlRequest::Requeue) {
-            let at = *requeue_at.get_or_insert(clock.now() + GRACE_DEFAULT);
-            if status.is_some() || clock.now() >= at {
+            let deadline = *requeue_at.get_or_insert(clock.now() + GRACE_DEFAULT);
+            if status.is_some() || clock.now() >= deadline {
                 return Ok(None);
             }
         } else if status.is_some() {
             return Ok(status);
         }
         let due = warning
-            .take_if(|(at, _)| clock.now() >= *at)
+            .take_if(|(deadline, _)| clock.now() >= *deadline)
             .map(|(_, request)| request);
-        for request in requests.iter().copied().skip(handled).chain(due) {
+        for request in requests.iter().copied().skip(handled_count).chain(due) {
             send_signal(request, script.id(), files);
         }
-        handled = handled.max(requests.len());
+        handled_count = handled_count.max(requests.len());
         timeout(REQUEST_INTERVAL, child_ended.recv()).await.ok();
     }
 }
@@ -196,9 +201,9 @@ fn send_signal(request: ControlRequest, script: u32, files: &SpooledJob) {
         ControlRequest::SignalScript(signal) => kill(script.cast_signed(), signal),
         // Each `srun` in the process group forwards the signal to its step.
         ControlRequest::SignalAll(signal) => signal_group(script, signal),
-        ControlRequest::SignalSteps(signal, only) => {
+        ControlRequest::SignalSteps(signal, selected_step) => {
             let steps = files.steps().filter(|(number, step)| {
-                step.end.is_none() && only.is_none_or(|only| only == *number)
+                step.end.is_none() && selected_step.is_none_or(|selected_step| selected_step == *number)
             });
             steps
                 .flat_map(|(_, step)| step.groups)
@@ -207,9 +212,10 @@ fn send_signal(request: ControlRequest, script: u32, files: &SpooledJob) {
     }
 }
 
-/// Sends a signal to a process group, which may have ended.
+/// Sends a signal to a process group. Does nothing if the group has exited.
 pub fn signal_group(group: u32, signal: i32) {
-    // To `kill`, 0 means the caller's own group and -1 means all processes.
+    // Skip groups 0 and 1, because `kill` treats 0 as the caller's own group and -1 as all
+    // processes.
     if let Ok(group @ 2..) = i32::try_from(group) {
         kill(-group, signal);
     }

@@ -1,4 +1,4 @@
-//! Turns `--dependency` into the tasks for which a job waits.
+//! Translates `sbatch --dependency` into dependencies between Muster tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use crate::job::{Element, SbatchJob};
 use crate::listing::{JobWithState, list_open};
 use crate::selection::{JobIds, JobSelection};
 
-/// What the jobs of one `sbatch` wait for.
+/// The dependencies of one `sbatch` call: some apply to all its jobs, and some (`aftercorr`) only
+/// to the array element with a given index.
 #[derive(Debug, Default)]
 pub struct Dependencies {
     of_all: Vec<Dependency>,
@@ -26,43 +27,43 @@ impl Dependencies {
             !text.contains('?'),
             "--dependency: Muster does not support alternatives with `?`"
         );
-        let (mut found, mut word) = (Dependencies::default(), "afterany");
+        let (mut dependencies, mut type_name) = (Dependencies::default(), "afterany");
         for part in text.split(',').filter(|part| !part.is_empty()) {
             if part == "singleton" {
-                let mut others = list_open(client).await?;
-                others.retain(|other| {
-                    other.is_open() && (&other.job().name, other.job().uid) == (&job.name, job.uid)
+                let mut namesakes = list_open(client).await?;
+                namesakes.retain(|predecessor| {
+                    predecessor.is_open() && (&predecessor.job().name, predecessor.job().uid) == (&job.name, job.uid)
                 });
-                found.of_all.extend(on(&others, &DependencyKind::Ended));
+                dependencies.of_all.extend(on(&namesakes, &DependencyKind::Ended));
                 continue;
             }
             // A bare job ID inherits the previous dependency type.
             let ids;
-            (word, ids) = part.split_once(':').unwrap_or((word, part));
-            let kind = match word {
+            (type_name, ids) = part.split_once(':').unwrap_or((type_name, part));
+            let kind = match type_name {
                 "afterok" | "aftercorr" => DependencyKind::Succeeded,
                 "afternotok" => DependencyKind::Failed,
                 "afterany" => DependencyKind::Ended,
                 _ => bail!(
-                    "--dependency: Muster does not support {word}, only afterok, afternotok, \
+                    "--dependency: Muster does not support {type_name}, only afterok, afternotok, \
                      afterany, aftercorr and singleton"
                 ),
             };
-            let (own, shared): (Vec<_>, Vec<_>) = named(client, ids)
+            let (per_element, shared): (Vec<_>, Vec<_>) = named(client, ids)
                 .await?
                 .into_iter()
-                .partition(|other| word == "aftercorr" && other.allocation.element.is_some());
-            found.of_all.extend(on(&shared, &kind));
-            for other in own {
-                let index = other.allocation.element.map_or(0, |element| element.index);
-                found
+                .partition(|predecessor| type_name == "aftercorr" && predecessor.allocation.element.is_some());
+            dependencies.of_all.extend(on(&shared, &kind));
+            for predecessor in per_element {
+                let index = predecessor.allocation.element.map_or(0, |element| element.index);
+                dependencies
                     .by_index
                     .entry(index)
                     .or_default()
-                    .extend(on(&[other], &kind));
+                    .extend(on(&[predecessor], &kind));
             }
         }
-        Ok(found)
+        Ok(dependencies)
     }
 
     /// Returns the dependencies of one job or array element.
@@ -71,7 +72,7 @@ impl Dependencies {
         let all = self
             .of_all
             .iter()
-            .chain(self.by_index.range(indexes).flat_map(|(_, own)| own));
+            .chain(self.by_index.range(indexes).flat_map(|(_, per_element)| per_element));
         let all: ThinVec<Dependency> = all.cloned().collect();
         ensure!(
             all.len() <= FILES_PER_TASK_MAX,
@@ -87,14 +88,14 @@ async fn named(client: &Client, ids: &str) -> Result<Vec<JobWithState>> {
         ..JobSelection::default()
     };
     let jobs = selection.candidates(client).await?;
-    let known: BTreeSet<u64> = jobs
+    let existing: BTreeSet<u64> = jobs
         .iter()
         .flat_map(|job| [job.allocation.number, job.allocation.array_number()])
         .collect();
     match selection
         .ids
         .numbers()
-        .find(|number| !known.contains(number))
+        .find(|number| !existing.contains(number))
     {
         Some(unknown) => bail!("Job dependency problem: there is no job {unknown}"),
         None => Ok(jobs),

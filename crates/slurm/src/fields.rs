@@ -1,4 +1,4 @@
-//! Values as the commands of Slurm print them.
+//! Formats durations, dates and resources in the same way as Slurm's commands.
 
 use crate::host::format_date;
 use crate::job::SbatchJob;
@@ -31,8 +31,8 @@ pub fn time_limit(job: &SbatchJob, format: impl Fn(u64) -> String) -> String {
     })
 }
 
-pub fn date(at_s: Option<u64>, unknown: &str) -> String {
-    at_s.map_or(unknown.to_owned(), format_date)
+pub fn date(at_s: Option<u64>, placeholder: &str) -> String {
+    at_s.map_or(placeholder.to_owned(), format_date)
 }
 
 pub fn memory(job: &SbatchJob) -> String {

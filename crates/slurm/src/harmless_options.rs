@@ -5,10 +5,10 @@ use clap::{Arg, ArgAction};
 
 /// Returns the ignored options, which are accepted but hidden from `--help`.
 pub fn harmless_options() -> impl Iterator<Item = Arg> {
-    OPTIONS.split_whitespace().map(|word| {
-        let (short, rest) = word
+    OPTIONS.split_whitespace().map(|entry| {
+        let (short, rest) = entry
             .split_once(',')
-            .map_or((None, word), |(short, rest)| (short.chars().next(), rest));
+            .map_or((None, entry), |(short, rest)| (short.chars().next(), rest));
         let name = rest.trim_end_matches(['=', '?']);
         let option = Arg::new(name)
             .long(name)

@@ -1,4 +1,5 @@
-//! Host name, user, local time and non-UTF-8 names for the Slurm commands.
+//! Operating system helpers for the emulated Slurm commands: host and user names, local times, and
+//! strings that are not valid UTF-8.
 
 use std::ffi::{CStr, OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -20,7 +21,7 @@ pub fn search_path(name: &Path) -> Option<PathBuf> {
         .find(|path| path.is_file())
 }
 
-/// Returns a name or argument as a text from which [`os_string`] gets all its bytes back.
+/// Losslessly encodes an OS string as a `String`. [`os_string`] is the inverse.
 pub fn text_of(name: impl AsRef<OsStr>) -> String {
     os_text::encode(name.as_ref().as_encoded_bytes()).into_owned()
 }
@@ -29,7 +30,7 @@ pub fn os_string(text: impl AsRef<str>) -> OsString {
     OsString::from_vec(os_text::decode(text.as_ref()).into_owned())
 }
 
-/// The name of this host, without its domain.
+/// Returns this host's name without its domain.
 pub fn host_name() -> String {
     let name = rustix::system::uname()
         .nodename()
@@ -44,7 +45,7 @@ pub fn user_id() -> u32 {
 
 /// Returns the current user's name, or the numeric ID if the user has no name.
 pub fn user_name() -> String {
-    // SAFETY: no other thread reads the database of users, and the name is copied at once.
+    // SAFETY: no other thread calls `getpwuid`, and the name is copied immediately.
     match unsafe { libc::getpwuid(user_id()).as_ref() } {
         Some(user) => unsafe { CStr::from_ptr(user.pw_name) }
             .to_string_lossy()
@@ -53,12 +54,12 @@ pub fn user_name() -> String {
     }
 }
 
-/// Seconds since 1970.
+/// Returns the current Unix time in seconds.
 pub fn now_s() -> u64 {
     wall_ms() / 1_000
 }
 
-/// Returns a local time such as `2026-01-31T23:59:00`.
+/// Formats a Unix time as a local time, such as `2026-01-31T23:59:00`.
 pub fn format_date(at_s: u64) -> String {
     let time = Timestamp::from_second(at_s.cast_signed()).unwrap_or(Timestamp::MAX);
     let time = time.to_zoned_datetime(TimeZone::system());
@@ -68,12 +69,12 @@ pub fn format_date(at_s: u64) -> String {
 /// Parses a local time: a date, a time of day, both, `today`, `now`, or an offset like
 /// `now-2hours`.
 pub fn parse_date(text: &str) -> Result<u64> {
-    let found = parse_date_at(text, &local_now());
-    found
+    let parsed = parse_date_at(text, &local_now());
+    parsed
         .context("use YYYY-MM-DD[THH:MM[:SS]], HH:MM, today, or a relative time such as now-2hours")
 }
 
-/// Returns seconds since 1970. Earlier times count as 0.
+/// Parses `text` relative to `now`, and returns a Unix time in seconds. Times before 1970 become 0.
 fn parse_date_at(text: &str, now: &ZonedDateTime) -> Option<u64> {
     let at_s = match text.strip_prefix("now") {
         Some("") => now.timestamp().as_second(),
@@ -108,7 +109,8 @@ fn parse_offset(text: &str) -> Option<i64> {
     number.parse::<i64>().ok()?.checked_mul(*unit_s)
 }
 
-/// Reads a time in one format. The date defaults to that of `now`, the time to midnight.
+/// Parses `text` with one `strftime` format. The date defaults to today's, and the time to
+/// midnight.
 fn parse_with(text: &str, format: &str, now: &ZonedDateTime) -> Option<i64> {
     let parts = strtime::parse(format, text).ok()?;
     let time = DateTime::new(
@@ -143,7 +145,7 @@ mod tests {
         let new_york = TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap();
         // Noon of the day on which daylight saving begins.
         let now = utc("2027-03-14T16:00Z").to_zoned_datetime(new_york);
-        for (text, wanted) in [
+        for (text, expected) in [
             ("now", "2027-03-14T16:00Z"),
             ("now-2hour", "2027-03-14T14:00Z"),
             ("now+30", "2027-03-14T16:00:30Z"),
@@ -160,8 +162,8 @@ mod tests {
             ("12/25/26", "2026-12-25T05:00Z"),
             ("1969-01-01", "1970-01-01T00:00Z"),
         ] {
-            let wanted = utc(wanted).as_second().cast_unsigned();
-            assert_eq!(parse_date_at(text, &now), Some(wanted), "{text}");
+            let expected = utc(expected).as_second().cast_unsigned();
+            assert_eq!(parse_date_at(text, &now), Some(expected), "{text}");
         }
         for text in ["", "now-1x", "2026-01-31 or so", "25:00", "13/1"] {
             assert_eq!(parse_date_at(text, &now), None, "{text}");

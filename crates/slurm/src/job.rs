@@ -1,4 +1,4 @@
-//! The description of a job, and the tasks that it becomes.
+//! The settings of an emulated Slurm job, and their translation into Muster tasks.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -13,8 +13,8 @@ use crate::host::text_of;
 use crate::values::TimeLimitSignal;
 use crate::{INTERNAL, batch};
 
-/// The settings shared by the jobs of one `sbatch` call. They are stored as JSON in the event log,
-/// so the field names must not change.
+/// The settings shared by the jobs of one `sbatch` call. They are stored as JSON in the master's
+/// event log, so the field names must not change.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SbatchJob {
@@ -25,7 +25,7 @@ pub struct SbatchJob {
     pub submit_host: String,
     /// The working directory.
     pub directory: String,
-    /// The directory that holds the job's script; empty for an `srun` outside of jobs.
+    /// The directory that holds the job's script. Empty for an `srun` that runs outside any job.
     pub spool: String,
     /// The path of the script that was submitted.
     #[serde(skip_serializing_if = "is_default")]
@@ -60,19 +60,20 @@ pub struct SbatchJob {
     pub is_never_requeued: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub dependency: Option<String>,
-    /// The number of an array's jobs that may run at once.
+    /// Maximum number of array elements that may run at once.
     #[serde(skip_serializing_if = "is_default")]
     pub running_max: Option<u32>,
     /// The original number of a job that was requeued after it ended. Other jobs use their task's
     /// ID.
     #[serde(skip_serializing_if = "is_default")]
     pub number: Option<u64>,
-    /// The options that are kept as texts, by name. Only `exclude` has an effect.
+    /// Options that are stored only for display, by name. The exception is `exclude`, which is
+    /// enforced.
     #[serde(skip_serializing_if = "is_default")]
     pub labels: BTreeMap<String, String>,
 }
 
-/// A job of an array.
+/// One element of a job array.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Element {
     /// The element's job number minus the array's job number.
@@ -88,7 +89,8 @@ impl SbatchJob {
             .max(self.cores_min)
     }
 
-    /// Returns the value of an option that is kept as a text; empty if it was not given.
+    /// Returns an option from `labels`. A missing option is empty, except that `partition` has a
+    /// default.
     pub fn label(&self, name: &str) -> &str {
         let default = if name == "partition" {
             crate::CLUSTER
@@ -98,8 +100,8 @@ impl SbatchJob {
         self.labels.get(name).map_or(default, String::as_str)
     }
 
-    /// Returns the nodes of `--exclude`. Slurm also accepts files, and longer lists than a task can
-    /// hold. Such values are ignored with a warning.
+    /// Returns the nodes named by `--exclude`. Slurm also accepts a file name, and longer lists
+    /// than Muster supports; those values are ignored with a warning.
     fn excluded_names(&self) -> Vec<String> {
         let list = self.label("exclude");
         if list.is_empty() {
@@ -115,8 +117,8 @@ impl SbatchJob {
         })
     }
 
-    /// Returns the template for the job's tasks.
-    pub fn template(&self, place: InPlace) -> Result<Template> {
+    /// Returns the task template: the settings that all of the job's tasks share.
+    pub fn template(&self, working_dir: InPlace) -> Result<Template> {
         let description = serde_json::to_string(self)?;
         ensure!(
             description.len() <= BATCH_JOB_BYTES_MAX,
@@ -124,9 +126,10 @@ impl SbatchJob {
         );
         Ok(Template {
             command: Command::Exec(task_command(None)?),
-            in_place: Some(place),
+            in_place: Some(working_dir),
             running_max: self.running_max,
-            // A checkpointing task keeps its ID when it restarts, as a requeued job must.
+            // Enable checkpointing, because that lets a task restart under the same ID, as a
+            // requeued job must.
             checkpoint: true,
             batch_job: Some(description),
             resources: Resources {
@@ -148,8 +151,8 @@ impl SbatchJob {
 
 impl Element {
     /// Parses the element from the last two arguments of its task's command.
-    pub fn of_command(words: &[String]) -> Option<Element> {
-        let [position, index] = words.last_chunk()?;
+    pub fn of_command(arguments: &[String]) -> Option<Element> {
+        let [position, index] = arguments.last_chunk()?;
         Some(Element {
             position: position.parse().ok()?,
             index: index.parse().ok()?,
@@ -157,19 +160,19 @@ impl Element {
     }
 }
 
-/// Returns the command of a job's task.
+/// Returns the task command, which runs the `batch` wrapper around the job's script.
 pub fn task_command(element: Option<Element>) -> Result<Argv> {
-    let mut words = vec![
+    let mut arguments = vec![
         text_of(env::current_exe()?),
         INTERNAL.to_owned(),
         batch::NAME.to_owned(),
     ];
-    words.extend(
+    arguments.extend(
         element
             .iter()
             .flat_map(|element| [element.position.to_string(), element.index.to_string()]),
     );
-    Ok(Argv::new(&words)?)
+    Ok(Argv::new(&arguments)?)
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

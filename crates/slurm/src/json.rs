@@ -1,4 +1,5 @@
-//! Formats jobs for `--json`, with a subset of Slurm's fields.
+//! Formats jobs for the `--json` option of the emulated Slurm commands. Only a subset of Slurm's
+//! fields is included.
 
 use serde_json::{Value, json};
 
@@ -14,18 +15,18 @@ pub fn document(jobs: impl Iterator<Item = Value>) -> String {
 }
 
 /// Formats a job for `squeue --json`.
-pub fn of_queue(listed: &JobWithState) -> Value {
-    let (job, element) = (listed.job(), listed.allocation.element);
-    let [input, output, error] = listed
+pub fn of_queue(entry: &JobWithState) -> Value {
+    let (job, element) = (entry.job(), entry.allocation.element);
+    let [input, output, error] = entry
         .allocation
         .stream_paths()
         .map(|path| path.display().to_string());
-    let own = json!({
-        "array_job_id": element.map_or(0, |_| listed.allocation.array_number()),
+    let fields = json!({
+        "array_job_id": element.map_or(0, |_| entry.allocation.array_number()),
         "array_task_id": element.map(|element| element.index),
-        "job_state": listed.state().0,
-        "state_reason": listed.reason(),
-        "exit_code": listed.exit().0 << 8 | listed.exit().1,
+        "job_state": entry.state().0,
+        "state_reason": entry.reason(),
+        "exit_code": entry.exit().0 << 8 | entry.exit().1,
         "user_name": job.user,
         "user_id": job.uid,
         "comment": job.label("comment"),
@@ -41,30 +42,30 @@ pub fn of_queue(listed: &JobWithState) -> Value {
         "node_count": 1,
         "memory_per_node": job.memory_mib,
         "time_limit": job.limit_minutes,
-        "submit_time": listed.submit_s().unwrap_or(0),
-        "start_time": listed.start_s().unwrap_or(0),
-        "end_time": listed.end_s().unwrap_or(0),
-        "restart_cnt": listed.run().map_or(0, |run| run.restarts),
+        "submit_time": entry.submit_s().unwrap_or(0),
+        "start_time": entry.start_s().unwrap_or(0),
+        "end_time": entry.end_s().unwrap_or(0),
+        "restart_cnt": entry.run().map_or(0, |run| run.restarts),
     });
-    with_common(own, listed)
+    with_common(fields, entry)
 }
 
 /// Formats a job for `sacct --json`.
-pub fn of_accounting(listed: &JobWithState) -> Value {
-    let (job, element) = (listed.job(), listed.allocation.element);
-    let exit = match listed.exit() {
+pub fn of_accounting(entry: &JobWithState) -> Value {
+    let (job, element) = (entry.job(), entry.allocation.element);
+    let exit = match entry.exit() {
         (0, 0) => json!({ "status": "SUCCESS", "return_code": 0 }),
         (code, 0) => json!({ "status": "ERROR", "return_code": code }),
         (_, signal) => {
             json!({ "status": "SIGNALED", "return_code": null, "signal": { "signal_id": signal } })
         }
     };
-    let own = json!({
+    let fields = json!({
         "array": {
-            "job_id": element.map_or(0, |_| listed.allocation.array_number()),
+            "job_id": element.map_or(0, |_| entry.allocation.array_number()),
             "task_id": element.map(|element| element.index),
         },
-        "state": { "current": listed.state().0, "reason": listed.reason() },
+        "state": { "current": entry.state().0, "reason": entry.reason() },
         "exit_code": exit,
         "user": job.user,
         "comment": { "job": job.labels.get("comment") },
@@ -72,23 +73,23 @@ pub fn of_accounting(listed: &JobWithState) -> Value {
         "working_directory": job.directory,
         "required": { "CPUs": job.cores(), "memory": job.memory_mib },
         "time": {
-            "submission": listed.submit_s().unwrap_or(0),
-            "start": listed.start_s().unwrap_or(0),
-            "end": listed.end_s().unwrap_or(0),
-            "elapsed": listed.elapsed_s(),
+            "submission": entry.submit_s().unwrap_or(0),
+            "start": entry.start_s().unwrap_or(0),
+            "end": entry.end_s().unwrap_or(0),
+            "elapsed": entry.elapsed_s(),
             "limit": job.limit_minutes,
         },
     });
-    with_common(own, listed)
+    with_common(fields, entry)
 }
 
-fn with_common(mut fields: Value, listed: &JobWithState) -> Value {
-    fields["job_id"] = json!(listed.allocation.number);
-    fields["name"] = json!(listed.job().name);
+fn with_common(mut fields: Value, entry: &JobWithState) -> Value {
+    fields["job_id"] = json!(entry.allocation.number);
+    fields["name"] = json!(entry.job().name);
     fields["cluster"] = json!(CLUSTER);
-    fields["nodes"] = json!(listed.host().unwrap_or_default());
+    fields["nodes"] = json!(entry.host().unwrap_or_default());
     for label in ["account", "partition", "qos"] {
-        fields[label] = json!(listed.job().label(label));
+        fields[label] = json!(entry.job().label(label));
     }
     fields
 }

@@ -1,8 +1,10 @@
 //! Emulates Slurm's commands on top of a Muster master, for workflow systems that support Slurm.
 //!
-//! A job is a task that runs in the user's directory, and has the task's number. `sbatch` saves the script in the `spool`, and submits
-//! a task with the job's description (`job`). At a worker the task is `batch`, which starts the script and passes signals on.
-//! The other commands read the master's records of tasks (`listing`), and print their `fields`.
+//! Each Slurm job is a Muster task that runs in the user's directory, and the job number is the
+//! task's ID. `sbatch` saves the script in a spool directory (module `spool`) and submits a task
+//! that carries the job's settings (`job`). On the worker, a wrapper (`batch`) starts the script
+//! and forwards signals. The other commands read the master's task records (`listing`) and print
+//! them in Slurm's formats (`fields`).
 
 mod accounts;
 mod allocation;
@@ -48,39 +50,39 @@ const INTERNAL: &str = "__slurm";
 
 /// Runs the Slurm command that this process's arguments name, and returns its exit status. Returns
 /// `None` if they do not name a Slurm command.
-pub fn run(mut words: Vec<OsString>) -> Option<u8> {
-    let is_internal = words.get(1).is_some_and(|word| word == INTERNAL);
+pub fn run(mut arguments: Vec<OsString>) -> Option<u8> {
+    let is_internal = arguments.get(1).is_some_and(|argument| argument == INTERNAL);
     if is_internal {
-        words.drain(..2);
+        arguments.drain(..2);
     }
-    let name = Path::new(words.first()?).file_name()?.to_str()?.to_owned();
+    let name = Path::new(arguments.first()?).file_name()?.to_str()?.to_owned();
     if !is_internal && !NAMES.contains(&name.as_str()) {
         return None;
     }
-    let words: Vec<String> = words.iter().map(host::text_of).collect();
-    Some(dispatch(&name, &words).unwrap_or_else(|error| report(&name, &error)))
+    let arguments: Vec<String> = arguments.iter().map(host::text_of).collect();
+    Some(dispatch(&name, &arguments).unwrap_or_else(|error| report(&name, &error)))
 }
 
-fn dispatch(name: &str, words: &[String]) -> Result<u8> {
-    if words
+fn dispatch(name: &str, arguments: &[String]) -> Result<u8> {
+    if arguments
         .get(1)
-        .is_some_and(|word| word == "-V" || word == "--version")
+        .is_some_and(|argument| argument == "-V" || argument == "--version")
     {
         return table::print(&format!("slurm {SLURM_VERSION}\n"));
     }
     let runtime = muster_transport::runtime::Runtime::new()?;
     runtime.block_on(async {
         match name {
-            "sbatch" => sbatch::sbatch(words).await,
-            "squeue" => squeue::squeue(parse(words)?).await,
-            "scancel" => scancel::scancel(parse(words)?).await,
-            "sacct" => sacct::sacct(parse(words)?).await,
-            "srun" => srun::srun(words).await,
-            "sinfo" => sinfo::sinfo(parse(words)?).await,
-            "scontrol" => scontrol::scontrol(parse(words)?).await,
-            "sacctmgr" => accounts::sacctmgr(&parse(words)?),
-            "sshare" => accounts::sshare(&parse(words)?),
-            batch::NAME => batch::run(words).await,
+            "sbatch" => sbatch::sbatch(arguments).await,
+            "squeue" => squeue::squeue(parse(arguments)?).await,
+            "scancel" => scancel::scancel(parse(arguments)?).await,
+            "sacct" => sacct::sacct(parse(arguments)?).await,
+            "srun" => srun::srun(arguments).await,
+            "sinfo" => sinfo::sinfo(parse(arguments)?).await,
+            "scontrol" => scontrol::scontrol(parse(arguments)?).await,
+            "sacctmgr" => accounts::sacctmgr(&parse(arguments)?),
+            "sshare" => accounts::sshare(&parse(arguments)?),
+            batch::NAME => batch::run(arguments).await,
             _ => bail!("there is no such command"),
         }
     })
@@ -88,7 +90,7 @@ fn dispatch(name: &str, words: &[String]) -> Result<u8> {
 
 /// Parses options as Slurm does: the last occurrence wins, long options may be abbreviated, and
 /// `-h` is not help.
-fn parse<T: Parser>(words: &[String]) -> Result<T, clap::Error> {
+fn parse<T: Parser>(arguments: &[String]) -> Result<T, clap::Error> {
     let help = clap::Arg::new("help")
         .long("help")
         .action(clap::ArgAction::Help)
@@ -98,7 +100,7 @@ fn parse<T: Parser>(words: &[String]) -> Result<T, clap::Error> {
         .infer_long_args(true)
         .disable_help_flag(true)
         .arg(help);
-    T::from_arg_matches(&command.try_get_matches_from(words)?)
+    T::from_arg_matches(&command.try_get_matches_from(arguments)?)
 }
 
 /// Prints an error, and returns Slurm's exit code for it.
@@ -124,7 +126,7 @@ fn report(name: &str, error: &anyhow::Error) -> u8 {
     }
 }
 
-/// The release of Slurm whose formats the commands have.
+/// The Slurm release whose output formats are emulated.
 const SLURM_VERSION: &str = "22.05.8";
-/// The name of the cluster, and of its partition.
+/// The name of the emulated cluster and of its only partition.
 const CLUSTER: &str = "muster";

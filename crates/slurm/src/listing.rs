@@ -40,58 +40,61 @@ impl State {
     pub const NODE_FAIL: State = State("NODE_FAIL", "NF");
 }
 
-/// Returns the known jobs in order, starting at number `first`.
+/// Returns all jobs from number `first` onwards, in order.
 pub async fn list_from(client: &Client, first: u64) -> Result<Vec<JobWithState>> {
     Ok(jobs_of(records(client, first, u64::MAX).await?))
 }
 
-/// Returns the jobs that have not ended, and some that have. It reads back only as far as the oldest open task.
+/// Returns all unfinished jobs, and possibly some finished ones. It scans backwards from the newest
+/// task until it has seen every unfinished task.
 pub async fn list_open(client: &Client) -> Result<Vec<JobWithState>> {
-    // With this order, a task submitted between the two calls only makes the scan go back further.
+    // Read the last task ID before the counts. A task submitted between the two calls then only
+    // makes the scan go back further.
     let numbering = client.numbering().await?;
     let tasks = client.status().await?.tasks;
-    let (mut found, mut missing) = (Vec::new(), tasks.waiting + tasks.leased);
-    let mut unread = numbering.last_task();
-    while let Some(TaskId(last)) = unread.filter(|_| missing > 0) {
+    let (mut pages, mut unseen_open) = (Vec::new(), tasks.waiting + tasks.leased);
+    let mut next_to_read = numbering.last_task();
+    while let Some(TaskId(last)) = next_to_read.filter(|_| unseen_open > 0) {
         let before = last.saturating_sub(PAGE_TASKS);
         let page = records(client, before + 1, last).await?;
-        missing =
-            missing.saturating_sub(page.iter().filter(|record| is_open(record)).count() as u64);
-        found.push(page);
-        unread = numbering.last_up_to(TaskId(before));
+        unseen_open =
+            unseen_open.saturating_sub(page.iter().filter(|record| is_open(record)).count() as u64);
+        pages.push(page);
+        next_to_read = numbering.last_up_to(TaskId(before));
     }
-    Ok(jobs_of(found.into_iter().rev().flatten()))
+    Ok(jobs_of(pages.into_iter().rev().flatten()))
 }
 
 /// Returns the task records in a range, except finished tasks that are not Slurm jobs.
 async fn records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskRecord>> {
-    let mut found = Vec::new();
+    let mut relevant = Vec::new();
     while first <= last {
         let page = client.list_tasks(TaskId(first), TaskId(last)).await?;
         let page = page
             .context("the master runs an earlier release: restart the master with this release")?;
         let Some(end) = page.last() else { break };
         first = end.task.0 + 1;
-        found.extend(
+        relevant.extend(
             page.into_iter()
                 .filter(|record| record.batch_job.is_some() || is_open(record)),
         );
     }
-    Ok(found)
+    Ok(relevant)
 }
 
 fn jobs_of(records: impl IntoIterator<Item = TaskRecord>) -> Vec<JobWithState> {
     let (mut jobs, oldest_s) = (BTreeMap::new(), now_s().saturating_sub(KNOWN_S));
-    // The jobs of an array follow each other, and share one description.
-    let mut latest: (String, Option<Rc<SbatchJob>>) = Default::default();
+    // Cache the last parsed description, because the elements of an array are consecutive and share
+    // it.
+    let mut cached: (String, Option<Rc<SbatchJob>>) = Default::default();
     for mut record in records {
         let Some(description) = record.batch_job.take() else {
             continue;
         };
-        if description != latest.0 {
-            (latest.1, latest.0) = (serde_json::from_str(&description).ok(), description);
+        if description != cached.0 {
+            (cached.1, cached.0) = (serde_json::from_str(&description).ok(), description);
         }
-        let Some(job) = latest.1.clone() else {
+        let Some(job) = cached.1.clone() else {
             continue;
         };
         let number = job.number.unwrap_or(record.task.0);
@@ -135,8 +138,9 @@ impl JobWithState {
     }
 
     pub fn state(&self) -> State {
-        // Workers prefetch tasks, so only the job's own files show that it has started. The files
-        // of other users' jobs cannot be read.
+        // A task that the master reports as running may only be prefetched by a worker, so check
+        // the job's spool files. Another user's files are unreadable, so assume that their job has
+        // started.
         let has_begun = || {
             self.run().map_or_else(
                 || !self.allocation.files().script().exists(),
@@ -218,7 +222,8 @@ impl JobWithState {
     }
 
     pub fn end_s(&self) -> Option<u64> {
-        // An end event that was logged again after a crash has no timestamp.
+        // Fall back to the submit time, because an end event that was logged again after a crash
+        // has no timestamp.
         let ended_ms = self.record.ended_ms.or(self.record.submitted_ms);
         ended_ms.filter(|_| !self.is_open()).map(|ms| ms / 1_000)
     }

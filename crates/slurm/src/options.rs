@@ -100,18 +100,19 @@ struct Labels {
 }
 
 impl JobOptions {
-    /// Returns the job that the options describe, in the current directory. `command` gives its default name.
+    /// Builds a job in the current directory from these options. The job's name defaults to the
+    /// base name of `command`.
     pub fn job(&self, command: &str) -> Result<SbatchJob> {
         let size = &self.size.0;
-        let least_nodes = self
+        let min_nodes = self
             .nodes
             .as_deref()
             .and_then(|nodes| nodes.split('-').next());
-        let is_spread = size
+        let needs_several_nodes = size
             .ntasks_per_node
-            .is_some_and(|each| size.ntasks > Some(each));
+            .is_some_and(|per_node| size.ntasks > Some(per_node));
         ensure!(
-            least_nodes.is_none_or(|least| least == "1") && !is_spread,
+            min_nodes.is_none_or(|least| least == "1") && !needs_several_nodes,
             "--nodes: Muster runs each job on one node"
         );
         let labels: BTreeMap<String, Option<String>> =
@@ -157,7 +158,7 @@ impl JobOptions {
     /// Returns the `SLURM_*` variables that mirror the given options.
     pub fn variables(&self) -> impl Iterator<Item = (String, String)> {
         let size = &self.size.0;
-        let given = [
+        let explicit = [
             ("NTASKS_PER_NODE", size.ntasks_per_node),
             ("NTASKS_PER_CORE", self.ntasks_per_core),
             ("NTASKS_PER_GPU", size.ntasks_per_gpu),
@@ -165,11 +166,11 @@ impl JobOptions {
             ("CPUS_PER_GPU", size.cpus_per_gpu),
             ("GPUS_PER_TASK", size.gpus_per_task),
         ];
-        let given = given
+        let explicit = explicit
             .map(|(name, value)| (name, value.map(u64::from)))
             .into_iter()
             .chain([("MEM_PER_CPU", size.mem_per_cpu_mib)]);
-        given.filter_map(|(name, value)| Some((format!("SLURM_{name}"), value?.to_string())))
+        explicit.filter_map(|(name, value)| Some((format!("SLURM_{name}"), value?.to_string())))
     }
 
     /// Returns the variables that `--export` selects. The variables needed to find programs and the
@@ -185,11 +186,11 @@ impl JobOptions {
                     .iter()
                     .any(|item| item == name || item.eq_ignore_ascii_case("ALL"))
         };
-        let here = env::vars_os().map(|(name, value)| (text_of(name), text_of(value)));
-        let given = items.iter().filter_map(|item| item.split_once('='));
-        let given = given.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        here.filter(|(name, _)| is_selected(name))
-            .chain(given)
+        let inherited = env::vars_os().map(|(name, value)| (text_of(name), text_of(value)));
+        let explicit = items.iter().filter_map(|item| item.split_once('='));
+        let explicit = explicit.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        inherited.filter(|(name, _)| is_selected(name))
+            .chain(explicit)
             .collect()
     }
 }
@@ -197,12 +198,12 @@ impl JobOptions {
 /// Splits a list at commas that are not within quotes, and removes the quotes.
 fn split_unquoted(list: &str) -> Vec<String> {
     let (mut items, mut item, mut quote) = (Vec::new(), String::new(), None);
-    for letter in list.chars() {
-        match (letter, quote) {
+    for character in list.chars() {
+        match (character, quote) {
             (',', None) => items.push(std::mem::take(&mut item)),
-            ('"' | '\'', None) if item.is_empty() || item.ends_with('=') => quote = Some(letter),
-            _ if quote == Some(letter) => quote = None,
-            _ => item.push(letter),
+            ('"' | '\'', None) if item.is_empty() || item.ends_with('=') => quote = Some(character),
+            _ if quote == Some(character) => quote = None,
+            _ => item.push(character),
         }
     }
     items.push(item);

@@ -1,4 +1,4 @@
-//! Finds the master that acts as the Slurm cluster.
+//! Finds and connects to the master that the emulated Slurm commands treat as their cluster.
 
 use std::env;
 use std::time::Duration;

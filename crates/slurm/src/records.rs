@@ -1,4 +1,7 @@
-//! Records the jobs that this computer submits, so that referring to a lost job is an error (M11).
+//! Keeps a local record of submitted Slurm jobs.
+//!
+//! If the master loses jobs, for example by being restored from a backup, referring to them is then
+//! an error. A job number never silently comes to mean a different job (guarantee M11).
 
 use anyhow::{Context as _, Result, bail};
 use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmitRecorder};
@@ -19,11 +22,12 @@ pub async fn submit(
     let (name, master) = (project::name()?, client.numbering().await?.master);
     let tasks = client.submit(template, tasks).await?.pop();
     let tasks = tasks.context("the master returned no task number for the job")?;
-    let record = || -> Result<(), CommandError> {
+    let write_record = || -> Result<(), CommandError> {
         Ok(SubmitRecorder::begin(client, &name, master)?.add(client, tasks, |_| None)?)
     };
-    // Jobs submit jobs too, on hosts whose home directory may be read-only.
-    if let Err(error) = record() {
+    // Only warn on failure, because jobs may call `sbatch` on hosts whose home directory is
+    // read-only.
+    if let Err(error) = write_record() {
         eprintln!(
             "warning: cannot record job {} locally, so Muster will not notice if the master loses \
              it: {error}",

@@ -15,7 +15,7 @@ use crate::selection::{JobIds, JobSelection, parse_state};
 use crate::table::{Field, ListStyle, TableFormat, named, print};
 use crate::{CLUSTER, json};
 
-/// List the jobs of the last seven days at a master of Muster
+/// List a Muster master's jobs of the last seven days
 #[derive(Parser, Debug)]
 pub struct Args {
     /// Only these jobs, or steps such as 12.batch
@@ -67,7 +67,7 @@ pub struct Args {
     style: ListStyle,
 }
 
-/// A job or a step.
+/// An output row, which describes a job or one of its steps.
 #[derive(Clone)]
 struct Row {
     listed: Rc<JobWithState>,
@@ -120,33 +120,33 @@ pub async fn sacct(mut args: Args) -> Result<u8> {
         } else {
             job.steps()
         };
-        let is_named = |row: &Row| {
+        let is_selected = |row: &Row| {
             selection.ids.is_empty()
                 || selection
                     .ids
                     .naming(&row.listed.allocation)
                     .any(|id| id.step.is_none() || id.step == row.step)
         };
-        rows.extend([job].into_iter().chain(steps).filter(is_named));
+        rows.extend([job].into_iter().chain(steps).filter(is_selected));
     }
     print(&layout.list(&rows, &args.style))
 }
 
 impl Row {
-    fn of_job(listed: JobWithState) -> Row {
+    fn of_job(entry: JobWithState) -> Row {
         Row {
             step: None,
-            name: listed.job().name.clone(),
-            state: listed.state(),
-            exit: listed.exit(),
-            cores: listed.job().cores(),
-            start_s: listed.start_s(),
-            end_s: listed.end_s(),
-            listed: listed.into(),
+            name: entry.job().name.clone(),
+            state: entry.state(),
+            exit: entry.exit(),
+            cores: entry.job().cores(),
+            start_s: entry.start_s(),
+            end_s: entry.end_s(),
+            listed: entry.into(),
         }
     }
 
-    /// Returns the script and the steps of a job that has begun.
+    /// Returns the rows for a started job's steps: first the batch script, then each `srun`.
     fn steps(&self) -> Vec<Row> {
         if self.start_s.is_none() {
             return Vec::new();
@@ -233,7 +233,7 @@ impl Row {
     }
 }
 
-/// The step that is the script itself.
+/// The name of the step that represents the batch script.
 const SCRIPT: &str = "batch";
 const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 

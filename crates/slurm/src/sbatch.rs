@@ -1,4 +1,5 @@
-//! `sbatch`: submits a script.
+//! Emulates `sbatch`: saves a script in a spool directory, and submits one task for the job or for
+//! each array element.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -29,7 +30,7 @@ use crate::spool::{self, Launch};
 use crate::table::print;
 use crate::values::{ArraySpec, TimeLimitSignal, parse_array, parse_warning};
 
-/// Submit a script as a job to a master of Muster
+/// Submit a script as a job to a Muster master
 #[derive(Parser, Debug)]
 struct Args {
     /// The script and its arguments [default: standard input]
@@ -69,20 +70,20 @@ struct Args {
     options: JobOptions,
 }
 
-pub async fn sbatch(words: &[String]) -> Result<u8> {
-    let given: Args = crate::parse(words)?;
-    let script = read_script(&given)?;
-    let directives = if given.wrap.is_some() {
+pub async fn sbatch(argv: &[String]) -> Result<u8> {
+    let command_line: Args = crate::parse(argv)?;
+    let script = read_script(&command_line)?;
+    let directives = if command_line.wrap.is_some() {
         Vec::new()
     } else {
         read_directives(&script)?
     };
     let args: Args = crate::parse(
         &[
-            &words[..1],
+            &argv[..1],
             &directives,
             &options_of_environment(),
-            &words[1..],
+            &argv[1..],
         ]
         .concat(),
     )?;
@@ -129,7 +130,7 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     };
     let spool = spool::save(&base, script, &launch)
         .with_context(|| format!("cannot write to {}", base.display()))?;
-    let usual_name = if args.wrap.is_some() {
+    let default_name = if args.wrap.is_some() {
         "wrap"
     } else {
         "sbatch"
@@ -147,7 +148,7 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
         running_max: args.array.as_ref().and_then(|array| array.running_max),
         ..args
             .options
-            .job(args.script.first().map_or(usual_name, String::as_str))?
+            .job(args.script.first().map_or(default_name, String::as_str))?
     };
     let template = job.template(launch.place)?;
     let dependencies =
@@ -189,7 +190,7 @@ fn task_bodies(
     Ok(bodies)
 }
 
-/// Returns the greatest exit code of the jobs.
+/// Waits for the jobs, and returns their highest exit code.
 async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
     records::check_not_lost(client, [tasks.0.0].into_iter()).await?;
     let mut watch = OutcomeWatch::of(client, [tasks]);
@@ -199,13 +200,14 @@ async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
         .into_iter()
         .filter(|job| job.record.task <= tasks.1);
     let codes = jobs.map(|job| (job.exit().0 as u8).max((job.state() != State::COMPLETED).into()));
-    // The list lacks jobs that the event log has dropped.
+    // Also check the task states, because the listing omits jobs that have been dropped from the
+    // master's event log.
     let states = client.task_states(&[tasks].into_iter().collect()).await?;
-    let is_done = states.iter().all(|found| found.state == KnownState::Done);
+    let is_done = states.iter().all(|entry| entry.state == KnownState::Done);
     Ok(codes.fold(u8::from(!is_done), u8::max))
 }
 
-/// Removes the files of jobs that are not known any more.
+/// Removes the spool directories of jobs that are too old to be listed.
 async fn remove_forgotten(client: &Client, base: &Path) -> Result<()> {
     let old = spool::find_unchanged(base, now_s().saturating_sub(KNOWN_S));
     if !old.is_empty() {
@@ -219,7 +221,7 @@ async fn remove_forgotten(client: &Client, base: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Returns the environment that all jobs of the submit share, without the variables of an enclosing
+/// Returns the environment for the submitted jobs, without the `SLURM*` variables of an enclosing
 /// job.
 fn environment(args: &Args) -> Result<BTreeMap<String, String>> {
     let mut variables = args.options.environment();
@@ -270,7 +272,7 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
     // editors produce are converted to plain text.
     let first_break = script.iter().position(|byte| b"\r\n".contains(byte));
     if !script.starts_with(b"#!")
-        || first_break.is_some_and(|at| script[at] == b'\r' && script.get(at + 1) != Some(&b'\n'))
+        || first_break.is_some_and(|index| script[index] == b'\r' && script.get(index + 1) != Some(&b'\n'))
     {
         script = os_text::decode(&(plain_text(&script) + "\n")).into_owned();
     }
@@ -294,24 +296,24 @@ fn find_script(name: &str) -> PathBuf {
     crate::host::search_path(&path).unwrap_or(path)
 }
 
-/// Returns the options that the `#SBATCH` lines of a script give.
+/// Returns the options from a script's `#SBATCH` lines, after validating them.
 ///
 /// # Errors
 /// Fails if the lines are not valid `sbatch` options.
 pub fn read_directives(script: &[u8]) -> Result<Vec<String>> {
     let directives = directives(&os_text::encode(script))?;
-    let of_script: Args = crate::parse(&[&["sbatch".to_owned()], &directives[..]].concat())?;
+    let script_args: Args = crate::parse(&[&["sbatch".to_owned()], &directives[..]].concat())?;
     ensure!(
-        of_script.script.is_empty(),
+        script_args.script.is_empty(),
         "Invalid directive found in batch script: {}",
-        of_script.script[0]
+        script_args.script[0]
     );
     Ok(directives)
 }
 
-/// Returns the words of the `#SBATCH` lines before the first command.
+/// Splits the `#SBATCH` lines before the script's first command into arguments.
 fn directives(script: &str) -> Result<Vec<String>> {
-    // `str::lines` keeps a carriage return at the end of the last line.
+    // Avoid `str::lines`, because it would keep a carriage return at the end of the last line.
     let lines = script.split('\n').map(|line| line.trim_end_matches('\r'));
     let head = lines.take_while(|line| {
         line.trim_start()
@@ -319,36 +321,37 @@ fn directives(script: &str) -> Result<Vec<String>> {
             .next()
             .is_none_or(|first| first == '#')
     });
-    let mut words = Vec::new();
+    let mut argv = Vec::new();
     for line in head.filter_map(|line| line.strip_prefix("#SBATCH")) {
-        words.extend(
+        argv.extend(
             shlex::split(without_comment(line))
                 .with_context(|| format!("a quote is not closed in #SBATCH{line}"))?,
         );
     }
-    Ok(words)
+    Ok(argv)
 }
 
-/// Returns a directive up to a `#` that is neither quoted nor escaped.
+/// Strips the comment from a directive. A comment starts at a `#` that is neither quoted nor
+/// escaped.
 fn without_comment(line: &str) -> &str {
     let (mut quote, mut is_escaped) = (None, false);
-    let end = line.find(|letter: char| {
+    let end = line.find(|character: char| {
         let was_escaped = std::mem::replace(&mut is_escaped, false);
-        match letter {
+        match character {
             _ if was_escaped => {}
             '\\' => is_escaped = true,
-            '"' | '\'' if quote.is_none() => quote = Some(letter),
-            _ if quote == Some(letter) => quote = None,
-            _ => return letter == '#' && quote.is_none(),
+            '"' | '\'' if quote.is_none() => quote = Some(character),
+            _ if quote == Some(character) => quote = None,
+            _ => return character == '#' && quote.is_none(),
         }
         false
     });
     &line[..end.unwrap_or(line.len())]
 }
 
-/// Returns the options that variables such as `SBATCH_ACCOUNT` give.
+/// Returns the options that are set through variables such as `SBATCH_ACCOUNT`.
 fn options_of_environment() -> Vec<String> {
-    let same = [
+    let same_name = [
         "account",
         "partition",
         "qos",
@@ -360,12 +363,12 @@ fn options_of_environment() -> Vec<String> {
         "output",
         "error",
     ];
-    let same = same.map(|option| (option.to_uppercase().replace('-', "_"), option));
-    let others = [
+    let same_name = same_name.map(|option| (option.to_uppercase().replace('-', "_"), option));
+    let renamed = [
         ("TIMELIMIT".to_owned(), "time"),
         ("MEM_PER_NODE".to_owned(), "mem"),
     ];
-    let options = same.into_iter().chain(others).filter_map(|(name, option)| {
+    let options = same_name.into_iter().chain(renamed).filter_map(|(name, option)| {
         let value = env::var(format!("SBATCH_{name}"))
             .ok()
             .filter(|value| !value.is_empty())?;

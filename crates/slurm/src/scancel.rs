@@ -16,7 +16,7 @@ use crate::selection::{JobIds, JobSelection, or_open, parse_state};
 use crate::spool::ControlRequest;
 use crate::values::parse_signal;
 
-/// Cancel jobs at a master of Muster, or send them a signal
+/// Cancel or signal jobs on a Muster master
 #[derive(Parser, Debug)]
 pub struct Args {
     /// Jobs or steps
@@ -58,7 +58,7 @@ pub struct Args {
 
 pub async fn scancel(mut args: Args) -> Result<u8> {
     args.user.extend(args.me.then(user_name));
-    let conditions = [
+    let filters = [
         &args.jobs,
         &args.name,
         &args.state,
@@ -67,7 +67,7 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
         &args.account,
     ];
     ensure!(
-        conditions.iter().any(|list| !list.is_empty()),
+        filters.iter().any(|list| !list.is_empty()),
         "No job identification provided"
     );
     let selection = JobSelection {
@@ -109,7 +109,8 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
             }
         }
         for ranges in to_ranges(cancelled).chunks(RANGES_MAX) {
-            // After the timeout, the master continues stopping the jobs that are slow to exit.
+            // A timeout is not an error, because the master keeps stopping jobs that are slow to
+            // exit.
             timeout(EXIT_TIMEOUT, client.stop(ranges.to_vec()))
                 .await
                 .ok()
@@ -121,7 +122,8 @@ pub async fn scancel(mut args: Args) -> Result<u8> {
 }
 
 impl Args {
-    /// Returns what a job or its step is asked to do; none if the job is cancelled.
+    /// Returns the signal request for a job or step, or `None` if the whole job should be
+    /// cancelled.
     fn request(&self, step: Option<&str>) -> Result<Option<ControlRequest>> {
         Ok(Some(match (self.signal.unwrap_or(libc::SIGKILL), step) {
             (libc::SIGKILL, None) => return Ok(None),

@@ -20,7 +20,7 @@ use crate::table::{print, shown};
 use crate::values::ARRAY_MAX;
 use crate::{CLUSTER, SLURM_VERSION, json};
 
-/// Show jobs and settings of a master of Muster, or requeue jobs
+/// Show a Muster master's jobs and settings, or requeue jobs
 #[derive(Parser, Debug)]
 pub struct Args {
     /// show job [ID] | show config | show partition | show hostnames [LIST] | requeue ID
@@ -41,12 +41,12 @@ pub struct Args {
 }
 
 pub async fn scontrol(args: Args) -> Result<u8> {
-    let words: Vec<&str> = args
+    let arguments: Vec<&str> = args
         .words
         .iter()
         .flat_map(|word| word.splitn(2, '='))
         .collect();
-    let block = |lines: Vec<String>| {
+    let format_block = |lines: Vec<String>| {
         let lines: Vec<String> = lines.iter().map(|line| shown(line)).collect();
         if args.oneliner {
             lines.join(" ") + "\n"
@@ -54,17 +54,17 @@ pub async fn scontrol(args: Args) -> Result<u8> {
             lines.join("\n   ") + "\n\n"
         }
     };
-    print(&match words[..] {
+    print(&match arguments[..] {
         ["show", "job" | "jobs" | "jobid" | "JobId", ref ids @ ..] => {
             match with_client(async |client| find(client, ids).await).await? {
                 jobs if args.json => json::document(jobs.iter().map(json::of_queue)),
                 jobs if jobs.is_empty() => "No jobs in the system\n".to_owned(),
-                jobs => jobs.iter().map(describe_job).map(block).collect(),
+                jobs => jobs.iter().map(describe_job).map(format_block).collect(),
             }
         }
         ["show", "config" | "conf"] => describe_config(),
         ["show", "partition" | "partitions" | "part", ref name @ ..] => {
-            block(describe_partition(name.first().unwrap_or(&CLUSTER)).await?)
+            format_block(describe_partition(name.first().unwrap_or(&CLUSTER)).await?)
         }
         ["show", "hostnames" | "hostname", ref list @ ..] => {
             let list = list
@@ -78,7 +78,7 @@ pub async fn scontrol(args: Args) -> Result<u8> {
                 .collect()
         }
         ["requeue", _, ..] => {
-            return with_client(async |client| requeue(client, &words[1..]).await).await;
+            return with_client(async |client| requeue(client, &arguments[1..]).await).await;
         }
         _ => bail!(
             "Muster does not support `{}`, only show job|config|partition|hostnames and requeue",
@@ -87,7 +87,7 @@ pub async fn scontrol(args: Args) -> Result<u8> {
     })
 }
 
-/// Returns the jobs with these ids; without any, the recent ones.
+/// Returns the jobs with these IDs, or all recent jobs if `ids` is empty.
 async fn find(client: &Client, ids: &[&str]) -> Result<Vec<JobWithState>> {
     let mut jobs = JobSelection {
         ids: JobIds::parse(ids)?,
@@ -108,22 +108,22 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
     let mut jobs = find(client, ids).await?;
     // An array's first job has the same number as the array. If that job requeues itself, leave the
     // other elements alone.
-    if env::var("SLURM_JOB_ID").is_ok_and(|own| ids == [own.as_str()]) {
+    if env::var("SLURM_JOB_ID").is_ok_and(|current_job| ids == [current_job.as_str()]) {
         jobs.truncate(1);
     }
-    for listed in jobs {
-        let (allocation, files) = (&listed.allocation, listed.allocation.files());
+    for entry in jobs {
+        let (allocation, files) = (&entry.allocation, entry.allocation.files());
         ensure!(
-            !listed.job().is_never_requeued,
+            !entry.job().is_never_requeued,
             "job {} was submitted with --no-requeue",
             allocation.id()
         );
         let launch = files
             .launch()
             .with_context(|| format!("the script of job {} cannot be read", allocation.id()))?;
-        if listed.state() == State::RUNNING {
+        if entry.state() == State::RUNNING {
             files.add_request(ControlRequest::Requeue)?;
-        } else if !listed.is_open() {
+        } else if !entry.is_open() {
             files
                 .run()
                 .map(|run| {
@@ -136,7 +136,7 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
             let job = SbatchJob {
                 number: Some(allocation.number),
                 dependency: None,
-                ..listed.job().clone()
+                ..entry.job().clone()
             };
             let body = TaskBody {
                 argv: task_command(allocation.element)?,
@@ -148,8 +148,8 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
     Ok(0)
 }
 
-fn describe_job(listed: &JobWithState) -> Vec<String> {
-    let (allocation, job) = (&listed.allocation, listed.job());
+fn describe_job(entry: &JobWithState) -> Vec<String> {
+    let (allocation, job) = (&entry.allocation, entry.job());
     let array = allocation.element.map(|element| {
         format!(
             " ArrayJobId={} ArrayTaskId={}",
@@ -161,22 +161,22 @@ fn describe_job(listed: &JobWithState) -> Vec<String> {
         ["account", "qos", "partition", "constraint", "exclude"]
             .map(|name| or_null(job.label(name)));
     let [submit, start, end] =
-        [listed.submit_s(), listed.start_s(), listed.end_s()].map(|at_s| date(at_s, "Unknown"));
+        [entry.submit_s(), entry.start_s(), entry.end_s()].map(|at_s| date(at_s, "Unknown"));
     let [input, output, error] = allocation.stream_paths();
-    let ((code, signal), restarts) = (listed.exit(), listed.run().map_or(0, |run| run.restarts));
+    let ((code, signal), restarts) = (entry.exit(), entry.run().map_or(0, |run| run.restarts));
     let (state, reason, requeue) = (
-        listed.state().0,
-        listed.reason(),
+        entry.state().0,
+        entry.reason(),
         u8::from(!job.is_never_requeued),
     );
     let [host, dependency] =
-        [listed.host(), job.dependency.as_deref()].map(|text| or_null(text.unwrap_or("")));
-    let (cores, tasks, each) = (
+        [entry.host(), job.dependency.as_deref()].map(|text| or_null(text.unwrap_or("")));
+    let (cores, tasks, cpus_per_task) = (
         job.cores(),
         job.tasks.unwrap_or(1),
         job.cpus_per_task.unwrap_or(1),
     );
-    let (elapsed, limit) = (long_time(listed.elapsed_s()), time_limit(job, long_time));
+    let (elapsed, limit) = (long_time(entry.elapsed_s()), time_limit(job, long_time));
     let (number, array) = (allocation.number, array.unwrap_or_default());
     let mut lines = vec![
         format!("JobId={number}{array} JobName={}", job.name),
@@ -189,7 +189,7 @@ fn describe_job(listed: &JobWithState) -> Vec<String> {
         format!("Partition={partition} ExcNodeList={excluded}"),
         format!("NodeList={host}"),
         format!("BatchHost={host}"),
-        format!("NumNodes=1 NumCPUs={cores} NumTasks={tasks} CPUs/Task={each}"),
+        format!("NumNodes=1 NumCPUs={cores} NumTasks={tasks} CPUs/Task={cpus_per_task}"),
         format!("TRES={}", resources(job)),
         format!("MinMemoryNode={} Features={features}", memory(job)),
         format!("Command={}", or_null(&job.command)),

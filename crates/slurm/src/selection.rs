@@ -1,4 +1,5 @@
-//! Chooses jobs by their numbers, names, users and states.
+//! Parses and applies the job filters of the emulated Slurm commands, such as IDs, names, users and
+//! states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -55,11 +56,11 @@ impl FromStr for JobSelector {
 
 impl JobIds {
     /// Parses arguments that are comma-separated lists of job IDs.
-    pub fn parse(words: &[impl AsRef<str>]) -> Result<JobIds> {
+    pub fn parse(arguments: &[impl AsRef<str>]) -> Result<JobIds> {
         let mut ids = JobIds::default();
-        for word in words {
+        for argument in arguments {
             let mut is_in_brackets = false;
-            let parts = word.as_ref().split(|letter| {
+            let parts = argument.as_ref().split(|letter| {
                 is_in_brackets = letter == '[' || is_in_brackets && letter != ']';
                 letter == ',' && !is_in_brackets
             });
@@ -72,7 +73,7 @@ impl JobIds {
             }
         }
         ensure!(
-            words.is_empty() || !ids.is_empty(),
+            arguments.is_empty() || !ids.is_empty(),
             "Invalid job id: it is empty"
         );
         Ok(ids)
@@ -82,25 +83,25 @@ impl JobIds {
         self.0.is_empty()
     }
 
-    /// The numbers that were named, in order.
+    /// Returns the selected job numbers in ascending order.
     pub fn numbers(&self) -> impl Iterator<Item = u64> {
         self.0.keys().copied()
     }
 
-    /// Returns the ids that name a job.
+    /// Returns the selectors that match `job`.
     pub fn naming(&self, job: &Allocation) -> impl Iterator<Item = &JobSelector> {
         let index = job.element.map(|element| element.index);
-        let of_array = self.0.get(&job.array_number()).into_iter().flatten();
-        let of_array = of_array.filter(move |id| {
+        let by_array = self.0.get(&job.array_number()).into_iter().flatten();
+        let by_array = by_array.filter(move |id| {
             id.indexes
                 .as_ref()
-                .is_none_or(|all| index.is_some_and(|index| all.contains(&index)))
+                .is_none_or(|selected| index.is_some_and(|index| selected.contains(&index)))
         });
-        let own = self
+        let by_job_number = self
             .0
             .get(&job.number)
             .filter(|_| job.number != job.array_number());
-        of_array.chain(own.into_iter().flatten().filter(|id| id.indexes.is_none()))
+        by_array.chain(by_job_number.into_iter().flatten().filter(|id| id.indexes.is_none()))
     }
 }
 
@@ -122,19 +123,19 @@ impl JobSelection {
     }
 
     /// Returns whether a job passes all filters other than `ids`.
-    pub fn allows(&self, listed: &JobWithState) -> bool {
-        let has = |list: &[String], values: &[&str]| {
+    pub fn allows(&self, entry: &JobWithState) -> bool {
+        let passes = |list: &[String], values: &[&str]| {
             list.is_empty() || list.iter().any(|item| values.contains(&item.as_str()))
         };
-        let (job, State(state, abbreviation)) = (listed.job(), listed.state());
-        has(&self.names, &[&job.name])
-            && has(&self.users, &[&job.user, &job.uid.to_string()])
-            && has(
+        let (job, State(state, abbreviation)) = (entry.job(), entry.state());
+        passes(&self.names, &[&job.name])
+            && passes(&self.users, &[&job.user, &job.uid.to_string()])
+            && passes(
                 &self.partitions,
                 &job.label("partition").split(',').collect::<Vec<_>>(),
             )
-            && has(&self.accounts, &[job.label("account")])
-            && has(&self.states, &[state, abbreviation, "ALL"])
+            && passes(&self.accounts, &[job.label("account")])
+            && passes(&self.states, &[state, abbreviation, "ALL"])
     }
 }
 
@@ -147,7 +148,8 @@ pub fn or_open(states: Vec<String>) -> Vec<String> {
     }
 }
 
-/// Reads a job state. A state that Muster never uses, such as `STAGE_OUT`, matches no job.
+/// Parses a job state. A state that Muster never uses, such as `STAGE_OUT`, is accepted but matches
+/// no job.
 pub fn parse_state(text: &str) -> Result<String> {
     ensure!(
         !text.is_empty()

@@ -9,7 +9,7 @@ use crate::CLUSTER;
 use crate::project::with_client;
 use crate::table::{Field, TableFormat, lettered, print};
 
-/// Show the workers and sites of a master of Muster
+/// Show a Muster master's workers and sites
 #[derive(Parser, Debug)]
 pub struct Args {
     /// The name of the partition
@@ -48,7 +48,7 @@ struct Row {
 }
 
 pub async fn sinfo(args: Args) -> Result<u8> {
-    let usual = match (args.by_node, args.long) {
+    let default_format = match (args.by_node, args.long) {
         (true, true) => "%20N %.6D %9P %.11T %C",
         (true, false) => "%20N %.6D %9P %6t",
         (false, true) => "%9P %.5a %.10l %.6D %.11T %.15C %N",
@@ -56,7 +56,7 @@ pub async fn sinfo(args: Args) -> Result<u8> {
     };
     let layout = match &args.names {
         Some(names) => TableFormat::of_names(names, FIELDS)?,
-        None => TableFormat::of_pattern(args.format.as_deref().unwrap_or(usual), FIELDS)?,
+        None => TableFormat::of_pattern(args.format.as_deref().unwrap_or(default_format), FIELDS)?,
     };
     let mut nodes = with_client(async |client| Ok(client.status().await?.links)).await?;
     nodes.retain(|link| link.is_below);
@@ -85,19 +85,19 @@ pub async fn sinfo(args: Args) -> Result<u8> {
 impl Row {
     /// Returns the numbers of busy cores and of all cores.
     fn cores(&self) -> (u64, u64) {
-        let sum = |of: fn(&LinkStatus) -> u32| self.nodes.iter().map(of).map(u64::from).sum();
+        let sum = |field: fn(&LinkStatus) -> u32| self.nodes.iter().map(field).map(u64::from).sum();
         (
             sum(|node| node.leased.min(node.slots)),
             sum(|node| node.slots),
         )
     }
 
-    /// The state, and its abbreviation.
+    /// Returns the Slurm node state and its abbreviation.
     fn state(&self) -> (&'static str, &'static str) {
         match self.cores() {
             (_, 0) => ("n/a", "n/a"),
             (0, _) => ("idle", "idle"),
-            (used, all) if used < all => ("mixed", "mix"),
+            (used, total) if used < total => ("mixed", "mix"),
             _ => ("allocated", "alloc"),
         }
     }

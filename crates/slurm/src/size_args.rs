@@ -1,4 +1,5 @@
-//! Adds the size options that pools also read to the command lines of `sbatch` and `srun`.
+//! Adds Slurm's resource options, such as `--mem` and `--gpus`, to the emulated `sbatch` and
+//! `srun`. The options are defined in `SlurmSize`, because worker pools parse them too.
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgMatches, Args, Command, Error, FromArgMatches};

@@ -1,9 +1,9 @@
-//! The files that a job shares with the commands: its script, its state, its steps, and requests to
-//! it.
+//! The spool: files through which an emulated Slurm job and commands such as `squeue` and `scancel`
+//! communicate. It holds the job's script, state, steps and pending requests.
 //!
-//! Each `sbatch` call has a directory inside the working directory's in-place marker. Only the user
-//! can read the marker, and every worker that can run the job can access it. Scripts and
-//! environments therefore never reach the master.
+//! Each `sbatch` call gets a subdirectory of the marker directory by which workers recognise the
+//! user's working directory. Only the user can read the marker, and every worker that can run the
+//! job can access it. Scripts and environments therefore never reach the master.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use crate::host::{now_s, os_string};
 
-/// What a script is started with.
+/// The arguments, environment and working directory of a job's script.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Launch {
     pub arguments: Vec<String>,
@@ -26,7 +26,7 @@ pub struct Launch {
     pub place: InPlace,
 }
 
-/// The latest attempt of a job. Despite its name, this type does not describe a `muster run`.
+/// The state of a job's latest attempt.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Run {
     pub host: String,
@@ -47,26 +47,27 @@ pub struct JobStep {
     pub end: Option<(u64, i32)>,
 }
 
-/// A request of a command to a running job.
+/// A request that `scancel` or `scontrol` sends to a running job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ControlRequest {
     Requeue,
-    /// A signal for the process of the script alone.
+    /// Signals only the script's process.
     SignalScript(i32),
-    /// A signal for the script, its children, and the steps.
+    /// Signals the script, its children and all steps.
     SignalAll(i32),
-    /// A signal for one step, or for all.
+    /// Signals the given step, or all steps if `None`.
     SignalSteps(i32, Option<u32>),
 }
 
-/// The files of one job.
+/// The spool files of one job.
 #[derive(Debug)]
 pub struct SpooledJob {
     spool: PathBuf,
     own: PathBuf,
 }
 
-/// Saves a script in a new directory below `base`, which is removed unless it is kept.
+/// Saves a script in a new directory under `base`. The directory is deleted on drop unless the
+/// caller keeps it.
 pub fn save(base: &Path, script: &[u8], launch: &Launch) -> io::Result<TempDir> {
     fs::create_dir_all(base)?;
     let spool = tempfile::Builder::new().prefix("job-").tempdir_in(base)?;
@@ -110,7 +111,7 @@ impl SpooledJob {
         }
     }
 
-    /// The directory of this attempt of the job.
+    /// Returns the directory that holds the files of the job's current attempt.
     pub fn directory(&self) -> &Path {
         &self.own
     }
@@ -127,7 +128,7 @@ impl SpooledJob {
         read(&self.own.join(RUN)).ok()
     }
 
-    /// Removes the steps and requests of an earlier run.
+    /// Removes the steps and requests of the previous attempt.
     pub fn clear(&self) -> io::Result<()> {
         fs::create_dir_all(&self.own)?;
         fs::read_dir(&self.own)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
@@ -145,14 +146,14 @@ impl SpooledJob {
         numbers.filter_map(|number| Some((number, read(&self.step_path(number)).ok()?)))
     }
 
-    /// Returns the number of a new step.
+    /// Allocates the next step number, by appending one byte to a counter file.
     pub fn reserve_step(&self) -> io::Result<u32> {
-        let mut count = File::options()
+        let mut counter = File::options()
             .create(true)
             .append(true)
             .open(self.own.join("steps"))?;
-        count.write_all(b".")?;
-        let number = io::Seek::stream_position(&mut count)? as u32 - 1;
+        counter.write_all(b".")?;
+        let number = io::Seek::stream_position(&mut counter)? as u32 - 1;
         File::create(self.step_path(number))?;
         Ok(number)
     }
@@ -169,7 +170,7 @@ impl SpooledJob {
             .write_all(line.as_bytes())
     }
 
-    /// Returns all requests to the present run, the oldest first.
+    /// Returns all requests for the current attempt, oldest first.
     pub fn requests(&self) -> Vec<ControlRequest> {
         let lines = fs::read_to_string(self.own.join(REQUESTS)).unwrap_or_default();
         lines
@@ -188,9 +189,9 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
 }
 
 fn replace(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let draft = path.with_extension("new");
-    fs::write(&draft, serde_json::to_vec(value)?)?;
-    fs::rename(draft, path)
+    let temp_path = path.with_extension("new");
+    fs::write(&temp_path, serde_json::to_vec(value)?)?;
+    fs::rename(temp_path, path)
 }
 
 const SCRIPT: &str = "slurm_script";

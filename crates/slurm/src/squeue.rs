@@ -13,7 +13,7 @@ use crate::project::with_client;
 use crate::selection::{JobIds, JobSelection, or_open, parse_state};
 use crate::table::{Field, TableFormat, lettered, named, print};
 
-/// List the jobs that wait or run at a master of Muster
+/// List a Muster master's pending and running jobs
 #[derive(Parser, Debug)]
 pub struct Args {
     /// Only these jobs
@@ -66,7 +66,7 @@ pub struct Args {
     names: Option<String>,
 }
 
-/// A job, or the waiting jobs of an array.
+/// An output row: one job, or all pending elements of an array.
 struct Row {
     listed: JobWithState,
     /// The array indexes of the pending jobs that this row combines.
@@ -107,22 +107,22 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
     }
     jobs.sort_by_key(|job| job.state() != State::PENDING);
     let mut rows: Vec<Row> = Vec::new();
-    for listed in jobs {
-        let element = listed
+    for entry in jobs {
+        let element = entry
             .allocation
             .element
-            .filter(|_| !args.array && listed.state() == State::PENDING);
+            .filter(|_| !args.array && entry.state() == State::PENDING);
         let index = element.map(|element| element.index);
         match rows.last_mut() {
             Some(last)
                 if index.is_some()
                     && last.listed.allocation.array_number()
-                        == listed.allocation.array_number() =>
+                        == entry.allocation.array_number() =>
             {
                 last.indexes.extend(index)
             }
             _ => rows.push(Row {
-                listed,
+                listed: entry,
                 indexes: index.into_iter().collect(),
             }),
         }
@@ -166,7 +166,7 @@ impl Row {
                 format!("{first}-{last}")
             }
         });
-        let limit = self.listed.job().running_max.map(|most| format!("%{most}"));
+        let limit = self.listed.job().running_max.map(|max| format!("%{max}"));
         ranges.collect::<Vec<_>>().join(",") + &limit.unwrap_or_default()
     }
 

@@ -1,5 +1,8 @@
-//! `srun`: runs a job step. Inside a job or task, the step starts immediately. Elsewhere, `srun`
-//! first obtains a slot through `muster exec`.
+//! Emulates `srun`, which runs a job step: one or more copies of a command, which Slurm calls
+//! tasks.
+//!
+//! Inside an `sbatch` job or a Muster task, the step starts immediately. Elsewhere, `srun` first
+//! obtains a worker slot through `muster exec`.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -29,7 +32,7 @@ use crate::step_cores::take_cores;
 use crate::step_input::copy_to_all;
 use crate::{INTERNAL, project};
 
-/// Run a command within the present job, or at a worker of Muster
+/// Run a command in the current job, or on a Muster worker
 #[derive(Parser, Debug)]
 struct Args {
     /// The program and its arguments
@@ -60,8 +63,8 @@ struct Args {
     options: JobOptions,
 }
 
-pub async fn srun(words: &[String]) -> Result<u8> {
-    let args: Args = crate::parse(words)?;
+pub async fn srun(argv: &[String]) -> Result<u8> {
+    let args: Args = crate::parse(argv)?;
     let mut step = args.options.job(&args.command[0])?;
     let mut allocation: Allocation = match env::var(allocation::VARIABLE) {
         Ok(allocation) => serde_json::from_str(&allocation)?,
@@ -70,7 +73,7 @@ pub async fn srun(words: &[String]) -> Result<u8> {
             element: None,
             job: step.clone().into(),
         },
-        Err(_) => return run_at_worker(step, words),
+        Err(_) => return run_at_worker(step, argv),
     };
     let job = &allocation.job;
     (step.tasks, step.appends) = (
@@ -96,21 +99,24 @@ pub async fn srun(words: &[String]) -> Result<u8> {
     run_step(&args, &allocation, &step).await
 }
 
-/// Whether this process is a task of Muster that has the cores and GPUs of a step.
+/// Returns whether this process runs inside a Muster task that has enough cores and GPUs for
+/// `step`.
 fn fits_own_task(step: &SbatchJob) -> bool {
-    let has = |name, needed: u32| {
+    let has_at_least = |name, needed: u32| {
         env::var(name).is_ok_and(|text| text.parse().is_ok_and(|amount: u32| amount >= needed))
     };
     env::var_os("MUSTER_TASK_ID").is_some()
-        && has("MUSTER_CORES", step.cores())
-        && (step.gpus == 0 || has("GPUS", step.gpus))
+        && has_at_least("MUSTER_CORES", step.cores())
+        && (step.gpus == 0 || has_at_least("GPUS", step.gpus))
 }
 
-/// Runs the tasks of a step on this host, and records it if the job has files.
+/// Runs a step's tasks on this host. Inside an `sbatch` job, also records the step in the job's
+/// spool directory.
 async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Result<u8> {
     let files = (!allocation.job.spool.is_empty()).then(|| allocation.files());
     let is_exclusive = !args.overlap && (args.exact || !step.label("exclusive").is_empty());
-    // A task of Muster has a temporary directory of its own.
+    // Without a spool directory, keep the core locks in the temporary directory, which is private
+    // to each sandboxed Muster task.
     let dir = files
         .as_ref()
         .map_or_else(env::temp_dir, |files| files.directory().to_owned());
@@ -138,15 +144,16 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
         .iter()
         .map(|number| signal(SignalKind::from_raw(*number)))
         .collect::<io::Result<_>>()?;
-    let (mut commands, mut labellers) = (Vec::new(), Vec::new());
-    // All files are emptied before a task writes to one.
+    let (mut commands, mut label_threads) = (Vec::new(), Vec::new());
+    // Build all commands before spawning any, because building one truncates output files that the
+    // tasks may share.
     for rank in 0..step.tasks.unwrap_or(1) {
         commands.push(task_command(
             args,
             allocation,
             step,
             StepTask { step: number, rank },
-            &mut labellers,
+            &mut label_threads,
         )?);
     }
     let tasks: io::Result<Vec<Child>> = commands
@@ -171,7 +178,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
             ExitStatus::from_raw(error.raw_os_error().unwrap_or(1) << 8)
         }
     };
-    labellers.into_iter().for_each(|thread| drop(thread.join()));
+    label_threads.into_iter().for_each(|thread| drop(thread.join()));
     write(&JobStep {
         end: Some((now_s(), status.into_raw())),
         ..record
@@ -180,7 +187,7 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &SbatchJob) -> Res
 }
 
 /// Replaces this process with `muster exec`, which reruns this `srun` in a slot of the job's size.
-fn run_at_worker(job: SbatchJob, words: &[String]) -> Result<u8> {
+fn run_at_worker(job: SbatchJob, argv: &[String]) -> Result<u8> {
     let program = env::current_exe()?;
     let mut command = Command::new(&program);
     command
@@ -203,7 +210,7 @@ fn run_at_worker(job: SbatchJob, words: &[String]) -> Result<u8> {
         .arg("--")
         .arg(program)
         .arg(INTERNAL)
-        .args(words.iter().map(os_string));
+        .args(argv.iter().map(os_string));
     Err(command.exec().into())
 }
 
@@ -212,7 +219,7 @@ fn task_command(
     allocation: &Allocation,
     step: &SbatchJob,
     task: StepTask,
-    labellers: &mut Vec<JoinHandle<()>>,
+    label_threads: &mut Vec<JoinHandle<()>>,
 ) -> Result<Command> {
     let variables = task_variables(args, allocation, step, task)?;
     let mut command = Command::new(find_program(&args.command[0]));
@@ -233,7 +240,7 @@ fn task_command(
             return Ok(file.into());
         }
         let (reader, writer) = io::pipe()?;
-        labellers.push(thread::spawn(move || {
+        label_threads.push(thread::spawn(move || {
             drop(copy_with_label(reader, file, task.rank))
         }));
         Ok(writer.into())
@@ -271,11 +278,12 @@ fn task_variables(
 ) -> Result<BTreeMap<String, String>> {
     let mut variables = args.options.environment();
     if allocation.job.spool.is_empty() {
-        // These variables describe the batch job in which the worker itself runs.
+        // Drop inherited Slurm variables, because they describe the real batch job in which the
+        // worker runs.
         variables.retain(|name, _| !name.starts_with("SLURM"));
     }
     variables.extend(allocation.variables()?);
-    let own = [
+    let step_variables = [
         ("STEP_ID STEPID", task.step),
         ("PROCID LOCALID", task.rank),
         ("STEP_NUM_NODES", 1),
@@ -284,7 +292,7 @@ fn task_variables(
             step.tasks.unwrap_or(1),
         ),
     ];
-    for (names, value) in own
+    for (names, value) in step_variables
         .into_iter()
         .chain(step.cpus_per_task.map(|cpus| ("CPUS_PER_TASK", cpus)))
     {
@@ -318,7 +326,7 @@ fn copy_with_label(reader: io::PipeReader, mut file: File, rank: u32) -> io::Res
     lines.try_for_each(|line| file.write_all(&[label.as_bytes(), &line?, b"\n"].concat()))
 }
 
-/// Waits for all tasks, and passes signals on to them. Returns the status with the greatest exit code.
+/// Waits for all tasks and forwards signals to them. Returns the status with the highest exit code.
 async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> Result<ExitStatus> {
     let limit = args.options.time.filter(|minutes| *minutes > 0);
     let mut time_is_over = std::pin::pin!(sleep(
@@ -327,10 +335,10 @@ async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> R
     let (mut worst, mut is_killed) = (ExitStatus::default(), false);
     while !tasks.is_empty() {
         let next_signal = poll_fn(|context| {
-            let place = signals
+            let index = signals
                 .iter_mut()
                 .position(|signal| signal.poll_recv(context).is_ready());
-            place.map_or(Poll::Pending, |place| Poll::Ready(SIGNALS[place]))
+            index.map_or(Poll::Pending, |index| Poll::Ready(SIGNALS[index]))
         });
         let mut number = tokio::select! {
             number = next_signal => number,

@@ -1,4 +1,5 @@
-//! Lets exclusive steps of a job wait for free cores. Each core is a file that a step locks.
+//! Makes `srun --exclusive` steps wait for free cores within their job. Each core is represented by
+//! a lock file.
 
 use std::fs::File;
 use std::io;
@@ -7,8 +8,9 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-/// Waits until `wanted` of the job's `cores` are free. They are taken until the files are closed.
-pub async fn take_cores(dir: &Path, cores: u32, wanted: u32) -> io::Result<Vec<File>> {
+/// Waits until it has locked `needed` of the job's `cores`. Dropping the returned files releases
+/// them.
+pub async fn take_cores(dir: &Path, cores: u32, needed: u32) -> io::Result<Vec<File>> {
     let open = |name: &str| {
         File::options()
             .create(true)
@@ -16,15 +18,15 @@ pub async fn take_cores(dir: &Path, cores: u32, wanted: u32) -> io::Result<Vec<F
             .open(dir.join(name))
     };
     // Only one step acquires cores at a time, so that partial allocations cannot deadlock.
-    let turn = open("cores")?;
-    turn.lock()?;
-    let mut taken = Vec::new();
+    let acquisition_lock = open("cores")?;
+    acquisition_lock.lock()?;
+    let mut locks = Vec::new();
     loop {
         for core in 0..cores {
             let file = open(&format!("core-{core}"))?;
-            taken.extend(file.try_lock().is_ok().then_some(file));
-            if taken.len() >= wanted as usize {
-                return Ok(taken);
+            locks.extend(file.try_lock().is_ok().then_some(file));
+            if locks.len() >= needed as usize {
+                return Ok(locks);
             }
         }
         sleep(INTERVAL).await;

@@ -1,4 +1,4 @@
-//! Gives the standard input of `srun` to each task of a step.
+//! Broadcasts the standard input of `srun` to every process that it starts.
 
 use std::io::{self, Read as _, Write as _};
 use std::process::ChildStdin;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
-/// Copies standard input to all tasks, by threads that end with the process. A task that does not
-/// read holds the others up after [`PARTS_MAX`] parts.
+/// Copies standard input to all tasks on detached threads. A task that stops reading blocks the
+/// others once [`PARTS_MAX`] chunks are queued for it.
 pub fn copy_to_all(tasks: impl Iterator<Item = ChildStdin>) {
     let start_writer = |mut task: ChildStdin| {
-        let (sender, parts) = sync_channel::<Arc<[u8]>>(PARTS_MAX);
-        thread::spawn(move || parts.iter().try_for_each(|part| task.write_all(&part)));
+        let (sender, chunks) = sync_channel::<Arc<[u8]>>(PARTS_MAX);
+        thread::spawn(move || chunks.iter().try_for_each(|chunk| task.write_all(&chunk)));
         sender
     };
     let mut senders = Vec::from_iter(tasks.map(start_writer));
@@ -20,8 +20,8 @@ pub fn copy_to_all(tasks: impl Iterator<Item = ChildStdin>) {
         while !senders.is_empty()
             && let Ok(count @ 1..) = io::stdin().read(&mut buffer)
         {
-            let part = Arc::from(&buffer[..count]);
-            senders.retain(|sender| sender.send(Arc::clone(&part)).is_ok());
+            let chunk = Arc::from(&buffer[..count]);
+            senders.retain(|sender| sender.send(Arc::clone(&chunk)).is_ok());
         }
     });
 }

@@ -1,4 +1,5 @@
-//! The two ways in which Slurm prints tables: by a pattern such as `%.10i %j`, and by a list of fields such as `JobID,State%20`.
+//! Prints tables in Slurm's formats. The columns are selected either by a pattern such as `%.10i
+//! %j` or by a field list such as `JobID,State%20`.
 
 use std::io::{self, Write};
 
@@ -7,7 +8,7 @@ use clap::Args;
 use muster_proto::os_text;
 use muster_proto::text::escape::escape_control;
 
-/// A field of rows of type `R`: a column that a format can ask for.
+/// A column that a format can select, for rows of type `R`.
 pub struct Field<R> {
     /// The field's letter in `%` patterns.
     letter: Option<char>,
@@ -18,7 +19,7 @@ pub struct Field<R> {
     value: fn(&R) -> String,
 }
 
-/// A field of `squeue` or `sinfo`.
+/// Defines a field with a `%` letter, as `squeue` and `sinfo` use.
 pub const fn lettered<R>(
     letter: char,
     name: &'static str,
@@ -34,7 +35,7 @@ pub const fn lettered<R>(
     }
 }
 
-/// A field of `sacct`, `sacctmgr` or `sshare`.
+/// Defines a field that is selected only by name, as `sacct`, `sacctmgr` and `sshare` use.
 pub const fn named<R>(name: &'static str, width: i16, value: fn(&R) -> String) -> Field<R> {
     Field {
         letter: None,
@@ -45,7 +46,7 @@ pub const fn named<R>(name: &'static str, width: i16, value: fn(&R) -> String) -
     }
 }
 
-/// Fields with their widths, and the text between them.
+/// A parsed format: the columns, their widths, and the text between them.
 pub struct TableFormat<'a, R> {
     prefix: String,
     columns: Vec<Column<'a, R>>,
@@ -75,7 +76,7 @@ pub struct ListStyle {
 }
 
 impl<'a, R> TableFormat<'a, R> {
-    /// Reads a pattern, as `--format` of `squeue` takes it.
+    /// Parses the value of `squeue --format`, for example `%.10i %j`.
     pub fn of_pattern(pattern: &str, fields: &'a [Field<R>]) -> Result<Self> {
         let mut parts = pattern.split('%');
         let prefix = parts.next().unwrap_or_default().to_owned();
@@ -118,7 +119,7 @@ impl<'a, R> TableFormat<'a, R> {
         })
     }
 
-    /// Reads a list, as `--format` of `sacct` takes it.
+    /// Parses the value of `sacct --format`, for example `JobID,State%20`.
     pub fn of_list(list: &str, fields: &'a [Field<R>]) -> Result<Self> {
         let columns = list
             .split([',', ' '])
@@ -178,8 +179,8 @@ impl<'a, R> TableFormat<'a, R> {
         }
         for row in rows {
             text += &self.line(|column| match (column.value(row), column.letters()) {
-                (value, most @ 1..) if value.chars().count() > most => {
-                    value.chars().take(most - 1).chain(['+']).collect()
+                (value, max_width @ 1..) if value.chars().count() > max_width => {
+                    value.chars().take(max_width - 1).chain(['+']).collect()
                 }
                 (value, _) => value,
             });
@@ -227,16 +228,16 @@ pub fn print(text: &str) -> Result<u8> {
 
 /// Finds a field by its name, or else by a prefix of its name.
 fn find<'a, R>(name: &str, fields: &'a [Field<R>]) -> Result<&'a Field<R>> {
-    let wanted = name.to_lowercase();
+    let lowercase_name = name.to_lowercase();
     let exact = fields
         .iter()
-        .find(|field| field.name.to_lowercase() == wanted);
-    let found = exact.or_else(|| {
+        .find(|field| field.name.to_lowercase() == lowercase_name);
+    let matching = exact.or_else(|| {
         fields
             .iter()
-            .find(|field| field.name.to_lowercase().starts_with(&wanted))
+            .find(|field| field.name.to_lowercase().starts_with(&lowercase_name))
     });
-    found.with_context(|| format!("Invalid field requested: Muster does not support \"{name}\""))
+    matching.with_context(|| format!("Invalid field requested: Muster does not support \"{name}\""))
 }
 
 /// Splits off a width: `.8` aligns right, `8` left.

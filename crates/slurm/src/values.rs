@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArraySpec {
     pub indexes: BTreeSet<u32>,
-    /// The number of the array's jobs that may run at once.
+    /// Maximum number of array elements that may run at once.
     pub running_max: Option<u32>,
 }
 
-/// A signal that announces the time limit.
+/// The value of `--signal`: a signal that is sent `before_s` seconds before the time limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimeLimitSignal {
     pub signal: i32,
@@ -73,11 +73,11 @@ pub fn parse_array(text: &str) -> Result<ArraySpec> {
     }
     Ok(ArraySpec {
         indexes,
-        running_max: Some(running_max.parse()?).filter(|most| *most > 0),
+        running_max: Some(running_max.parse()?).filter(|limit| *limit > 0),
     })
 }
 
-/// Reads `[B:]SIGNAL[@SECONDS]`.
+/// Parses the value of `--signal`: `[B:]SIGNAL[@SECONDS]`.
 pub fn parse_warning(text: &str) -> Result<TimeLimitSignal> {
     let (flags, rest) = text.split_once(':').unwrap_or(("", text));
     ensure!(
@@ -92,18 +92,17 @@ pub fn parse_warning(text: &str) -> Result<TimeLimitSignal> {
     })
 }
 
-/// Reads the name or number of a signal.
+/// Parses a signal name or number.
 pub fn parse_signal(text: &str) -> Result<i32> {
     let name = text.to_uppercase();
-    let mut known = (1..).zip(SIGNALS.split(' '));
-    let found = known.find(|(number, known)| {
-        *known == name.trim_start_matches("SIG") || number.to_string() == name
+    let mut candidate = (1..).zip(SIGNALS.split(' '));
+    let matching = candidate.find(|(number, candidate)| {
+        *candidate == name.trim_start_matches("SIG") || number.to_string() == name
     });
-    Ok(found.context("unknown signal")?.0)
+    Ok(matching.context("unknown signal")?.0)
 }
 
-/// The maximum size of an array. Its jobs are submitted in one frame, so their numbers are
-/// consecutive.
+/// Maximum number of jobs in an array. They must fit in one message to get consecutive numbers.
 pub const ARRAY_MAX: usize = BATCH_MAX;
 /// Linux signal names in numeric order, starting at 1.
 const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU";
