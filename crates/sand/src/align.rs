@@ -1,11 +1,11 @@
-//! Aligns two reads.
+//! Aligns two genome reads by dynamic programming.
 //!
 //! A match scores 2, and a mismatch or gap costs 1. Ties prefer the diagonal step, and then the
 //! step to the left.
 //!
-//! The results equal SAND's, except for [`Method::Parts`]. There, SAND wraps from the end of one
-//! row of scores to the start of the next, and so joins parts that are not adjacent. Muster does
-//! not.
+//! The results match those of the original SAND tools, except for [`Method::Parts`]. There, SAND
+//! wraps from the end of one row of the score matrix to the start of the next, which joins regions
+//! that are not adjacent. Muster does not.
 
 mod scalar;
 mod vector;
@@ -129,7 +129,7 @@ fn end_ranges(method: Method, [width, height]: [usize; 2]) -> [[usize; 2]; 2] {
             width: band,
         } => {
             let range = |middle: i32, max: usize| {
-                [middle - band, middle + band].map(|place| place.clamp(0, max as i32) as usize)
+                [middle - band, middle + band].map(|position| position.clamp(0, max as i32) as usize)
             };
             let (w, h) = (width as i32, height as i32);
             [range(w - offset, height), range(h + offset, width)]

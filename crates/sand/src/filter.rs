@@ -1,7 +1,8 @@
-//! Finds pairs of reads that may overlap.
+//! Finds pairs of genome reads that may overlap, with the same results as the original SAND tools.
 //!
-//! A minimizer is the smallest k-mer in a window of consecutive k-mers. Reads that overlap share
-//! minimizers. A k-mer and its reverse complement are treated as equal.
+//! A k-mer, also called a piece, is a run of k bases. A minimizer is the smallest k-mer in a window
+//! of consecutive k-mers. Reads that overlap share minimizers. A k-mer and its reverse complement
+//! are treated as equal.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;
@@ -25,11 +26,11 @@ pub struct Pieces {
 /// Two reads that may overlap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
-    /// The number of the first read.
+    /// The index of the first read.
     pub first: u32,
-    /// The number of the second read.
+    /// The index of the second read.
     pub second: u32,
-    /// Whether the second is the reverse complement.
+    /// Whether the second read matches as its reverse complement.
     pub is_reverse: bool,
     /// The position of the shared k-mer in the first read.
     pub first_start: u32,
@@ -67,9 +68,9 @@ impl Pieces {
                 b'T' | b't' => 2,
                 _ => 3,
             });
-            let piece = codes.fold(0_u64, |piece, code| piece << 2 | code);
+            let kmer = codes.fold(0_u64, |kmer, code| kmer << 2 | code);
             self.repeats
-                .insert(self.least(piece, self.complement(piece)).0);
+                .insert(self.least(kmer, self.complement(kmer)).0);
         }
         Ok(())
     }
@@ -78,50 +79,50 @@ impl Pieces {
         u64::MAX >> (64 - 2 * self.length)
     }
 
-    fn complement(&self, piece: u64) -> u64 {
-        let pairs = (0..self.length).map(|base| piece >> (2 * base) & 3);
+    fn complement(&self, kmer: u64) -> u64 {
+        let pairs = (0..self.length).map(|base| kmer >> (2 * base) & 3);
         !pairs.fold(0, |complement, pair| complement << 2 | pair) & self.mask()
     }
 
     /// Returns a k-mer's sort key. Every other base is inverted, so that homopolymers do not sort
     /// first.
-    fn value(&self, piece: u64) -> u64 {
-        (piece ^ ODD_BASES) & self.mask()
+    fn value(&self, kmer: u64) -> u64 {
+        (kmer ^ ODD_BASES) & self.mask()
     }
 
     /// Returns the canonical k-mer, and whether it is the reverse complement.
-    fn least(&self, piece: u64, complement: u64) -> (u64, bool) {
-        if self.value(piece) < self.value(complement) {
-            (piece, false)
+    fn least(&self, kmer: u64, complement: u64) -> (u64, bool) {
+        if self.value(kmer) < self.value(complement) {
+            (kmer, false)
         } else {
             (complement, true)
         }
     }
 
     /// Adds the minimizers of a read.
-    fn add_minimizers(&self, number: u32, read: &Read, found: &mut Vec<Minimizer>) {
+    fn add_minimizers(&self, number: u32, read: &Read, minimizers: &mut Vec<Minimizer>) {
         let length = self.length as usize;
         let Some(last) = read.bases.len().checked_sub(length) else {
             return;
         };
         let top = 2 * (self.length - 1);
-        let (mut piece, mut complement) = (0_u64, 0_u64);
+        let (mut kmer, mut complement) = (0_u64, 0_u64);
         let mut window = VecDeque::with_capacity(self.window);
-        let mut least: Option<(u64, Minimizer)> = None;
-        let mut kept = FxHashSet::default();
+        let mut smallest: Option<(u64, Minimizer)> = None;
+        let mut seen = FxHashSet::default();
         let mut keep = |minimizer: Minimizer| {
             // Keep only the first occurrence of a k-mer.
-            if !self.repeats.contains(&minimizer.piece) && kept.insert(minimizer.piece) {
-                found.push(minimizer);
+            if !self.repeats.contains(&minimizer.piece) && seen.insert(minimizer.piece) {
+                minimizers.push(minimizer);
             }
         };
-        for (place, base) in bases_in_pieces(&read.bases).enumerate() {
-            piece = (piece << 2 | base) & self.mask();
+        for (position, base) in bases_in_pieces(&read.bases).enumerate() {
+            kmer = (kmer << 2 | base) & self.mask();
             complement = complement >> 2 | (3 - base) << top;
-            let Some(start) = (place + 1).checked_sub(length) else {
+            let Some(start) = (position + 1).checked_sub(length) else {
                 continue;
             };
-            let (chosen, is_reverse) = self.least(piece, complement);
+            let (chosen, is_reverse) = self.least(kmer, complement);
             let minimizer = Minimizer {
                 piece: chosen,
                 read: number,
@@ -138,18 +139,18 @@ impl Pieces {
                 continue;
             }
             let evicted = start.checked_sub(self.window);
-            match least {
-                Some((least_value, _)) if value < least_value => {
-                    least = Some((value, minimizer));
+            match smallest {
+                Some((smallest_value, _)) if value < smallest_value => {
+                    smallest = Some((value, minimizer));
                     keep(minimizer);
                 }
-                Some((_, before)) if evicted != Some(before.start as usize) => {}
+                Some((_, previous)) if evicted != Some(previous.start as usize) => {}
                 Some(_) | None => {
                     // Equal values are the same k-mer. Ties between positions are broken as in
                     // SAND.
                     let slot = |entry: &&(u64, Minimizer)| entry.1.start as usize % self.window;
                     let next = window.iter().min_by_key(|entry| (entry.0, slot(entry)));
-                    least = next.copied();
+                    smallest = next.copied();
                     next.into_iter().for_each(|(_, minimizer)| keep(*minimizer));
                 }
             }
@@ -157,12 +158,13 @@ impl Pieces {
     }
 }
 
-/// Returns the bases as SAND reads them for k-mers: a partial last word is shifted left.
+/// Returns the bases from which SAND builds k-mers. SAND packs eight bases into a word and shifts a
+/// partial last word left, which this reproduces.
 fn bases_in_pieces(bases: &[u8]) -> impl Iterator<Item = u64> {
     let (full, rest) = bases.split_at(bases.len() / 8 * 8);
-    let moved = rest.iter().skip(8 - rest.len()).copied();
-    let moved = moved.chain(std::iter::repeat(0)).take(rest.len());
-    full.iter().copied().chain(moved).map(u64::from)
+    let shifted = rest.iter().skip(8 - rest.len()).copied();
+    let shifted = shifted.chain(std::iter::repeat(0)).take(rest.len());
+    full.iter().copied().chain(shifted).map(u64::from)
 }
 
 /// Returns the candidate pairs within `first`, or between `first` and `second` if `second` is not
@@ -172,10 +174,10 @@ pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candi
     for (number, read) in (0..).zip(first.iter().chain(second)) {
         pieces.add_minimizers(number, read, &mut minimizers);
     }
-    let mut by_piece: FxHashMap<u64, Vec<Minimizer>> = FxHashMap::default();
+    let mut by_kmer: FxHashMap<u64, Vec<Minimizer>> = FxHashMap::default();
     let mut order = Vec::new();
     for minimizer in minimizers {
-        let group = by_piece.entry(minimizer.piece).or_default();
+        let group = by_kmer.entry(minimizer.piece).or_default();
         if group.is_empty() {
             order.push(minimizer.piece);
         }
@@ -184,18 +186,18 @@ pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candi
     // If two reads share several k-mers, report the first in the order of SAND's hash table.
     let buckets = 5 * (first.len() + second.len()) as u64;
     let mut order: Vec<(usize, u64)> = order.into_iter().enumerate().collect();
-    order.sort_by_key(|(number, piece)| (piece % buckets, Reverse(*number)));
-    let mut known = FxHashSet::default();
-    let mut found = Vec::new();
+    order.sort_by_key(|(number, kmer)| (kmer % buckets, Reverse(*number)));
+    let mut seen_pairs = FxHashSet::default();
+    let mut candidate_pairs = Vec::new();
     let is_first = |read: u32| (read as usize) < first.len();
-    for (_, piece) in order {
-        let group = by_piece.get(&piece).map_or(&[][..], Vec::as_slice);
+    for (_, kmer) in order {
+        let group = by_kmer.get(&kmer).map_or(&[][..], Vec::as_slice);
         for (number, later) in group.iter().enumerate().rev() {
             for earlier in group[..number].iter().rev() {
                 let is_pair = second.is_empty() || is_first(earlier.read) != is_first(later.read);
                 let is_reverse = earlier.is_reverse != later.is_reverse;
-                if is_pair && known.insert((earlier.read, later.read, is_reverse)) {
-                    found.push(Candidate {
+                if is_pair && seen_pairs.insert((earlier.read, later.read, is_reverse)) {
+                    candidate_pairs.push(Candidate {
                         first: earlier.read,
                         second: later.read,
                         is_reverse,
@@ -206,10 +208,10 @@ pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candi
             }
         }
     }
-    // Of two entries for one pair, the later comes first.
-    found.reverse();
-    found.sort_by_key(|pair| (pair.first, pair.second));
-    found
+    // Reverse before the stable sort, so that of two entries for one pair the later comes first.
+    candidate_pairs.reverse();
+    candidate_pairs.sort_by_key(|pair| (pair.first, pair.second));
+    candidate_pairs
 }
 
 /// Writes pairs as lines `NAME NAME DIRECTION START START`, separated by tabs.
@@ -218,7 +220,7 @@ pub fn candidates(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<Candi
 /// Fails if the output cannot be written.
 pub fn write_candidates(
     output: &mut impl Write,
-    found: &[Candidate],
+    candidate_pairs: &[Candidate],
     reads: [&[Read]; 2],
     pieces: &Pieces,
 ) -> Result<(), io::Error> {
@@ -229,15 +231,15 @@ pub fn write_candidates(
             .get(number)
             .unwrap_or_else(|| &second[number - first.len()])
     };
-    for pair in found {
-        let (one, other) = (read(pair.first), read(pair.second));
-        output.write_all(&one.name)?;
+    for pair in candidate_pairs {
+        let (first_read, second_read) = (read(pair.first), read(pair.second));
+        output.write_all(&first_read.name)?;
         output.write_all(b"\t")?;
-        output.write_all(&other.name)?;
+        output.write_all(&second_read.name)?;
         let (direction, start) = if pair.is_reverse {
-            // Counted from the other end.
+            // For a reverse complement, the position is counted from the end of the read.
             let end = i64::from(pair.second_start) + i64::from(pieces.length);
-            (-1, other.bases.len() as i64 - end)
+            (-1, second_read.bases.len() as i64 - end)
         } else {
             (1, i64::from(pair.second_start))
         };
@@ -253,7 +255,8 @@ const ODD_BASES: u64 = 0x3333_3333_3333_3333;
 mod tests {
     use super::*;
 
-    /// Reads of 200 bases from a random genome, every 50 bases; every third is from the other strand.
+    /// Returns 200-base reads that start every 50 bases of a random genome. Every third read is
+    /// from the reverse strand.
     fn reads() -> Vec<Read> {
         let mut state = 7_u64;
         let mut base = || {
@@ -289,13 +292,13 @@ mod tests {
     #[test]
     fn reads_that_overlap_are_found_with_their_direction() {
         let reads = reads();
-        let found = candidates(&reads, &[], &pieces());
-        let pairs: Vec<(u32, u32)> = found.iter().map(|pair| (pair.first, pair.second)).collect();
-        let close = |distance| (0..36 - distance).map(move |first| (first, first + distance));
+        let candidate_pairs = candidates(&reads, &[], &pieces());
+        let pairs: Vec<(u32, u32)> = candidate_pairs.iter().map(|pair| (pair.first, pair.second)).collect();
+        let pairs_at_distance = |distance| (0..36 - distance).map(move |first| (first, first + distance));
         // Overlaps of 100 and 150 bases are found, and disjoint reads are not paired.
-        assert!(close(1).chain(close(2)).all(|pair| pairs.contains(&pair)));
+        assert!(pairs_at_distance(1).chain(pairs_at_distance(2)).all(|pair| pairs.contains(&pair)));
         assert!(pairs.iter().all(|(first, second)| second - first < 4));
-        for pair in &found {
+        for pair in &candidate_pairs {
             let strands = [pair.first, pair.second].map(|read| read.is_multiple_of(3));
             assert_eq!(pair.is_reverse, strands[0] != strands[1]);
         }
@@ -305,14 +308,14 @@ mod tests {
     fn two_groups_give_the_pairs_between_them() {
         let reads = reads();
         let (first, second) = reads.split_at(20);
-        let mut split = 0;
+        let mut within_groups = 0;
         for group in [first, second] {
-            split += candidates(group, &[], &pieces()).len();
+            within_groups += candidates(group, &[], &pieces()).len();
         }
         let between = candidates(second, first, &pieces());
         assert!(!between.is_empty());
         assert_eq!(
-            split + between.len(),
+            within_groups + between.len(),
             candidates(&reads, &[], &pieces()).len()
         );
     }
@@ -323,8 +326,8 @@ mod tests {
         let mut pieces = pieces();
         let mut list = Vec::new();
         for read in &reads {
-            for piece in read.bases.windows(22) {
-                let letters = piece
+            for kmer in read.bases.windows(22) {
+                let letters = kmer
                     .iter()
                     .map(|base| crate::reads::LETTERS[usize::from(*base)]);
                 list.extend(b">9 ");
@@ -333,7 +336,7 @@ mod tests {
             }
         }
         pieces.add_repeats(&list[..]).unwrap();
-        // Only k-mers at the ends of packed reads remain.
+        // A few pairs may remain, from k-mers at the ends of the packed reads.
         assert!(candidates(&reads, &[], &pieces).len() < 5);
     }
 }

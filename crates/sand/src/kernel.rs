@@ -1,8 +1,8 @@
-//! Aligns the pairs of a list.
+//! Aligns a list of candidate read pairs. One list is the unit of work that is sent to a worker.
 //!
-//! The list contains groups of packed reads. A group is one read, the reads to align it with, and a
-//! line `>>`. The metadata of each read after the first ends with the direction and positions of a
-//! shared k-mer, as written by [`crate::filter`].
+//! The list contains groups of reads in the packed format of the `reads` module. A group is one
+//! read, the reads to align it with, and a line `>>`. The metadata of each read after the first
+//! ends with the direction and positions of a shared k-mer, as written by [`crate::filter`].
 
 use std::io::{BufRead, Write};
 
@@ -25,10 +25,10 @@ pub enum Kind {
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Format {
-    /// Messages for Celera 5.
+    /// `OVL` messages for Celera Assembler 5.
     #[default]
     Messages,
-    /// Lines for Celera 7.
+    /// One line per overlap, for Celera Assembler 7.
     Lines,
     /// Human-readable alignments.
     Alignments,
@@ -69,7 +69,7 @@ pub enum KernelError {
     Place(String),
 }
 
-/// Aligns all pairs of a list.
+/// Aligns every pair in the list `input`, and writes the overlaps to `output`.
 ///
 /// # Errors
 /// Fails if the list is invalid, or the output cannot be written.
@@ -78,9 +78,9 @@ pub fn run(
     output: &mut impl Write,
     options: &KernelOptions,
 ) -> Result<(), KernelError> {
-    let has_frame = matches!(options.format, Format::Messages | Format::Lines);
+    let has_brackets = matches!(options.format, Format::Messages | Format::Lines);
     let mut aligner = Aligner::default();
-    if has_frame {
+    if has_brackets {
         output.write_all(b"[\n").map_err(ReadsError::from)?;
     }
     while let Some(first) = read_packed(input)? {
@@ -88,7 +88,7 @@ pub fn run(
             align(&mut aligner, &first, second, output, options)?;
         }
     }
-    if has_frame {
+    if has_brackets {
         output.write_all(b"]\n").map_err(ReadsError::from)?;
     }
     Ok(())
@@ -101,16 +101,16 @@ fn align(
     output: &mut impl Write,
     options: &KernelOptions,
 ) -> Result<(), KernelError> {
-    let words = second.metadata.split(u8::is_ascii_whitespace);
-    let number = |word: &[u8]| str::from_utf8(word).ok()?.parse::<i32>().ok();
-    let numbers: Vec<i32> = words.filter_map(number).collect();
-    let common = numbers.last_chunk::<3>().copied();
-    let is_reverse = common.is_some_and(|[direction, ..]| direction == -1);
+    let fields = second.metadata.split(u8::is_ascii_whitespace);
+    let number = |field: &[u8]| str::from_utf8(field).ok()?.parse::<i32>().ok();
+    let numbers: Vec<i32> = fields.filter_map(number).collect();
+    let shared_kmer = numbers.last_chunk::<3>().copied();
+    let is_reverse = shared_kmer.is_some_and(|[direction, ..]| direction == -1);
     if is_reverse {
         second.bases.reverse();
         second.bases.iter_mut().for_each(|base| *base = 3 - *base);
     }
-    let (method, name) = match (options.kind, common) {
+    let (method, name) = match (options.kind, shared_kmer) {
         (Kind::Parts, _) => (Method::Parts, "sw"),
         (Kind::Ends, _) => {
             let min = options.min_length;
@@ -132,20 +132,20 @@ fn align(
         }
     };
     let reads = [&first.bases[..], &second.bases[..]];
-    let found = aligner.align(reads, method);
-    // Also false if the overlap has no length.
-    if found.quality <= options.max_errors {
+    let alignment = aligner.align(reads, method);
+    // An overlap of length zero has a NaN or infinite error rate, so this check skips it too.
+    if alignment.quality <= options.max_errors {
         let names = [&first.name[..], &second.name[..]];
-        let written = match options.format {
-            Format::Messages => record::write_message(output, &found, names, is_reverse),
-            Format::Lines => record::write_line(output, &found, names, is_reverse),
-            Format::Alignments => record::write_title(output, &found, names, name)
-                .and_then(|()| record::write_alignment(output, &found, reads)),
-            Format::Scores => record::write_title(output, &found, names, name).and_then(|()| {
+        let result = match options.format {
+            Format::Messages => record::write_message(output, &alignment, names, is_reverse),
+            Format::Lines => record::write_line(output, &alignment, names, is_reverse),
+            Format::Alignments => record::write_title(output, &alignment, names, name)
+                .and_then(|()| record::write_alignment(output, &alignment, reads)),
+            Format::Scores => record::write_title(output, &alignment, names, name).and_then(|()| {
                 record::write_matrix(output, &ScoreMatrix::new(reads, method), reads)
             }),
         };
-        written.map_err(ReadsError::from)?;
+        result.map_err(ReadsError::from)?;
     }
     Ok(())
 }

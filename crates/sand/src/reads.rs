@@ -1,4 +1,4 @@
-//! Genome reads in FASTA and in SAND's packed format.
+//! Parses and writes genome reads, in FASTA and in the packed format of the SAND assembly tools.
 //!
 //! A packed read is a line `>NAME BASES BYTES METADATA`, the bases at two bits each, and a newline.
 //! Eight bases form a little-endian 16-bit word, with the first base in the highest bits.
@@ -25,13 +25,13 @@ pub enum ReadsError {
     /// The file cannot be read.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The file has another format.
+    /// A header line does not start with `>`.
     #[error("a read must begin with `>`, not with `{0}`")]
     Start(String),
     /// A packed read is truncated or has an invalid header.
     #[error("the read {0} is damaged, or not packed: `muster sand compress` packs reads")]
     Damaged(String),
-    /// A read has a letter that stands for no base.
+    /// A read contains a letter that is not a base.
     #[error("the read {0} has `{1}`, which is not a DNA or RNA base")]
     Letter(String, String),
 }
@@ -39,7 +39,7 @@ pub enum ReadsError {
 /// The letter for each base code.
 pub const LETTERS: [u8; 4] = *b"CATG";
 
-/// Reads the next read in FASTA. Returns none at the end, and at a line `>>`.
+/// Parses the next FASTA read. Returns `None` at the end of the input or at a `>>` line.
 ///
 /// # Errors
 /// Fails if the input cannot be read or is not FASTA.
@@ -51,7 +51,8 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
     while input.fill_buf()?.first().is_some_and(|next| *next != b'>') {
         line.clear();
         input.read_until(b'\n', &mut line)?;
-        // GenBank numbers its lines, and alignments have gaps.
+        // Skip digits and gap characters, because GenBank files number their lines and alignments
+        // contain gaps.
         let is_filler = |letter: &u8| {
             letter.is_ascii_whitespace() || letter.is_ascii_digit() || b"-*".contains(letter)
         };
@@ -76,7 +77,7 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
     }))
 }
 
-/// Reads the next packed read. Returns none at the end, and at a line `>>`.
+/// Parses the next packed read. Returns `None` at the end of the input or at a `>>` line.
 ///
 /// # Errors
 /// Fails if the input cannot be read or does not contain packed reads.
@@ -85,8 +86,8 @@ pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError>
         return Ok(None);
     };
     let damaged = || ReadsError::Damaged(String::from_utf8_lossy(&name).into_owned());
-    let mut words = rest.splitn(3, |byte| *byte == b' ');
-    let mut number = || -> Option<usize> { str::from_utf8(words.next()?).ok()?.parse().ok() };
+    let mut fields = rest.splitn(3, |byte| *byte == b' ');
+    let mut number = || -> Option<usize> { str::from_utf8(fields.next()?).ok()?.parse().ok() };
     let (Some(count), Some(bytes)) = (number(), number()) else {
         return Err(damaged());
     };
@@ -94,7 +95,8 @@ pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError>
         return Err(damaged());
     }
     let mut packed = Vec::new();
-    // Include the newline. The buffer grows with the data, so a false length allocates nothing.
+    // Also consume the trailing newline. The buffer grows as data arrives, so a corrupt length
+    // cannot cause a huge allocation.
     input
         .by_ref()
         .take(bytes as u64 + 1)
@@ -106,12 +108,12 @@ pub fn read_packed(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError>
     packed.resize(count.div_ceil(8) * 2, 0);
     Ok(Some(Read {
         bases: unpack(&packed, count),
-        metadata: words.next().unwrap_or_default().to_vec(),
+        metadata: fields.next().unwrap_or_default().to_vec(),
         name,
     }))
 }
 
-/// Reads all packed reads of a list.
+/// Parses packed reads up to the end of the input or a `>>` line.
 ///
 /// # Errors
 /// Fails if the input cannot be read or does not contain packed reads.
@@ -123,33 +125,33 @@ pub fn read_all(input: &mut impl BufRead) -> Result<Vec<Read>, ReadsError> {
     Ok(reads)
 }
 
-/// Writes a read in the packed format, with `more` appended to its metadata.
+/// Writes a read in the packed format, with `extra_metadata` appended to its metadata.
 ///
 /// # Errors
 /// Fails if the output cannot be written.
 pub fn write_packed(
     output: &mut impl Write,
     read: &Read,
-    more: Option<&[u8]>,
+    extra_metadata: Option<&[u8]>,
 ) -> Result<(), io::Error> {
     let bytes = read.bases.len().div_ceil(4);
     output.write_all(b">")?;
     output.write_all(&read.name)?;
     write!(output, " {} {bytes} ", read.bases.len())?;
     output.write_all(&read.metadata)?;
-    if let Some(more) = more {
+    if let Some(extra_metadata) = extra_metadata {
         output.write_all(b" ")?;
-        output.write_all(more)?;
+        output.write_all(extra_metadata)?;
     }
     output.write_all(b"\n")?;
     output.write_all(&pack(&read.bases)[..bytes])?;
     output.write_all(b"\n")
 }
 
-/// The name of a read, and what follows it on its line.
+/// A read's name, and the rest of its header line.
 type FirstLine = (Vec<u8>, Vec<u8>);
 
-/// Reads the line of a read's name.
+/// Parses the next header line, skipping blank lines and comments.
 fn read_first_line(input: &mut impl BufRead) -> Result<Option<FirstLine>, ReadsError> {
     let mut line = Vec::new();
     while line.is_empty() {
@@ -188,7 +190,7 @@ fn code(letter: u8) -> Option<u8> {
     }
 }
 
-/// The byte and the shift of a base in packed words.
+/// Returns the byte offset and bit shift of the base at index `base` in the packed data.
 fn place(base: usize) -> (usize, usize) {
     let is_low = usize::from(base % 8 < 4);
     (base / 8 * 2 + is_low, 6 - base % 4 * 2)
@@ -196,16 +198,16 @@ fn place(base: usize) -> (usize, usize) {
 
 fn pack(bases: &[u8]) -> Vec<u8> {
     let mut packed = vec![0; bases.len().div_ceil(8) * 2];
-    for (number, base) in bases.iter().enumerate() {
-        let (byte, shift) = place(number);
+    for (index, base) in bases.iter().enumerate() {
+        let (byte, shift) = place(index);
         packed[byte] |= base << shift;
     }
     packed
 }
 
 fn unpack(packed: &[u8], count: usize) -> Vec<u8> {
-    let base = |number| {
-        let (byte, shift) = place(number);
+    let base = |index| {
+        let (byte, shift) = place(index);
         packed[byte] >> shift & 3
     };
     (0..count).map(base).collect()

@@ -1,14 +1,16 @@
-//! Writes overlaps in the Celera Assembler's formats, and in a human-readable format.
+//! Writes overlaps between genome reads in the Celera Assembler's formats, and in a human-readable
+//! format.
 
 use std::io::{self, Write};
 
 use crate::align::{Alignment, AlignmentStep, ScoreMatrix};
 use crate::reads::LETTERS;
 
-/// How far each read goes beyond the other, and whether one contains the other.
-fn overhangs(found: &Alignment) -> (i32, i32, bool) {
-    let ([first, second], [first_end, second_end]) = (found.starts, found.ends);
-    let [first_rest, second_rest] = [0, 1].map(|read| found.lengths[read] - 1 - found.ends[read]);
+/// Returns Celera's a-hang and b-hang (how far one read extends past the other at the start and at
+/// the end), and whether one read contains the other.
+fn overhangs(alignment: &Alignment) -> (i32, i32, bool) {
+    let ([first, second], [first_end, second_end]) = (alignment.starts, alignment.ends);
+    let [first_rest, second_rest] = [0, 1].map(|read| alignment.lengths[read] - 1 - alignment.ends[read]);
     let start = first + second;
     if second <= first && second_end <= first_end {
         let end = if second_rest == 0 {
@@ -30,15 +32,15 @@ fn overhangs(found: &Alignment) -> (i32, i32, bool) {
     }
 }
 
-/// Writes an `OVL` message of Celera 5.
+/// Writes an overlap as a Celera 5 `OVL` message.
 pub fn write_message(
     output: &mut impl Write,
-    found: &Alignment,
+    alignment: &Alignment,
     names: [&[u8]; 2],
     is_reverse: bool,
 ) -> io::Result<()> {
-    let (ahead, behind, is_contained) = overhangs(found);
-    let length = (found.ends[0] - found.starts[0]).min(found.ends[1] - found.starts[1]);
+    let (a_hang, b_hang, is_contained) = overhangs(alignment);
+    let length = (alignment.ends[0] - alignment.starts[0]).min(alignment.ends[1] - alignment.starts[1]);
     output.write_all(b"{OVL\nafr:")?;
     output.write_all(names[0])?;
     output.write_all(b"\nbfr:")?;
@@ -47,34 +49,34 @@ pub fn write_message(
     let kind = if is_contained { 'C' } else { 'D' };
     writeln!(
         output,
-        "\nori:{direction}\nolt:{kind}\nahg:{ahead}\nbhg:{behind}\nqua:{:.6}\nmno:{length}\nmxo:{}\npct:0\n}}",
-        found.quality, found.score
+        "\nori:{direction}\nolt:{kind}\nahg:{a_hang}\nbhg:{b_hang}\nqua:{:.6}\nmno:{length}\nmxo:{}\npct:0\n}}",
+        alignment.quality, alignment.score
     )
 }
 
-/// Writes a line as Celera 7 reads it.
+/// Writes an overlap in Celera 7's one-line format.
 pub fn write_line(
     output: &mut impl Write,
-    found: &Alignment,
+    alignment: &Alignment,
     names: [&[u8]; 2],
     is_reverse: bool,
 ) -> io::Result<()> {
-    let (ahead, behind, _) = overhangs(found);
+    let (a_hang, b_hang, _) = overhangs(alignment);
     output.write_all(names[0])?;
     output.write_all(b" ")?;
     output.write_all(names[1])?;
     let direction = if is_reverse { 'I' } else { 'N' };
-    let percent = found.quality * 100.0;
+    let percent = alignment.quality * 100.0;
     writeln!(
         output,
-        " {direction} {ahead} {behind} {percent:.1} {percent:.1}"
+        " {direction} {a_hang} {b_hang} {percent:.1} {percent:.1}"
     )
 }
 
 /// Writes a line that names the two reads.
 pub fn write_title(
     output: &mut impl Write,
-    found: &Alignment,
+    alignment: &Alignment,
     names: [&[u8]; 2],
     method: &str,
 ) -> io::Result<()> {
@@ -82,33 +84,33 @@ pub fn write_title(
     output.write_all(names[0])?;
     output.write_all(b" and ")?;
     output.write_all(names[1])?;
-    writeln!(output, " (quality {:.6}):\n", found.quality)
+    writeln!(output, " (quality {:.6}):\n", alignment.quality)
 }
 
 /// Writes the two reads one below the other.
 pub fn write_alignment(
     output: &mut impl Write,
-    found: &Alignment,
+    alignment: &Alignment,
     reads: [&[u8]; 2],
 ) -> io::Result<()> {
-    let letter = |read: usize, place: i32| {
-        let base = usize::try_from(place)
+    let letter = |read: usize, position: i32| {
+        let base = usize::try_from(position)
             .ok()
-            .and_then(|place| reads[read].get(place));
+            .and_then(|position| reads[read].get(position));
         base.map_or(b'*', |base| LETTERS[usize::from(*base)])
     };
-    let [first, second] = found.starts;
-    let before = first.max(second);
-    let mut rows: Vec<[u8; 2]> = (0..before)
+    let [first, second] = alignment.starts;
+    let prefix_len = first.max(second);
+    let mut rows: Vec<[u8; 2]> = (0..prefix_len)
         .map(|column| {
             [
-                letter(0, column - before + first),
-                letter(1, column - before + second),
+                letter(0, column - prefix_len + first),
+                letter(1, column - prefix_len + second),
             ]
         })
         .collect();
-    let [mut i, mut j] = found.starts;
-    for step in &found.steps {
+    let [mut i, mut j] = alignment.starts;
+    for step in &alignment.steps {
         let (has_first, has_second) = (
             *step != AlignmentStep::Second,
             *step != AlignmentStep::First,
@@ -121,7 +123,7 @@ pub fn write_alignment(
         i += i32::from(has_first);
         j += i32::from(has_second);
     }
-    let rest = (found.lengths[0] - i).max(found.lengths[1] - j);
+    let rest = (alignment.lengths[0] - i).max(alignment.lengths[1] - j);
     rows.extend((0..rest).map(|column| [letter(0, i + column), letter(1, j + column)]));
     for part in rows.chunks(LINE_WIDTH) {
         for read in [0, 1] {
@@ -131,14 +133,14 @@ pub fn write_alignment(
         }
         output.write_all(b"\n")?;
     }
-    // The last block may be empty, as in the original.
+    // If the last block is full, write an extra empty block, as the original SAND tools do.
     if rows.len().is_multiple_of(LINE_WIDTH) {
         output.write_all(b"\n\n\n")?;
     }
     Ok(())
 }
 
-/// Writes all scores, each with the step that led there.
+/// Writes the score matrix, with each cell's traceback step.
 pub fn write_matrix(
     output: &mut impl Write,
     matrix: &ScoreMatrix,

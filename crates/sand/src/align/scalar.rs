@@ -1,5 +1,5 @@
-//! Computes scores one at a time and keeps the whole matrix. Used for long reads and for printing
-//! the scores.
+//! Read alignment without SIMD. It keeps the whole score matrix, and is used for long reads and for
+//! printing the matrix.
 
 use super::{Alignment, AlignmentStep, Method, OUTSIDE, best_end, end_ranges, trace};
 
@@ -11,7 +11,7 @@ pub struct ScoreMatrix {
 }
 
 impl ScoreMatrix {
-    /// Computes the scores.
+    /// Fills in the matrix for two reads.
     pub fn new(reads: [&[u8]; 2], method: Method) -> ScoreMatrix {
         let size = reads.map(<[u8]>::len);
         let [width, height] = size;
@@ -32,11 +32,11 @@ impl ScoreMatrix {
         {
             for j in 0..=height {
                 let middle = offset + j as i32;
-                let beside = [
+                let band_edges = [
                     (middle + band + 1, AlignmentStep::First),
                     (middle - band - 1, AlignmentStep::Second),
                 ];
-                for (i, step) in beside {
+                for (i, step) in band_edges {
                     if let Some(i) = usize::try_from(i).ok().filter(|i| *i <= width) {
                         matrix.set(i, j, OUTSIDE, step);
                     }
@@ -62,18 +62,18 @@ impl ScoreMatrix {
     }
 
     fn compute(&mut self, reads: [&[u8]; 2], method: Method, i: usize, j: usize) {
-        let change = if reads[0][i - 1] == reads[1][j - 1] {
+        let match_score = if reads[0][i - 1] == reads[1][j - 1] {
             2
         } else {
             -1
         };
-        let mut best = (self.get(i - 1, j - 1).0 + change, AlignmentStep::Both);
-        for next in [
+        let mut best = (self.get(i - 1, j - 1).0 + match_score, AlignmentStep::Both);
+        for candidate in [
             (self.get(i - 1, j).0 - 1, AlignmentStep::First),
             (self.get(i, j - 1).0 - 1, AlignmentStep::Second),
         ] {
-            if next.0 > best.0 {
-                best = next;
+            if candidate.0 > best.0 {
+                best = candidate;
             }
         }
         if method == Method::Parts && best.0 < 0 {
@@ -111,8 +111,8 @@ impl ScoreMatrix {
     /// Returns the highest-scoring cell. On a tie, the last in row-major order wins.
     fn best_part(&self) -> ([usize; 2], i32) {
         let [width, height] = self.size;
-        let places = (1..=height).flat_map(|j| (1..=width).map(move |i| [i, j]));
-        let scores = places.map(|[i, j]| ([i, j], self.get(i, j).0));
+        let cells = (1..=height).flat_map(|j| (1..=width).map(move |i| [i, j]));
+        let scores = cells.map(|[i, j]| ([i, j], self.get(i, j).0));
         scores.max_by_key(|(_, score)| *score).unwrap_or_default()
     }
 }

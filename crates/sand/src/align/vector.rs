@@ -1,7 +1,8 @@
-//! Computes sixteen scores at a time.
+//! Read alignment with SIMD, which computes sixteen cells of the score matrix at a time.
 //!
-//! The scores on a diagonal from the lower left to the upper right depend on the two diagonals
-//! before it, and not on each other. Cell (i, j) is on diagonal i + j; a diagonal is stored by i.
+//! The matrix is filled one anti-diagonal at a time, because the cells on an anti-diagonal depend
+//! only on the previous two and not on each other. Cell (i, j), with i in the first read and j in
+//! the second, is on diagonal i + j and is stored at index i.
 
 use wide::{i8x16, i16x16};
 
@@ -12,12 +13,12 @@ use super::{Alignment, AlignmentStep, Method, OUTSIDE, ScoreMatrix, best_end, tr
 pub struct Aligner {
     /// The scores of this diagonal and the two before it.
     diagonals: [Vec<i16>; 3],
-    /// The steps of all diagonals, one after the other.
+    /// The traceback steps of all diagonals, concatenated.
     steps: Vec<i8>,
     first: Vec<i16>,
     /// The second read, reversed.
     second: Vec<i16>,
-    /// For each i the best score, and the last diagonal that has it.
+    /// For each column i, the best score so far and the last diagonal on which it occurred.
     best: [Vec<i16>; 2],
     /// Scores of the last column by j, and of the last row by i.
     ends: [Vec<i16>; 2],
@@ -28,7 +29,8 @@ impl Aligner {
     pub fn align(&mut self, reads: [&[u8]; 2], method: Method) -> Alignment {
         let size = reads.map(<[u8]>::len);
         let [width, height] = size;
-        // Scores and diagonals must fit into 16 bits.
+        // Fall back to scalar code for empty reads, and for reads so long that scores or diagonal
+        // numbers would not fit in 16 bits.
         if width.max(height) > LENGTH_MAX || width.min(height) == 0 {
             return ScoreMatrix::new(reads, method).best(reads, method);
         }
@@ -85,7 +87,7 @@ impl Aligner {
             diagonal.saturating_sub(height).max(1),
             width.min(diagonal - 1),
         );
-        // The borders.
+        // Initialise the cells on the left and top borders.
         let [current, ..] = &mut self.diagonals;
         current[0] = 0;
         if diagonal <= width {
@@ -99,22 +101,22 @@ impl Aligner {
             let middle = diagonal as i32 + offset;
             let from = (middle - band + 1).div_euclid(2);
             let to = (middle + band).div_euclid(2);
-            for beside in [from - 1, to + 1] {
-                let place = usize::try_from(beside).ok().filter(|place| *place <= width);
-                if let Some(place) = place {
-                    current[place] = OUTSIDE as i16;
+            for band_edge in [from - 1, to + 1] {
+                let index = usize::try_from(band_edge).ok().filter(|index| *index <= width);
+                if let Some(index) = index {
+                    current[index] = OUTSIDE as i16;
                 }
             }
             low = low.max(from.max(0) as usize);
             high = high.min(to.max(0) as usize);
         }
         let start = diagonal * (width + LANES);
-        // Where the base of the second read for i = 0 is.
-        let second = width + LANES + height - diagonal;
-        let mut place = low;
-        while place <= high {
-            self.compute_lanes(place, second, start + place, diagonal, high, method);
-            place += LANES;
+        // Index in `self.second` of the base that this diagonal pairs with i = 0.
+        let second_offset = width + LANES + height - diagonal;
+        let mut index = low;
+        while index <= high {
+            self.compute_lanes(index, second_offset, start + index, diagonal, high, method);
+            index += LANES;
         }
         let [current, ..] = &mut self.diagonals;
         // Restore the boundary cell, which lanes beyond `high` may have overwritten.
@@ -133,58 +135,58 @@ impl Aligner {
         self.diagonals.rotate_right(1);
     }
 
-    /// Computes the scores from `place` on.
+    /// Computes `LANES` cells of the current diagonal, starting at column `index`.
     #[inline(always)]
     fn compute_lanes(
         &mut self,
-        place: usize,
-        second: usize,
-        steps: usize,
+        index: usize,
+        second_offset: usize,
+        steps_offset: usize,
         diagonal: usize,
         high: usize,
         method: Method,
     ) {
-        let [current, before, earlier] = &mut self.diagonals;
-        let is_equal = load(&self.first, place - 1).simd_eq(load(&self.second, second + place));
-        let change = is_equal.select(i16x16::splat(2), i16x16::splat(-1));
-        let both = load(earlier, place - 1) + change;
-        let first = load(before, place - 1) - i16x16::splat(1);
-        let other = load(before, place) - i16x16::splat(1);
-        let is_first = first.simd_gt(both);
-        let mut score = is_first.select(first, both);
+        let [current, previous, second_previous] = &mut self.diagonals;
+        let is_equal = load(&self.first, index - 1).simd_eq(load(&self.second, second_offset + index));
+        let match_score = is_equal.select(i16x16::splat(2), i16x16::splat(-1));
+        let from_diagonal = load(second_previous, index - 1) + match_score;
+        let from_left = load(previous, index - 1) - i16x16::splat(1);
+        let from_above = load(previous, index) - i16x16::splat(1);
+        let is_first = from_left.simd_gt(from_diagonal);
+        let mut score = is_first.select(from_left, from_diagonal);
         let mut step = is_first & i16x16::splat(AlignmentStep::First as i16);
-        let is_second = other.simd_gt(score);
-        score = is_second.select(other, score);
+        let is_second = from_above.simd_gt(score);
+        score = is_second.select(from_above, score);
         step = is_second.select(i16x16::splat(AlignmentStep::Second as i16), step);
         if method == Method::Parts {
             let is_start = i16x16::splat(0).simd_gt(score);
             score = is_start.select(i16x16::splat(0), score);
             step = is_start.select(i16x16::splat(AlignmentStep::Start as i16), step);
-            let lanes = i16x16::splat(place as i16) + i16x16::from_array(NUMBERS);
-            let best = load(&self.best[0], place);
+            let lanes = i16x16::splat(index as i16) + i16x16::from_array(NUMBERS);
+            let best = load(&self.best[0], index);
             let is_worse = best.simd_gt(score) | lanes.simd_gt(i16x16::splat(high as i16));
-            store(&mut self.best[0], place, is_worse.select(best, score));
-            let last = load(&self.best[1], place);
+            store(&mut self.best[0], index, is_worse.select(best, score));
+            let last = load(&self.best[1], index);
             let last = is_worse.select(last, i16x16::splat(diagonal as i16));
-            store(&mut self.best[1], place, last);
+            store(&mut self.best[1], index, last);
         }
-        store(current, place, score);
+        store(current, index, score);
         let step = i8x16::from_i16x16_truncate(step);
-        if let Some(place) = self.steps[steps..].first_chunk_mut::<LANES>() {
-            *place = step.to_array();
+        if let Some(index) = self.steps[steps_offset..].first_chunk_mut::<LANES>() {
+            *index = step.to_array();
         }
     }
 
     /// Returns the highest-scoring cell. On a tie, the last in row-major order wins.
     fn best_part(&self) -> Option<([usize; 2], i32)> {
-        let places = self.best[0].iter().zip(&self.best[1]).enumerate().skip(1);
-        let ends = places.filter(|(_, (_, diagonal))| **diagonal > 0);
+        let columns = self.best[0].iter().zip(&self.best[1]).enumerate().skip(1);
+        let ends = columns.filter(|(_, (_, diagonal))| **diagonal > 0);
         let ends = ends.map(|(i, (score, diagonal))| (*score, *diagonal as usize - i, i));
         ends.max().map(|(score, j, i)| ([i, j], i32::from(score)))
     }
 }
 
-/// The score of the border at the top.
+/// Returns the score in column `i` of the top border.
 fn border(i: i32, method: Method) -> i16 {
     match method {
         Method::Band { offset, width } if i - offset == width + 1 => OUTSIDE as i16,
@@ -193,15 +195,15 @@ fn border(i: i32, method: Method) -> i16 {
 }
 
 #[inline(always)]
-fn load(values: &[i16], place: usize) -> i16x16 {
-    let lanes = values[place..].first_chunk::<LANES>();
+fn load(values: &[i16], index: usize) -> i16x16 {
+    let lanes = values[index..].first_chunk::<LANES>();
     lanes.map_or(i16x16::splat(0), |lanes| i16x16::from_array(*lanes))
 }
 
 #[inline(always)]
-fn store(values: &mut [i16], place: usize, lanes: i16x16) {
-    if let Some(place) = values[place..].first_chunk_mut::<LANES>() {
-        *place = lanes.to_array();
+fn store(values: &mut [i16], index: usize, lanes: i16x16) {
+    if let Some(index) = values[index..].first_chunk_mut::<LANES>() {
+        *index = lanes.to_array();
     }
 }
 
@@ -209,5 +211,5 @@ const LANES: usize = 16;
 const NUMBERS: [i16; LANES] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 /// Padding beyond the end of a read.
 const NO_BASE: i16 = -1;
-/// Longer reads are aligned one score at a time.
+/// Maximum read length for the SIMD code.
 const LENGTH_MAX: usize = 16_000;
