@@ -1,6 +1,7 @@
-//! Counts the primes below a million: ten tasks count a part each, and one more adds the counts.
+//! Counts the primes below a million. Ten tasks each count one range, and a final task adds the
+//! counts.
 //!
-//! With the name of a project as its argument, it runs on the workers of that project.
+//! Pass a project name to run the tasks on that project's workers instead of this computer.
 
 use std::env;
 use std::process::ExitCode;

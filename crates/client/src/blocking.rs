@@ -56,7 +56,8 @@ impl Queue {
         self.0.submit_blocking(task)
     }
 
-    /// Waits for the next task to end, and returns its outcome. Returns `None` if no task is open.
+    /// Waits for the next task to end, and returns its outcome. Returns `None` once all outcomes
+    /// have been returned.
     #[must_use = "the task may have failed"]
     pub fn wait(&self) -> Option<Outcome> {
         block_on(self.0.wait())
@@ -70,7 +71,7 @@ impl Queue {
         }
     }
 
-    /// Returns the outcomes of [`wait`](Self::wait) as an iterator, which ends when no task is open.
+    /// Returns an iterator that calls [`wait`](Self::wait) until all outcomes have been returned.
     pub fn outcomes(&self) -> impl Iterator<Item = Outcome> {
         iter::from_fn(|| self.wait())
     }

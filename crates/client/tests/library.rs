@@ -34,8 +34,8 @@ fn inputs_are_uploaded_and_outputs_downloaded() {
     assert_eq!(finished.number(), number);
     assert_eq!(finished.outputs().count(), 2);
     for path in ["out/all", "out/deep/other"] {
-        let found = fs::read_to_string(dir.path().join(path)).unwrap();
-        assert_eq!(found, "01234567890123456789-234");
+        let contents = fs::read_to_string(dir.path().join(path)).unwrap();
+        assert_eq!(contents, "01234567890123456789-234");
     }
     assert!(queue.wait().is_none());
 }
@@ -50,9 +50,9 @@ fn an_output_keeps_its_mode_and_time() {
         .unwrap();
     queue.wait().unwrap().unwrap();
 
-    let found = fs::metadata(dir.path().join("out")).unwrap();
+    let metadata = fs::metadata(dir.path().join("out")).unwrap();
     assert_eq!(
-        (found.mode() & 0o777, found.mtime()),
+        (metadata.mode() & 0o777, metadata.mtime()),
         (0o640, 1_577_836_800)
     );
 }
@@ -60,8 +60,8 @@ fn an_output_keeps_its_mode_and_time() {
 #[test]
 fn every_kind_of_failure_is_an_error() {
     let (dir, queue) = local_queue();
-    let in_the_way = dir.path().join("file");
-    fs::write(&in_the_way, "").unwrap();
+    let not_a_directory = dir.path().join("file");
+    fs::write(&not_a_directory, "").unwrap();
     for (task, kind) in [
         (Task::shell("exit 3"), FailureKind::Exit(3)),
         (Task::shell("kill -9 $$"), FailureKind::Signal(9)),
@@ -75,7 +75,7 @@ fn every_kind_of_failure_is_an_error() {
             FailureKind::TimeLimit,
         ),
         (
-            Task::shell("echo > a").output("a").output_dir(&in_the_way),
+            Task::shell("echo > a").output("a").output_dir(&not_a_directory),
             FailureKind::Other,
         ),
     ] {
@@ -120,20 +120,20 @@ fn tasks_wait_for_others_also_after_their_outcomes_were_returned() {
     let failed = queue.submit(Task::new("false")).unwrap();
     assert_eq!(failure_of(queue.wait()), FailureKind::Exit(1));
 
-    let make = Task::shell("echo made > a")
+    let producer = Task::shell("echo made > a")
         .output("a")
         .output_dir(dir.path());
-    let made = queue.submit(make.after_failure(failed)).unwrap();
+    let producer_number = queue.submit(producer.after_failure(failed)).unwrap();
     queue
-        .submit(Task::shell("cat a").input_from(made, "a").after_end(failed))
+        .submit(Task::shell("cat a").input_from(producer_number, "a").after_end(failed))
         .unwrap();
-    let printed = queue
+    let stdouts = queue
         .outcomes()
         .map(|outcome| outcome.unwrap().stdout().unwrap());
-    assert_eq!(printed.collect::<String>(), "made\n");
+    assert_eq!(stdouts.collect::<String>(), "made\n");
 
     queue
-        .submit(Task::new("true").after(made).after(failed))
+        .submit(Task::new("true").after(producer_number).after(failed))
         .unwrap();
     assert_eq!(failure_of(queue.wait()), FailureKind::Dependency);
 }
@@ -180,8 +180,8 @@ async fn concurrent_streams_share_the_outcomes_and_all_end() {
     returned.sort();
     assert_eq!(returned, submitted);
     queue.close().await.unwrap();
-    let left = fs::read_dir(dir.path().join("muster-queues")).unwrap();
-    assert_eq!(left.count(), 0);
+    let leftovers = fs::read_dir(dir.path().join("muster-queues")).unwrap();
+    assert_eq!(leftovers.count(), 0);
 }
 
 #[test]
@@ -213,9 +213,9 @@ fn a_task_with_a_key_is_continued_by_the_next_queue() {
     let dir = tempdir().unwrap();
     let (master, options) = master_with_a_worker(dir.path());
     let connect = || Queue::connect_with(&master.address().to_string(), options.clone()).unwrap();
-    let place = dir.path().display();
+    let dir_path = dir.path().display();
     let line = format!(
-        "echo $MUSTER_TASK_ID >> {place}/runs; until [ -e {place}/go ]; do sleep 0.05; done; cat {place}/runs"
+        "echo $MUSTER_TASK_ID >> {dir_path}/runs; until [ -e {dir_path}/go ]; do sleep 0.05; done; cat {dir_path}/runs"
     );
     let first = connect();
     first.submit(Task::shell(&line).key("step")).unwrap();
@@ -231,7 +231,8 @@ fn a_task_with_a_key_is_continued_by_the_next_queue() {
     master.close(StopMode::Kill);
 }
 
-/// X11: the master and its worker share a disk that holds less than the inputs of all tasks.
+/// The master and its worker share a disk that is too small for all inputs at once. Every task
+/// whose own inputs fit must still run (guarantee X11).
 #[test]
 fn inputs_that_together_exceed_the_disk_follow_as_tasks_end() {
     let dir = tempdir().unwrap();
@@ -249,10 +250,10 @@ fn inputs_that_together_exceed_the_disk_follow_as_tasks_end() {
         numbers.push(queue.submit(task).unwrap());
     }
 
-    let (mut printed, mut refused) = (Vec::new(), Vec::new());
+    let (mut stdouts, mut refused) = (Vec::new(), Vec::new());
     for outcome in queue.outcomes() {
         match outcome {
-            Ok(finished) => printed.push(finished.stdout().unwrap()),
+            Ok(finished) => stdouts.push(finished.stdout().unwrap()),
             Err(Error::Task(failure)) => {
                 println!("{failure}");
                 refused.push(failure.task().number());
@@ -260,9 +261,9 @@ fn inputs_that_together_exceed_the_disk_follow_as_tasks_end() {
             Err(error) => panic!("{error}"),
         }
     }
-    printed.sort();
+    stdouts.sort();
     assert_eq!(
-        (printed.concat(), refused),
+        (stdouts.concat(), refused),
         ("abcefghijk".to_owned(), vec![numbers[3]])
     );
 }

@@ -1,4 +1,4 @@
-//! The errors of the library.
+//! The library's error type.
 
 use std::path::PathBuf;
 use std::{fmt, io};

@@ -11,8 +11,8 @@ use muster_proto::wire::JobEndCause;
 
 use super::{Error, TaskNumber};
 
-/// The outcome of one task. It is `Ok` only if the program exited with code 0 and all its outputs
-/// are in place. A task that failed is [`Error::Task`].
+/// The outcome of one task. It is `Ok` only if the program exited with status 0 and all its outputs
+/// were delivered. A failed task is reported as [`Error::Task`].
 pub type Outcome = Result<FinishedTask, Error>;
 
 /// A task that has ended, with its output and resource usage.
@@ -51,7 +51,7 @@ pub enum FailureKind {
     Dependency,
     /// The task was cancelled.
     Cancelled,
-    /// Another reason, which the message names.
+    /// Any other failure. See the error message for details.
     Other,
 }
 
@@ -196,7 +196,8 @@ impl TaskFailure {
         }
     }
 
-    /// Returns the task, with its number, streams and the outputs that it left.
+    /// Returns the failed task, which gives access to its number, its standard output and error,
+    /// and any output files.
     pub fn task(&self) -> &FinishedTask {
         &self.task
     }
@@ -207,7 +208,7 @@ impl fmt::Display for TaskFailure {
         let FinishedTask { command, ended } = &self.task;
         let reason = &self.error;
         write!(f, "task {} ({command}) {reason}", ended.record.number)?;
-        // The message is still useful if standard error cannot be read.
+        // Ignore a read error, because the message is still useful without standard error.
         let stderr = self.task.stderr().unwrap_or_default();
         let Some(line) = stderr.trim_end().lines().next_back() else {
             return Ok(());

@@ -1,4 +1,5 @@
-//! The async queue.
+//! The async `Queue`, to which applications submit tasks. A task is called open from its submission
+//! until its outcome has been returned.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -30,13 +31,13 @@ pub struct Queue(Arc<SharedQueue>);
 #[derive(Debug)]
 struct SharedQueue {
     handle: QueueHandle,
-    /// The command lines of the tasks whose outcomes were not returned, by number.
+    /// Command lines of the open tasks, by task number.
     open: Mutex<BTreeMap<u64, String>>,
     /// The cores and memory of the worker, if the queue is local.
     capacity: Option<Resources>,
 }
 
-/// The stream of [`Queue::outcomes`].
+/// The stream returned by [`Queue::outcomes`].
 #[derive(Debug)]
 #[must_use = "a stream does nothing unless it is polled"]
 pub struct Outcomes(Queue);
@@ -167,9 +168,9 @@ impl Queue {
     /// Fails if the queue was disconnected. The master may then be missing the last tasks.
     pub async fn close(self) -> Result<(), Error> {
         let close = move || {
-            let flushed = self.0.handle.request(QueueRequest::Flush);
+            let flush_result = self.0.handle.request(QueueRequest::Flush);
             self.0.handle.close(StopMode::Kill);
-            flushed
+            flush_result
         };
         Ok(unblock(close).await??)
     }
@@ -188,7 +189,7 @@ impl Queue {
         }
         let handle = &self.0.handle;
         let number = handle.state().reserve_number();
-        // The outcome may arrive before the submit returns.
+        // Register the task first, because its outcome may arrive before `submit_to` returns.
         self.lock_open().insert(number, task.command_line());
         if let Err(error) = task.submit_to(handle, number) {
             self.lock_open().remove(&number);
@@ -210,10 +211,10 @@ impl Queue {
                 let command = open.remove(&ended.record.number).unwrap_or_default();
                 outcome_of(ended, command)
             }
-            Err(failed) => {
+            Err(failure) => {
                 let count = std::mem::take(&mut *open).len();
                 Err(Error::Disconnected(format!(
-                    "{failed}; tasks without an outcome: {count}"
+                    "{failure}; tasks without an outcome: {count}"
                 )))
             }
         }))
@@ -239,16 +240,16 @@ impl Drop for SharedQueue {
     }
 }
 
-/// Refuses a task that would wait for ever, because the only worker is too small.
+/// Rejects a task that is too large for the only worker, because it would wait forever.
 fn check_fit(task: &Resources, worker: &Resources) -> Result<(), Error> {
     let cores = |resources: &Resources| u64::from(resources.cores_milli.div_ceil(1_000));
     let amounts = [
         (cores(task), cores(worker), "cores"),
         (task.memory_bytes, worker.memory_bytes, "bytes of memory"),
     ];
-    for (needed, present, unit) in amounts {
-        if needed > present {
-            let message = format!("the task needs {needed} {unit}, and this queue has {present}");
+    for (needed, available, unit) in amounts {
+        if needed > available {
+            let message = format!("the task needs {needed} {unit}, and this queue has {available}");
             return Err(Error::Invalid(message));
         }
     }
@@ -282,5 +283,5 @@ fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallErr
 }
 
 const CORES_MAX: u32 = 100_000;
-/// The kind of program, as status pages show it.
+/// The client type shown on status pages.
 const PROGRAM: &str = "rust";

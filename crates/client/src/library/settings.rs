@@ -1,4 +1,4 @@
-//! The options of new queues.
+//! Options for creating a local queue or connecting to a master.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use muster_frontend::queue::RemoteMaster;
 /// delete abandoned entries there.
 const SCRATCH_NAME: &str = "muster-queues";
 
-/// The options of [`Queue::local_with`](crate::Queue::local_with).
+/// Options for [`Queue::local_with`](crate::Queue::local_with).
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct LocalOptions {
@@ -40,7 +40,7 @@ impl LocalOptions {
     }
 }
 
-/// The options of [`Queue::connect_with`](crate::Queue::connect_with).
+/// Options for [`Queue::connect_with`](crate::Queue::connect_with).
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct ConnectOptions(pub(super) RemoteMaster);
@@ -60,8 +60,8 @@ impl ConnectOptions {
         self
     }
 
-    /// Sets how long the master may be unreachable before the queue fails. The default is 15 minutes,
-    /// and one minute for its first answer.
+    /// Sets how long the master may be unreachable before the queue fails. The default is one
+    /// minute for the initial connection, and 15 minutes afterwards.
     pub fn reconnect_timeout(mut self, timeout: Duration) -> ConnectOptions {
         self.0.reconnect_timeout = Some(timeout);
         self

@@ -1,4 +1,4 @@
-//! The builder of a task.
+//! `Task`, a builder that describes a command with its files, resources and scheduling options.
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -44,7 +44,7 @@ pub struct Task {
     line: Option<String>,
     pub(super) options: TaskOptions,
     body: NewTask,
-    /// The first invalid value.
+    /// The first error from a builder method. It is reported when the task is submitted.
     error: Option<String>,
 }
 
@@ -93,8 +93,8 @@ impl Task {
 
     /// Returns the command line, formatted for display.
     pub fn command_line(&self) -> String {
-        let words = || self.body.command.join(" ");
-        os_text::display(&self.line.clone().unwrap_or_else(words)).into_owned()
+        let join_arguments = || self.body.command.join(" ");
+        os_text::display(&self.line.clone().unwrap_or_else(join_arguments)).into_owned()
     }
 
     /// Sets an option by name, for example from a configuration file. The value has the same syntax
@@ -190,11 +190,11 @@ impl Task {
         self.with("output_at_site", text(name.as_ref()))
     }
 
-    /// Writes an output to a site's storage instead of returning it. `place` is `SITE:DATA/PATH`,
-    /// which later tasks take as an input.
-    pub fn output_to_site(self, name: impl AsRef<Path>, place: &str) -> Task {
+    /// Writes an output to a site's storage instead of downloading it. `location` has the form
+    /// `SITE:DATA/PATH`, and later tasks can use it as an input.
+    pub fn output_to_site(self, name: impl AsRef<Path>, location: &str) -> Task {
         let mut value = name.as_ref().as_os_str().to_owned();
-        value.push(format!("={place}"));
+        value.push(format!("={location}"));
         self.with("output_to", text(Path::new(&value)))
     }
 
@@ -209,18 +209,20 @@ impl Task {
         self.with("checkpoint", text(name.as_ref()))
     }
 
-    /// Leaves the paths that match a pattern out of input directories, and out of the output `.`.
+    /// Excludes paths that match a pattern from input directories, and from the output `.` (the
+    /// whole sandbox).
     pub fn exclude_input(self, pattern: impl AsRef<Path>) -> Task {
         self.with("exclude_input", text(pattern.as_ref()))
     }
 
-    /// Accepts an output that existed before and that the task has not written.
+    /// Lets the task succeed even if a declared output already existed and was not rewritten.
     pub fn allow_unchanged(self) -> Task {
         self.with("allow_unchanged", OptionValue::Flag(true))
     }
 
-    /// Runs the task in the current directory, with the environment of this process. Nothing is
-    /// copied. Only workers of the same user that see the directory run it.
+    /// Runs the task in the current directory instead of a sandbox, with the environment of this
+    /// process. No files are copied, so the worker must run as the same user and be able to access
+    /// the directory.
     pub fn in_place(self) -> Task {
         self.with("in_place", OptionValue::Flag(true))
     }
@@ -365,12 +367,13 @@ impl Task {
         self
     }
 
-    /// Adds a preferred host or site, the best one first.
+    /// Adds a preferred host or site. Call this in order of preference.
     pub fn prefer(self, name: &str) -> Task {
         self.with("prefer", text(name))
     }
 
-    /// Adds a host or site at which the task does not run, or a list such as `node[01-04],login2`.
+    /// Prevents the task from running on a host or site. Also accepts a list such as
+    /// `node[01-04],login2`.
     pub fn exclude(self, name: &str) -> Task {
         self.with("exclude", text(name))
     }
@@ -395,8 +398,8 @@ impl Task {
 
     /// Runs this task after another task has succeeded, with that task's output `name` as an input.
     ///
-    /// The output may be a directory, or one of many files. After `wait` has returned the other
-    /// task, the master has its outputs for a limited time.
+    /// The output may be a directory, or one of many files. Once `wait` has returned the other
+    /// task's outcome, the master keeps its outputs only for a limited time.
     pub fn input_from(self, task: TaskNumber, name: impl AsRef<Path>) -> Task {
         self.input_from_as(task, name.as_ref(), name.as_ref())
     }
@@ -456,24 +459,24 @@ impl Task {
         &mut self.options
     }
 
-    /// Sets an option by its name. Dependencies name tasks by their numbers at the queue.
+    /// Sets an option by name. Dependency options refer to tasks by their `TaskNumber`.
     pub fn set(&mut self, name: &str, value: &OptionValue) -> Result<(), CallError> {
-        let given = if let OptionValue::Text(text) | OptionValue::Named(_, text) = value {
+        let value_text = if let OptionValue::Text(text) | OptionValue::Named(_, text) = value {
             text.as_str()
         } else {
             ""
         };
         let (tasks, kind) = match name.replace('-', "_").as_str() {
-            "key" if given.is_empty() => return Err(CallError::invalid("key needs a text")),
+            "key" if value_text.is_empty() => return Err(CallError::invalid("key needs a text")),
             "key" => {
-                self.body.key = Some(given.to_owned());
+                self.body.key = Some(value_text.to_owned());
                 return Ok(());
             }
-            "after" => (given, DependencyKind::Succeeded),
-            "after_end" => (given, DependencyKind::Ended),
-            "after_failure" => (given, DependencyKind::Failed),
+            "after" => (value_text, DependencyKind::Succeeded),
+            "after_end" => (value_text, DependencyKind::Ended),
+            "after_failure" => (value_text, DependencyKind::Failed),
             "input_from" => {
-                let parts = given.split_once(':');
+                let parts = value_text.split_once(':');
                 let parts = parts.filter(|(task, _)| task.parse::<u64>().is_ok());
                 let (task, output) = parts.ok_or_else(|| {
                     CallError::invalid(format!(
@@ -508,7 +511,7 @@ impl Task {
         Ok(())
     }
 
-    /// Submits the task under a reserved number.
+    /// Submits the task under a number that the caller has reserved from the queue.
     pub fn submit_to(mut self, queue: &QueueHandle, number: u64) -> Result<(), CallError> {
         if let Some(error) = self.error {
             return Err(CallError::Invalid(error));
@@ -650,8 +653,8 @@ mod tests {
             (new().exclude("n[1-2]"), "exclude n1,n2"),
         ];
         for (task, option) in tasks {
-            let mut words = option.split(' ');
-            let by_name = new().option(words.next().unwrap(), words.next());
+            let mut parts = option.split(' ');
+            let by_name = new().option(parts.next().unwrap(), parts.next());
             assert_eq!(
                 (&task.error, &task.options),
                 (&None, &by_name.options),

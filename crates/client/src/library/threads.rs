@@ -10,7 +10,7 @@ use std::{io, panic};
 use muster_transport::clock::Clock;
 use tokio::sync::oneshot;
 
-/// Runs a blocking call on a thread of its own. The call goes on if the future is dropped.
+/// Runs a blocking call on a new thread. Dropping the future does not cancel the call.
 ///
 /// # Errors
 /// Fails if the thread cannot be created.
@@ -19,7 +19,7 @@ pub async fn unblock<T: Send + 'static>(
 ) -> io::Result<T> {
     let (sender, receiver) = oneshot::channel();
     let thread = thread::Builder::new().name("muster-call".to_owned());
-    // Sending fails if the future was dropped.
+    // Ignore a send error, which only means that the future was dropped.
     let thread = thread.spawn(move || drop(sender.send(call())))?;
     match receiver.await {
         Ok(value) => Ok(value),
@@ -37,7 +37,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
     }
 }
 
-/// Blocks this thread until a future is ready, or the time is over.
+/// Blocks this thread until a future is ready or `timeout` has elapsed.
 pub fn block_for<F: Future>(timeout: Duration, future: F) -> Poll<F::Output> {
     thread_local! {
         // One waker per thread, so that a queue can recognise a waker that is already registered.
@@ -46,14 +46,14 @@ pub fn block_for<F: Future>(timeout: Duration, future: F) -> Poll<F::Output> {
     let waker = WAKER.with(Waker::clone);
     let mut future = pin!(future);
     let clock = Clock::start();
-    let begun = clock.now();
+    let start = clock.now();
     loop {
-        let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
-        let left = timeout.saturating_sub(Duration::from_micros(clock.now().since(begun).0));
-        if polled.is_ready() || left.is_zero() {
-            return polled;
+        let poll = future.as_mut().poll(&mut Context::from_waker(&waker));
+        let remaining = timeout.saturating_sub(Duration::from_micros(clock.now().since(start).0));
+        if poll.is_ready() || remaining.is_zero() {
+            return poll;
         }
-        thread::park_timeout(left);
+        thread::park_timeout(remaining);
     }
 }
 
