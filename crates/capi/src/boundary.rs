@@ -31,17 +31,17 @@ pub fn without_signals<T>(start: impl FnOnce() -> T) -> T {
             unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &self.0, ptr::null_mut()) };
         }
     }
-    // SAFETY: zeros are a valid set, and both sets last for the calls.
+    // SAFETY: a zeroed `sigset_t` is valid, and both sets outlive the calls.
     let _restore = unsafe {
-        let (mut all, mut before) = (mem::zeroed(), mem::zeroed());
-        libc::sigfillset(&mut all);
-        libc::pthread_sigmask(libc::SIG_BLOCK, &all, &mut before);
-        Restore(before)
+        let (mut all_signals, mut previous_mask) = (mem::zeroed(), mem::zeroed());
+        libc::sigfillset(&mut all_signals);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &all_signals, &mut previous_mask);
+        Restore(previous_mask)
     };
     start()
 }
 
-/// Returns an argument that must not be NULL.
+/// Unwraps a pointer argument, or fails if it is NULL.
 pub fn present<T>(argument: Option<T>) -> Result<T, CallError> {
     argument.ok_or_else(|| CallError::invalid("an argument is NULL"))
 }

@@ -1,7 +1,9 @@
 //! `libmuster`: the Muster library for C and for languages that can call C.
 //!
-//! It has two interfaces: `native` is `muster.h`, and `work_queue` is the `work_queue.h` of Work Queue. Both only convert values for
-//! `muster_client`. cbindgen writes the headers from the comments here: `MUSTER_GOLDEN=write cargo test -p muster-capi`.
+//! It has two interfaces: `native` implements `muster.h`, and `work_queue` implements Work Queue's
+//! `work_queue.h`. Both only convert between C values and the types of the Rust queue. cbindgen
+//! generates the headers, including the doc comments. To update them, run `MUSTER_GOLDEN=write
+//! cargo test -p muster-capi`.
 //!
 //! Arguments have types that say what C must pass, such as `Option<&T>` for a pointer that may be NULL.
 
@@ -13,6 +15,6 @@ mod native;
 mod text;
 mod work_queue;
 
-/// C programs free some of what they get with `free`.
+/// Allocates with `malloc`, because C programs release some returned values with `free`.
 #[global_allocator]
 static ALLOCATOR: std::alloc::System = std::alloc::System;

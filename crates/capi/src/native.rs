@@ -1,4 +1,4 @@
-//! The interface `muster.h`.
+//! Implements `muster.h`, Muster's native C interface.
 
 mod error;
 mod program;

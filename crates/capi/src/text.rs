@@ -1,4 +1,4 @@
-//! The strings and bytes that cross the interface.
+//! Wrappers for the strings and arrays that are passed between C and Rust.
 
 use std::ffi::{CStr, OsStr, c_char};
 use std::os::unix::ffi::OsStrExt;
@@ -10,7 +10,7 @@ use muster_proto::os_text;
 
 use crate::boundary::present;
 
-/// A `const char *` of the caller: NULL, or a string that lasts for the call. Only C makes one.
+/// A borrowed `const char *` argument: NULL, or a string that stays valid during the call.
 #[repr(transparent)]
 pub struct Text(*const c_char);
 
@@ -21,7 +21,7 @@ pub struct OwnedText(*mut c_char);
 
 impl Text {
     pub fn bytes(&self) -> Option<&[u8]> {
-        // SAFETY: C has passed a string that lasts for the call.
+        // SAFETY: the C caller passed a NUL-terminated string that stays valid during the call.
         (!self.0.is_null()).then(|| unsafe { CStr::from_ptr(self.0) }.to_bytes())
     }
 
@@ -45,7 +45,7 @@ impl Text {
 }
 
 impl OwnedText {
-    /// Copies bytes, and adds a NUL.
+    /// Copies `bytes` and appends a NUL.
     pub fn new(bytes: impl AsRef<[u8]>) -> OwnedText {
         let copy = [bytes.as_ref(), &[0]].concat().into_boxed_slice();
         OwnedText(Box::into_raw(copy).cast())
@@ -68,22 +68,22 @@ impl Clone for OwnedText {
 
 impl Drop for OwnedText {
     fn drop(&mut self) {
-        // SAFETY: the allocator of this library is `malloc`.
+        // SAFETY: this library allocates with `malloc`, so `free` is the matching call.
         unsafe { libc::free(std::mem::replace(&mut self.0, ptr::null_mut()).cast()) };
     }
 }
 
-// SAFETY: it owns its bytes.
+// SAFETY: an `OwnedText` is the only owner of its bytes.
 unsafe impl Send for OwnedText {}
 
 /// Borrows a C array as a slice.
 ///
 /// # Safety
-/// `first` is NULL, or points to `count` elements that last for `'a`.
+/// `first` must be NULL, or point to `count` elements that stay valid for `'a`.
 pub unsafe fn array<'a, T>(first: *const T, count: usize) -> Result<&'a [T], CallError> {
     if count == 0 {
         return Ok(&[]);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: `first` is not NULL, and the caller guarantees the length and lifetime.
     present((!first.is_null()).then(|| unsafe { slice::from_raw_parts(first, count) }))
 }

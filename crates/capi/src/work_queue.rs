@@ -1,4 +1,5 @@
-//! The interface `work_queue.h`. Names, numbers and the order of fields and arguments are those of Work Queue 7.
+//! Implements `work_queue.h`, so that Work Queue applications can run on Muster. Names, constants
+//! and the order of fields and arguments match Work Queue 7.
 
 mod constants;
 mod lists;

@@ -41,11 +41,11 @@ fn check(name: &str, dir: &str, module: &str, files: &str) {
         .expect("the sources are valid")
         .write(&mut bytes);
     let mut header = String::from_utf8(bytes).expect("a text");
-    for (in_rust, in_c) in SPELLINGS {
-        header = header.replace(in_rust, in_c);
+    for (generated, replacement) in SPELLINGS {
+        header = header.replace(generated, replacement);
     }
     let path = root.join(format!("include/{dir}{name}.h"));
-    if env::var("MUSTER_GOLDEN").is_ok_and(|wish| wish == "write") {
+    if env::var("MUSTER_GOLDEN").is_ok_and(|mode| mode == "write") {
         fs::write(&path, &header).expect("the header is written");
     }
     assert!(
@@ -54,7 +54,8 @@ fn check(name: &str, dir: &str, module: &str, files: &str) {
     );
 }
 
-/// Types that cbindgen does not see, and handles, which change behind shared references.
+/// Text replacements applied to cbindgen's output. They translate the string wrappers that cbindgen
+/// does not know, and remove `const` from handles that use interior mutability.
 const SPELLINGS: [(&str, &str); 7] = [
     ("const Text *", "const char *const *"),
     ("OwnedText ", "char *"),

@@ -1,4 +1,4 @@
-//! Errors as codes, each with a text for the calling thread.
+//! Error codes of `muster.h`. Like `errno`, the last code and its message are stored per thread.
 
 use std::cell::RefCell;
 use std::ffi::{c_char, c_int};
@@ -27,7 +27,7 @@ pub const MUSTER_FAILED: c_int = 7;
 /// The queue belongs to the process from which this one was forked.
 pub const MUSTER_FORKED: c_int = 8;
 
-/// A code with its text.
+/// A `MUSTER_*` error code and its message.
 pub struct Error(pub c_int, pub String);
 
 thread_local! {
@@ -55,7 +55,7 @@ pub fn value_of<T>(call: impl FnOnce() -> Result<T, Error>) -> Option<T> {
         Ok(value) => (Some(value), (MUSTER_OK, OwnedText::default())),
         Err(Error(code, text)) => (None, (code, OwnedText::new(text))),
     };
-    // Thread-local storage is no longer accessible in `atexit` handlers.
+    // Ignore a failure, because thread-local storage is no longer accessible in `atexit` handlers.
     LAST.try_with(|last| last.replace(error)).ok();
     value
 }

@@ -1,4 +1,5 @@
-//! A queue: submits, waits, cancels and counts.
+//! The queue functions of `muster.h`: create a queue, submit and cancel tasks, wait for results and
+//! read statistics.
 
 use std::collections::BTreeMap;
 use std::ffi::c_int;
@@ -30,7 +31,7 @@ pub struct muster_queue {
 }
 
 struct Tasks {
-    /// The tags of the tasks whose results were not returned.
+    /// Tags of the tasks whose results have not been returned yet, by task number.
     open: BTreeMap<u64, OwnedText>,
     returned: u64,
     failed: u64,
@@ -90,13 +91,15 @@ pub extern "C" fn muster_queue_connect(project: Text) -> Option<Box<muster_queue
 /// they are stopped together with their tasks. Tasks at a separate master keep running.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_queue_free(queue: Option<Box<muster_queue>>) {
-    // The thread's last error stays: a garbage collector may call this at any time.
+    // Leave the thread's last error unchanged, because a garbage collector may call this function
+    // at any time.
     catch_panic(|| {
         if let Err(error) = queue
             .as_ref()
             .map_or(Ok(()), |queue| queue.queue.check_process())
         {
-            // After a fork, the queue's locks may be held by threads that no longer exist.
+            // Leak the queue, because after a fork its locks may be held by threads that no longer
+            // exist.
             std::mem::forget(queue);
             return Err(error);
         }
@@ -228,11 +231,11 @@ impl muster_queue {
     pub fn local(cores: u16) -> Result<Box<muster_queue>, Error> {
         let settings = MasterSettings::private("local")?;
         let queue = muster_queue::new(without_signals(|| QueueHandle::open(&settings, PROGRAM))?);
-        let all = thread::available_parallelism()?
+        let host_cores = thread::available_parallelism()?
             .get()
             .try_into()
             .unwrap_or(u16::MAX);
-        queue.add_workers(1, if cores == 0 { all } else { cores })?;
+        queue.add_workers(1, if cores == 0 { host_cores } else { cores })?;
         Ok(queue)
     }
 
@@ -250,14 +253,14 @@ impl muster_queue {
             ))
             .into());
         }
-        let wanted = LocalWorkers {
+        let local_workers = LocalWorkers {
             binary: find_program(&program_dirs())?,
             sites: 0,
             workers: workers.into(),
             cores: cores.into(),
             memory_bytes: None,
         };
-        Ok(without_signals(|| self.queue.add_sites(wanted))?)
+        Ok(without_signals(|| self.queue.add_sites(local_workers))?)
     }
 
     pub fn submit(&self, Description { task, tag }: Description) -> Result<u64, Error> {
@@ -271,7 +274,7 @@ impl muster_queue {
 
     pub fn wait(&self, timeout: Duration) -> Result<muster_result, Error> {
         let clock = Clock::start();
-        let (begun, state) = (clock.now(), self.queue.state());
+        let (start, state) = (clock.now(), self.queue.state());
         loop {
             let mut tasks = lock(&self.tasks);
             if let Some(ended) = state.take_ended(1).pop() {
@@ -289,9 +292,9 @@ impl muster_queue {
                 ));
             }
             drop(tasks);
-            let left = timeout.saturating_sub(Duration::from_micros(clock.now().since(begun).0));
-            state.wait_for_ended(left.min(LOOK_INTERVAL))?;
-            if left.is_zero() {
+            let remaining = timeout.saturating_sub(Duration::from_micros(clock.now().since(start).0));
+            state.wait_for_ended(remaining.min(LOOK_INTERVAL))?;
+            if remaining.is_zero() {
                 return Err(Error(
                     MUSTER_TIMEOUT,
                     "no task ended before the timeout".to_owned(),
@@ -303,14 +306,15 @@ impl muster_queue {
 
 impl Drop for muster_queue {
     fn drop(&mut self) {
-        // Writing to a worker that has exited raises SIGPIPE. If the thread cannot start, the queue
-        // closes when it is dropped.
+        // Close the queue on a thread that blocks signals, because writing to a worker that has
+        // exited raises SIGPIPE. If the thread cannot start, the queue closes when it is dropped.
         let queue = &self.queue;
         in_background(|| queue.close(StopMode::Kill)).ok();
     }
 }
 
-/// Runs a call on a thread without signals. Meanwhile the caller gets Ctrl-C, and never the call's SIGPIPE.
+/// Runs `call` on a thread that blocks signals, and waits for it. The calling thread can still
+/// receive Ctrl-C, but never receives a SIGPIPE that `call` causes.
 fn in_background<T: Send>(call: impl Send + FnOnce() -> T) -> std::io::Result<T> {
     thread::scope(|scope| {
         let thread = without_signals(|| thread::Builder::new().spawn_scoped(scope, call))?;
@@ -324,7 +328,7 @@ fn usable(queue: Option<&muster_queue>) -> Result<&muster_queue, CallError> {
     present(queue).and_then(|queue| queue.queue.check_process().map(|()| queue))
 }
 
-/// The kind of program, as status pages show it.
+/// The client type shown on status pages.
 const PROGRAM: &str = "c";
 /// How often a wait checks whether another thread has taken the last result.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);

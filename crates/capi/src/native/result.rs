@@ -1,4 +1,4 @@
-//! The result of a task.
+//! `muster_result`, the C struct in which `muster_wait` returns a finished task.
 
 use std::ffi::c_int;
 

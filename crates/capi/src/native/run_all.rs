@@ -1,4 +1,4 @@
-//! A whole ensemble in one call, for languages that can pass nothing but arrays.
+//! Runs a list of commands in a single call, for languages such as R that can pass only arrays.
 
 use std::collections::BTreeMap;
 use std::ffi::c_int;
@@ -28,7 +28,7 @@ pub unsafe extern "C" fn muster_run_all(
     codes: Option<NonNull<c_int>>,
 ) {
     let Some(codes) = codes else { return };
-    // SAFETY: the arrays have the lengths that the header asks for.
+    // SAFETY: the caller guarantees that the arrays have the lengths documented above.
     unsafe {
         codes.write(code_of(|| {
             let count = in_range("the count", *present(count)?)?;
@@ -40,9 +40,9 @@ pub unsafe extern "C" fn muster_run_all(
             {
                 tasks.push(describe(line, inputs, outputs)?);
             }
-            for (place, exit_code) in (1..).zip(run(present(project.as_ref())?.required()?, tasks)?)
+            for (index, exit_code) in (1..).zip(run(present(project.as_ref())?.required()?, tasks)?)
             {
-                codes.add(place).write(exit_code);
+                codes.add(index).write(exit_code);
             }
             Ok(())
         }));

@@ -1,4 +1,5 @@
-//! The description of a task.
+//! The task functions of `muster.h`, which set a task's command, files and options before it is
+//! submitted.
 
 use std::ffi::{c_int, c_void};
 use std::path::{self, Path, PathBuf};
@@ -107,7 +108,7 @@ pub unsafe extern "C" fn muster_task_add_buffer(
     name: Text,
 ) -> c_int {
     change(task, |description| {
-        // SAFETY: the caller has these bytes.
+        // SAFETY: the caller guarantees that `data` points to `length` readable bytes.
         let source = InputSource::Bytes(unsafe { array(data.cast(), length) }?.to_vec().into());
         description.task.add_input(source, name.required()?)
     })

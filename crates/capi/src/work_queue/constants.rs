@@ -1,4 +1,5 @@
-//! The constants. Their types are integers, because C may pass any number.
+//! The constants of `work_queue.h`. They are integers rather than Rust enums, because C may pass
+//! any number.
 
 #![allow(dead_code, reason = "most are for the header alone")]
 

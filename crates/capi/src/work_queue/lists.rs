@@ -1,4 +1,4 @@
-//! The one call of `work_queue.h` that returns a list.
+//! `work_queue_cancel_all_tasks`, the only function in `work_queue.h` that returns a list.
 //!
 //! The list type comes from whichever `libdttools` the application links: Muster's or Work Queue's.
 //! An application may also link neither.
@@ -9,7 +9,7 @@ use std::ptr;
 
 use super::queue::{work_queue, work_queue_cancel_oldest};
 
-/// Calls of `list.h`. Each is None if the program does not have it.
+/// Weakly linked functions from `list.h`. Each is `None` if the application does not link it.
 #[repr(C)]
 struct ListCalls {
     create: Option<extern "C" fn() -> *mut c_void>,
@@ -39,7 +39,8 @@ pub extern "C" fn work_queue_cancel_all_tasks(queue: Option<&work_queue>) -> *mu
     let list = LIST_CALLS.create.map_or(ptr::null_mut(), |create| create());
     while let Some(task) = work_queue_cancel_oldest(queue) {
         if let Some(push_tail) = LIST_CALLS.push_tail {
-            // SAFETY: both calls are in one object file, so the list was created by the same library.
+            // SAFETY: both functions come from one object file, so `push_tail` accepts a list from
+            // `create`.
             unsafe { push_tail(list, task.as_ptr().cast()) };
         }
     }

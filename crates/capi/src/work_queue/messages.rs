@@ -1,5 +1,5 @@
-//! Reports errors and unsupported calls. They are also printed to standard error, because most Work
-//! Queue functions return nothing.
+//! Reports errors and unsupported calls through `errno`. They are also printed to standard error,
+//! because most Work Queue functions return nothing.
 
 use std::collections::BTreeSet;
 use std::ffi::c_int;
@@ -11,7 +11,8 @@ use muster_frontend::work_queue::limitation;
 
 use crate::boundary::{catch_panic, lock};
 
-/// Runs the call `work_queue_NAME`. An error is printed, and sets `errno`.
+/// Runs the body of the function `work_queue_<name>`. On failure, prints the error, sets `errno`
+/// and returns `None`.
 pub fn checked<T>(name: &str, call: impl FnOnce() -> Result<T, CallError>) -> Option<T> {
     let report = |error: &CallError| {
         print(name, &error.to_string());
@@ -30,7 +31,8 @@ pub fn checked<T>(name: &str, call: impl FnOnce() -> Result<T, CallError>) -> Op
     catch_panic(call).inspect_err(report).ok()
 }
 
-/// Says once that the call `work_queue_NAME` has no effect. `reason` is a sentence, or the name of a [`limitation`].
+/// Warns, once per process, that `work_queue_<name>` is not supported, and sets `errno`. `reason`
+/// is either the explanation or the key of a [`limitation`].
 pub fn refuse(name: &str, reason: &str) {
     static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if lock(&TOLD).insert(name.to_owned()) {
@@ -54,11 +56,11 @@ fn error_number(error: &(dyn std::error::Error + 'static)) -> c_int {
 }
 
 fn print(name: &str, text: &str) {
-    // A failure to write to standard error cannot be reported.
+    // Ignore a write error, because there is nowhere left to report it.
     writeln!(io::stderr(), "work_queue_{name}: {text}").ok();
 }
 
 fn set_errno(number: c_int) {
-    // SAFETY: each thread has an `errno`.
+    // SAFETY: `__errno_location` returns a valid pointer to this thread's `errno`.
     unsafe { *libc::__errno_location() = number };
 }

@@ -1,4 +1,4 @@
-//! Creates queues; submits, waits and cancels.
+//! The core functions of `work_queue.h`: create a queue, and submit, wait for and cancel tasks.
 
 use std::collections::BTreeMap;
 use std::ffi::{c_char, c_int};
@@ -27,17 +27,18 @@ pub struct work_queue {
     watches_children: AtomicBool,
 }
 
-/// The part of a queue that its tasks know.
+/// The queue state to which each submitted task holds a weak reference.
 pub struct SharedQueueState {
     pub manager: SharedManager,
-    /// Locked after the manager.
+    /// The submitted tasks by id. To hold both locks, lock `manager` first.
     tasks: Mutex<BTreeMap<u64, SubmittedTask>>,
 }
 
-/// A task that the program has submitted. It leaves its queue before it is freed.
+/// A pointer to a submitted task. It never dangles, because a task is removed from its queue before
+/// it is freed.
 struct SubmittedTask(NonNull<work_queue_task>);
 
-// SAFETY: the program leaves a submitted task to the queue.
+// SAFETY: the application does not use a submitted task until the queue returns it.
 unsafe impl Send for SubmittedTask {}
 
 /// Creates a queue. With port 0, it uses `WORK_QUEUE_PORT`, a port between `WORK_QUEUE_LOW_PORT`
@@ -85,13 +86,13 @@ pub extern "C" fn work_queue_ssl_create(
 pub extern "C" fn work_queue_delete(queue: Option<Box<work_queue>>) {
     let Some(queue) = queue else { return };
     checked("delete", || {
-        let closed = queue
+        let close_result = queue
             .state
             .manager
             .lock()
             .map(|mut manager| manager.close());
-        if closed.is_err() {
-            // The queue belongs to the parent of this forked process.
+        if close_result.is_err() {
+            // Leak the queue, because it belongs to the parent of this forked process.
             mem::forget(queue);
         }
         Ok(())
@@ -114,7 +115,7 @@ pub unsafe extern "C" fn work_queue_submit(
 ) -> c_int {
     let id = with("submit", queue, |manager| {
         let (state, mut pointer) = (&present(queue)?.state, present(task)?);
-        // SAFETY: the caller passes a task of its own.
+        // SAFETY: the caller passes a valid task that it owns.
         let task = unsafe { pointer.as_mut() };
         if task.muster.queue.strong_count() > 0 {
             return Err(CallError::invalid(format!(
@@ -243,7 +244,8 @@ pub extern "C" fn work_queue_result_str(result: work_queue_result_t) -> *const c
     result_name(result).as_ptr()
 }
 
-/// Runs the call `work_queue_NAME` with the manager of a queue.
+/// Runs the body of the function `work_queue_<name>` with the queue's manager locked. Errors are
+/// reported as in `checked`.
 pub fn with<T>(
     name: &str,
     queue: Option<&work_queue>,
@@ -258,15 +260,16 @@ impl work_queue {
         tag: Option<&str>,
         seconds: f64,
     ) -> Result<Option<NonNull<work_queue_task>>, CallError> {
-        let mut left = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        let mut remaining = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
         let report = loop {
-            let waited = self.state.manager.wait(tag, left.min(CHILD_INTERVAL));
-            left = left.saturating_sub(CHILD_INTERVAL);
-            match waited {
+            let wait_result = self.state.manager.wait(tag, remaining.min(CHILD_INTERVAL));
+            remaining = remaining.saturating_sub(CHILD_INTERVAL);
+            match wait_result {
                 Ok(Waited::Ended(report)) => break report,
-                Ok(Waited::TimedOut) if !left.is_zero() && !self.has_ended_child() => {}
+                Ok(Waited::TimedOut) if !remaining.is_zero() && !self.has_ended_child() => {}
                 Ok(Waited::TimedOut | Waited::Empty) => return Ok(None),
-                // Applications loop until the queue is empty and do not check for errors.
+                // Fail all tasks, because applications loop until the queue is empty and do not
+                // check for errors.
                 Err(error) => self.state.manager.lock()?.fail_all(&error),
             }
         };
@@ -282,7 +285,8 @@ impl work_queue {
     }
 
     fn has_ended_child(&self) -> bool {
-        // SAFETY: zeros are a valid `siginfo_t`. The child is left for the program to collect.
+        // SAFETY: a zeroed `siginfo_t` is valid. `WNOWAIT` leaves the child for the application to
+        // reap.
         self.watches_children.load(Ordering::Relaxed)
             && unsafe {
                 let mut info: libc::siginfo_t = mem::zeroed();
@@ -298,7 +302,7 @@ impl work_queue {
 }
 
 impl SharedQueueState {
-    /// Cancels a task, and forgets it.
+    /// Cancels a task and removes it from the queue.
     pub fn cancel(&self, id: c_int) -> Result<Option<NonNull<work_queue_task>>, CallError> {
         let id = id.try_into().unwrap_or(0);
         self.manager.lock()?.cancel(id);
@@ -306,7 +310,7 @@ impl SharedQueueState {
     }
 }
 
-/// Refuses a task that would run wrongly without something that Muster does not offer.
+/// Rejects a task that needs an unsupported feature to run correctly.
 fn check_supported(task: &mut work_queue_task) -> Result<(), CallError> {
     let (name, reason) = if task.coprocess.optional().is_some() {
         (

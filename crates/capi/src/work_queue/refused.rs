@@ -29,7 +29,8 @@ pub extern "C" fn work_queue_specify_manager_mode(_queue: Option<&work_queue>, _
 pub extern "C" fn work_queue_specify_estimate_capacity_on(_queue: Option<&work_queue>, _on: c_int) {
 }
 
-/// Returns 1: tasks are always measured. With a directory it warns that no files are written.
+/// Returns 1, because tasks are always measured. If a directory is given, warns that no files are
+/// written to it.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_enable_monitoring(
     _queue: Option<&work_queue>,

@@ -1,4 +1,6 @@
-//! `rmsummary.h`. Its functions have a prefix, so that a program may link another `libdttools`.
+//! Implements `rmsummary.h`, Work Queue's summary of resource amounts. The functions have the
+//! prefix `muster_`, so that they do not clash if the application also links Work Queue's
+//! `libdttools`.
 
 use std::ffi::c_int;
 
@@ -88,7 +90,7 @@ impl rmsummary {
     }
 }
 
-/// Creates a summary with this amount of each resource.
+/// Creates a summary in which every resource is set to `amount`.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_create(amount: f64) -> Box<rmsummary> {
     let mut summary = Box::<rmsummary>::default();
@@ -125,19 +127,19 @@ pub extern "C" fn muster_rmsummary_get(summary: Option<&rmsummary>, name: Text) 
         .unwrap_or(-1.0)
 }
 
-/// Sets the amount of a resource. Returns 0 if there is none of this name.
+/// Sets the amount of a resource. Returns 0 if the name is unknown.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_set(
     summary: Option<&mut rmsummary>,
     name: Text,
     amount: f64,
 ) -> c_int {
-    let found = summary.and_then(|summary| {
+    let entry = summary.and_then(|summary| {
         summary
             .fields()
-            .find(|(known, _)| name.bytes() == Some(known.as_bytes()))
+            .find(|(field_name, _)| name.bytes() == Some(field_name.as_bytes()))
     });
-    found.map(|(_, field)| *field = amount).is_some().into()
+    entry.map(|(_, field)| *field = amount).is_some().into()
 }
 
 /// Copies the amounts that are set in `from`.
@@ -162,19 +164,20 @@ pub extern "C" fn muster_rmsummary_merge_max(
     }
 }
 
-/// Reads JSON such as `{"category": "a", "cores": 2, "memory": [500, "MB"]}`. Returns NULL if it is invalid or has another unit.
+/// Parses JSON such as `{"category": "a", "cores": 2, "memory": [500, "MB"]}`. Returns NULL if the
+/// JSON is invalid or an amount is not in its resource's standard unit.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_rmsummary_parse_string(json: Text) -> Option<Box<rmsummary>> {
-    let given: Map<String, Value> = serde_json::from_slice(json.bytes()?).ok()?;
+    let object: Map<String, Value> = serde_json::from_slice(json.bytes()?).ok()?;
     let mut summary = muster_rmsummary_create(-1.0);
     for (name, field) in summary.fields() {
-        match given.get(name) {
+        match object.get(name) {
             Some(pair) if pair[1] == unit_of(name) => *field = pair[0].as_f64()?,
             Some(number) => *field = number.as_f64()?,
             None => {}
         }
     }
-    summary.category = given
+    summary.category = object
         .get("category")
         .and_then(Value::as_str)
         .map(OwnedText::new)

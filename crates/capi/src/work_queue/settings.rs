@@ -1,4 +1,4 @@
-//! The settings of a queue.
+//! The functions of `work_queue.h` that configure a queue.
 
 use std::ffi::{c_char, c_int};
 use std::fs;
@@ -91,7 +91,7 @@ pub extern "C" fn work_queue_specify_log(queue: Option<&work_queue>, path: Text)
     .into()
 }
 
-/// Writes the events of tasks to a file. Returns 1, or 0 on an error.
+/// Logs task events to a file. Returns 1, or 0 on an error.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_transactions_log(
     queue: Option<&work_queue>,
@@ -278,7 +278,7 @@ pub extern "C" fn work_queue_block_host_with_timeout(
     });
 }
 
-/// Starts tasks at a host again.
+/// Allows tasks to start on a blocked host again.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_unblock_host(queue: Option<&work_queue>, host: Text) {
     with("unblock_host", queue, |manager| {
@@ -286,7 +286,7 @@ pub extern "C" fn work_queue_unblock_host(queue: Option<&work_queue>, host: Text
     });
 }
 
-/// Starts tasks at all hosts again.
+/// Unblocks all hosts.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_unblock_all(queue: Option<&work_queue>) {
     with("unblock_all", queue, |manager| {
@@ -294,7 +294,8 @@ pub extern "C" fn work_queue_unblock_all(queue: Option<&work_queue>) {
     });
 }
 
-/// Blocks or unblocks a host, and returns the number of workers with this name. They stay connected.
+/// Blocks or unblocks a host, and returns the number of workers with this name. The workers stay
+/// connected.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_specify_draining_by_hostname(
     queue: Option<&work_queue>,
@@ -312,7 +313,7 @@ pub extern "C" fn work_queue_specify_draining_by_hostname(
     .unwrap_or(0)
 }
 
-/// Sets a parameter. Returns 0, or -1 if there is none of this name.
+/// Sets a tuning parameter. Returns 0, or -1 if the name is unknown.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_tune(queue: Option<&work_queue>, name: Text, value: f64) -> c_int {
     with("tune", queue, |manager| {

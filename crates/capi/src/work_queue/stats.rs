@@ -1,4 +1,4 @@
-//! The statistics and the status of a queue.
+//! The functions of `work_queue.h` that report a queue's statistics and status.
 
 use std::ffi::c_int;
 use std::io;
@@ -12,8 +12,8 @@ use super::queue::{with, work_queue};
 use super::resources::{muster_rmsummary_create, rmsummary};
 use crate::text::{OwnedText, Text};
 
-/// Statistics. Times are in microseconds. Times of transfers, and the memory, disk and GPUs of workers are 0. Most fields from
-/// `total_workers_connected` on are older names.
+/// Queue statistics. Times are in microseconds. Transfer times and the workers' memory, disk and
+/// GPUs are always 0. Most fields from `total_workers_connected` on are legacy aliases.
 #[derive(Default, Deserialize)]
 #[repr(C)]
 pub struct work_queue_stats {
@@ -143,7 +143,8 @@ pub extern "C" fn work_queue_get_stats_category(
     );
 }
 
-/// Returns a list in JSON about the "queue", or its "tasks", "workers" or "categories". The caller frees it.
+/// Returns a JSON list, which the caller must free. `request` is "queue", "tasks", "workers" or
+/// "categories".
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_status(queue: Option<&work_queue>, request: Text) -> OwnedText {
     let status = with("status", queue, |manager| {
@@ -178,10 +179,10 @@ fn fill(
     scope: StatsScope<'_>,
     stats: Option<&mut MaybeUninit<work_queue_stats>>,
 ) {
-    let found = with("get_stats", queue, |manager| {
+    let current_stats = with("get_stats", queue, |manager| {
         Ok(serde_json::from_value(manager.stats(scope)?.to_json()).map_err(io::Error::other)?)
     });
     if let Some(stats) = stats {
-        stats.write(found.unwrap_or_default());
+        stats.write(current_stats.unwrap_or_default());
     }
 }

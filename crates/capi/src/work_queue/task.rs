@@ -1,4 +1,5 @@
-//! Creates tasks and sets their options, except for files.
+//! The functions of `work_queue.h` that create tasks and set their options. The functions for input
+//! and output files are in `task_files`.
 
 use std::ffi::c_int;
 

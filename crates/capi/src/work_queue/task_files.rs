@@ -1,4 +1,4 @@
-//! Adds inputs and outputs to tasks.
+//! The functions of `work_queue.h` that add input and output files to a task.
 
 use std::ffi::{c_char, c_int};
 
@@ -86,7 +86,7 @@ pub unsafe extern "C" fn work_queue_task_specify_buffer(
     _flags: work_queue_file_flags_t,
 ) -> c_int {
     add("task_specify_buffer", task, &remote, || {
-        // SAFETY: the caller has these bytes.
+        // SAFETY: the caller guarantees that `data` points to `length` readable bytes.
         Ok(FileSpec::Buffer(
             unsafe { array(data.cast(), in_range("the length", length)?) }?.to_vec(),
         ))
@@ -129,7 +129,7 @@ pub unsafe extern "C" fn work_queue_task_specify_input_buf(
     length: c_int,
     remote: Text,
 ) -> c_int {
-    // SAFETY: the caller has these bytes.
+    // SAFETY: the caller guarantees that `data` points to `length` readable bytes.
     unsafe { work_queue_task_specify_buffer(task, data, length, remote, 0) }
 }
 
@@ -159,7 +159,7 @@ fn add(
     remote: &Text,
     spec: impl FnOnce() -> Result<FileSpec, CallError>,
 ) -> c_int {
-    let added = checked(name, || {
+    let result = checked(name, || {
         let file = TaskFile {
             remote: remote_name("", Some(&remote.required()?))?,
             spec: spec()?,
@@ -167,7 +167,7 @@ fn add(
         present(task)?.muster.spec.files.push(file);
         Ok(())
     });
-    added.is_some().into()
+    result.is_some().into()
 }
 
 fn only_input(kind: work_queue_file_type_t, spec: FileSpec) -> Result<FileSpec, CallError> {

@@ -1,4 +1,4 @@
-//! The task structure, whose fields applications read and write directly.
+//! `struct work_queue_task`, whose fields C applications read and write directly.
 
 use std::ffi::c_int;
 use std::sync::Weak;
@@ -14,7 +14,7 @@ use super::queue::SharedQueueState;
 use super::resources::{muster_rmsummary_create, rmsummary};
 use crate::text::OwnedText;
 
-/// A list of `list.h`.
+/// The opaque list type from `list.h`.
 pub struct list;
 
 /// The part of a task that only the library uses.
@@ -22,7 +22,7 @@ pub struct list;
 pub struct work_queue_task_private {
     /// The settings that have no field in the C structure.
     pub spec: TaskSpec,
-    /// The queue that has the task.
+    /// The queue to which the task is currently submitted, if any.
     pub queue: Weak<SharedQueueState>,
 }
 
@@ -133,14 +133,15 @@ impl work_queue_task {
         }
     }
 
-    /// Clears the result of an earlier submit.
+    /// Prepares the task for submission: sets its id and submit time, and clears any earlier
+    /// result.
     pub fn begin(&mut self, id: c_int) {
         (self.taskid, self.result, self.return_status) = (id, WORK_QUEUE_RESULT_UNKNOWN, -1);
         self.output = OwnedText::default();
         [self.time_when_submitted, self.time_task_submit] = [wall_ms() * 1_000; 2];
     }
 
-    /// Fills in the result.
+    /// Copies the result of the finished task into the C fields.
     pub fn end(&mut self, report: &TaskReport) {
         (self.result, self.return_status) = (report.result, report.return_status);
         match report.output() {
@@ -201,10 +202,10 @@ impl work_queue_task {
             self.cmd_execution_time,
             self.total_cmd_execution_time,
         ] = [run; 4];
-        let exhausted = if self.exhausted_attempts > 0 { run } else { 0 };
+        let exhausted_time = if self.exhausted_attempts > 0 { run } else { 0 };
         [
             self.time_workers_execute_exhaustion,
             self.total_cmd_exhausted_execute_time,
-        ] = [exhausted; 2];
+        ] = [exhausted_time; 2];
     }
 }
