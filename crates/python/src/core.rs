@@ -1,4 +1,7 @@
-//! The queue object exposed to Python.
+//! `Core`, the Python class that wraps a task queue.
+//!
+//! A task has a number, which this queue assigns, and an id, which the master assigns. A task may
+//! also have a key, by which a restarted script finds the task instead of running it again.
 
 use std::path::PathBuf;
 use std::sync::mpsc::RecvTimeoutError;
@@ -26,7 +29,8 @@ use crate::outputs::{Output, parse_output};
 #[pyclass(frozen, module = "muster._core")]
 pub struct Core(pub Arc<QueueHandle>);
 
-/// A command line, inputs, outputs, dependencies, a note for a later process, and a key.
+/// A task as Python passes it: command, inputs, outputs, dependencies, a note that a later process
+/// can read, and a key.
 type TaskParts = (
     Vec<String>,
     Vec<Input>,
@@ -111,7 +115,7 @@ impl Core {
         options: &Options,
         task: TaskParts,
     ) -> PyResult<()> {
-        let (command, inputs, outputs, awaited, note, key) = task;
+        let (command, inputs, outputs, predecessors, note, key) = task;
         let task = NewTask {
             command,
             inputs: inputs
@@ -122,7 +126,7 @@ impl Core {
                 .into_iter()
                 .map(parse_output)
                 .collect::<PyResult<_>>()?,
-            dependencies: awaited
+            dependencies: predecessors
                 .into_iter()
                 .map(parse_dependency)
                 .collect::<PyResult<_>>()?,
@@ -324,7 +328,7 @@ pub fn parse_seconds(seconds: f64) -> PyResult<Duration> {
         .map_err(|_| value_error("the number of seconds is too large"))
 }
 
-/// The kind of client, as shown on status pages.
+/// The client type shown on status pages.
 const PROGRAM: &str = "python";
 /// Interval at which a waiting call checks for Ctrl-C; short enough to seem immediate.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(20);

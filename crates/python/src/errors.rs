@@ -16,7 +16,7 @@ create_exception!(
     "An error of Muster, described in one sentence."
 );
 
-/// Returns the exception for an error of a queue.
+/// Converts a queue error to the matching Python exception.
 pub fn to_python(error: impl Into<CallError>) -> PyErr {
     match error.into() {
         CallError::Invalid(text) => value_error(text),

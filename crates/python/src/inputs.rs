@@ -23,22 +23,22 @@ pub fn is_uploaded(text: PathBuf) -> Option<bool> {
     }
 }
 
-/// The source of the contents of an input.
+/// Where an input's contents come from.
 #[derive(FromPyObject)]
 pub enum Source {
     /// From memory.
     #[pyo3(transparent)]
     Bytes(pyo3::pybacked::PyBackedBytes),
-    /// From a file, a URL, or an output that stays at a site.
+    /// From a file, a URL, or an earlier task's output that was kept at its site.
     #[pyo3(transparent)]
     Path(PathBuf),
 }
 
-/// An input: its source, its name in the sandbox, and its kind (`data`, `program`, `archive`, `software`, `auto`, or
-/// `named` for a file that the command names).
+/// An input as Python passes it: (source, sandbox name, kind). The kind is `data`, `program`,
+/// `archive`, `software`, `auto`, or `named` for a file that was detected in the command line.
 pub type Input = (Source, String, String);
 
-/// Converts an input.
+/// Converts a Python input tuple to the queue's type.
 ///
 /// # Errors
 /// Fails if the input's kind is unknown.
@@ -57,12 +57,14 @@ pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
     Ok(NewInput { source, name, kind })
 }
 
-/// A dependency: the predecessor's number, whether that is the master's id rather than the queue's
-/// number, the option that declared it, and for `input_from` the file's names as an output and as
-/// an input.
+/// A dependency as Python passes it: `(number, is_id, option, (output, name))`.
+///
+/// `number` identifies the predecessor, by the master's task id if `is_id` is set and otherwise by
+/// its number in this queue. `option` is the kind, such as `after`. For `input_from`, the
+/// predecessor's file `output` becomes the input `name`.
 pub type Awaited = (u64, bool, String, (String, String));
 
-/// Converts a dependency.
+/// Converts a Python dependency tuple to the queue's type.
 ///
 /// # Errors
 /// Fails if the option is unknown or the name is invalid.

@@ -1,4 +1,6 @@
-//! Collects the files and warnings for one `muster.map`, using the same code as the command line.
+//! Detects the input files of one `muster.map` call, which runs a command once for each row of
+//! values. Also collects notes: warnings and hints for the user, for example about files that were
+//! not uploaded. The command line uses the same detection code.
 
 use std::path::PathBuf;
 
@@ -23,11 +25,11 @@ pub struct MapFiles {
     pattern: Py<Pattern>,
     files: CommandFiles,
     outputs: DeclaredOutputs,
-    /// The directory from which files are uploaded, or `None` for in-place tasks.
+    /// The directory from which files are uploaded, or `None` if tasks run directly in it.
     directory: Option<String>,
-    /// The files that the command names for all tasks, once the first task is known.
+    /// The detected files that all tasks share. Set when the first task is added.
     shared: Vec<NamedFile>,
-    /// The paths and names of each task's other inputs.
+    /// For each task, the paths and sandbox names of the inputs that it does not share.
     sent: Vec<SentFiles>,
     /// The paths and arguments of the first tasks, used to search for related files.
     sample: Vec<Vec<String>>,
@@ -89,24 +91,24 @@ impl MapFiles {
         if number == 1 {
             self.shared = self.files.shared(command, &declared);
         }
-        let own = self.files.own(command, &row, &sandbox_row, &declared);
+        let task_files = self.files.own(command, &row, &sandbox_row, &declared);
         sent.extend(
-            own.iter()
+            task_files.iter()
                 .flat_map(|file| [file.path.as_str(), file.name.as_str()]),
         );
         self.sent.push(sent);
         if self.sample.len() < SAMPLED_TASKS {
-            paths.extend(own.iter().map(|file| file.path.clone()));
+            paths.extend(task_files.iter().map(|file| file.path.clone()));
             paths.extend(relative_words(command.own_words(&row)));
             self.sample.push(paths);
         }
         // An explicit input takes precedence over a detected file with the same name.
-        let named = self
+        let detected = self
             .shared
             .iter()
-            .chain(&own)
+            .chain(&task_files)
             .filter(|file| !names.covers(file.name.as_str()));
-        named
+        detected
             .map(|file| (local_path(&file.path), file.name.as_str().to_owned()))
             .collect()
     }
@@ -114,11 +116,11 @@ impl MapFiles {
     /// Finishes the task list, and returns warnings about files that are not uploaded.
     /// `shared_inputs` are the files that the `inputs` option gives to every task.
     fn finish_tasks(&mut self, shared_inputs: Vec<PathBuf>) -> Vec<String> {
-        let words = relative_words(self.pattern.get().command.shared_words());
-        let given = shared_inputs
+        let arguments = relative_words(self.pattern.get().command.shared_words());
+        let explicit = shared_inputs
             .iter()
             .flat_map(|input| self.files.expand(&text_of(input)));
-        let shared = Vec::from_iter(words.chain(given));
+        let shared = Vec::from_iter(arguments.chain(explicit));
         let is_declared = |path: &str| {
             self.directory.is_none()
                 || self.outputs.covers(path)
@@ -142,8 +144,8 @@ impl MapFiles {
         let mut sent = self.shared_files();
         sent.extend(self.sent.iter().flat_map(SentFiles::paths));
         sent.extend(results.iter().map(|path| text_of(path)));
-        let named = self.shared.iter().map(|file| file.path.clone());
-        let shared = named
+        let detected = self.shared.iter().map(|file| file.path.clone());
+        let shared = detected
             .chain(shared_inputs.iter().map(|path| text_of(path)))
             .collect();
         SandboxNotice {
@@ -191,7 +193,8 @@ struct MapTask<'a> {
 
 impl TaskFacts for MapTask<'_> {
     fn prefers_bash(&self) -> bool {
-        // Each result warns of a missing bash itself, also outside a map.
+        // Suppress the note about a missing bash, because each Python result already warns about
+        // it.
         false
     }
 
@@ -204,14 +207,14 @@ impl TaskFacts for MapTask<'_> {
     }
 
     fn outside_inputs(&self) -> Vec<String> {
-        let own = self.files.sent.get(self.at).into_iter();
-        own.flat_map(SentFiles::outside).collect()
+        let task_files = self.files.sent.get(self.at).into_iter();
+        task_files.flat_map(SentFiles::outside).collect()
     }
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {
-        let (shared, own) = (self.files.shared_files(), self.files.sent.get(self.at));
+        let (shared, task_files) = (self.files.shared_files(), self.files.sent.get(self.at));
         let is_sent =
-            |path: &str| shared.overlaps(path) || own.is_some_and(|sent| sent.overlaps(path));
+            |path: &str| shared.overlaps(path) || task_files.is_some_and(|sent| sent.overlaps(path));
         paths.retain(|path| !is_sent(path) && !self.files.outputs.has_name(path));
     }
 }

@@ -1,4 +1,5 @@
-//! The record of one `muster.map`, as a Python object.
+//! Records a `muster.map` call on disk, so that `muster runs` lists it and a later call can resume
+//! it. A map runs one task for each row of values.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,7 +33,8 @@ pub struct MapRecord {
     warnings: Vec<String>,
 }
 
-/// The fields of [`MapSpec`] and [`MapCall`]. Texts are paths here, because they need not be UTF-8.
+/// The fields of [`MapSpec`] and [`MapCall`], as Python passes them. Strings that need not be valid
+/// UTF-8 are extracted as `PathBuf`.
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
 struct Description<'py> {
@@ -118,8 +120,8 @@ impl MapRecord {
             )
             .into()
         };
-        let earlier = std::mem::take(&mut plan.earlier).into_iter();
-        earlier
+        let reused_tasks = std::mem::take(&mut plan.earlier).into_iter();
+        reused_tasks
             .map(|(row, task)| (row, task.run, task.output_dir, task.kept.map(restore)))
             .collect()
     }

@@ -1,4 +1,4 @@
-//! Converts Python's values to the options of tasks.
+//! Converts Python keyword arguments to task options.
 
 use std::path::PathBuf;
 
@@ -17,7 +17,7 @@ use crate::errors::{to_python, value_error};
 #[derive(Debug)]
 pub struct Options(pub CheckedOptions);
 
-/// The name of an option, and one value.
+/// An option name with one Python value.
 pub type Setting<'py> = (String, Bound<'py, PyAny>);
 
 #[pymethods]
@@ -76,12 +76,13 @@ pub fn shell_words(value: Bound<'_, PyAny>) -> PyResult<Vec<String>> {
     Ok(collect(&[("shell".to_owned(), value)])?.shell.words())
 }
 
-/// Converts settings to options.
+/// Parses `(name, value)` pairs into task options. Raises `TypeError` or `ValueError` for an
+/// invalid pair.
 pub fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {
     let mut options = TaskOptions::default();
     for (name, value) in settings {
         let wrong_type = |message: String| match value.get_type().name() {
-            Ok(found) => PyTypeError::new_err(format!("{message}, not {found}")),
+            Ok(type_name) => PyTypeError::new_err(format!("{message}, not {type_name}")),
             Err(error) => error,
         };
         let converted = convert(value)
@@ -97,7 +98,7 @@ pub fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {
     Ok(options)
 }
 
-/// Converts settings to a request that changes tasks.
+/// Parses `(name, value)` pairs into a request that updates submitted tasks.
 pub fn collect_update(settings: &[Setting<'_>]) -> PyResult<muster_proto::wire::UpdateTasks> {
     let mut converted = Vec::new();
     for (name, value) in settings {
@@ -108,10 +109,11 @@ pub fn collect_update(settings: &[Setting<'_>]) -> PyResult<muster_proto::wire::
     parse_update(&converted).map_err(value_error)
 }
 
-/// Converts a boolean, a text, a path, a number, or a pair of a value and its name.
+/// Converts a boolean, string, path, number or `(value, name)` pair. Returns `None` for any other
+/// type.
 fn convert(value: &Bound<'_, PyAny>) -> Option<OptionValue> {
-    if let Ok(is_given) = value.extract() {
-        return Some(OptionValue::Flag(is_given));
+    if let Ok(flag) = value.extract() {
+        return Some(OptionValue::Flag(flag));
     }
     if let Some(text) = convert_text(value) {
         return Some(OptionValue::Text(text));
@@ -130,7 +132,7 @@ fn convert_text(value: &Bound<'_, PyAny>) -> Option<String> {
     if let Ok(text) = value.extract::<String>() {
         return Some(os_text::encode(text.as_bytes()).into_owned());
     }
-    // A path, or a string that is not valid UTF-8.
+    // Fall back to `PathBuf`, which accepts path objects and strings that are not valid UTF-8.
     let path: PathBuf = value.extract().ok()?;
     Some(os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned())
 }

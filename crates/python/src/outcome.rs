@@ -1,4 +1,5 @@
-//! The outcome of a task as a Python object.
+//! Python classes for a finished task (`Outcome`) and for a chunk of a running task's output
+//! (`Written`).
 
 use std::path::PathBuf;
 

@@ -8,12 +8,14 @@ use pyo3::prelude::*;
 
 use crate::errors::value_error;
 
-/// An output: its name in the sandbox, its local path (`None` if it is not downloaded), whether it
-/// must exist, and a mode. The modes `always`, `success` and `failure` say when it is returned,
-/// `present` accepts a file that already existed, and `site` keeps it at its site.
+/// An output as Python passes it: (sandbox name, local path, is required, mode). The path is `None`
+/// if the file is not downloaded.
+///
+/// The modes `always`, `success` and `failure` say when the file is returned. `present` also
+/// accepts a file that existed before the task ran, and `site` keeps the file at the worker's site.
 pub type Output = (String, Option<PathBuf>, bool, String);
 
-/// Converts an output.
+/// Converts a Python output tuple to the queue's type.
 ///
 /// # Errors
 /// Fails if the mode is unknown.

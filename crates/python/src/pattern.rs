@@ -1,4 +1,5 @@
-//! Expands placeholders with the parameters of `muster.map`, by the same rules as the command line.
+//! Expands placeholders such as `{seed}` in the command of a `muster.map` call, using the same
+//! rules as the command line.
 
 use muster_frontend::describe::arguments::{
     ArgumentSources, Column, CommandPattern, Group, InvalidArguments, PlaceholderText, Row, Shell,
@@ -51,7 +52,7 @@ impl Pattern {
             CommandText::Line(line) => {
                 CommandPattern::shell_line(&line, shell.unwrap_or_default(), &sources)
             }
-            CommandText::Words(words) => CommandPattern::new(&words, &sources),
+            CommandText::Words(arguments) => CommandPattern::new(&arguments, &sources),
         };
         Ok(Pattern {
             sources,
@@ -75,13 +76,13 @@ impl Pattern {
         self.command
             .check_values(std::iter::once(&row).cloned())
             .map_err(to_exception)?;
-        let mut words = self.command.fill(&row);
-        // For other shell dialects, `env` passes the values as variables, so keep the whole
-        // argument list.
-        if self.is_line && words[0] != "env" {
-            return Ok(CommandText::Line(words.pop().unwrap_or_default()));
+        let mut arguments = self.command.fill(&row);
+        // For some shells, the values are passed as variables through `env`. The command line alone
+        // would lose them, so in that case return the whole argument list.
+        if self.is_line && arguments[0] != "env" {
+            return Ok(CommandText::Line(arguments.pop().unwrap_or_default()));
         }
-        Ok(CommandText::Words(words))
+        Ok(CommandText::Words(arguments))
     }
 
     /// Expands the placeholders in a string other than the command.
@@ -95,7 +96,8 @@ impl Pattern {
     }
 }
 
-/// Converts an error to an exception that speaks of parameters instead of columns.
+/// Converts an error to an exception, rewording it to use Python's term "parameter" instead of
+/// "column".
 fn to_exception(error: InvalidArguments) -> PyErr {
     if let InvalidArguments::Misspelt { text, column } = &error {
         return value_error(format!(
@@ -103,7 +105,7 @@ fn to_exception(error: InvalidArguments) -> PyErr {
         ));
     }
     if let InvalidArguments::NoColumn { written, columns } = &error {
-        // The keyword is missing, or has another name.
+        // Raise `TypeError`, as Python does for a missing keyword argument.
         return PyTypeError::new_err(format!("{written} is not a parameter; {columns}"));
     }
     value_error(error.to_string())

@@ -1,4 +1,5 @@
-//! Converts between the package `work_queue` and `muster_frontend::work_queue`, which documents the calls.
+//! Python bindings for the `work_queue` compatibility package. They only convert values; see
+//! `muster_frontend::work_queue` for what each call does.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -77,13 +78,13 @@ impl Manager {
     }
 
     fn stats(&self, py: Python<'_>, hierarchy: bool, category: Option<&str>) -> PyResult<String> {
-        let all = if hierarchy {
+        let default_scope = if hierarchy {
             StatsScope::Hierarchy
         } else {
             StatsScope::Master
         };
         let stats = self.call(py, |manager| {
-            manager.stats(category.map_or(all, StatsScope::Category))
+            manager.stats(category.map_or(default_scope, StatsScope::Category))
         })?;
         Ok(stats.to_json().to_string())
     }
@@ -220,7 +221,7 @@ impl Manager {
 }
 
 impl Manager {
-    /// Uses the manager with the GIL released.
+    /// Calls `call` with the manager locked and the GIL released.
     fn with<T: Send>(
         &self,
         py: Python<'_>,
@@ -261,10 +262,12 @@ pub fn result_name(result: i32) -> String {
     rules::result_name(result).to_string_lossy().into_owned()
 }
 
-/// A call: its server's command, and its arguments, inputs and outputs.
+/// A remote function call: the command that starts the function server, then the call's arguments,
+/// inputs and outputs.
 type CallFields = (Vec<String>, Vec<String>, Vec<Input>, Vec<Output>);
 
-/// A file of a task: its kind, its name in the sandbox, and a value that depends on the kind.
+/// A task's file as Python passes it: (kind, sandbox name, value). The type of the value depends on
+/// the kind.
 type FileFields<'py> = (String, String, Bound<'py, PyAny>);
 
 fn parse_spec(fields: &Bound<'_, PyAny>) -> PyResult<TaskSpec> {
