@@ -1,7 +1,7 @@
 //! Measures the encoded size of a task's messages, and the time to encode and decode them.
 //!
-//! Each frame holds the maximum number of tasks. The tasks' template is assumed to have been sent
-//! earlier.
+//! Each frame holds the maximum number of tasks. The tasks' template (the settings that they share)
+//! is assumed to have been sent earlier.
 
 use std::sync::Arc;
 
@@ -34,35 +34,35 @@ fn main() -> Result<()> {
 fn measure(name: &str, frame: &Frame) -> Result<()> {
     let mut bytes = Vec::new();
     frame.encode(&mut bytes);
-    let encoded = |mut buffer: Vec<u8>| {
+    let encode_into = |mut buffer: Vec<u8>| {
         frame.encode(&mut buffer);
         Ok(buffer)
     };
-    let encode = shortest(|| Ok(Vec::new()), encoded)?;
-    let decode = shortest(|| Ok(()), |()| decoded(&bytes))?;
+    let encode_time = shortest(|| Ok(Vec::new()), encode_into)?;
+    let decode_time = shortest(|| Ok(()), |()| decoded(&bytes))?;
     println!(
         "{name:<34} {:>10.1} {:>12.0} {:>12.0}",
         bytes.len() as f64 / TASKS as f64,
-        ns_each(encode, TASKS),
-        ns_each(decode, TASKS),
+        ns_each(encode_time, TASKS),
+        ns_each(decode_time, TASKS),
     );
     Ok(())
 }
 
 fn decoded(bytes: &[u8]) -> Result<Frame> {
-    let (head, payload) = bytes
+    let (header, payload) = bytes
         .split_first_chunk::<HEADER_BYTES>()
         .context("a frame has a header")?;
-    Ok(Frame::decode(Header::read(*head)?, payload)?)
+    Ok(Frame::decode(Header::read(*header)?, payload)?)
 }
 
 fn tasks() -> impl Iterator<Item = TaskId> {
-    // After a million tasks, each id takes three bytes.
+    // Start at a million, so that each id takes three bytes, as it does in a large project.
     (1_000_000..).map(TaskId).take(TASKS)
 }
 
 fn assign(body: &TaskBody) -> Frame {
-    let assigned = |task| Assigned {
+    let assign_task = |task| Assigned {
         task,
         attempt_no: ROUND,
         template: TemplateId(1),
@@ -74,7 +74,7 @@ fn assign(body: &TaskBody) -> Frame {
         master: MasterId(u64::MAX),
         epoch: ROUND.epoch,
         templates: Vec::new(),
-        tasks: tasks().map(assigned).collect(),
+        tasks: tasks().map(assign_task).collect(),
     })
 }
 
@@ -95,7 +95,7 @@ fn body() -> Result<TaskBody> {
 }
 
 fn reports() -> Frame {
-    let ran = RunResult {
+    let result = RunResult {
         interruption: None,
         measured: ResourceUsage {
             wall: Span::secs(5),
@@ -108,7 +108,7 @@ fn reports() -> Frame {
     let report = |task| AttemptReport {
         task,
         attempt_no: ROUND,
-        end: AttemptEnd::Ran(Arc::new(ran.clone())),
+        end: AttemptEnd::Ran(Arc::new(result.clone())),
     };
     Frame::from(Reports {
         master: MasterId(u64::MAX),

@@ -1,4 +1,4 @@
-//! Measures how many records a second the journal makes durable, by the number of records in a commit.
+//! Measures how many records per second the journal writes durably, for several commit sizes.
 //!
 //! The journal is written under the target directory, so the result applies to the disk that holds
 //! the build. Each commit is one write and one `fdatasync`.
@@ -7,7 +7,7 @@ use anyhow::Result;
 use muster_benches::{ns_each, shortest};
 use muster_store::{Journal, Limits};
 
-/// The approximate size of the record of a finished task.
+/// Approximate size of a finished task's journal record.
 const RECORD_BYTES: usize = 120;
 const LIMITS: Limits = Limits {
     segment_bytes: 64 << 20,
@@ -16,7 +16,7 @@ const LIMITS: Limits = Limits {
 fn main() -> Result<()> {
     println!("{:<10} {:>12} {:>12}", "batch", "records/s", "commits/s");
     for (batch, commits) in [(1, 200), (100, 100), (1_000, 50)] {
-        let took = shortest(open, |(dir, mut journal)| {
+        let elapsed = shortest(open, |(dir, mut journal)| {
             for _ in 0..commits {
                 for _ in 0..batch {
                     journal.append(&[7; RECORD_BYTES]);
@@ -25,9 +25,9 @@ fn main() -> Result<()> {
             }
             Ok((dir, journal))
         })?;
-        let each = ns_each(took, commits);
-        let (records, per_s) = (1e9 / each * batch as f64, 1e9 / each);
-        println!("{batch:<10} {records:>12.0} {per_s:>12.0}");
+        let ns_per_commit = ns_each(elapsed, commits);
+        let (records_per_s, commits_per_s) = (1e9 / ns_per_commit * batch as f64, 1e9 / ns_per_commit);
+        println!("{batch:<10} {records_per_s:>12.0} {commits_per_s:>12.0}");
     }
     Ok(())
 }

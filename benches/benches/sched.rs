@@ -1,7 +1,8 @@
-//! Measures the time to place a task, with few and with many children.
+//! Measures how long the scheduler takes to place a task, with few and with many foremen.
 //!
-//! All tasks have the same class and are ready before timing starts. Each placed task completes
-//! immediately, so the time includes placement, lease completion and the search for a free slot.
+//! All tasks have the same requirements and are ready before timing starts. Each placed task
+//! completes immediately, so the time includes placement, lease completion and the search for a
+//! free slot.
 
 use anyhow::Result;
 use muster_benches::{ns_each, shortest};
@@ -22,14 +23,15 @@ impl TaskInputs for NoFiles {
 fn main() -> Result<()> {
     println!("{:<10} {:>8} {:>12}", "children", "slots", "ns/task");
     for (children, workers) in [(2, 1), (2, 500), (5_000, 1)] {
-        let took = shortest(|| Ok(filled(children, workers)), place_all)?;
-        let ns = ns_each(took, TASKS as usize);
+        let elapsed = shortest(|| Ok(filled(children, workers)), place_all)?;
+        let ns = ns_each(elapsed, TASKS as usize);
         println!("{children:<10} {:>8} {ns:>12.0}", children * workers);
     }
     Ok(())
 }
 
-/// A scheduler with `children` foremen of `workers` one-core workers each, and all tasks ready.
+/// Creates a scheduler with `children` foremen, each with `workers` one-core workers, and enqueues
+/// all tasks.
 fn filled(children: u32, workers: u32) -> Scheduler {
     let mut sched = Scheduler::new(1);
     let class = sched.acquire_class(ClassSpec {

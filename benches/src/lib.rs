@@ -1,4 +1,5 @@
-//! Helpers of the benchmarks, each of which measures one part of Muster and prints a small table.
+//! Shared helpers for the microbenchmarks. Each benchmark measures one part of Muster and prints a
+//! small table.
 //!
 //! The benchmarks locate the bottleneck after `muster bench dispatch` or `cargo xtask compare` has
 //! measured the whole system. Run one with `cargo bench -p muster-benches --bench sched` (or
@@ -22,17 +23,17 @@ pub fn shortest<T, R>(
 ) -> Result<Duration> {
     let mut shortest = Duration::MAX;
     for _ in 0..ROUNDS {
-        let prepared = prepare()?;
-        let begun = Instant::now();
-        // The result is dropped after the measurement.
-        let result = std::hint::black_box(run(prepared)?);
-        shortest = shortest.min(begun.elapsed());
+        let input = prepare()?;
+        let start = Instant::now();
+        // Keep the result alive, so that dropping it is not timed.
+        let result = std::hint::black_box(run(input)?);
+        shortest = shortest.min(start.elapsed());
         drop(result);
     }
     Ok(shortest)
 }
 
 /// Returns the mean time of `count` operations, in nanoseconds.
-pub fn ns_each(took: Duration, count: usize) -> f64 {
-    took.as_secs_f64() * 1e9 / count as f64
+pub fn ns_each(elapsed: Duration, count: usize) -> f64 {
+    elapsed.as_secs_f64() * 1e9 / count as f64
 }
