@@ -1,4 +1,5 @@
-//! The command line: `step` and `describe`.
+//! Parses and runs the two subcommands: `step` advances a protein simulation, and `describe`
+//! summarises a structure.
 
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -13,27 +14,27 @@ use crate::random::Random;
 use crate::state::State;
 use crate::trouble::Trouble;
 
-/// Runs the command in `words`, which excludes the program's name.
+/// Runs the command in `arguments`, which excludes the program's name.
 ///
 /// The exit status is 0 on success, 1 for bad input (with a message on stderr), and 2 for a usage
 /// error.
-pub fn run(words: Vec<OsString>) -> ExitCode {
-    let answer = match Command::parse(words) {
+pub fn run(arguments: Vec<OsString>) -> ExitCode {
+    let output = match Command::parse(arguments) {
         Ok(Command::Help) => Ok(USAGE.to_owned()),
         Ok(Command::Step(step)) => step.run(),
         Ok(Command::Describe { native }) => describe(&native),
-        Err(misuse) => {
-            eprintln!("gomodel: {misuse}\n\n{USAGE}");
+        Err(usage_error) => {
+            eprintln!("gomodel: {usage_error}\n\n{USAGE}");
             return ExitCode::from(2);
         }
     };
-    let printed = answer.and_then(|line| {
+    let result = output.and_then(|line| {
         writeln!(io::stdout().lock(), "{line}").map_err(|source| Trouble::Print { source })
     });
-    match printed {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(trouble) => {
-            eprintln!("gomodel: {trouble}");
+        Err(error) => {
+            eprintln!("gomodel: {error}");
             ExitCode::FAILURE
         }
     }
@@ -55,13 +56,13 @@ struct Step {
 }
 
 impl Command {
-    fn parse(words: Vec<OsString>) -> Result<Command, String> {
-        let mut words = words.into_iter();
-        let Some(verb) = words.next() else {
+    fn parse(arguments: Vec<OsString>) -> Result<Command, String> {
+        let mut arguments = arguments.into_iter();
+        let Some(subcommand) = arguments.next() else {
             return Err("a command is missing".to_owned());
         };
-        let rest: Vec<OsString> = words.collect();
-        match verb.to_string_lossy().as_ref() {
+        let rest: Vec<OsString> = arguments.collect();
+        match subcommand.to_string_lossy().as_ref() {
             "-h" | "--help" | "help" => Ok(Command::Help),
             "step" => Step::parse(Flags::parse(rest, &STEP_FLAGS)?).map(Command::Step),
             "describe" => {
@@ -95,7 +96,7 @@ impl Step {
         let native = native::read(&self.native)?;
         let field = Field::of(&native);
         let (mut state, mut random) = self.start(&native)?;
-        let course = langevin::integrate(
+        let measurements = langevin::integrate(
             &field,
             Bath::at(self.temperature),
             self.steps,
@@ -106,9 +107,9 @@ impl Step {
         Ok(format!(
             "{{\"energy\":{},\"energy_mean\":{},\"kinetic_temperature\":{},\"contacts\":{},\"rmsd\":{},\"steps\":{},\
              \"temperature\":{}}}",
-            course.energy,
-            course.energy_mean,
-            course.kinetic_temperature,
+            measurements.energy,
+            measurements.energy_mean,
+            measurements.kinetic_temperature,
             measure::contacts_formed(field.contacts(), &state.beads),
             measure::rmsd(&state.beads, &native),
             self.steps,
@@ -116,8 +117,8 @@ impl Step {
         ))
     }
 
-    /// The random stream is selected by the number of completed steps, so a whole chain of tasks
-    /// can share one seed.
+    /// Returns the initial state and the random number generator. The random stream is selected by
+    /// the number of completed steps, so a whole chain of tasks can share one seed.
     fn start(&self, native: &[[f64; 3]]) -> Result<(State, Random), Trouble> {
         if let Some(path) = &self.state {
             let mut state = State::read(path, native.len())?;
@@ -142,23 +143,23 @@ fn describe(path: &std::path::Path) -> Result<String, Trouble> {
     ))
 }
 
-/// The flags of one command, each with its value, each at most once.
+/// A command's `--flag value` pairs. Each flag may appear only once.
 struct Flags {
     pairs: Vec<(&'static str, OsString)>,
 }
 
 impl Flags {
-    fn parse(words: Vec<OsString>, known: &[&'static str]) -> Result<Flags, String> {
+    fn parse(arguments: Vec<OsString>, known: &[&'static str]) -> Result<Flags, String> {
         let mut pairs: Vec<(&'static str, OsString)> = Vec::new();
-        let mut words = words.into_iter();
-        while let Some(word) = words.next() {
-            let Some(flag) = known.iter().find(|flag| word == **flag) else {
-                return Err(format!("there is no flag {}", word.to_string_lossy()));
+        let mut arguments = arguments.into_iter();
+        while let Some(argument) = arguments.next() {
+            let Some(flag) = known.iter().find(|flag| argument == **flag) else {
+                return Err(format!("there is no flag {}", argument.to_string_lossy()));
             };
             if pairs.iter().any(|(seen, _)| seen == flag) {
                 return Err(format!("{flag} is given twice"));
             }
-            let value = words
+            let value = arguments
                 .next()
                 .ok_or_else(|| format!("{flag} needs a value"))?;
             pairs.push((flag, value));
@@ -178,15 +179,15 @@ impl Flags {
     fn number<T: std::str::FromStr>(
         &mut self,
         flag: &str,
-        wanted: &str,
-        fits: impl FnOnce(&T) -> bool,
+        expected: &str,
+        is_valid: impl FnOnce(&T) -> bool,
     ) -> Result<T, String> {
-        let word = self.need(flag)?;
-        let number = word
+        let argument = self.need(flag)?;
+        let number = argument
             .to_str()
-            .and_then(|word| word.parse().ok())
-            .filter(fits);
-        number.ok_or_else(|| format!("{flag} {} is not {wanted}", word.to_string_lossy()))
+            .and_then(|argument| argument.parse().ok())
+            .filter(is_valid);
+        number.ok_or_else(|| format!("{flag} {} is not {expected}", argument.to_string_lossy()))
     }
 }
 
@@ -199,7 +200,8 @@ const STEP_FLAGS: [&str; 6] = [
     "--seed",
 ];
 
-/// This many steps take hours of CPU time for a small protein, so a larger value is a mistake.
+/// Upper limit for `--steps`. This many take hours of CPU time even for a small protein, so a
+/// larger value is a mistake.
 const STEPS_MAX: u64 = 1_000_000_000;
 
 const USAGE: &str = "\

@@ -1,4 +1,6 @@
-//! The force field: derives its terms from the native structure, and computes energies and forces.
+//! The force field of a coarse-grained protein model with one bead per residue. Its terms are
+//! derived from the native (folded) structure. Energies are in eps, the depth of one native
+//! contact.
 //!
 //! The model is that of Clementi, Nymeyer and Onuchic, J. Mol. Biol. 298:937 (2000), equation 1, with its constants:
 //!
@@ -24,7 +26,7 @@ use crate::vector::{Vec3, norm, sub};
 use bonded::{Angle, Bond, Dihedral};
 use pairs::Stranger;
 
-/// The terms of one protein. Beads are numbered along the chain, from 0.
+/// All force field terms for one protein. Beads are numbered along the chain, from 0.
 pub struct Field {
     bonds: Vec<Bond>,
     angles: Vec<Angle>,
@@ -110,7 +112,8 @@ impl Field {
 /// pairs.
 const SEPARATION_MIN: usize = 4;
 
-/// In angstrom. The first shell of neighbours in the distribution of C-alpha distances of folded proteins ends here.
+/// Maximum distance of a native contact, in angstrom. This is where the first shell of C-alpha
+/// neighbours ends in folded proteins.
 const CONTACT_DISTANCE_MAX: f64 = 8.0;
 
 #[cfg(test)]

@@ -12,9 +12,11 @@ use crate::vector::{add, dot, scale};
 /// The heat bath.
 #[derive(Debug, Clone, Copy)]
 pub struct Bath {
-    /// In eps; Boltzmann's constant is 1.
+    /// The temperature in eps (the depth of one native contact), with Boltzmann's constant set to
+    /// 1.
     pub temperature: f64,
-    /// Per unit of time. Zero gives velocity Verlet, which conserves energy.
+    /// The friction coefficient, per unit of time. Zero gives velocity Verlet, which conserves
+    /// energy.
     pub friction: f64,
 }
 
@@ -48,8 +50,8 @@ pub fn integrate(
     state: &mut State,
     random: &mut Random,
 ) -> Result<Course, Trouble> {
-    let keep = (-bath.friction * TIME_STEP).exp();
-    let stir = ((1.0 - keep * keep) * bath.temperature).sqrt();
+    let damping = (-bath.friction * TIME_STEP).exp();
+    let noise_scale = ((1.0 - damping * damping) * bath.temperature).sqrt();
     let mut forces = vec![[0.0; 3]; state.beads.len()];
     let mut energy = field.apply(&state.beads, &mut forces);
     let (mut energy_sum, mut kinetic_sum) = (0.0, 0.0);
@@ -64,7 +66,7 @@ pub fn integrate(
             let kicked = add(*velocity, scale(TIME_STEP / 2.0, *force));
             let halfway = add(*bead, scale(TIME_STEP / 2.0, kicked));
             let noise = [random.normal(), random.normal(), random.normal()];
-            *velocity = add(scale(keep, kicked), scale(stir, noise));
+            *velocity = add(scale(damping, kicked), scale(noise_scale, noise));
             *bead = add(halfway, scale(TIME_STEP / 2.0, *velocity));
         }
         energy = field.apply(&state.beads, &mut forces);
@@ -79,17 +81,17 @@ pub fn integrate(
         }
     }
     let count = steps as f64;
-    let freedom = 3.0 * state.beads.len() as f64;
+    let degrees_of_freedom = 3.0 * state.beads.len() as f64;
     Ok(Course {
         energy,
         energy_mean: energy_sum / count,
-        kinetic_temperature: kinetic_sum / (count * freedom),
+        kinetic_temperature: kinetic_sum / (count * degrees_of_freedom),
     })
 }
 
-/// In angstrom * sqrt(mass / eps). The fastest vibration, between neighbouring beads, has an
-/// angular frequency of at most sqrt(4 * 2 * 100) = 28. One step covers 0.57 radian, well below the
-/// stability limit of 2.
+/// The time step, in angstrom * sqrt(mass / eps). The fastest vibration, between neighbouring
+/// beads, has an angular frequency of at most sqrt(4 * 2 * 100) = 28. One step covers 0.57 radian,
+/// well below the stability limit of 2.
 pub const TIME_STEP: f64 = 0.02;
 
 #[cfg(test)]

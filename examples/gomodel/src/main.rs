@@ -25,8 +25,8 @@ mod vector;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let words: Vec<_> = std::env::args_os().skip(1).collect();
-    cli::run(words)
+    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
+    cli::run(arguments)
 }
 
 #[cfg(test)]

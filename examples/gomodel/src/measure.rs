@@ -1,9 +1,10 @@
-//! Measures how far a structure is from the native structure.
+//! Measures how far a protein conformation is from its native (folded) structure.
 
 use crate::field::Contact;
 use crate::vector::{Vec3, add, norm, scale, sub};
 
-/// Returns the fraction of native contacts that are formed, from 0 to 1; 1 if there are none to form.
+/// Returns the fraction of native contacts that are formed, from 0 to 1. Returns 1 if the protein
+/// has no native contacts.
 ///
 /// A contact is formed while its beads are within 1.2 times their native distance, as in Clementi et al. (2000).
 pub fn contacts_formed(contacts: &[Contact], beads: &[Vec3]) -> f64 {
@@ -18,29 +19,30 @@ pub fn contacts_formed(contacts: &[Contact], beads: &[Vec3]) -> f64 {
 
 /// Returns the root mean square distance, in angstrom, after the best rigid superposition.
 ///
-/// Horn, J. Opt. Soc. Am. A 4:629 (1987): the best rotation's score is the largest eigenvalue of a symmetric matrix of
-/// four rows made from the correlations of the two structures.
+/// Uses the quaternion method of Horn, J. Opt. Soc. Am. A 4:629 (1987). The overlap under the best
+/// rotation is the largest eigenvalue of a symmetric 4x4 matrix built from the correlations of the
+/// two structures.
 pub fn rmsd(beads: &[Vec3], native: &[Vec3]) -> f64 {
     let (beads, native) = (centred(beads), centred(native));
-    let mut spread = 0.0;
-    let mut s = [[0.0; 3]; 3];
+    let mut sum_of_squares = 0.0;
+    let mut correlation = [[0.0; 3]; 3];
     for (a, b) in beads.iter().zip(&native) {
-        for (row, left) in s.iter_mut().zip(a) {
+        for (row, left) in correlation.iter_mut().zip(a) {
             for (cell, right) in row.iter_mut().zip(b) {
                 *cell += left * right;
             }
         }
-        spread += a.iter().chain(b).map(|x| x * x).sum::<f64>();
+        sum_of_squares += a.iter().chain(b).map(|x| x * x).sum::<f64>();
     }
-    let [[xx, xy, xz], [yx, yy, yz], [zx, zy, zz]] = s;
-    let key = [
+    let [[xx, xy, xz], [yx, yy, yz], [zx, zy, zz]] = correlation;
+    let horn_matrix = [
         [xx + yy + zz, yz - zy, zx - xz, xy - yx],
         [yz - zy, xx - yy - zz, xy + yx, zx + xz],
         [zx - xz, xy + yx, yy - xx - zz, yz + zy],
         [xy - yx, zx + xz, yz + zy, zz - xx - yy],
     ];
-    let score = largest_eigenvalue(key, spread / 2.0);
-    ((spread - 2.0 * score).max(0.0) / beads.len() as f64).sqrt()
+    let overlap = largest_eigenvalue(horn_matrix, sum_of_squares / 2.0);
+    ((sum_of_squares - 2.0 * overlap).max(0.0) / beads.len() as f64).sqrt()
 }
 
 fn centred(beads: &[Vec3]) -> Vec<Vec3> {
@@ -67,12 +69,12 @@ fn largest_eigenvalue(matrix: Matrix4, bound: f64) -> f64 {
         power.iter_mut().flatten().for_each(|cell| *cell /= trace);
         power = times(power, power);
     }
-    let widest = power
+    let eigenvector = power
         .iter()
         .max_by(|a, b| square(a).total_cmp(&square(b)))
         .unwrap_or(&power[0]);
-    let image = matrix.map(|row| inner(&row, widest));
-    inner(&image, widest) / square(widest)
+    let image = matrix.map(|row| inner(&row, eigenvector));
+    inner(&image, eigenvector) / square(eigenvector)
 }
 
 fn times(a: Matrix4, b: Matrix4) -> Matrix4 {
@@ -89,7 +91,7 @@ fn square(a: &[f64; 4]) -> f64 {
 
 type Matrix4 = [[f64; 4]; 4];
 
-/// See [`contacts_formed`].
+/// A contact counts as formed within this multiple of its native distance.
 const CONTACT_REACH: f64 = 1.2;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Reads the native structure from the C-alpha atoms of a PDB file.
+//! Reads a protein's native (folded) structure from a PDB file. Each C-alpha atom becomes one bead
+//! of the model.
 //!
 //! Only the first model, the first chain and the first alternate location are used.
 
@@ -8,11 +9,11 @@ use std::path::Path;
 use crate::trouble::Trouble;
 use crate::vector::{Vec3, norm, sub};
 
-/// A dihedral needs four beads.
+/// Minimum number of beads, because a dihedral needs four.
 pub const BEADS_MIN: usize = 4;
 
-/// The number of pairs grows quadratically. At this limit, a step over two million pairs takes tens
-/// of milliseconds.
+/// Maximum number of beads. The number of pairs grows quadratically, and at this limit a step over
+/// two million pairs takes tens of milliseconds.
 pub const BEADS_MAX: usize = 2000;
 
 /// Reads the C-alpha positions, in angstrom, in the order of the chain.
@@ -61,7 +62,8 @@ pub fn parse(text: &str, path: &Path) -> Result<Vec<Vec3>, Trouble> {
     Ok(beads)
 }
 
-/// The columns of the PDB format: 1-6 record, 13-16 atom, 17 alternate position.
+/// Returns whether a PDB line is a C-alpha atom. Columns 1-6 hold the record type, 13-16 the atom
+/// name, and 17 the alternate location.
 fn is_alpha_carbon(line: &str) -> bool {
     let alternate = line.get(16..17);
     line.starts_with("ATOM  ")
@@ -69,10 +71,10 @@ fn is_alpha_carbon(line: &str) -> bool {
         && matches!(alternate, Some(" " | "A"))
 }
 
-/// The columns of the PDB format: 31-38 x, 39-46 y, 47-54 z.
+/// Parses an atom's coordinates from PDB columns 31-38 (x), 39-46 (y) and 47-54 (z).
 fn position(line: &str) -> Option<Vec3> {
-    let mut at = [0.0; 3];
-    for (axis, value) in at.iter_mut().enumerate() {
+    let mut coordinates = [0.0; 3];
+    for (axis, value) in coordinates.iter_mut().enumerate() {
         let number: f64 = line
             .get(30 + 8 * axis..38 + 8 * axis)?
             .trim()
@@ -80,11 +82,12 @@ fn position(line: &str) -> Option<Vec3> {
             .ok()?;
         *value = Some(number).filter(|n| n.is_finite())?;
     }
-    Some(at)
+    Some(coordinates)
 }
 
-/// Consecutive C-alpha atoms are 3.8 angstrom apart in a trans peptide and 2.9 in a cis peptide.
-/// The limits allow both, with a margin for poor structures.
+/// Minimum distance between consecutive C-alpha atoms, in angstrom. They are 3.8 apart in a trans
+/// peptide and 2.9 in a cis peptide. The limits allow both, with a margin for poor structures.
 const BOND_LENGTH_MIN: f64 = 2.4;
-/// See [`BOND_LENGTH_MIN`]; a missing residue leaves a gap of five angstrom and more.
+/// Maximum distance between consecutive C-alpha atoms. A missing residue leaves a gap of at least
+/// five angstrom.
 const BOND_LENGTH_MAX: f64 = 4.6;

@@ -15,8 +15,8 @@ pub struct Random {
 impl Random {
     /// Starts the stream. Different stream numbers under one seed give unrelated noise.
     pub fn seeded(seed: u64, stream: u64) -> Random {
-        let mut at = split_mix(&mut { seed }) ^ stream;
-        let words = std::array::from_fn(|_| split_mix(&mut at));
+        let mut state = split_mix(&mut { seed }) ^ stream;
+        let words = std::array::from_fn(|_| split_mix(&mut state));
         Random { words, spare: None }
     }
 
@@ -32,24 +32,25 @@ impl Random {
         radius * cosine
     }
 
-    /// Draws from [0, 1): the upper 53 bits, as many as a float holds.
+    /// Returns a uniform number in [0, 1), using the upper 53 bits, which is the precision of an
+    /// `f64`.
     fn unit(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
 
     fn next(&mut self) -> u64 {
         let [a, b, c, d] = self.words;
-        let drawn = a.wrapping_add(d).rotate_left(23).wrapping_add(a);
+        let output = a.wrapping_add(d).rotate_left(23).wrapping_add(a);
         let (c, d) = (c ^ a, d ^ b);
         self.words = [a ^ d, b ^ c, c ^ (b << 17), d.rotate_left(45)];
-        drawn
+        output
     }
 }
 
-/// Advances `at` and returns the next word of SplitMix64.
-fn split_mix(at: &mut u64) -> u64 {
-    *at = at.wrapping_add(0x9E37_79B9_7F4A_7C15);
-    let mut word = *at;
+/// Advances `state` and returns the next SplitMix64 output.
+fn split_mix(state: &mut u64) -> u64 {
+    *state = state.wrapping_add(0x9E37_79B9_7F4A_7C15);
+    let mut word = *state;
     word = (word ^ (word >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     word = (word ^ (word >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     word ^ (word >> 31)

@@ -1,6 +1,7 @@
-//! The state of a replica between two runs, and its file.
+//! The simulation state that one run passes to the next, and its file format.
 //!
-//! The file is text, one value or one bead a line; numbers are written so that reading them back gives the same bits:
+//! The file is text, with one line for each header value and each bead (residue). Numbers
+//! round-trip exactly:
 //!
 //! ```text
 //! gomodel state 1
@@ -24,16 +25,17 @@ use crate::vector::{Vec3, scale};
 pub struct State {
     /// Steps integrated since the native structure.
     pub steps: u64,
-    /// The temperature of the bath the velocities come from.
+    /// The temperature at which the velocities were sampled.
     pub temperature: f64,
-    /// In angstrom.
+    /// The bead positions, in angstrom.
     pub beads: Vec<Vec3>,
-    /// In sqrt(eps / mass); as many as there are beads.
+    /// One velocity per bead, in the model's reduced units, sqrt(eps / mass).
     pub velocities: Vec<Vec3>,
 }
 
 impl State {
-    /// Starts from the native structure with velocities of Maxwell's distribution at `temperature`.
+    /// Creates a state at the native structure, with Maxwell-distributed velocities at
+    /// `temperature`.
     pub fn native(native: &[Vec3], temperature: f64, random: &mut Random) -> State {
         let speed = temperature.sqrt();
         let velocities = native
@@ -59,10 +61,10 @@ impl State {
 
     /// Writes the state file atomically.
     pub fn write(&self, path: &Path) -> Result<(), Trouble> {
-        let mut part = path.as_os_str().to_owned();
-        part.push(".part");
-        let written = fs::write(&part, self.text()).and_then(|()| fs::rename(&part, path));
-        written.map_err(|source| Trouble::Write {
+        let mut temp_path = path.as_os_str().to_owned();
+        temp_path.push(".part");
+        let result = fs::write(&temp_path, self.text()).and_then(|()| fs::rename(&temp_path, path));
+        result.map_err(|source| Trouble::Write {
             path: path.into(),
             source,
         })
@@ -166,19 +168,19 @@ impl Lines<'_> {
 }
 
 fn six(line: &str) -> Option<[f64; 6]> {
-    let mut words = line.split(' ');
+    let mut fields = line.split(' ');
     let mut numbers = [0.0; 6];
     for number in &mut numbers {
-        *number = finite(words.next()?)?;
+        *number = finite(fields.next()?)?;
     }
-    words.next().is_none().then_some(numbers)
+    fields.next().is_none().then_some(numbers)
 }
 
 fn finite(word: &str) -> Option<f64> {
     word.parse().ok().filter(|number: &f64| number.is_finite())
 }
 
-/// The first line: what the file is, and the version of its format.
+/// The first line of a state file, including the format version.
 const TITLE: &str = "gomodel state 1";
 
 #[cfg(test)]

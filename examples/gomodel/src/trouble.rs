@@ -17,7 +17,7 @@ pub enum Trouble {
     Record { path: PathBuf, line: usize },
     /// The structure has too few or too many C-alpha atoms for this model.
     Beads { path: PathBuf, found: usize },
-    /// Two C-alpha atoms that follow each other are too near or too far apart to be neighbours in one chain.
+    /// Two consecutive C-alpha atoms are too close or too far apart to be neighbours in one chain.
     Gap {
         path: PathBuf,
         bead: usize,

@@ -18,12 +18,10 @@ pub fn scale(factor: f64, a: Vec3) -> Vec3 {
     [factor * a[0], factor * a[1], factor * a[2]]
 }
 
-/// Returns the scalar product.
 pub fn dot(a: Vec3, b: Vec3) -> f64 {
     a[0] * b[0] + a[1] * b[1] + a[2] * b[2]
 }
 
-/// Returns the vector product.
 pub fn cross(a: Vec3, b: Vec3) -> Vec3 {
     [
         a[1] * b[2] - a[2] * b[1],

@@ -1,4 +1,4 @@
-//! The program as a batch system sees it: arguments, files, one line of output, exit codes.
+//! End-to-end tests of the `gomodel` executable: its arguments, files, output and exit codes.
 
 #![allow(
     clippy::unwrap_used,
@@ -52,7 +52,7 @@ fn a_step_prints_one_line_of_json_with_every_measurement() {
         .split(',')
         .map(|field| field.split_once(':').unwrap().0)
         .collect();
-    let wanted = [
+    let expected = [
         "\"energy\"",
         "\"energy_mean\"",
         "\"kinetic_temperature\"",
@@ -61,7 +61,7 @@ fn a_step_prints_one_line_of_json_with_every_measurement() {
         "\"steps\"",
         "\"temperature\"",
     ];
-    assert_eq!(names, wanted);
+    assert_eq!(names, expected);
     for field in fields.split(',') {
         let value: f64 = field.split_once(':').unwrap().1.parse().unwrap();
         assert!(value.is_finite());
@@ -107,12 +107,12 @@ fn a_wrong_command_line_shows_the_usage_and_exits_with_2() {
             "--temperature -1 is not a number above 0",
         ),
     ];
-    for (words, sentence) in cases {
-        let output = gomodel(Path::new("."), words);
-        assert_eq!(output.status.code(), Some(2), "{words:?}");
+    for (arguments, message) in cases {
+        let output = gomodel(Path::new("."), arguments);
+        assert_eq!(output.status.code(), Some(2), "{arguments:?}");
         assert!(output.stdout.is_empty());
         assert!(
-            said(&output).starts_with(&format!("gomodel: {sentence}\n\nusage: gomodel step")),
+            said(&output).starts_with(&format!("gomodel: {message}\n\nusage: gomodel step")),
             "{}",
             said(&output)
         );
@@ -130,10 +130,10 @@ fn a_wrong_command_line_shows_the_usage_and_exits_with_2() {
 fn bad_input_is_one_sentence_and_exits_with_1_and_leaves_no_state() {
     let folder = Folder::new("bad");
     fs::write(folder.path.join("s"), "gomodel state 1\nsteps 5\n").unwrap();
-    let torn = folder.step(&["--state", "s", "--out", "o", "--temperature", "0.8"]);
-    assert_eq!(torn.status.code(), Some(1));
+    let truncated = folder.step(&["--state", "s", "--out", "o", "--temperature", "0.8"]);
+    assert_eq!(truncated.status.code(), Some(1));
     assert_eq!(
-        said(&torn),
+        said(&truncated),
         "gomodel: s line 3: temperature and a number above 0 should stand here\n"
     );
     let absent = folder.step(&["--state", "none", "--out", "o", "--temperature", "0.8"]);
@@ -146,9 +146,9 @@ fn bad_input_is_one_sentence_and_exits_with_1_and_leaves_no_state() {
     assert!(!folder.path.join("o").exists());
 }
 
-fn gomodel(folder: &Path, words: &[&str]) -> Output {
+fn gomodel(folder: &Path, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_gomodel"))
-        .args(words)
+        .args(arguments)
         .current_dir(folder)
         .output()
         .unwrap()
@@ -171,9 +171,9 @@ impl Folder {
     }
 
     /// Runs `gomodel step` on ubiquitin for 50 time steps.
-    fn step(&self, words: &[&str]) -> Output {
+    fn step(&self, arguments: &[&str]) -> Output {
         let fixed = ["step", "--native", NATIVE, "--steps", "50", "--seed", "1"];
-        gomodel(&self.path, &[&fixed, words].concat())
+        gomodel(&self.path, &[&fixed, arguments].concat())
     }
 
     fn read(&self, name: &str) -> String {
@@ -183,7 +183,8 @@ impl Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        // A leftover directory is harmless, because its name includes the process id.
+        // Ignore a failure. A leftover directory is harmless, because its name includes the process
+        // id.
         let _ = fs::remove_dir_all(&self.path);
     }
 }

@@ -1,4 +1,5 @@
-//! The terms along the chain: bonds, angles and dihedrals, at rest in the native structure.
+//! The bonded terms of the force field: bonds, angles and dihedrals between consecutive beads
+//! (residues). Each term has its minimum at the native structure.
 
 use crate::vector::{Vec3, add, cross, dot, norm, scale, sub};
 
@@ -20,12 +21,12 @@ impl Bond {
     /// Adds the forces of this term and returns its energy.
     pub fn apply(&self, beads: &[Vec3], forces: &mut [Vec3]) -> f64 {
         let [i, j] = [self.first, self.first + 1];
-        let along = sub(beads[j], beads[i]);
-        let length = norm(along);
+        let bond_vector = sub(beads[j], beads[i]);
+        let length = norm(bond_vector);
         let stretch = length - self.length;
-        let pull = scale(2.0 * BOND_STIFFNESS * stretch / length, along);
-        forces[i] = add(forces[i], pull);
-        forces[j] = sub(forces[j], pull);
+        let force = scale(2.0 * BOND_STIFFNESS * stretch / length, bond_vector);
+        forces[i] = add(forces[i], force);
+        forces[j] = sub(forces[j], force);
         BOND_STIFFNESS * stretch * stretch
     }
 }
@@ -53,21 +54,22 @@ impl Angle {
         let a = sub(beads[i], beads[j]);
         let b = sub(beads[k], beads[j]);
         let cosine = cosine(a, b);
-        let bend = cosine.acos() - self.angle;
-        // A straight angle has no plane to bend in; the floor keeps its force finite.
+        let deviation = cosine.acos() - self.angle;
+        // Clamp the sine, because the force would be infinite for a straight angle.
         let sine = (1.0 - cosine * cosine).sqrt().max(SINE_MIN);
-        let torque = 2.0 * ANGLE_STIFFNESS * bend / sine;
-        let across = 1.0 / (norm(a) * norm(b));
-        let on_i = scale(torque, sub(scale(across, b), scale(cosine / dot(a, a), a)));
-        let on_k = scale(torque, sub(scale(across, a), scale(cosine / dot(b, b), b)));
-        forces[i] = add(forces[i], on_i);
-        forces[k] = add(forces[k], on_k);
-        forces[j] = sub(forces[j], add(on_i, on_k));
-        ANGLE_STIFFNESS * bend * bend
+        let torque = 2.0 * ANGLE_STIFFNESS * deviation / sine;
+        let inverse_lengths = 1.0 / (norm(a) * norm(b));
+        let force_i = scale(torque, sub(scale(inverse_lengths, b), scale(cosine / dot(a, a), a)));
+        let force_k = scale(torque, sub(scale(inverse_lengths, a), scale(cosine / dot(b, b), b)));
+        forces[i] = add(forces[i], force_i);
+        forces[k] = add(forces[k], force_k);
+        forces[j] = sub(forces[j], add(force_i, force_k));
+        ANGLE_STIFFNESS * deviation * deviation
     }
 }
 
-/// A dihedral about the bond after bead `first`, with terms of period one and three.
+/// The dihedral angle of the four beads from `first` on, with potential terms of multiplicity one
+/// and three.
 pub struct Dihedral {
     first: usize,
     cosine: f64,
@@ -77,42 +79,44 @@ pub struct Dihedral {
 impl Dihedral {
     /// Creates a dihedral whose equilibrium value is the native value.
     pub fn resting(native: &[Vec3], first: usize) -> Dihedral {
-        let twist = Twist::of(native, first);
+        let geometry = Twist::of(native, first);
         Dihedral {
             first,
-            cosine: twist.cosine,
-            sine: twist.sine,
+            cosine: geometry.cosine,
+            sine: geometry.sine,
         }
     }
 
     /// Adds the forces of this term and returns its energy.
     ///
-    /// The gradient is that of Blondel and Karplus, J. Comput. Chem. 17:1132 (1996), which does not divide by the sine
-    /// of the dihedral. Sums and multiples of angles are formed from sines and cosines: no inverse functions.
+    /// The gradient follows Blondel and Karplus, J. Comput. Chem. 17:1132 (1996), which avoids
+    /// dividing by the sine of the dihedral. Angle differences and multiples use trigonometric
+    /// identities instead of inverse functions.
     pub fn apply(&self, beads: &[Vec3], forces: &mut [Vec3]) -> f64 {
-        let twist = Twist::of(beads, self.first);
-        let cosine = twist.cosine * self.cosine + twist.sine * self.sine;
-        let sine = twist.sine * self.cosine - twist.cosine * self.sine;
+        let geometry = Twist::of(beads, self.first);
+        let cosine = geometry.cosine * self.cosine + geometry.sine * self.sine;
+        let sine = geometry.sine * self.cosine - geometry.cosine * self.sine;
         let cosine_thrice = (4.0 * cosine * cosine - 3.0) * cosine;
         let sine_thrice = (3.0 - 4.0 * sine * sine) * sine;
         let slope = DIHEDRAL_ONCE * sine + 3.0 * DIHEDRAL_THRICE * sine_thrice;
 
-        let middle = norm(twist.b);
-        let on_0 = scale(slope * middle / dot(twist.m, twist.m), twist.m);
-        let on_3 = scale(-slope * middle / dot(twist.n, twist.n), twist.n);
-        let lean_a = dot(twist.a, twist.b) / (middle * middle);
-        let lean_c = dot(twist.c, twist.b) / (middle * middle);
-        let shear = sub(scale(lean_a, on_0), scale(lean_c, on_3));
+        let middle_length = norm(geometry.b);
+        let force_0 = scale(slope * middle_length / dot(geometry.m, geometry.m), geometry.m);
+        let force_3 = scale(-slope * middle_length / dot(geometry.n, geometry.n), geometry.n);
+        let projection_a = dot(geometry.a, geometry.b) / (middle_length * middle_length);
+        let projection_c = dot(geometry.c, geometry.b) / (middle_length * middle_length);
+        let shear = sub(scale(projection_a, force_0), scale(projection_c, force_3));
         let i = self.first;
-        forces[i] = add(forces[i], on_0);
-        forces[i + 1] = sub(forces[i + 1], add(on_0, shear));
-        forces[i + 2] = add(forces[i + 2], sub(shear, on_3));
-        forces[i + 3] = add(forces[i + 3], on_3);
+        forces[i] = add(forces[i], force_0);
+        forces[i + 1] = sub(forces[i + 1], add(force_0, shear));
+        forces[i + 2] = add(forces[i + 2], sub(shear, force_3));
+        forces[i + 3] = add(forces[i + 3], force_3);
         DIHEDRAL_ONCE * (1.0 - cosine) + DIHEDRAL_THRICE * (1.0 - cosine_thrice)
     }
 }
 
-/// The geometry of four beads: three bonds, the normals of their planes, and the angle between these.
+/// The geometry of four beads: the bond vectors `a`, `b` and `c`, the plane normals `m` and `n`,
+/// and the angle between the normals.
 struct Twist {
     a: Vec3,
     b: Vec3,
@@ -147,7 +151,8 @@ fn cosine(a: Vec3, b: Vec3) -> f64 {
     (dot(a, b) / (norm(a) * norm(b))).clamp(-1.0, 1.0)
 }
 
-// The constants of Clementi, Nymeyer and Onuchic (2000), in eps, angstrom and radian.
+// Constants from Clementi, Nymeyer and Onuchic (2000). Units are angstrom, radian and eps (the
+// depth of one native contact).
 const BOND_STIFFNESS: f64 = 100.0;
 const ANGLE_STIFFNESS: f64 = 20.0;
 const DIHEDRAL_ONCE: f64 = 1.0;

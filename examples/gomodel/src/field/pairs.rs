@@ -1,8 +1,9 @@
-//! Non-bonded terms: native contacts attract each other, and all other pairs repel.
+//! The non-bonded terms of the force field. Beads (residues) that touch in the native structure
+//! attract each other, and all other pairs repel.
 
 use crate::vector::{Vec3, add, dot, norm, scale, sub};
 
-/// A pair in contact in the native structure: a well of depth eps at the native distance.
+/// A native contact: a 12-10 potential well of unit depth at the native distance.
 pub struct Contact {
     /// The bead nearer to the start of the chain.
     pub first: usize,
@@ -24,19 +25,19 @@ impl Contact {
 
     /// Adds the forces of this term and returns its energy.
     pub fn apply(&self, beads: &[Vec3], forces: &mut [Vec3]) -> f64 {
-        let apart = sub(beads[self.first], beads[self.second]);
-        let square = dot(apart, apart);
-        let ratio2 = self.distance * self.distance / square;
+        let separation = sub(beads[self.first], beads[self.second]);
+        let distance_squared = dot(separation, separation);
+        let ratio2 = self.distance * self.distance / distance_squared;
         let ratio4 = ratio2 * ratio2;
         let ratio10 = ratio4 * ratio4 * ratio2;
-        let push = scale(60.0 * ratio10 * (ratio2 - 1.0) / square, apart);
-        forces[self.first] = add(forces[self.first], push);
-        forces[self.second] = sub(forces[self.second], push);
+        let force = scale(60.0 * ratio10 * (ratio2 - 1.0) / distance_squared, separation);
+        forces[self.first] = add(forces[self.first], force);
+        forces[self.second] = sub(forces[self.second], force);
         ratio10 * (5.0 * ratio2 - 6.0)
     }
 }
 
-/// A pair that is not in native contact.
+/// A non-native pair, which only repels.
 pub struct Stranger {
     /// The bead nearer to the start of the chain.
     pub first: usize,
@@ -47,19 +48,20 @@ pub struct Stranger {
 impl Stranger {
     /// Adds the forces of this term and returns its energy.
     ///
-    /// There is no cut-off: a protein of a hundred beads has few pairs, and energy is then conserved exactly.
+    /// No distance cut-off is used, because a protein of a hundred beads has few pairs and a
+    /// cut-off would break energy conservation.
     pub fn apply(&self, beads: &[Vec3], forces: &mut [Vec3]) -> f64 {
-        let apart = sub(beads[self.first], beads[self.second]);
-        let square = dot(apart, apart);
-        let ratio2 = STRANGER_DISTANCE * STRANGER_DISTANCE / square;
+        let separation = sub(beads[self.first], beads[self.second]);
+        let distance_squared = dot(separation, separation);
+        let ratio2 = STRANGER_DISTANCE * STRANGER_DISTANCE / distance_squared;
         let ratio4 = ratio2 * ratio2;
         let ratio12 = ratio4 * ratio4 * ratio4;
-        let push = scale(12.0 * ratio12 / square, apart);
-        forces[self.first] = add(forces[self.first], push);
-        forces[self.second] = sub(forces[self.second], push);
+        let force = scale(12.0 * ratio12 / distance_squared, separation);
+        forces[self.first] = add(forces[self.first], force);
+        forces[self.second] = sub(forces[self.second], force);
         ratio12
     }
 }
 
-/// The paper's excluded radius, in angstrom.
+/// The excluded-volume distance from Clementi, Nymeyer and Onuchic (2000), in angstrom.
 const STRANGER_DISTANCE: f64 = 4.0;

@@ -1,12 +1,13 @@
 use super::*;
 use crate::tests::{hairpin, shaken, ubiquitin};
 
-/// Compares the forces of one kind of term with the slope of its energy, bead by bead and axis by axis.
+/// Asserts that a term's forces equal the negative finite-difference gradient of its energy, and
+/// that they sum to zero.
 fn slopes_agree(term: impl Fn(&[Vec3], &mut [Vec3]) -> f64, beads: &[Vec3]) {
-    let reach = 1e-5;
+    let delta = 1e-5;
     let mut forces = vec![[0.0; 3]; beads.len()];
     term(beads, &mut forces);
-    let mut strongest: f64 = 0.0;
+    let mut max_force: f64 = 0.0;
     for bead in 0..beads.len() {
         for axis in 0..3 {
             let energy_at = |shift: f64| {
@@ -14,9 +15,9 @@ fn slopes_agree(term: impl Fn(&[Vec3], &mut [Vec3]) -> f64, beads: &[Vec3]) {
                 moved[bead][axis] += shift;
                 term(&moved, &mut vec![[0.0; 3]; beads.len()])
             };
-            let slope = (energy_at(reach) - energy_at(-reach)) / (2.0 * reach);
+            let slope = (energy_at(delta) - energy_at(-delta)) / (2.0 * delta);
             let force = forces[bead][axis];
-            strongest = strongest.max(force.abs());
+            max_force = max_force.max(force.abs());
             assert!(
                 (force + slope).abs() < 1e-5 * (1.0 + slope.abs()),
                 "bead {bead} axis {axis}: {force} {slope}"
@@ -24,14 +25,14 @@ fn slopes_agree(term: impl Fn(&[Vec3], &mut [Vec3]) -> f64, beads: &[Vec3]) {
         }
     }
     assert!(
-        strongest > 1e-3,
+        max_force > 1e-3,
         "the structure is not at rest, so the term must push"
     );
     let sum = forces
         .iter()
         .fold([0.0; 3], |sum, force| crate::vector::add(sum, *force));
     assert!(
-        norm(sum) < 1e-9 * (1.0 + strongest),
+        norm(sum) < 1e-9 * (1.0 + max_force),
         "forces within a protein cancel: {sum:?}"
     );
 }
@@ -65,13 +66,13 @@ fn each_force_term_matches_its_energy_gradient() {
 #[test]
 fn non_native_forces_match_their_energy_gradient() {
     let (field, beads) = strained();
-    let crowded: Vec<Vec3> = beads
+    let compressed: Vec<Vec3> = beads
         .iter()
         .map(|bead| crate::vector::scale(0.6, *bead))
         .collect();
     slopes_agree(
         |x, f| field.strangers.iter().map(|term| term.apply(x, f)).sum(),
-        &crowded,
+        &compressed,
     );
 }
 
@@ -103,22 +104,23 @@ fn every_pair_far_apart_along_the_chain_is_a_contact_or_a_stranger() {
 
 #[test]
 fn a_dihedral_costs_the_sum_of_both_periods() {
-    // Four beads bent at right angles, native in the plane (cis), then turned by a right angle.
+    // Four beads with right angles. The native dihedral is 0 (cis), and the last bead is then
+    // rotated by 90 and 180 degrees.
     let native = [
         [0.0, 3.8, 0.0],
         [0.0, 0.0, 0.0],
         [3.8, 0.0, 0.0],
         [3.8, 3.8, 0.0],
     ];
-    let mut turned = native;
-    turned[3] = [3.8, 0.0, 3.8];
-    let energy = Dihedral::resting(&native, 0).apply(&turned, &mut [[0.0; 3]; 4]);
+    let mut rotated = native;
+    rotated[3] = [3.8, 0.0, 3.8];
+    let energy = Dihedral::resting(&native, 0).apply(&rotated, &mut [[0.0; 3]; 4]);
     assert!(
         (energy - 1.5).abs() < 1e-12,
         "1 - cos 90 + (1 - cos 270) / 2 = 1.5, not {energy}"
     );
-    turned[3] = [3.8, -3.8, 0.0];
-    let energy = Dihedral::resting(&native, 0).apply(&turned, &mut [[0.0; 3]; 4]);
+    rotated[3] = [3.8, -3.8, 0.0];
+    let energy = Dihedral::resting(&native, 0).apply(&rotated, &mut [[0.0; 3]; 4]);
     assert!(
         (energy - 3.0).abs() < 1e-12,
         "1 - cos 180 + (1 - cos 540) / 2 = 3, not {energy}"

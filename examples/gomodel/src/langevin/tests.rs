@@ -5,14 +5,14 @@ use crate::vector::Vec3;
 fn run(native: &[Vec3], bath: Bath, steps: u64, seed: u64) -> (Course, State) {
     let mut random = Random::seeded(seed, 0);
     let mut state = State::native(native, bath.temperature, &mut random);
-    let course = integrate(&Field::of(native), bath, steps, &mut state, &mut random).unwrap();
-    (course, state)
+    let measurements = integrate(&Field::of(native), bath, steps, &mut state, &mut random).unwrap();
+    (measurements, state)
 }
 
 #[test]
 fn every_degree_of_freedom_holds_half_the_temperature() {
     for temperature in [0.4, 0.8] {
-        let (course, _) = run(
+        let (measurements, _) = run(
             &hairpin(),
             Bath {
                 temperature,
@@ -21,8 +21,9 @@ fn every_degree_of_freedom_holds_half_the_temperature() {
             60_000,
             11,
         );
-        let ratio = course.kinetic_temperature / temperature;
-        // The velocities of the stiffest bonds are a few percent too slow at this time step; positions are not.
+        let ratio = measurements.kinetic_temperature / temperature;
+        // Allow a slightly low ratio, because at this time step the integrator underestimates the
+        // velocities of the stiffest bonds by a few percent.
         assert!((0.95..1.02).contains(&ratio), "at {temperature}: {ratio}");
     }
 }
@@ -53,8 +54,8 @@ fn without_friction_energy_is_conserved() {
     let mut forces = vec![[0.0; 3]; native.len()];
     let start = total(&state, field.apply(&state.beads, &mut forces));
     for _ in 0..10 {
-        let course = integrate(&field, bath, 200, &mut state, &mut random).unwrap();
-        let drift = total(&state, course.energy) - start;
+        let measurements = integrate(&field, bath, 200, &mut state, &mut random).unwrap();
+        let drift = total(&state, measurements.energy) - start;
         assert!(
             drift.abs() < 1.0,
             "of {} eps in motion, {drift} went astray",
@@ -66,10 +67,10 @@ fn without_friction_energy_is_conserved() {
 #[test]
 fn same_seed_same_state_to_the_last_bit() {
     let native = ubiquitin();
-    let (first_course, first) = run(&native, Bath::at(0.8), 200, 42);
-    let (second_course, second) = run(&native, Bath::at(0.8), 200, 42);
+    let (first_measurements, first) = run(&native, Bath::at(0.8), 200, 42);
+    let (second_measurements, second) = run(&native, Bath::at(0.8), 200, 42);
     let (_, other) = run(&native, Bath::at(0.8), 200, 43);
-    assert_eq!(first_course, second_course);
+    assert_eq!(first_measurements, second_measurements);
     assert_eq!(first.text(), second.text());
     assert_ne!(first.text(), other.text());
 }
@@ -80,7 +81,7 @@ fn a_diverging_integration_is_an_error() {
     let mut random = Random::seeded(1, 0);
     let mut state = State::native(&native, 0.5, &mut random);
     state.beads[3] = state.beads[10];
-    let blown = integrate(
+    let error = integrate(
         &Field::of(&native),
         Bath::at(0.5),
         10,
@@ -89,9 +90,9 @@ fn a_diverging_integration_is_an_error() {
     )
     .unwrap_err();
     assert!(
-        blown
+        error
             .to_string()
             .starts_with("the integration blew up at step 1:"),
-        "{blown}"
+        "{error}"
     );
 }

@@ -6,7 +6,7 @@ use crate::tests::{shaken, ubiquitin};
 fn rotate_and_shift(beads: &[Vec3], angle: f64) -> Vec<Vec3> {
     let axis = [2.0 / 3.0, -1.0 / 3.0, 2.0 / 3.0];
     let (sine, cosine) = angle.sin_cos();
-    let turned = |bead: Vec3| {
+    let rotate = |bead: Vec3| {
         let along = scale(crate::vector::dot(axis, bead) * (1.0 - cosine), axis);
         add(
             add(
@@ -18,7 +18,7 @@ fn rotate_and_shift(beads: &[Vec3], angle: f64) -> Vec<Vec3> {
     };
     beads
         .iter()
-        .map(|bead| add(turned(*bead), [10.0, -20.0, 30.0]))
+        .map(|bead| add(rotate(*bead), [10.0, -20.0, 30.0]))
         .collect()
 }
 
@@ -49,6 +49,6 @@ fn contacts_are_all_formed_when_native_and_none_when_stretched() {
     assert_eq!(contacts_formed(field.contacts(), &native), 1.0);
     let line: Vec<Vec3> = (0..76).map(|i| [3.8 * f64::from(i), 0.0, 0.0]).collect();
     assert_eq!(contacts_formed(field.contacts(), &line), 0.0);
-    let nearly: Vec<Vec3> = native.iter().map(|bead| scale(1.19, *bead)).collect();
-    assert_eq!(contacts_formed(field.contacts(), &nearly), 1.0);
+    let slightly_expanded: Vec<Vec3> = native.iter().map(|bead| scale(1.19, *bead)).collect();
+    assert_eq!(contacts_formed(field.contacts(), &slightly_expanded), 1.0);
 }

@@ -10,7 +10,7 @@ fn state() -> State {
 }
 
 fn parse(text: &str) -> Result<State, String> {
-    State::parse(text, Path::new("s"), 17).map_err(|trouble| trouble.to_string())
+    State::parse(text, Path::new("s"), 17).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -27,8 +27,8 @@ fn a_state_read_back_is_the_state_written_bit_by_bit() {
             .map(|x| x.to_bits())
             .collect()
     };
-    let (was, is): (Vec<u64>, Vec<u64>) = (bits(&state), bits(&read));
-    assert_eq!(was, is);
+    let (written_bits, read_bits): (Vec<u64>, Vec<u64>) = (bits(&state), bits(&read));
+    assert_eq!(written_bits, read_bits);
     assert_eq!(read, state);
     assert_eq!(read.text(), state.text());
 }
@@ -36,41 +36,41 @@ fn a_state_read_back_is_the_state_written_bit_by_bit() {
 #[test]
 fn each_kind_of_damage_is_named_with_its_line() {
     let text = state().text();
-    let said = |damaged: &str| parse(damaged).unwrap_err();
-    assert_eq!(said(""), "s line 1: gomodel state 1 should stand here");
+    let error_for = |damaged: &str| parse(damaged).unwrap_err();
+    assert_eq!(error_for(""), "s line 1: gomodel state 1 should stand here");
     assert_eq!(
-        said(&text.replace("state 1", "state 2")),
+        error_for(&text.replace("state 1", "state 2")),
         "s line 1: gomodel state 1 should stand here"
     );
     assert_eq!(
-        said(&text.replace("steps 5000", "steps -1")),
+        error_for(&text.replace("steps 5000", "steps -1")),
         "s line 2: steps and a count should stand here"
     );
     let cold = text.replace("temperature 0.7", "temperature 0");
     assert_eq!(
-        said(&cold),
+        error_for(&cold),
         "s line 3: temperature and a number above 0 should stand here"
     );
     let longer = text.replace("beads 17", "beads 4000000000");
     assert_eq!(
-        said(&longer),
+        error_for(&longer),
         "s is a state of 4000000000 beads, but the native structure has 17"
     );
-    let torn: String = text
+    let truncated: String = text
         .lines()
         .take(10)
         .map(|line| format!("{line}\n"))
         .collect();
-    assert_eq!(said(&torn), "s line 11: six numbers should stand here");
+    assert_eq!(error_for(&truncated), "s line 11: six numbers should stand here");
     assert_eq!(
-        said(&format!("{text}1 2 3\n")),
+        error_for(&format!("{text}1 2 3\n")),
         "s line 22: the end of the file should stand here"
     );
     let infinite = format!(
         "{}\n",
         text.trim_end().rsplit_once(' ').unwrap().0.to_owned() + " inf"
     );
-    assert_eq!(said(&infinite), "s line 21: six numbers should stand here");
+    assert_eq!(error_for(&infinite), "s line 21: six numbers should stand here");
 }
 
 #[test]
@@ -88,10 +88,10 @@ fn changing_temperature_rescales_kinetic_energy() {
     state.move_to(1.4);
     assert!((kinetic(&state) / before - 2.0).abs() < 1e-12);
     assert_eq!(state.temperature, 1.4);
-    let twice = state.clone();
+    let rescaled = state.clone();
     state.move_to(1.4);
     assert_eq!(
-        state, twice,
+        state, rescaled,
         "a replica that keeps its temperature keeps its bits"
     );
 }
@@ -104,7 +104,7 @@ fn writing_a_state_leaves_no_temporary_file() {
     state().write(&path).unwrap();
     assert_eq!(State::read(&path, 17).unwrap(), state());
     assert_eq!(fs::read_dir(&folder).unwrap().count(), 1);
-    let nowhere = state().write(&folder.join("no/such/place")).unwrap_err();
-    assert!(matches!(nowhere, Trouble::Write { .. }));
+    let error = state().write(&folder.join("no/such/place")).unwrap_err();
+    assert!(matches!(error, Trouble::Write { .. }));
     fs::remove_dir_all(&folder).unwrap();
 }
