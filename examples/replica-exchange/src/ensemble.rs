@@ -1,9 +1,12 @@
-//! The parameters of the ensemble: ubiquitin below its folding transition.
+//! The parameters of the demo: a replica exchange simulation of the protein ubiquitin. Copies of
+//! the protein (replicas) run at a ladder of temperatures (rungs), and may swap temperatures after
+//! each round.
 //!
-//! Energies and temperatures are in units of the depth of one native contact. The model unfolds between 0.9 and 1.0:
-//! from the native structure, 200 000 steps at 0.9 end with 89 % of the contacts formed, at 1.0 with 30 %. Across the
-//! transition the energy jumps by 90 and takes far longer than a demo to equilibrate, so the ladder ends just below
-//! it: there the hot replicas already open the fold and close it again within a few rounds.
+//! Energies and temperatures are in units of the depth of one native contact. The model unfolds
+//! between 0.9 and 1.0: starting from the native structure, 200 000 steps leave 89% of the contacts
+//! formed at 0.9, and 30% at 1.0. Across this transition the energy jumps by 90, and equilibration
+//! takes far longer than a demo. The ladder therefore ends just below it, where the hot replicas
+//! partly unfold and refold within a few rounds.
 //!
 //! Measurements from a run of 160 rounds. The acceptance rate is for exchanges with the next rung.
 //!
@@ -18,7 +21,7 @@
 //! | 0.8389      | -38.7       | 12.4   | 0.89     | 0.47       |
 //! | 0.9000      | -24.8       | 15.7   | 0.85     |            |
 //!
-//! Thirty rounds of eight tasks of 0.09 s are 21 s of CPU time.
+//! The demo takes 21 s of CPU time: thirty rounds of eight tasks, at 0.09 s per task.
 
 use muster_workflow::replica_exchange::{Exchange, ExchangePlan, Ladder, RoundTask};
 
@@ -28,8 +31,8 @@ pub const RUNGS: usize = 8;
 /// The lowest temperature: 98 % of the contacts are formed.
 pub const TEMPERATURE_COLDEST: f64 = 0.55;
 
-/// The highest temperature, just below the transition: 85 % of the contacts are formed. Eight rungs up to here leave a ratio of 1.073 between
-/// neighbours, and the acceptances of the table above.
+/// The highest temperature, just below the transition, at which 85% of the contacts are formed.
+/// With eight rungs, the ratio between neighbouring temperatures is 1.073.
 pub const TEMPERATURE_HOTTEST: f64 = 0.90;
 
 /// The number of rounds. Each neighbouring pair is tried in half of the rounds after equilibration,
@@ -40,13 +43,13 @@ pub const ROUNDS: u32 = 30;
 /// and four tasks span 400 time units, or forty velocity relaxation times.
 pub const ROUNDS_EQUILIBRATION: u32 = 4;
 
-/// Simulation steps of one task: 100 units of time and 0.09 s of one core.
+/// Simulation steps per task. They cover 100 time units and take 0.09 s on one core.
 pub const MD_STEPS: u64 = 5_000;
 
 /// The default seed. Fourteen seeds were tried, and all pass [`Exchange::check_physics`] with strictly rising energies.
 pub const SEED: u64 = 4;
 
-/// Returns the demo's ensemble at its start.
+/// Creates the demo's ensemble in its initial state.
 ///
 /// # Panics
 ///
@@ -64,15 +67,15 @@ pub fn exchange(seed: u64) -> Exchange {
 /// Returns the `gomodel` arguments for `task`. The working directory must contain `native` and the
 /// previous round's states.
 pub fn arguments(task: &RoundTask, native: &str, md_steps: u64) -> Vec<String> {
-    let mut words = vec!["step".to_owned(), "--native".to_owned(), native.to_owned()];
+    let mut argv = vec!["step".to_owned(), "--native".to_owned(), native.to_owned()];
     if let Some(state) = &task.state_in {
-        words.extend(["--state".to_owned(), state.clone()]);
+        argv.extend(["--state".to_owned(), state.clone()]);
     }
-    words.extend(["--out".to_owned(), task.state_out.clone()]);
-    words.extend(["--temperature".to_owned(), task.temperature.to_string()]);
-    words.extend(["--steps".to_owned(), md_steps.to_string()]);
-    words.extend(["--seed".to_owned(), task.seed.to_string()]);
-    words
+    argv.extend(["--out".to_owned(), task.state_out.clone()]);
+    argv.extend(["--temperature".to_owned(), task.temperature.to_string()]);
+    argv.extend(["--steps".to_owned(), md_steps.to_string()]);
+    argv.extend(["--seed".to_owned(), task.seed.to_string()]);
+    argv
 }
 
 const _: () = assert!(ROUNDS_EQUILIBRATION < ROUNDS);

@@ -12,7 +12,7 @@ use muster_workflow::replica_exchange::Exchange;
 use super::record::Record;
 use super::summary;
 
-/// Returns the page as text.
+/// Returns the HTML of the report.
 pub fn page(exchange: &Exchange, record: &Record, checks: &[(CheckResult, String)]) -> String {
     let timeline = record.timeline();
     let checks = checks
@@ -67,11 +67,11 @@ fn numbers(record: &Record) -> Markup {
         number,
         what: what.to_owned(),
     };
-    let (tasks, counted) = (&record.last_status().tasks, record.counted());
+    let (tasks, counters) = (&record.last_status().tasks, record.counted());
     headlines(&[
         headline(tasks.submitted.to_string(), "tasks"),
-        headline(counted.attempts.to_string(), "attempts"),
-        headline(counted.lost().to_string(), "lost"),
+        headline(counters.attempts.to_string(), "attempts"),
+        headline(counters.lost().to_string(), "lost"),
         headline(record.sites().count().to_string(), "sites"),
         headline(summary::workers(record).to_string(), "workers"),
         headline(format!("{:.1} s", record.makespan()), "makespan"),

@@ -17,12 +17,12 @@ pub struct Progress {
 #[derive(Debug)]
 enum Style {
     Terminal,
-    /// The time at which the last line was written.
+    /// Prints separate lines. Holds the time of the last line.
     Lines(Time),
 }
 
 impl Progress {
-    /// Makes a display for standard error.
+    /// Creates a display whose style depends on whether standard error is a terminal.
     pub fn new(now: Time) -> Progress {
         let style = if io::stderr().is_terminal() {
             Style::Terminal
@@ -55,9 +55,9 @@ impl Progress {
 }
 
 /// Writes to standard error. Errors are ignored: progress is optional.
-fn write(words: std::fmt::Arguments<'_>) {
+fn write(text: std::fmt::Arguments<'_>) {
     let mut stderr = io::stderr().lock();
-    let _written = stderr.write_fmt(words).and_then(|()| stderr.flush());
+    let _written = stderr.write_fmt(text).and_then(|()| stderr.flush());
 }
 
 const LINE_EVERY: Span = Span::secs(10);

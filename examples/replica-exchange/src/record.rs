@@ -1,4 +1,4 @@
-//! Records what is observed while the ensemble runs.
+//! Collects worker counts, task run times and events while the demo runs, for its final report.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ pub struct Record {
     workers_wanted: u32,
     workers_seen: u32,
     sites: BTreeMap<String, Site>,
-    /// The end of each worker's last run.
+    /// The time at which each worker finished its last task.
     idle_since: BTreeMap<String, f64>,
     first_submit: Option<f64>,
     last_result: f64,
@@ -25,12 +25,12 @@ pub struct Record {
     walls: Statistics,
     failures: Vec<String>,
     status: StatusReply,
-    /// Counts of the master's earlier epochs.
+    /// The counters from before the master's latest restart.
     past: Counted,
     restarts: u32,
 }
 
-/// Counters that the master resets in each epoch.
+/// Counters that start again from zero when the master restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counted {
     /// Attempts assigned.
@@ -54,7 +54,7 @@ impl Counted {
 }
 
 impl Record {
-    /// Starts a record of an ensemble with `workers` workers.
+    /// Creates an empty record for a run that expects `workers` workers.
     pub fn new(exchange: &Exchange, workers: u32) -> Record {
         Record {
             workers_wanted: workers,
@@ -75,11 +75,11 @@ impl Record {
     }
 
     /// Records an event for the timeline.
-    pub fn add_event(&mut self, now: Time, what: impl Into<String>) {
+    pub fn add_event(&mut self, now: Time, description: impl Into<String>) {
         if self.events.len() < EVENTS_MAX {
             self.events.push(Event {
                 at_s: seconds(now),
-                description: what.into(),
+                description: description.into(),
             });
         }
     }
@@ -94,7 +94,7 @@ impl Record {
 
     /// Updates the worker counts, restarts and lost attempts from the master's status.
     pub fn add_status(&mut self, now: Time, status: StatusReply) {
-        let at = seconds(now);
+        let time_s = seconds(now);
         if self.status.epoch != 0 && self.status.epoch != status.epoch {
             self.past.add(&self.status);
             self.status = StatusReply::default();
@@ -110,7 +110,7 @@ impl Record {
         {
             *slots.entry(&link.peer.site).or_default() += link.slots;
         }
-        let seen: u32 = slots.values().sum();
+        let connected: u32 = slots.values().sum();
         let slots: Vec<(String, u32)> = slots
             .into_iter()
             .map(|(name, count)| (name.to_owned(), count))
@@ -118,11 +118,11 @@ impl Record {
         for (name, count) in slots {
             let site = self.site(&name);
             if site.workers.last().map_or(0, |(_, before)| *before) != count {
-                site.workers.push((at, count));
+                site.workers.push((time_s, count));
             }
         }
-        if seen != self.workers_seen {
-            self.workers_changed(now, seen);
+        if connected != self.workers_seen {
+            self.workers_changed(now, connected);
         }
         let lost_before = self.counted().lost();
         self.status = status;
@@ -135,42 +135,44 @@ impl Record {
 
     /// Records a change in the number of workers. During start-up, the only event is the moment
     /// when all workers are connected.
-    fn workers_changed(&mut self, now: Time, seen: u32) {
-        let wanted = self.workers_wanted;
-        let were_all = self
+    fn workers_changed(&mut self, now: Time, connected: u32) {
+        let expected = self.workers_wanted;
+        let has_started_up = self
             .events
             .iter()
             .any(|event| event.description.starts_with(ALL));
-        match (were_all, seen == wanted) {
-            (false, true) => self.add_event(now, format!("{ALL} {wanted} workers are connected")),
-            (true, true) => self.add_event(now, format!("again {wanted} workers")),
-            (true, false) => self.add_event(now, format!("{seen} of {wanted} workers connected")),
+        match (has_started_up, connected == expected) {
+            (false, true) => self.add_event(now, format!("{ALL} {expected} workers are connected")),
+            (true, true) => self.add_event(now, format!("again {expected} workers")),
+            (true, false) => self.add_event(now, format!("{connected} of {expected} workers connected")),
             (false, false) => {}
         }
-        self.workers_seen = seen;
+        self.workers_seen = connected;
     }
 
-    pub fn add_result(&mut self, now: Time, site: &str, ran: &RunResult) {
-        let at = seconds(now);
-        let wall = ran.measured.wall.as_secs_f64();
-        let worker = format!("{site}/{}", ran.worker);
-        // A delayed result must not overlap the worker's previous run.
-        let free = self.idle_since.insert(worker, at).unwrap_or(0.0);
+    pub fn add_result(&mut self, now: Time, site: &str, result: &RunResult) {
+        let time_s = seconds(now);
+        let wall = result.measured.wall.as_secs_f64();
+        let worker = format!("{site}/{}", result.worker);
+        // The start time is inferred from when the result arrived. Clamp it, so that a delayed
+        // result does not overlap the worker's previous task.
+        let previous_end = self.idle_since.insert(worker, time_s).unwrap_or(0.0);
         if self.walls.count() == 0 {
             self.add_event(now, "first result");
         }
         self.walls.add(wall);
-        self.last_result = at;
-        self.site(site).runs.push(((at - wall).max(free), at));
+        self.last_result = time_s;
+        self.site(site).runs.push(((time_s - wall).max(previous_end), time_s));
     }
 
-    pub fn add_failure(&mut self, sentence: String) {
-        self.failures.push(sentence);
+    pub fn add_failure(&mut self, message: String) {
+        self.failures.push(message);
     }
 
-    /// Records the fraction of native contacts formed by the replica at `rung`.
-    pub fn add_contacts(&mut self, rung: usize, share: f64) {
-        self.contacts[rung].add(share);
+    /// Records the fraction of native contacts that are formed at the temperature with index
+    /// `rung`.
+    pub fn add_contacts(&mut self, rung: usize, fraction: f64) {
+        self.contacts[rung].add(fraction);
     }
 
     /// Records the end of the run.
@@ -214,7 +216,7 @@ impl Record {
         &self.status
     }
 
-    /// Returns the counts of all epochs of the master.
+    /// Returns the counters summed over all restarts of the master.
     pub fn counted(&self) -> Counted {
         let mut counted = self.past.clone();
         counted.add(&self.status);

@@ -1,4 +1,5 @@
-//! Runs the ensemble: submits a round, waits for its outcomes, exchanges replicas, and submits the next round.
+//! The demo's main loop. Each round submits one simulation task per temperature, waits for the
+//! outcomes, and lets neighbouring temperatures swap their replicas (copies of the protein).
 
 use std::fs;
 use std::path::Path;
@@ -29,7 +30,7 @@ pub enum Ending {
     Interrupted,
 }
 
-/// A run of the ensemble at a master.
+/// Runs the rounds on a master.
 pub struct Rounds<'a> {
     clock: Clock,
     client: &'a Client,
@@ -45,7 +46,7 @@ pub struct Rounds<'a> {
     undelivered: Vec<TaskId>,
 }
 
-/// The answer that the external program prints.
+/// The JSON line that the simulation program prints.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
 pub struct Answer {
     /// Potential energy of the final state.
@@ -102,8 +103,8 @@ impl<'a> Rounds<'a> {
                 self.poll(rounds).await?;
                 return Ok(Ending::Failed);
             };
-            if let Err(bad) = self.exchange.finish_round(&energies) {
-                self.record.add_failure(bad.to_string());
+            if let Err(error) = self.exchange.finish_round(&energies) {
+                self.record.add_failure(error.to_string());
                 return Ok(Ending::Failed);
             }
             self.progress
@@ -122,17 +123,17 @@ impl<'a> Rounds<'a> {
 
     fn announce(&mut self, rounds: u32) {
         let round = self.exchange.round();
-        let what = match round {
+        let description = match round {
             _ if round > 0 && round + 1 == rounds => "the last round begins",
             _ if round == self.exchange.plan().equilibration_rounds => {
                 "equilibrated: energies and exchanges count"
             }
             _ => return,
         };
-        self.record.add_event(self.clock.now(), what);
+        self.record.add_event(self.clock.now(), description);
     }
 
-    /// Submits a round and waits for the outcomes, in the order of `tasks`.
+    /// Submits a round and waits for it. Returns the outcomes in the order of `tasks`.
     async fn outcomes(
         &mut self,
         tasks: &[RoundTask],
@@ -148,11 +149,11 @@ impl<'a> Rounds<'a> {
         // that round.
         self.client.mark_delivered(&self.undelivered).await?;
         self.undelivered = ids(&ranges);
-        let mut watching = OutcomeWatch::of(self.client, ranges);
+        let mut watch = OutcomeWatch::of(self.client, ranges);
         let mut outcomes: Vec<Outcome> = Vec::new();
         while outcomes.len() < tasks.len() {
             tokio::select! {
-                more = watching.next() => {
+                more = watch.next() => {
                     let mut more = more?;
                     if let Some((task, _)) = more.taken.pop_first() {
                         return Err(ClientError::ResultTaken { task }.into());
@@ -169,8 +170,8 @@ impl<'a> Rounds<'a> {
 
     fn record_outcome(&mut self, outcome: &Outcome) {
         match &outcome.kind {
-            OutcomeKind::Ran { ran, .. } => {
-                self.record.add_result(self.clock.now(), &outcome.site, ran)
+            OutcomeKind::Ran { ran: run_result, .. } => {
+                self.record.add_result(self.clock.now(), &outcome.site, run_result)
             }
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {}
         }
@@ -185,21 +186,22 @@ impl<'a> Rounds<'a> {
         Ok(())
     }
 
-    /// Returns the energies of a round and keeps the states, or records which task failed.
+    /// Returns a round's energies and saves each replica's state file. If any task failed, records
+    /// the failure and returns `None`.
     fn energies(&mut self, tasks: &[RoundTask], outcomes: &[Outcome]) -> Option<Vec<f64>> {
-        let counts = self.exchange.round() >= self.exchange.plan().equilibration_rounds;
+        let is_equilibrated = self.exchange.round() >= self.exchange.plan().equilibration_rounds;
         let mut energies = Vec::new();
         for (task, outcome) in tasks.iter().zip(outcomes) {
             match result_of(outcome) {
                 Ok((answer, state)) => {
                     energies.push(answer.energy);
                     self.states[task.replica] = Some(state.clone());
-                    if counts {
+                    if is_equilibrated {
                         self.record.add_contacts(task.rung, answer.contacts);
                     }
                 }
-                Err(why) => self.record.add_failure(format!(
-                    "the task of round {} at temperature {:.4} failed: {why}",
+                Err(reason) => self.record.add_failure(format!(
+                    "the task of round {} at temperature {:.4} failed: {reason}",
                     task.round, task.temperature
                 )),
             }
@@ -235,24 +237,24 @@ fn ids(ranges: &[TaskRange]) -> Vec<TaskId> {
         .collect()
 }
 
-/// Returns the answer and the state of a task, or why there are none.
+/// Returns a task's parsed output and state file, or a description of its failure.
 fn result_of(outcome: &Outcome) -> Result<(Answer, &ReturnedFile), String> {
-    let ran = match &outcome.kind {
-        OutcomeKind::Ran { ran, .. } => ran,
-        OutcomeKind::GivenUp(why) => return Err(format!("given up ({why:?})")),
+    let run_result = match &outcome.kind {
+        OutcomeKind::Ran { ran: run_result, .. } => run_result,
+        OutcomeKind::GivenUp(reason) => return Err(format!("given up ({reason:?})")),
         OutcomeKind::Cancelled => return Err("it was cancelled".to_owned()),
     };
-    if let Err(why) = &ran.result {
-        return Err(format!("{why:?} on {}: {}", ran.worker, last_line(ran)));
+    if let Err(reason) = &run_result.result {
+        return Err(format!("{reason:?} on {}: {}", run_result.worker, last_line(run_result)));
     }
-    let answer = Answer::parse(&ran.stdout.tail).ok_or("its answer cannot be read")?;
-    let state = ran.outputs.first().ok_or("it left no state")?;
+    let answer = Answer::parse(&run_result.stdout.tail).ok_or("its answer cannot be read")?;
+    let state = run_result.outputs.first().ok_or("it left no state")?;
     Ok((answer, state))
 }
 
 /// Returns the last line of standard error without control characters.
-fn last_line(ran: &RunResult) -> String {
-    let text = String::from_utf8_lossy(&ran.stderr.tail);
+fn last_line(run_result: &RunResult) -> String {
+    let text = String::from_utf8_lossy(&run_result.stderr.tail);
     let line = text.trim().lines().next_back().unwrap_or("it said nothing");
     line.chars()
         .map(|c| if c.is_control() { '?' } else { c })

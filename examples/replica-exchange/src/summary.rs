@@ -1,4 +1,5 @@
-//! Summarizes a run in tables and sentences, for the terminal and the page.
+//! Summarizes the replica exchange demo in tables and sentences, for the terminal and the HTML
+//! report.
 
 use muster_report::page::CheckResult;
 use muster_report::table::Table;
@@ -7,14 +8,14 @@ use muster_workflow::replica_exchange::Exchange;
 use crate::ensemble;
 use crate::record::Record;
 
-/// Energies and contacts, a row for each temperature.
+/// Returns a table of the mean energy and native contacts at each temperature.
 pub fn energies(exchange: &Exchange, record: &Record) -> Table {
-    let counted = exchange
+    let sampled_rounds = exchange
         .energies()
         .first()
         .map_or(0, |energy| energy.count());
     let caption =
-        format!("Energy and native contacts by temperature ({counted} rounds after equilibration)");
+        format!("Energy and native contacts by temperature ({sampled_rounds} rounds after equilibration)");
     let mut table = Table::new(caption, ["T", "mean energy", "sd", "contacts Q"]);
     let temperatures = exchange.plan().ladder.temperatures();
     for ((t, energy), contacts) in temperatures
@@ -32,7 +33,7 @@ pub fn energies(exchange: &Exchange, record: &Record) -> Table {
     table
 }
 
-/// Exchanges, a row for each pair of neighbouring temperatures.
+/// Returns a table of the swaps between each pair of neighbouring temperatures.
 pub fn pairs(exchange: &Exchange) -> Table {
     let columns = ["pair", "tried", "accepted", "acceptance"];
     let mut table = Table::new("Exchanges between neighbouring temperatures", columns);
@@ -58,38 +59,39 @@ pub fn pair_name(temperatures: &[f64]) -> String {
     names.join(" - ")
 }
 
-/// Attempts by outcome, run times and resources.
+/// Returns a table that accounts for all attempts, followed by run times and worker counts.
 pub fn ledger(record: &Record) -> Table {
-    let (tasks, counted) = (&record.last_status().tasks, record.counted());
+    let (tasks, counters) = (&record.last_status().tasks, record.counted());
     let caption = "Attempts by result";
     let mut table = Table::new(caption, ["what", "value"]);
     let received = u64::from(record.received());
     table.push(["Tasks submitted".to_owned(), tasks.submitted.to_string()]);
-    table.push(["Attempts assigned".to_owned(), counted.attempts.to_string()]);
+    table.push(["Attempts assigned".to_owned(), counters.attempts.to_string()]);
     table.push(["= results received".to_owned(), received.to_string()]);
-    for (cause, count) in &counted.losses {
+    for (cause, count) in &counters.losses {
         table.push([format!("+ lost: {cause}"), count.to_string()]);
     }
-    if counted.losses.is_empty() {
+    if counters.losses.is_empty() {
         table.push(["+ lost".to_owned(), "0".to_owned()]);
     }
-    let rest = i128::from(counted.attempts) - i128::from(received) - i128::from(counted.lost());
-    if rest != 0 {
-        // Attempts that a master counted after its last status and before a restart are missing.
+    let unaccounted = i128::from(counters.attempts) - i128::from(received) - i128::from(counters.lost());
+    if unaccounted != 0 {
+        // Show the attempts that are unaccounted for. After a restart, the master's counts from
+        // between its last status and the restart are missing.
         let name = match record.restarts() {
             0 => "+ handed back or still out",
             _ => "+ not seen around the master's restart",
         };
-        table.push([name.to_owned(), rest.to_string()]);
+        table.push([name.to_owned(), unaccounted.to_string()]);
     }
-    let walls = record.walls();
+    let run_times = record.walls();
     table.push([
         "Execution time, mean (s)".to_owned(),
-        format!("{:.3}", walls.mean()),
+        format!("{:.3}", run_times.mean()),
     ]);
     table.push([
         "Execution time, sd (s)".to_owned(),
-        format!("{:.3}", walls.standard_deviation()),
+        format!("{:.3}", run_times.standard_deviation()),
     ]);
     table.push(["Workers".to_owned(), workers(record).to_string()]);
     table.push(["Sites".to_owned(), record.sites().count().to_string()]);
@@ -102,19 +104,19 @@ pub fn ledger(record: &Record) -> Table {
 
 /// Returns the sum of the sites' peak worker counts.
 pub fn workers(record: &Record) -> u32 {
-    let most = record.sites().map(|site| {
+    let peaks = record.sites().map(|site| {
         site.workers
             .iter()
             .map(|(_, count)| *count)
             .max()
             .unwrap_or(0)
     });
-    most.sum()
+    peaks.sum()
 }
 
 /// Summarizes the numbers of a run in one sentence.
 pub fn counts(record: &Record) -> String {
-    let (tasks, counted) = (&record.last_status().tasks, record.counted());
+    let (tasks, counters) = (&record.last_status().tasks, record.counted());
     let sites: Vec<String> = record
         .sites()
         .map(|site| format!("{} {}", site.name, site.runs.len()))
@@ -122,8 +124,8 @@ pub fn counts(record: &Record) -> String {
     format!(
         "{} tasks, {} attempts, {} lost; tasks by site: {}; makespan {:.1} s, with start {:.1} s",
         tasks.submitted,
-        counted.attempts,
-        counted.lost(),
+        counters.attempts,
+        counters.lost(),
         sites.join(", "),
         record.makespan(),
         record.seconds(),
@@ -160,9 +162,9 @@ pub fn checks(exchange: &Exchange, record: &Record) -> Vec<(CheckResult, String)
     );
     let mut checks = vec![tasks];
     if exchange.round() < ensemble::ROUNDS {
-        let (had, needed) = (exchange.round(), ensemble::ROUNDS);
+        let (completed, needed) = (exchange.round(), ensemble::ROUNDS);
         let sentence =
-            format!("{had} rounds are too few to check the physics; {needed} are enough");
+            format!("{completed} rounds are too few to check the physics; {needed} are enough");
         checks.push((CheckResult::Open, sentence));
         return checks;
     }
@@ -181,20 +183,20 @@ fn passed_checks(exchange: &Exchange) -> [String; 2] {
         .first()
         .zip(energies.last())
         .map_or((0.0, 0.0), |(cold, hot)| (cold.mean(), hot.mean()));
-    let shares = || exchange.pairs().iter().filter_map(|pair| pair.acceptance());
-    let (least, most) = (shares().fold(1.0, f64::min), shares().fold(0.0, f64::max));
+    let rates = || exchange.pairs().iter().filter_map(|pair| pair.acceptance());
+    let (lowest, highest) = (rates().fold(1.0, f64::min), rates().fold(0.0, f64::max));
     [
         format!(
             "the mean energy rises with the temperature, from {:.1} to {:.1}",
             ends.0, ends.1
         ),
         format!(
-            "every pair of neighbours traded replicas and refused to: acceptance from {least:.2} to {most:.2}"
+            "every pair of neighbours traded replicas and refused to: acceptance from {lowest:.2} to {highest:.2}"
         ),
     ]
 }
 
-/// Tells whether a check failed.
+/// Returns whether any check failed.
 pub fn has_failed(checks: &[(CheckResult, String)]) -> bool {
     let mut checks = checks.iter();
     checks.any(|(check, _)| *check == CheckResult::NotOk)

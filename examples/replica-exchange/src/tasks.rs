@@ -1,4 +1,5 @@
-//! The tasks of the ensemble, and the program and protein that they use.
+//! Builds the demo's Muster tasks. The simulation program and the protein structure are embedded in
+//! the executable.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -33,9 +34,9 @@ impl DemoTasks {
         let mut inputs = Vec::new();
         for (name, contents, mode) in [(PROGRAM, GOMODEL, 0o755), (NATIVE, UBIQUITIN, 0o644)] {
             let path = dir.join(name);
-            let written = fs::write(&path, contents)
+            let result = fs::write(&path, contents)
                 .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(mode)));
-            written.map_err(|error| FileError::new(&path, error))?;
+            result.map_err(|error| FileError::new(&path, error))?;
             let digest = Digest(*blake3::hash(contents).as_bytes());
             inputs.push(InputFile {
                 name: named(name),
@@ -64,12 +65,12 @@ impl DemoTasks {
         Ok(DemoTasks { template, files })
     }
 
-    /// Returns what all tasks have in common.
+    /// Returns the settings that all tasks share.
     pub fn template(&self) -> &Template {
         &self.template
     }
 
-    /// Returns the files that the master must have before the first task.
+    /// Returns the files to upload to the master before the first task.
     pub fn files(&self) -> &[(Digest, PathBuf)] {
         &self.files
     }
@@ -102,15 +103,15 @@ fn named(name: &str) -> RelPath {
     RelPath::new(name).expect("names of the demo are plain")
 }
 
-fn words(words: &[String]) -> Argv {
-    Argv::new(words).expect("a few short words without NUL")
+fn words(arguments: &[String]) -> Argv {
+    Argv::new(arguments).expect("a few short words without NUL")
 }
 
 const PROGRAM: &str = "gomodel";
 const START: &str = "./gomodel";
 const NATIVE: &str = "ubiquitin-ca.pdb";
 
-/// Compiled by the build script.
+/// The simulation executable, compiled by the build script.
 const GOMODEL: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/gomodel"));
 const UBIQUITIN: &[u8] = include_bytes!("../../gomodel/data/ubiquitin-ca.pdb");
 
@@ -126,21 +127,21 @@ mod tests {
         let tasks = DemoTasks::new(dir.path()).expect("written");
         let task = &ensemble::exchange(1).round_tasks()[0];
         let body = tasks.body(task, None);
-        let words: Vec<&str> = body.argv.iter().collect();
-        let shorter = words
+        let arguments: Vec<&str> = body.argv.iter().collect();
+        let shorter = arguments
             .iter()
             .map(|word| if *word == "5000" { "50" } else { word });
-        let ran = process::Command::new(words[0])
+        let output = process::Command::new(arguments[0])
             .args(shorter.skip(1))
             .current_dir(dir.path())
             .output()
             .expect("it starts");
         assert!(
-            ran.status.success(),
+            output.status.success(),
             "{}",
-            String::from_utf8_lossy(&ran.stderr)
+            String::from_utf8_lossy(&output.stderr)
         );
-        assert!(crate::rounds::Answer::parse(&ran.stdout).is_some());
+        assert!(crate::rounds::Answer::parse(&output.stdout).is_some());
         assert!(dir.path().join(body.outputs[0].name.as_str()).is_file());
     }
 

@@ -1,12 +1,12 @@
-//! Workers and tasks over time, and their chart.
+//! Charts the demo's workers and tasks over time.
 
 use muster_report::charts::panels::{Panel, PanelStyle, Panels, Series};
 use muster_report::charts::{EventMark, letter};
 
-/// Workers, runs and events from the start to `end_s`.
+/// The workers, task executions and events of one demo run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Timeline {
-    /// Seconds since the start.
+    /// The end of the timeline, in seconds since the start.
     pub end_s: f64,
     /// The sites, in the order they are stacked.
     pub sites: Vec<Site>,
@@ -14,13 +14,13 @@ pub struct Timeline {
     pub events: Vec<Event>,
 }
 
-/// The workers and runs of a site.
+/// One site's workers and task executions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Site {
     pub name: String,
-    /// Changes of the number of connected workers: time in seconds and new number, oldest first.
+    /// Each change in the number of connected workers, as (seconds, new count), oldest first.
     pub workers: Vec<(f64, u32)>,
-    /// The finished runs: start and end in seconds.
+    /// The start and end of each finished task, in seconds.
     pub runs: Vec<(f64, f64)>,
 }
 
@@ -35,14 +35,14 @@ pub struct Event {
 impl Timeline {
     /// Returns the chart: running tasks stacked by site, connected workers and finished tasks.
     pub fn chart(&self) -> Panels {
-        let panel = |what: &str, style, points: fn(&Site, f64) -> Vec<(f64, f64)>| Panel {
-            y_title: what.to_owned(),
+        let panel = |label: &str, style, points: fn(&Site, f64) -> Vec<(f64, f64)>| Panel {
+            y_title: label.to_owned(),
             style,
             series: self
                 .sites
                 .iter()
                 .map(|site| Series {
-                    name: format!("{}: {what}", site.name),
+                    name: format!("{}: {label}", site.name),
                     points: points(site, self.end_s),
                 })
                 .collect(),
@@ -97,12 +97,12 @@ fn running_tasks(site: &Site, end: f64) -> Vec<(f64, f64)> {
 /// Returns the points of a step chart of connected workers.
 fn connected_workers(site: &Site, end: f64) -> Vec<(f64, f64)> {
     let mut points = vec![(0.0, 0.0)];
-    let mut before = 0.0;
+    let mut previous_count = 0.0;
     for (at, count) in &site.workers {
-        points.extend([(*at, before), (*at, f64::from(*count))]);
-        before = f64::from(*count);
+        points.extend([(*at, previous_count), (*at, f64::from(*count))]);
+        previous_count = f64::from(*count);
     }
-    points.push((end, before));
+    points.push((end, previous_count));
     points
 }
 

@@ -5,10 +5,10 @@ fn the_demo_starts_with_a_task_a_rung_from_the_native_structure() {
     let exchange = exchange(SEED);
     let tasks = exchange.round_tasks();
     assert_eq!(tasks.len(), RUNGS);
-    let words = arguments(&tasks[0], "ubiquitin-ca.pdb", MD_STEPS).join(" ");
+    let command = arguments(&tasks[0], "ubiquitin-ca.pdb", MD_STEPS).join(" ");
     let seed = tasks[0].seed;
-    let wanted = "step --native ubiquitin-ca.pdb --out replica-0.round-0.state --temperature 0.55 --steps 5000";
-    assert_eq!(words, format!("{wanted} --seed {seed}"));
+    let expected = "step --native ubiquitin-ca.pdb --out replica-0.round-0.state --temperature 0.55 --steps 5000";
+    assert_eq!(command, format!("{expected} --seed {seed}"));
 }
 
 #[test]
@@ -19,11 +19,11 @@ fn later_rounds_go_on_from_the_states_of_the_round_before() {
         .unwrap();
     let tasks = exchange.round_tasks();
     assert_eq!((tasks[0].replica, tasks[0].rung), (1, 0));
-    let words = arguments(&tasks[0], "n.pdb", 10).join(" ");
-    let wanted = "step --native n.pdb --state replica-1.round-0.state --out replica-1.round-1.state --temperature 0.55";
+    let command = arguments(&tasks[0], "n.pdb", 10).join(" ");
+    let expected = "step --native n.pdb --state replica-1.round-0.state --out replica-1.round-1.state --temperature 0.55";
     assert_eq!(
-        words,
-        format!("{wanted} --steps 10 --seed {}", tasks[0].seed)
+        command,
+        format!("{expected} --steps 10 --seed {}", tasks[0].seed)
     );
 }
 

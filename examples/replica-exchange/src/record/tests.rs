@@ -63,7 +63,7 @@ fn a_worker_runs_one_task_at_a_time_however_late_results_come() {
 #[test]
 fn counts_accumulate_across_master_restarts() {
     let mut record = Record::new(&ensemble::exchange(1), 4);
-    let counted = |epoch, attempts, evicted| StatusReply {
+    let status_with = |epoch, attempts, evicted| StatusReply {
         epoch,
         tasks: Box::new(TaskCounts {
             attempts,
@@ -72,8 +72,8 @@ fn counts_accumulate_across_master_restarts() {
         losses: vec![("evicted".to_owned(), evicted)],
         ..StatusReply::default()
     };
-    record.add_status(at(100), counted(1, 8, 1));
-    record.add_status(at(200), counted(1, 16, 2));
+    record.add_status(at(100), status_with(1, 8, 1));
+    record.add_status(at(200), status_with(1, 16, 2));
     assert_eq!(
         (
             record.counted().attempts,
@@ -82,7 +82,7 @@ fn counts_accumulate_across_master_restarts() {
         ),
         (16, 2, 0)
     );
-    record.add_status(at(300), counted(2, 5, 1));
+    record.add_status(at(300), status_with(2, 5, 1));
     assert_eq!(
         (
             record.counted().attempts,

@@ -14,8 +14,8 @@ fn answer_parses_only_valid_program_output() {
         contacts: 0.97,
     };
     assert_eq!(Answer::parse(line), Some(answer));
-    for wrong in ["", "{}", "energy", "{\"energy\":null,\"contacts\":1}"] {
-        assert_eq!(Answer::parse(wrong.as_bytes()), None, "{wrong}");
+    for invalid in ["", "{}", "energy", "{\"energy\":null,\"contacts\":1}"] {
+        assert_eq!(Answer::parse(invalid.as_bytes()), None, "{invalid}");
     }
 }
 

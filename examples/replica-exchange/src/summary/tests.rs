@@ -8,8 +8,8 @@ use super::*;
 fn a_plausible_ensemble_passes_all_checks() {
     let (exchange, record) = ran(ensemble::ROUNDS);
     let checks = checks(&exchange, &record);
-    let words: Vec<_> = checks.iter().map(|(check, _)| check.word()).collect();
-    assert_eq!(words, ["ok", "ok", "ok"], "{checks:?}");
+    let verdicts: Vec<_> = checks.iter().map(|(check, _)| check.word()).collect();
+    assert_eq!(verdicts, ["ok", "ok", "ok"], "{checks:?}");
     assert!(!has_failed(&checks));
 }
 
@@ -76,16 +76,16 @@ fn the_tables_have_a_row_for_each_temperature_and_pair() {
     );
 }
 
-/// Returns an ensemble with realistic energies, which rise with temperature and overlap between
-/// neighbouring rungs.
+/// Simulates a run with realistic energies, which rise with temperature and overlap between
+/// neighbouring temperatures.
 fn ran(rounds: u32) -> (Exchange, Record) {
     let mut exchange = ensemble::exchange(ensemble::SEED);
     let mut record = Record::new(&exchange, 4);
     for round in 0..rounds {
         let energies: Vec<f64> = (0..ensemble::RUNGS)
             .map(|rung| {
-                let wobble = f64::from((round * 7 + rung as u32 * 5) % 11) - 5.0;
-                -84.0 + 8.0 * rung as f64 + 2.0 * wobble
+                let noise = f64::from((round * 7 + rung as u32 * 5) % 11) - 5.0;
+                -84.0 + 8.0 * rung as f64 + 2.0 * noise
             })
             .collect();
         exchange.finish_round(&energies).expect("numbers");
