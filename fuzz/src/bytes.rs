@@ -1,4 +1,4 @@
-//! Targets for binary formats.
+//! Fuzz targets for Muster's binary formats: network frames and journals.
 
 use std::fmt::Debug;
 use std::fs;
@@ -8,7 +8,8 @@ use muster_proto::machine::Record;
 use muster_proto::wire::{Frame, Header};
 use muster_store::journal::{Journal, Limits};
 
-/// Checks that a frame of any released version is either rejected or survives re-encoding.
+/// Checks that a frame of any released wire version is either rejected or round-trips through the
+/// current encoding.
 pub fn frames(input: &[u8]) {
     for version in [1, 8, 9] {
         let Some(frame) = decode_frame(version, input) else {
@@ -31,7 +32,8 @@ fn decode_frame(version: u16, input: &[u8]) -> Option<Frame> {
     Frame::decode_from(version, header, payload).ok()
 }
 
-/// Checks that a record is either rejected or survives re-encoding, as in a compaction.
+/// Checks that a journal record is either rejected or round-trips, as it must when a journal is
+/// compacted.
 pub fn records(input: &[u8]) {
     record::<muster_master::MasterEvent>(input);
     record::<muster_foreman::SpoolEvent>(input);
@@ -53,7 +55,7 @@ fn record<R: Record + Debug + PartialEq>(input: &[u8]) {
 /// record.
 pub fn journal(input: &[u8]) {
     let mut lines = input.split(|byte| *byte == b'\n');
-    let damages = lines.next().unwrap_or_default();
+    let corruptions = lines.next().unwrap_or_default();
     let written: Vec<Vec<u8>> = lines.take(RECORDS_MAX).map(Vec::from).collect();
     let directory = tempfile::tempdir().expect("a directory");
     let (mut journal, _) = open(directory.path()).expect("a new journal");
@@ -65,26 +67,26 @@ pub fn journal(input: &[u8]) {
     }
     journal.commit().expect("a commit");
     drop(journal);
-    for damage in damages.as_chunks().0.iter().take(DAMAGES_MAX) {
-        apply(directory.path(), *damage);
+    for corruption in corruptions.as_chunks().0.iter().take(DAMAGES_MAX) {
+        apply(directory.path(), *corruption);
     }
 
-    let Some((mut journal, mut read)) = open(directory.path()) else {
+    let Some((mut journal, mut recovered)) = open(directory.path()) else {
         return;
     };
 
-    assert!(written.starts_with(&read), "{read:?}");
+    assert!(written.starts_with(&recovered), "{recovered:?}");
     journal.append(b"more");
     journal.commit().expect("a commit after the recovery");
     drop(journal);
-    read.push(b"more".to_vec());
-    assert_eq!(open(directory.path()).map(|(_, all)| all), Some(read));
+    recovered.push(b"more".to_vec());
+    assert_eq!(open(directory.path()).map(|(_, all)| all), Some(recovered));
 }
 
 fn open(directory: &Path) -> Option<(Journal, Vec<Vec<u8>>)> {
     let (mut records, limits) = (Vec::new(), Limits { segment_bytes: 256 });
-    let opened = Journal::open(directory, limits, |_, record| records.push(record.to_vec()));
-    Some((opened.ok()?.0, records))
+    let result = Journal::open(directory, limits, |_, record| records.push(record.to_vec()));
+    Some((result.ok()?.0, records))
 }
 
 /// Corrupts one file of a journal.
@@ -96,17 +98,17 @@ fn apply(directory: &Path, [file, kind, low, high, value]: [u8; 5]) {
     paths.sort();
     let path = &paths[usize::from(file) % paths.len()];
     let mut bytes = fs::read(path).expect("a file");
-    let at = usize::from(u16::from_le_bytes([low, high])) % (bytes.len() + 1);
-    let end = bytes.len().min(at + usize::from(value));
+    let offset = usize::from(u16::from_le_bytes([low, high])) % (bytes.len() + 1);
+    let end = bytes.len().min(offset + usize::from(value));
     match kind % 5 {
-        0 => bytes[at..]
+        0 => bytes[offset..]
             .iter_mut()
             .take(1)
             .for_each(|byte| *byte ^= value),
-        1 => bytes.truncate(at),
-        2 => bytes[at..end].fill(0),
-        3 => drop(bytes.drain(at..end)),
-        _ => bytes.extend_from_within(at..end),
+        1 => bytes.truncate(offset),
+        2 => bytes[offset..end].fill(0),
+        3 => drop(bytes.drain(offset..end)),
+        _ => bytes.extend_from_within(offset..end),
     }
     fs::write(path, bytes).expect("a write");
 }

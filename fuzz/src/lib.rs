@@ -1,8 +1,8 @@
 //! The bodies of the fuzz targets. Each function panics if its parser panics or violates an
 //! invariant.
 //!
-//! `cargo xtask fuzz` searches for failing inputs. Past finds are kept in `seeds`, and a regression
-//! test replays them.
+//! `cargo xtask fuzz` searches for failing inputs. Inputs that failed in the past are kept in
+//! `seeds`, and a regression test replays them.
 
 mod bytes;
 mod text;

@@ -1,4 +1,5 @@
-//! Targets for the text formats that users write.
+//! Fuzz targets for the text formats that users write: workflows, `#SBATCH` lines and command
+//! placeholders.
 
 use muster_frontend::describe::arguments::{
     ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Shell, TableOptions,
@@ -69,7 +70,8 @@ pub fn sbatch(input: &[u8]) {
 
 /// Checks that filling placeholders never panics, and that `{}` expands to the unchanged argument.
 ///
-/// The first line of the input is the command. The rest is read as each kind of source.
+/// The first line of the input is the command. The rest supplies its arguments, and is parsed in
+/// turn as lines, NUL-terminated values, an array specification and a CSV table.
 pub fn placeholders(input: &[u8]) {
     let text = os_text::encode(input);
     let (line, rest) = text.split_once('\n').unwrap_or((&text, "a/b.c"));
@@ -89,9 +91,9 @@ pub fn placeholders(input: &[u8]) {
         if input.len().is_multiple_of(2) {
             sources.enable_plus();
         }
-        let words = Vec::from_iter(line.split(' ').map(str::to_owned));
+        let arguments = Vec::from_iter(line.split(' ').map(str::to_owned));
         let patterns = [
-            CommandPattern::new(&words, &sources),
+            CommandPattern::new(&arguments, &sources),
             CommandPattern::shell_line(line, Shell::default(), &sources),
         ];
         for pattern in &patterns {
@@ -100,8 +102,8 @@ pub fn placeholders(input: &[u8]) {
                 pattern.shared_words(),
             ));
         }
-        let places = [0, sources.len().saturating_sub(1)];
-        for row in places.into_iter().filter_map(|at| sources.row(at)) {
+        let row_indices = [0, sources.len().saturating_sub(1)];
+        for row in row_indices.into_iter().filter_map(|index| sources.row(index)) {
             for pattern in &patterns {
                 drop((pattern.fill(&row), pattern.own_words(&row)));
             }
