@@ -1,8 +1,8 @@
 //! Runs chaos tests: `chaos [FIRST_SEED [END_SEED [PROFILE [--all-pairs]]]]`. The end seed is
 //! exclusive.
 //!
-//! With `--all-pairs`, the command also fails if an allowed pair of features never occurred on the
-//! same task.
+//! With `--all-pairs`, the command also fails if feature coverage is incomplete: some pair of
+//! compatible features never took effect on the same task.
 
 use std::process::ExitCode;
 
@@ -10,21 +10,21 @@ use muster_sim::chaos::{ChaosReport, Profile, describe_seed, run_seeds};
 use muster_sim::checkers::Scope;
 
 fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
-    let words: Vec<String> = std::env::args().skip(1).collect();
-    let number = |at: usize| words.get(at).map(|word| word.parse::<u64>()).transpose();
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let number = |index: usize| args.get(index).map(|arg| arg.parse::<u64>()).transpose();
     let first = number(0)?.unwrap_or(0);
     let end = number(1)?.unwrap_or(first + 1);
-    let profile = Profile::named(words.get(2).map_or("default", String::as_str))?;
+    let profile = Profile::named(args.get(2).map_or("default", String::as_str))?;
     if end == first + 1 {
         println!("{}", describe_seed(first, &profile));
     }
     let mut report = ChaosReport::default();
     for seed in first..end {
-        let one = run_seeds(seed..seed + 1, &profile);
-        one.failures
+        let seed_report = run_seeds(seed..seed + 1, &profile);
+        seed_report.failures
             .iter()
             .for_each(|failure| println!("{failure}"));
-        report.merge(one);
+        report.merge(seed_report);
     }
     let failed: Vec<u64> = report.failures.iter().map(|failure| failure.seed).collect();
     println!(
@@ -35,7 +35,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
         println!("{share:?}");
     }
     let mut missing = Vec::new();
-    if words.get(3).is_some_and(|word| word == "--all-pairs") {
+    if args.get(3).is_some_and(|arg| arg == "--all-pairs") {
         missing.extend(
             report
                 .coverage

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use muster_sim::run::{Candidate, PlacementPolicy, RunOptions, run};
 use muster_sim::scenario::{InvalidScenario, Scenario};
 
-/// Chooses the child at which a task would end first. A child without a measured run time counts as
-/// infinitely fast, so that it gets tried.
+/// Picks the worker or foreman that would finish a task first. A candidate without a measured run
+/// time counts as infinitely fast, so that it gets tried.
 #[derive(Debug)]
 struct EarliestEnd;
 
@@ -17,7 +17,8 @@ impl PlacementPolicy for EarliestEnd {
     }
 }
 
-/// A policy only matters while several children have free slots, so `jobs` leaves some slots idle.
+/// A policy only matters while several workers have free slots, so the scenario limits concurrency
+/// with `jobs` to leave some slots idle.
 const SCENARIO: &str = r#"
 costs = "measured"
 master = [{ name = "lab" }]
@@ -32,10 +33,10 @@ fn main() -> Result<(), InvalidScenario> {
             seed,
             ..RunOptions::default()
         };
-        let usual = run(&scenario, &options).makespan_s;
+        let default_s = run(&scenario, &options).makespan_s;
         options.placement = Some(Arc::new(EarliestEnd));
-        let own = run(&scenario, &options).makespan_s;
-        println!("seed {seed}: {own:.0} s, and {usual:.0} s by default");
+        let custom_s = run(&scenario, &options).makespan_s;
+        println!("seed {seed}: {custom_s:.0} s, and {default_s:.0} s by default");
     }
     Ok(())
 }

@@ -14,7 +14,8 @@ use muster_worker::OutputRead;
 
 use crate::world::LinkChannels;
 
-/// A role's state machine as the simulator runs it: one type for all roles, with records encoded as in a journal.
+/// The simulator's uniform interface to the state machines of all roles. Journal records are passed
+/// in encoded form.
 pub trait RoleStateMachine:
     Machine<Input = Input<LocalInput>, Output = Output<Vec<u8>, LocalEffect>>
 {
@@ -30,14 +31,14 @@ pub trait RoleStateMachine:
     ) -> Self;
 
     /// Returns the digests of the files that a journal record of this role refers to.
-    fn files_of(_part: &Self::Config, _record: &[u8]) -> Vec<Digest> {
+    fn files_of(_config: &Self::Config, _record: &[u8]) -> Vec<Digest> {
         Vec::new()
     }
 
     /// Makes a scheduler place tasks by `policy`.
     fn set_placement_policy(&mut self, _policy: Arc<dyn muster_sched::PlacementPolicy>) {}
 
-    /// Returns this state machine with the activity reports and the ledger that real daemons have.
+    /// Enables the activity reports and core time accounting that real daemons have.
     #[must_use]
     fn with_ledger(self) -> Self
     where
@@ -47,7 +48,7 @@ pub trait RoleStateMachine:
     }
 
     /// Changes the name in the configuration of a worker.
-    fn rename(_part: &mut Self::Config, _name: &str) {}
+    fn rename(_config: &mut Self::Config, _name: &str) {}
 }
 
 /// An effect that only workers or only foremen request.
@@ -55,17 +56,17 @@ pub trait RoleStateMachine:
 pub enum LocalEffect {
     /// Start an attempt.
     StartRun(Box<SimulatedRun>),
-    /// Tell a run to exit, and return what it has saved.
+    /// Ask a run to exit gracefully and collect its checkpoint.
     StopRun(u64),
     /// Raise or remove the time limit of a run.
     ExtendRun(u64, Option<Span>),
-    /// Put a file of the site's data directories into the store.
+    /// Copy a file from the site's data directories into the content store.
     ReadData(DataRequest),
     /// Write a file to the storage of the foreman's site.
     WriteData(Box<muster_foreman::WriteRequest>),
-    /// Recall a run unless it has started.
+    /// Withdraw a queued run, unless it has already started.
     RecallRun(u64),
-    /// Kill the processes of a run. It still ends with a [`LocalInput`].
+    /// Kill the processes of a run. Its end is still reported with a [`LocalInput`].
     KillRun(u64),
     /// Free caches that are kept for later runs. The simulator has none.
     FreeCaches,
@@ -84,13 +85,13 @@ pub enum LocalInput {
     RunKilled(u64),
     /// A run was recalled before it started.
     RunRecalled(u64),
-    /// A file of the site's data directories is in the store.
+    /// A file from the site's data directories has been copied into the content store.
     DataRead(DataRequest, FileRef),
     /// A write to the site's storage has ended.
     DataWritten(muster_proto::wire::DataWritten),
-    /// The master of a user was restored from an older copy.
+    /// Notifies a simulated user that its master was restored from a backup.
     MasterRestored,
-    /// The site has new rules.
+    /// The site's operator has changed its rules.
     Rules(Box<SiteRules>),
     /// The output of a run so far.
     OutputRead(Box<OutputRead>, OutputChunk),
@@ -100,9 +101,9 @@ pub enum LocalInput {
 /// module it usually means a whole simulation.
 #[derive(Clone, Debug)]
 pub struct SimulatedRun {
-    /// The run's number, unique in its process.
+    /// The run's ID, unique within the worker process.
     pub run: u64,
-    /// The run that must end first, running or queued; this one takes its slot.
+    /// If set, this run is queued behind the given run and takes over its slot.
     pub after_run: Option<u64>,
     pub attempt: AttemptId,
     /// Program and arguments; see `chaos_task` and `task_model`.
@@ -113,18 +114,19 @@ pub struct SimulatedRun {
     pub gpus: Vec<u32>,
     /// The input files, which must be in the worker's store.
     pub inputs: Vec<InputFile>,
-    /// Inputs that other tasks produced. Those that are separate files are also in `inputs`.
+    /// Inputs that other tasks produced. Any that is transferred as a separate file also appears in
+    /// `inputs`.
     pub made_inputs: Vec<MadeInput>,
     /// The software environment of the run.
     pub software: Option<InputFile>,
     pub outputs: Vec<OutputFile>,
     /// The checkpoint to continue from, if the task uses checkpoints. Empty on the first attempt.
     pub checkpoint: Option<Box<Checkpoint>>,
-    /// The run time after which the run is told to exit.
+    /// The run time after which the run is asked to exit.
     pub stop_after: Option<Span>,
-    /// How long the run may take to exit once it is told to.
+    /// How long the run may take to exit after being asked to.
     pub grace: Span,
-    /// The CPU level of the host, or 0 if it is unknown.
+    /// The microarchitecture level of the host's CPU, or 0 if it is unknown.
     pub processor_level: u8,
     /// Whether the host lacks the program that some tasks need. Set by the world.
     pub lacks_program: bool,
@@ -165,7 +167,7 @@ impl SimulatedRun {
 pub enum OperatorAction {
     /// The process receives SIGTERM.
     Terminate,
-    /// A foreman gets these rules.
+    /// A foreman's site rules are replaced.
     SetRules(Box<SiteRules>),
     /// A worker starts again under another name.
     Rename,
@@ -179,7 +181,7 @@ pub enum OperatorAction {
     Move,
 }
 
-/// The number of an actor: a simulated host and the process on it.
+/// Identifies an actor: a simulated host and the process on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ActorId(pub usize);
 
@@ -224,7 +226,8 @@ pub enum Observation<'a> {
         from: ActorId,
         to: ActorId,
         frame: &'a Frame,
-        /// When the state machine sent the frame. The frame's gate may have delayed it since.
+        /// When the state machine emitted the frame. The frame may have waited for a journal sync
+        /// since then.
         queued_at: Time,
         /// The frame's length on the wire.
         bytes: usize,
@@ -276,7 +279,7 @@ pub enum Observation<'a> {
     },
     /// The simulator itself found a broken invariant.
     InvariantBroken {
-        /// The name of the rule.
+        /// The name of the violated check.
         checker: &'static str,
         description: String,
     },
@@ -298,7 +301,8 @@ pub struct ActorSpec<P> {
     /// One-way latency to the parents, in microseconds. For a master, the minimum latency to its
     /// children.
     pub latency_us: u64,
-    /// Packet loss to its parents in parts per million, in addition to the network's.
+    /// Packet loss on the links to the parents, in parts per million, in addition to the world-wide
+    /// loss rate.
     pub loss_ppm: u64,
     /// The network link of each parent, in the order of `parents`, shared by all children of that
     /// parent. If empty, transfer times come from the world's configuration.
@@ -307,7 +311,7 @@ pub struct ActorSpec<P> {
     pub own_link: Option<LinkChannels>,
     /// The CPU time that a master or foreman uses per task.
     pub task_cost: Span,
-    /// Bandwidth between a worker and others of its site, in bytes per second.
+    /// Bandwidth to other workers at the same site, in bytes per second.
     pub peer_bytes_per_s: u64,
     /// The resources of a worker; zero for other roles.
     pub shape: Resources,

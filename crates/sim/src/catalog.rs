@@ -1,4 +1,4 @@
-//! Chaos tests of the catalog, in a separate simulation.
+//! A separate simulation for chaos-testing the Raft-replicated catalog.
 //!
 //! The catalog's state machine takes different inputs from masters, foremen and workers, so it runs
 //! in a smaller simulation than [`world`](crate::world), with hosts, disks, ordered links, clients

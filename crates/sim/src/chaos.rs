@@ -1,11 +1,11 @@
-//! Seeded fault injection: each seed generates a world, its work and its faults. Then all faults
-//! end, and the world must recover.
+//! Chaos tests: each seed generates a simulated federation (a "world"), its workload and its
+//! faults.
 //!
 //! A test has two phases. In the first, faults are injected and no guarantee may be violated. In
 //! the second, all faults are healed. Within [`RECOVERY_MAX`] plus the time that the work takes,
-//! every user must have received all outcomes, and no process may still hold anything. A failing
-//! seed is rerun to record a transcript of the affected tasks. The same seed always produces the
-//! same events.
+//! every user must have received all outcomes, and no process may still hold tasks or results. A
+//! failing seed is rerun to record a transcript of the affected tasks. The same seed always
+//! produces the same events.
 
 mod control;
 mod fault_injector;
@@ -59,8 +59,8 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
     if profile.topology == Topology::Standby {
         return crate::standby::report_seed(seed, profile.name);
     }
-    let end = run_seed(seed, profile, None);
-    let failure = end.violation.map(|violation| {
+    let outcome = run_seed(seed, profile, None);
+    let failure = outcome.violation.map(|violation| {
         let transcript = Transcript::for_tasks(
             &violation.tasks,
             &generate_world(seed, profile).actors_by_role,
@@ -71,19 +71,19 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
             checker: violation.checker.to_owned(),
             at: violation.at.0 as f64 / 1e6,
             description: violation.description,
-            world: end.description,
+            world: outcome.description,
             transcript: run_seed(seed, profile, Some(transcript)).transcript,
         }
     });
     ChaosReport {
         seeds: 1,
         failures: failure.into_iter().collect(),
-        share: end.share,
-        events: end.event_hash.event_count(),
-        tasks: end.tasks,
-        runs: end.runs,
-        recomputed: end.recomputed,
-        coverage: end.coverage,
+        share: outcome.share,
+        events: outcome.event_hash.event_count(),
+        tasks: outcome.tasks,
+        runs: outcome.runs,
+        recomputed: outcome.recomputed,
+        coverage: outcome.coverage,
     }
 }
 
@@ -146,10 +146,10 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
     if let Some(operator) = &mut operator {
         operator.sets_budgets = profile.has_updates;
     }
-    let driven = catch_unwind(AssertUnwindSafe(|| {
+    let result = catch_unwind(AssertUnwindSafe(|| {
         run_phases(&mut world, &generated, faults, operator)
     }));
-    let panicked = driven.err().map(|panic| Violation {
+    let panic_violation = result.err().map(|panic| Violation {
         checker: "panic",
         at: world.now(),
         description: panic_message(&*panic),
@@ -166,7 +166,7 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
         recomputed,
     } = checkers.totals();
     ChaosOutcome {
-        violation: checkers.violations.first().cloned().or(panicked),
+        violation: checkers.violations.first().cloned().or(panic_violation),
         event_hash,
         tasks,
         runs,
@@ -205,7 +205,7 @@ impl Observer for ChaosObserver {
 
 type ChaosWorld = World<RoleMachine, ChaosObserver>;
 
-/// Injects faults, ends them, waits for recovery, and checks what is left.
+/// Injects faults, heals them, waits for recovery, and checks for leaked state.
 fn run_phases(
     world: &mut ChaosWorld,
     generated: &GeneratedWorld,
@@ -293,7 +293,7 @@ fn check_actors(world: &mut ChaosWorld) {
     }
 }
 
-/// Checks that each master can say why its tasks wait (M14).
+/// Checks that each master can name a reason for every waiting task (guarantee M14).
 fn check_reasons(world: &mut ChaosWorld) {
     let unexplained = |actor| {
         world
@@ -310,10 +310,11 @@ fn check_reasons(world: &mut ChaosWorld) {
     }
 }
 
-/// Checks that a cache holds no more unneeded bytes than its limit. Deletions that wait for the journal are allowed.
+/// Checks that a cache holds no more unneeded bytes than its limit. Skips a process with unsynced
+/// records, because its deletions may be waiting for the journal.
 fn check_cache_limit(world: &mut ChaosWorld, actor: ActorId) {
-    let caches = matches!(world.identity(actor).role, Role::Foreman | Role::Worker);
-    if !caches || !world.is_running(actor) || world.has_unsynced_records(actor) {
+    let has_cache = matches!(world.identity(actor).role, Role::Foreman | Role::Worker);
+    if !has_cache || !world.is_running(actor) || world.has_unsynced_records(actor) {
         return;
     }
     let limit = world.role_config(actor).cache_bytes_max();
@@ -322,10 +323,10 @@ fn check_cache_limit(world: &mut ChaosWorld, actor: ActorId) {
     let unneeded: u64 = files.values().sum();
     if unneeded > limit {
         let name = world.identity(actor).to_string();
-        let what = format!(
+        let description = format!(
             "{name} keeps {unneeded} bytes that nothing needs, and {limit} is its limit: {files:?}"
         );
-        add_violation(world, "cache", what, Vec::new());
+        add_violation(world, "cache", description, Vec::new());
     }
 }
 
@@ -359,7 +360,7 @@ fn report_unfinished(world: &mut ChaosWorld) {
             )
         })
         .collect();
-    let (checker, what) = if open.is_empty() {
+    let (checker, description) = if open.is_empty() {
         (
             "nothing_left",
             format!("held long after the end, by {}", busy.join(", ")),
@@ -382,7 +383,7 @@ fn report_unfinished(world: &mut ChaosWorld) {
             _ => Vec::new(),
         });
     let tasks = open.iter().copied().chain(held).take(3).collect();
-    add_violation(world, checker, what, tasks);
+    add_violation(world, checker, description, tasks);
 }
 
 /// Returns the masters' explanations of the states of up to 20 of these tasks.
@@ -402,14 +403,14 @@ fn explain(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
     Vec::from_iter(tasks.iter().filter_map(state).take(20)).join("; ")
 }
 
-/// Reports files of results that are still kept by processes that were never killed.
+/// Reports leaked result files. Only processes that were never killed are checked.
 fn check_leftover_results(world: &mut ChaosWorld) {
     let results = world.observer.checkers.unneeded_results();
     let never_killed = |actor: &ActorId| {
         !world.identity(*actor).role.is_person() && world.incarnation(*actor) == 1
     };
-    let keepers: Vec<ActorId> = world.actors().filter(never_killed).collect();
-    for actor in keepers {
+    let survivors: Vec<ActorId> = world.actors().filter(never_killed).collect();
+    for actor in survivors {
         let limit = world.role_config(actor).cache_bytes_max();
         let needed = match world.state_machine(actor) {
             Some(RoleMachine::Master(master)) => {
@@ -417,18 +418,18 @@ fn check_leftover_results(world: &mut ChaosWorld) {
             }
             _ => Default::default(),
         };
-        let kept: u64 = world
+        let leftover_bytes: u64 = world
             .contents(actor)
             .iter()
             .filter(|(digest, _)| results.contains(digest) && !needed.contains(digest))
             .map(|(_, bytes)| bytes)
             .sum();
-        if kept > limit {
+        if leftover_bytes > limit {
             let name = world.identity(actor).to_string();
             add_violation(
                 world,
                 "nothing_left",
-                format!("{name} keeps {kept} bytes of results"),
+                format!("{name} keeps {leftover_bytes} bytes of results"),
                 Vec::new(),
             );
         }
@@ -454,14 +455,15 @@ fn add_violation(
 /// also limits how long all workers may be idle while something is unfinished.
 pub const RECOVERY_MAX: Span = Span::secs(600);
 
-/// The time after the last fault until grace periods, quarantines and drain windows are over.
+/// How long after the last fault all grace periods, quarantines and drain windows have expired.
 const CALMING_TIME: Span = Span::secs(300);
 /// How often to check whether the world has finished. The odd value avoids coinciding with users'
 /// requests, which come at whole seconds.
 const FINISH_POLL_INTERVAL: Span = Span::millis(4_321);
 /// The minimum time between two replays of all journals, which are the most expensive check.
 const CHECK_INTERVAL: Span = Span::secs(30);
-/// Time after recovery until the last records are durable and the last files deleted.
+/// How long to wait after recovery for the last records to become durable and the last files to be
+/// deleted.
 const SETTLE_TIME: Span = Span(UNNEEDED_GRACE.0 + Span::secs(10).0);
 
 #[cfg(test)]

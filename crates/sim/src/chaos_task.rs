@@ -1,4 +1,5 @@
-//! The tasks of chaos tests: their behaviour is encoded in their arguments.
+//! The simulated program that chaos tests run as their tasks. Its behaviour is encoded in its
+//! arguments.
 //!
 //! `contents` computes the files that a task writes, and `runner` computes the result of an
 //! attempt.
@@ -24,19 +25,21 @@ pub struct ChaosTask {
     pub task_uid: u64,
     /// The run time in microseconds. Some runs are stragglers and take ten times as long.
     pub run_time_us: u64,
-    /// Runs that fail, per thousand.
+    /// Probability that a run fails, per thousand.
     pub failure_permille: u64,
     /// The memory that the task uses. A run with a lower limit fails.
     pub memory_bytes: u64,
     /// The number of equally long steps. The task can save its state after each step.
     pub steps: u64,
-    /// The number of steps after which a run saves its state and exits with status 85.
+    /// The number of steps after which a run saves its state and exits with status 85, which
+    /// requests a restart from the checkpoint.
     pub steps_per_run: u64,
-    /// Runs that exit with status 85 without saving anything, per thousand.
+    /// Probability that a run exits with status 85 without saving anything, per thousand.
     pub stall_permille: u64,
     pub on_signal: OnSignal,
     pub quirk: Quirk,
-    /// Whether the task's site outputs and its first output differ from run to run.
+    /// Whether the task is nondeterministic: its first output, and the outputs that stay at its
+    /// site, differ from run to run.
     pub has_other_bytes: bool,
 }
 
@@ -51,7 +54,7 @@ pub enum OnSignal {
     Ignores,
 }
 
-/// A special property of a program.
+/// A special requirement of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quirk {
     None,
@@ -63,15 +66,15 @@ pub enum Quirk {
     NeedsProgram,
 }
 
-/// The feature that some tasks need.
+/// A worker feature that some tasks require.
 pub(crate) const LICENCE: &str = "licence";
-/// A counted resource of some workers.
+/// A counted resource that some workers provide.
 pub(crate) const CARD: &str = "card";
-/// A counted resource of each project, and its amount.
+/// The name and total amount of a project-wide counted resource.
 pub(crate) const SEATS: (&str, u32) = ("seat", 3);
 /// The exit code of a shell that does not find a command.
 pub const EXIT_NOT_FOUND: i32 = 127;
-/// The CPU level that some programs need.
+/// The CPU microarchitecture level that some programs need.
 pub const LATE_PROCESSOR: u8 = 3;
 
 impl OnSignal {
@@ -129,16 +132,16 @@ impl ChaosTask {
             self.quirk as u64,
             self.has_other_bytes.into(),
         ];
-        let words: Vec<String> = std::iter::once("play".to_owned())
+        let args: Vec<String> = std::iter::once("play".to_owned())
             .chain(numbers.map(|n| n.to_string()))
             .collect();
-        Argv::new(&words)
+        Argv::new(&args)
     }
 
     /// Decodes a command line made by `to_argv`. Any other command line gives a task that does
     /// nothing.
-    pub fn from_argv(words: &Argv) -> ChaosTask {
-        let mut numbers = words.iter().skip(1).map(|word| word.parse().unwrap_or(0));
+    pub fn from_argv(args: &Argv) -> ChaosTask {
+        let mut numbers = args.iter().skip(1).map(|arg| arg.parse().unwrap_or(0));
         let mut number = || numbers.next().unwrap_or(0);
         ChaosTask {
             task_uid: number(),
@@ -158,7 +161,7 @@ impl ChaosTask {
 /// Returns the name of a task's `n`-th output.
 ///
 /// # Panics
-/// Never: a letter and a number are a valid path.
+/// Never panics, because the generated name is always a valid path.
 pub fn output_name(n: u64) -> RelPath {
     RelPath::new(&format!("o{n}")).expect("a letter and a number are a path")
 }

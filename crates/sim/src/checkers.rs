@@ -1,5 +1,5 @@
-//! Checkers: observers that verify the guarantees using their own records instead of the processes'
-//! state.
+//! Observers that verify Muster's guarantees during a chaos test. They keep independent records
+//! instead of trusting the state of the simulated processes.
 //!
 //! A checker sees frames when they are sent and received, records when they become durable, and
 //! attempts when they start and finish. Checkers verify safety properties; `chaos` verifies
@@ -80,13 +80,13 @@ pub struct Violation {
     pub tasks: Vec<TaskKey>,
 }
 
-/// The actors of each role.
+/// The actors (simulated processes) of a test, grouped by role, with their static properties.
 #[derive(Clone, Debug, Default)]
 pub struct ActorsByRole {
-    /// The masters with their queues.
+    /// Each master with the ID of its task queue.
     pub masters: Vec<(ActorId, MasterId)>,
     pub foremen: Vec<ActorId>,
-    /// The workers with their shapes.
+    /// Each worker with its resources.
     pub workers: Vec<(ActorId, muster_proto::Resources)>,
     /// The features of each worker.
     pub features: BTreeMap<ActorId, BTreeSet<String>>,
@@ -94,9 +94,9 @@ pub struct ActorsByRole {
     pub counted: BTreeMap<ActorId, muster_proto::counted::Counted>,
     /// The workers whose hosts lack the program that some tasks need.
     pub lacking_program: BTreeSet<ActorId>,
-    /// The invited people with their names.
+    /// The name of each invited submitter.
     pub submitters: BTreeMap<ActorId, String>,
-    /// The grace times that operators have set, by parent and foreman.
+    /// The configured grace period for a disconnected foreman, keyed by `(parent, foreman)`.
     pub site_graces: BTreeMap<(ActorId, ActorId), Span>,
     /// The identity of each actor at its first start.
     pub peers: Vec<Peer>,
@@ -107,7 +107,7 @@ pub struct ActorsByRole {
 }
 
 impl ActorsByRole {
-    /// Returns the queue of a master.
+    /// Returns the queue ID of `actor`, or `None` if it is not a master.
     pub fn queue_of(&self, actor: ActorId) -> Option<MasterId> {
         self.masters
             .iter()
@@ -137,7 +137,7 @@ impl ActorsByRole {
         masters.flat_map(|(master, _)| self.workers_below(*master))
     }
 
-    /// Returns the workers at which a task of a queue may run and finds its program.
+    /// Returns the workers that are eligible for a task and have its program installed.
     fn able_workers(&self, queue: MasterId, task: &SentTask) -> impl Iterator<Item = ActorId> {
         let master = self.masters.iter().find(|(_, id)| *id == queue);
         let template = &task.template;
@@ -145,7 +145,7 @@ impl ActorsByRole {
             let peer = &self.peers[actor.0];
             template.excluded.contains(&peer.name) || template.excluded.contains(&peer.site)
         };
-        let able = self.workers.iter().filter(move |(worker, shape)| {
+        let eligible = self.workers.iter().filter(move |(worker, shape)| {
             let path = master.and_then(|(master, _)| self.path_to(*worker, *master));
             path.is_some_and(|path| !path.iter().any(is_excluded))
                 && template.resources.fits(shape)
@@ -153,7 +153,7 @@ impl ActorsByRole {
                 && (task.program.quirk != Quirk::NeedsProgram
                     || !self.lacking_program.contains(worker))
         });
-        able.map(|(worker, _)| *worker)
+        eligible.map(|(worker, _)| *worker)
     }
 
     /// Returns the actors from `child` up to, but excluding, `ancestor`.
@@ -162,8 +162,8 @@ impl ActorsByRole {
             return Some(Vec::new());
         }
         let mut parents = self.parents[child.0].iter();
-        let above = parents.find_map(|parent| self.path_to(*parent, ancestor))?;
-        Some([vec![child], above].concat())
+        let rest = parents.find_map(|parent| self.path_to(*parent, ancestor))?;
+        Some([vec![child], rest].concat())
     }
 
     /// Returns the greatest number of foremen between a master and a worker.
@@ -180,12 +180,12 @@ impl ActorsByRole {
     }
 }
 
-/// The records that several checkers share.
+/// The read-only records that all checkers share.
 #[derive(Clone, Copy, Debug)]
 struct Facts<'a> {
     actors: &'a ActorsByRole,
     book: &'a TaskBook,
-    /// The runs before the present observation.
+    /// The attempts on workers, not yet updated with the current observation.
     runs: &'a RunLog,
 }
 
@@ -276,8 +276,8 @@ impl Checkers {
             .collect()
     }
 
-    /// Returns the result files that no task can still need. Failed tasks and producers of site
-    /// outputs keep their inputs, so that they can run again.
+    /// Returns the result files that no task can still need. Files that were inputs to other tasks
+    /// are excluded, because they may be kept for a retry or a recomputation.
     pub fn unneeded_results(&self) -> BTreeSet<muster_proto::Digest> {
         self.ledger
             .result_files()
@@ -286,8 +286,8 @@ impl Checkers {
             .collect()
     }
 
-    /// Returns what a master keeps for the retries of its unsuccessful tasks: their checkpoints, and
-    /// the outputs of predecessors that they have not received.
+    /// Returns the files that a master keeps in case its failed tasks are retried: their
+    /// checkpoints, and the predecessor outputs that they have not yet received.
     pub fn kept_for_retries(&self, state: &DurableState) -> BTreeSet<muster_proto::Digest> {
         let mut kept = BTreeSet::new();
         for (_, failed) in state.failed.iter() {
@@ -337,7 +337,7 @@ impl Checkers {
         self.features.coverage()
     }
 
-    /// Checks that no task has waited too long beside a free slot.
+    /// Checks that no task has waited too long while a suitable slot was free.
     pub fn check_idle_fit(&mut self, now: Time) {
         if now < self.fault_free_since {
             return;
@@ -361,10 +361,10 @@ impl Checkers {
         };
         let event = match MasterEvent::decode(record) {
             Ok(event) => event,
-            Err(bad) => {
+            Err(error) => {
                 return findings.add(
                     "journal",
-                    format!("a master wrote a record that is none: {bad}"),
+                    format!("a master wrote a record that is none: {error}"),
                     Vec::new(),
                 );
             }
@@ -448,7 +448,7 @@ impl Observer for Checkers {
     }
 }
 
-/// Collects what checkers find.
+/// Collects the violations that checkers find.
 #[derive(Debug)]
 pub struct Findings<'a> {
     now: Time,

@@ -1,4 +1,5 @@
-//! Polls a foreman or master for waiting tasks, as the real pool keeper does.
+//! Polls a foreman or master for waiting tasks on behalf of a simulated pool, which starts workers
+//! on demand. Real pools poll in the same way.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use muster_proto::{LinkId, Span, Time};
 
 use crate::actor::{LocalEffect, LocalInput};
 
-/// Asks for waiting tasks at intervals.
+/// A state machine that periodically reports a pool's capacity and receives the waiting tasks.
 #[derive(Debug)]
 pub struct DemandReader {
     /// The number of workers that the pool can still start.
@@ -25,10 +26,10 @@ pub struct DemandReader {
 }
 
 impl DemandReader {
-    /// Creates a reader for a pool that can start up to `room` workers.
-    pub fn new(now: Time, room: u32) -> DemandReader {
+    /// Creates a reader for a pool that can start up to `capacity` workers.
+    pub fn new(now: Time, capacity: u32) -> DemandReader {
         DemandReader {
-            room,
+            room: capacity,
             retiring: Vec::new(),
             had_retiring: false,
             limit: None,

@@ -9,7 +9,7 @@ use muster_proto::{Digest, Lsn};
 
 use muster_proto::rng::Rng;
 
-/// The records of one journal; survives its process.
+/// The records of one journal, which outlive the process that wrote them.
 #[derive(Debug, Default)]
 pub struct SimulatedJournal {
     records: Vec<Vec<u8>>,
@@ -18,11 +18,11 @@ pub struct SimulatedJournal {
     discarded: u64,
     /// The number of records that the current fsync covers.
     fsync_upto: Option<usize>,
-    /// The remainder of a record that a crash has torn.
+    /// The partially written record left by a crash, if any.
     torn_record: Option<Vec<u8>>,
 }
 
-/// A copy of a disk.
+/// A copy of a process's journal and content store.
 #[derive(Clone, Debug)]
 pub struct Backup {
     /// The durable records of the journal.
@@ -49,13 +49,13 @@ impl SimulatedJournal {
     /// Replaces the durable records with `records` if that shortens the journal. Returns whether it
     /// did.
     pub fn compact(&mut self, records: Vec<Vec<u8>>) -> bool {
-        let Some(saved @ 1..) = self.durable.checked_sub(records.len()) else {
+        let Some(removed @ 1..) = self.durable.checked_sub(records.len()) else {
             return false;
         };
         self.records.splice(..self.durable, records);
-        self.discarded += saved as u64;
-        self.durable -= saved;
-        self.fsync_upto = self.fsync_upto.map(|flushing| flushing - saved);
+        self.discarded += removed as u64;
+        self.durable -= removed;
+        self.fsync_upto = self.fsync_upto.map(|flushing| flushing - removed);
         true
     }
 
@@ -111,14 +111,14 @@ impl SimulatedJournal {
     pub fn crash(&mut self, rng: &mut Rng) {
         let kept = rng.below((self.records.len() - self.durable + 1) as u64) as usize;
         self.torn_record = self.records.get(self.durable + kept).map(|record| {
-            let part = rng.below(record.len() as u64) as usize;
-            record.get(..part).unwrap_or_default().to_vec()
+            let torn_len = rng.below(record.len() as u64) as usize;
+            record.get(..torn_len).unwrap_or_default().to_vec()
         });
         self.records.truncate(self.durable + kept);
         self.fsync_upto = None;
     }
 
-    /// Treats the remainder of a torn record as a record, like a reader without checksums.
+    /// Keeps a torn record as if it were complete, like a buggy reader without checksums.
     pub fn keep_torn(&mut self) {
         self.records.extend(self.torn_record.take());
     }
@@ -128,16 +128,17 @@ impl SimulatedJournal {
         &self.records[self.durable..]
     }
 
-    /// Returns the records for a starting process. Cuts off a torn record and makes the others durable, as a real
-    /// start truncates and syncs.
+    /// Returns the records for a starting process. Like a real startup, drops a torn record and
+    /// syncs the rest.
     pub fn replay(&mut self) -> &[Vec<u8>] {
-        // The new process counts from the first record.
+        // Reset `discarded`, because the new process numbers records from the first one that it
+        // reads.
         (self.torn_record, self.discarded) = (None, 0);
         self.durable = self.records.len();
         &self.records
     }
 
-    /// Returns all records, for a mutant to change them.
+    /// Returns all records mutably, for injecting bugs.
     pub fn records_mut(&mut self) -> &mut [Vec<u8>] {
         &mut self.records
     }

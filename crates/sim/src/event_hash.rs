@@ -81,7 +81,7 @@ impl EventHash {
         self.scratch = scratch;
     }
 
-    /// Adds the kind of an observation, its actor, a value and an attempt.
+    /// Hashes an observation that concerns an attempt.
     fn add_attempt_of(&mut self, kind: u64, actor: ActorId, value: u64, attempt: AttemptId) {
         self.add_pair(kind, actor, value);
         self.add_attempt(attempt);

@@ -1,6 +1,6 @@
 //! The queue of future events, in order of time.
 //!
-//! Most events in a large world are either milliseconds away (packets, fsyncs and wake-ups) or
+//! Most events in a large simulation are either milliseconds away (packets, fsyncs and wake-ups) or
 //! about an hour away (attempts finishing). In a single heap, the distant events would slow down
 //! the near events, so only the current second is kept in a heap. The rest of the current minute
 //! uses one unsorted bucket per second, and later events use one bucket per minute.
@@ -10,16 +10,14 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use muster_proto::Time;
 
-/// Events by time; events of one instant are in order of insertion.
+/// A priority queue of events, ordered by time and then by insertion.
 #[derive(Debug)]
 pub struct EventQueue<E> {
     /// Events of the current second or before. Empty only if the whole queue is.
     current: BinaryHeap<Reverse<Entry<E>>>,
-    /// The current second.
     second: u64,
     /// Later events of the current minute, by second.
     seconds: Buckets<E>,
-    /// The current minute.
     minute: u64,
     /// Events after the current minute, by minute.
     minutes: Buckets<E>,
@@ -45,7 +43,6 @@ impl<E> EventQueue<E> {
         }
     }
 
-    /// Schedules `event` at `at`.
     pub fn schedule(&mut self, at: Time, event: E) {
         self.scheduled += 1;
         let entry = Reverse(Entry {
@@ -151,25 +148,25 @@ mod tests {
     fn no_near_or_distant_event_is_lost() {
         let mut rng = muster_proto::rng::Rng::new(5);
         let mut queue = EventQueue::new();
-        let mut wanted = Vec::new();
-        let mut got = Vec::new();
+        let mut expected = Vec::new();
+        let mut popped = Vec::new();
         let mut now = 0;
         for n in 0..5_000_u64 {
             let ahead = *rng.pick(&[0, 300, 900_000, 40_000_000, 4_000_000_000]);
             let at = now + rng.below(ahead + 1);
             queue.schedule(Time(at), n);
-            wanted.push((at, n));
+            expected.push((at, n));
             if rng.permille(600)
                 && let Some((at, n)) = queue.pop()
             {
                 now = at.0;
-                got.push((at.0, n));
+                popped.push((at.0, n));
             }
         }
-        got.extend(std::iter::from_fn(|| queue.pop()).map(|(at, n)| (at.0, n)));
-        wanted.sort_unstable();
-        got.sort_unstable_by_key(|(at, n)| (*at, *n));
-        assert_eq!(got, wanted, "nothing is lost");
+        popped.extend(std::iter::from_fn(|| queue.pop()).map(|(at, n)| (at.0, n)));
+        expected.sort_unstable();
+        popped.sort_unstable_by_key(|(at, n)| (*at, *n));
+        assert_eq!(popped, expected, "nothing is lost");
     }
 
     #[test]
@@ -179,11 +176,11 @@ mod tests {
         queue.schedule(Time(0), 0_u64);
         let mut last = (Time(0), 0);
         for n in 1..20_000 {
-            let Some((at, entered)) = queue.pop() else {
+            let Some((at, sequence)) = queue.pop() else {
                 break;
             };
-            assert!((at, entered) >= last, "{at:?} comes after {last:?}");
-            last = (at, entered);
+            assert!((at, sequence) >= last, "{at:?} comes after {last:?}");
+            last = (at, sequence);
             for step in 0..rng.between(1, 2) {
                 let ahead = *rng.pick(&[0, 500, 2_000_000, 90_000_000]);
                 queue.schedule(Time(at.0 + rng.below(ahead + 1)), 2 * n + step);

@@ -1,10 +1,11 @@
 //! A deterministic simulator that runs the state machines of masters, foremen, workers and the
 //! catalog in virtual time.
 //!
-//! [`world`] is a discrete-event simulation of hosts, disks and a network; it drives the same
-//! crates as the daemons. [`checkers`] observe it and test the guarantees. [`chaos`] generates
-//! worlds, work and faults from seeds and reports the seeds that break a guarantee. [`run`]
-//! simulates a [`scenario`] and measures it. The same seed gives the same events, byte for byte.
+//! [`world`] is a discrete-event simulation of hosts, disks and a network. It drives the same state
+//! machines as the daemons. [`checkers`] observe it and verify Muster's guarantees. [`chaos`]
+//! generates topologies, workloads and faults from seeds, and reports the seeds that violate a
+//! guarantee. [`run`] simulates a [`scenario`] and measures it. The same seed gives the same
+//! events, byte for byte.
 //!
 //! This crate uses no real time, sockets, files or threads.
 //!

@@ -14,13 +14,14 @@ use muster_sched::SmallMap;
 use crate::actor::ActorId;
 use muster_proto::rng::Rng;
 
-/// An end that receives nothing for this long closes its connection; the same as the driver's idle time-out.
+/// An endpoint that receives nothing for this long closes its connection. Matches the real daemons.
 pub const IDLE_TIMEOUT: Span = Span::secs(12);
-/// The driver's keep-alive interval: the last packet may have arrived this long before a silence began.
+/// The real daemons' keep-alive interval. The last packet can have arrived up to this long before a
+/// link goes silent.
 pub const KEEP_ALIVE_INTERVAL: Span = Span::secs(2);
-/// The first pause before a parent is dialled again; doubled each time.
+/// The initial delay before reconnecting to a parent. It doubles after each failure.
 pub const REDIAL_MIN: Span = Span::millis(100);
-/// The longest pause before a parent is dialled again.
+/// The maximum delay before reconnecting to a parent.
 pub const REDIAL_MAX: Span = Span::secs(2);
 
 /// The side of a connection.
@@ -42,15 +43,14 @@ impl ConnectionSide {
     }
 }
 
-/// The number of a connection.
+/// Identifies a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnId(pub u32);
 
 #[derive(Debug)]
 pub struct Connection {
-    /// The latency and loss of its packets.
     pub route: Route,
-    /// Both ends, by [`ConnectionSide`].
+    /// Both endpoints, indexed by [`ConnectionSide`].
     pub endpoints: [Endpoint; 2],
     /// The packets sent from each end.
     pub directions: [Direction; 2],
@@ -61,14 +61,13 @@ pub struct Connection {
 pub struct Route {
     /// One-way latency in microseconds.
     pub latency_us: u64,
-    /// Packet loss in parts per million, in addition to the network's.
+    /// Packet loss in parts per million, in addition to `Network::loss_permille`.
     pub loss_ppm: u64,
 }
 
 /// One end of a connection.
 #[derive(Debug)]
 pub struct Endpoint {
-    /// The actor at this end.
     pub actor: ActorId,
     /// The state of the connection as seen from this end.
     pub state: EndpointState,
@@ -83,7 +82,7 @@ pub struct Endpoint {
 pub enum EndpointState {
     /// Established at the other end only.
     Opening,
-    /// Established, as this link.
+    /// Established, and known to the state machine under this link ID.
     Open(LinkId),
     /// Closed at this end.
     Closed,
@@ -104,7 +103,7 @@ pub struct Direction {
 #[derive(Debug)]
 pub struct ShortQueue<T> {
     head: Option<T>,
-    /// Empty while there is no head.
+    /// The elements after the first. Empty if `head` is `None`.
     others: VecDeque<T>,
 }
 
@@ -117,10 +116,10 @@ impl<T> ShortQueue<T> {
         usize::from(self.head.is_some()) + self.others.len()
     }
 
-    pub fn push_back(&mut self, last: T) {
+    pub fn push_back(&mut self, value: T) {
         match self.head {
-            Some(_) => self.others.push_back(last),
-            None => self.head = Some(last),
+            Some(_) => self.others.push_back(value),
+            None => self.head = Some(value),
         }
     }
 
@@ -129,10 +128,10 @@ impl<T> ShortQueue<T> {
         std::mem::replace(&mut self.head, next)
     }
 
-    /// Keeps the first `kept` elements.
-    pub fn truncate(&mut self, kept: usize) {
-        self.others.truncate(kept.saturating_sub(1));
-        if kept == 0 {
+    /// Keeps the first `len` elements.
+    pub fn truncate(&mut self, len: usize) {
+        self.others.truncate(len.saturating_sub(1));
+        if len == 0 {
             self.head = None;
         }
     }
@@ -162,21 +161,21 @@ pub enum Packet {
 
 impl Direction {
     /// Sends `packet`; it arrives after all packets before it.
-    pub fn send(&mut self, packet: Packet, now: Time, travel: Span) {
-        let at = (now + travel).max(self.last_arrival);
+    pub fn send(&mut self, packet: Packet, now: Time, delay: Span) {
+        let at = (now + delay).max(self.last_arrival);
         self.last_arrival = at;
         self.packets.push_back((at, packet));
     }
 
-    /// Drops undelivered packets of a sender that is gone: all of them if the direction is cut, else all but a random
-    /// prefix.
+    /// Drops the undelivered packets of a dead sender. If the direction is not cut, a random prefix
+    /// still arrives.
     pub fn drop_undelivered(&mut self, cut: bool, rng: &mut Rng) {
-        let kept = if cut {
+        let len = if cut {
             0
         } else {
             rng.below(self.packets.len() as u64 + 1) as usize
         };
-        self.packets.truncate(kept);
+        self.packets.truncate(len);
     }
 }
 
@@ -209,9 +208,9 @@ impl Network {
     /// Opens a connection that is already established for its dialer.
     pub fn open_connection(
         &mut self,
-        dialler: ActorId,
+        dialer: ActorId,
         link: LinkId,
-        dialled: ActorId,
+        listener: ActorId,
         route: Route,
     ) -> ConnId {
         let id = ConnId(self.connections.len() as u32);
@@ -222,8 +221,8 @@ impl Network {
             is_silent: false,
         };
         let endpoints = [
-            end(dialler, EndpointState::Open(link)),
-            end(dialled, EndpointState::Opening),
+            end(dialer, EndpointState::Open(link)),
+            end(listener, EndpointState::Opening),
         ];
         let directions = [Direction::default(), Direction::default()];
         self.connections.push(Some(Connection {
@@ -231,13 +230,13 @@ impl Network {
             endpoints,
             directions,
         }));
-        for actor in [dialler, dialled] {
+        for actor in [dialer, listener] {
             if self.by_actor.len() <= actor.0 {
                 self.by_actor.resize_with(actor.0 + 1, SmallMap::new);
             }
             self.by_actor[actor.0].insert(id, ());
         }
-        self.by_pair.entry((dialler, dialled)).or_default().push(id);
+        self.by_pair.entry((dialer, listener)).or_default().push(id);
         id
     }
 
@@ -248,22 +247,22 @@ impl Network {
 
     /// Records that an actor has closed its end.
     pub fn endpoint_closed(&mut self, actor: ActorId, id: ConnId) {
-        if let Some(own) = self.by_actor.get_mut(actor.0) {
-            own.remove(id);
+        if let Some(open_ids) = self.by_actor.get_mut(actor.0) {
+            open_ids.remove(id);
         }
     }
 
     /// Removes a connection that both ends have closed.
     pub fn remove_closed(&mut self, id: ConnId) {
-        if let Some(place) = self.connections.get_mut(id.0 as usize) {
-            let is_over = |connection: &Connection| {
+        if let Some(slot) = self.connections.get_mut(id.0 as usize) {
+            let is_closed = |connection: &Connection| {
                 let ends = &connection.endpoints;
                 ends.iter().all(|end| end.state == EndpointState::Closed)
             };
-            let Some(over) = place.take_if(|connection| is_over(connection)) else {
+            let Some(closed) = slot.take_if(|connection| is_closed(connection)) else {
                 return;
             };
-            let pair = (over.endpoints[0].actor, over.endpoints[1].actor);
+            let pair = (closed.endpoints[0].actor, closed.endpoints[1].actor);
             if let Some(ids) = self.by_pair.get_mut(&pair) {
                 ids.retain(|other| *other != id);
                 if ids.is_empty() {
@@ -275,12 +274,12 @@ impl Network {
 
     /// Returns the open connections of `actor` and its side of each.
     pub fn connections_of(&self, actor: ActorId) -> Vec<(ConnId, ConnectionSide)> {
-        let own = self
+        let open_ids = self
             .by_actor
             .get(actor.0)
             .into_iter()
             .flat_map(SmallMap::keys);
-        own.filter_map(|id| {
+        open_ids.filter_map(|id| {
             let ends = &self.connections.get(id.0 as usize)?.as_ref()?.endpoints;
             let side = [ConnectionSide::Dialer, ConnectionSide::Listener]
                 .into_iter()
@@ -314,17 +313,17 @@ impl Network {
         self.cuts.iter().copied().collect()
     }
 
-    /// Draws the delay of a packet: latency, jitter, and a time-out for each loss.
+    /// Draws the delay of a packet: latency, jitter, and a retransmission timeout for each loss.
     pub fn packet_delay(&self, route: Route, rng: &mut Rng) -> Span {
         let latency_us = route.latency_us;
-        let mut travel = latency_us + rng.below(latency_us * self.jitter_percent / 100 + 1);
-        let mut wait = 3 * latency_us + 1_000;
+        let mut delay = latency_us + rng.below(latency_us * self.jitter_percent / 100 + 1);
+        let mut retransmit_us = 3 * latency_us + 1_000;
         let loss_ppm = route.loss_ppm + 1_000 * self.loss_permille;
-        while loss_ppm > 0 && rng.below(1_000_000) < loss_ppm && wait < IDLE_TIMEOUT.0 / 4 {
-            travel += wait;
-            wait *= 2;
+        while loss_ppm > 0 && rng.below(1_000_000) < loss_ppm && retransmit_us < IDLE_TIMEOUT.0 / 4 {
+            delay += retransmit_us;
+            retransmit_us *= 2;
         }
-        Span(travel)
+        Span(delay)
     }
 }
 

@@ -1,4 +1,5 @@
-//! The state machines of all roles behind one type, and simulated users.
+//! Wraps the state machines of masters, foremen, workers and simulated users in one type that the
+//! simulator can drive.
 
 mod local;
 
@@ -47,7 +48,7 @@ pub enum RoleConfig {
     },
     Foreman {
         rules: SiteRules,
-        /// The grace times of the sites below the foreman.
+        /// How long the foreman waits for a disconnected child site.
         site_grace: SiteGrace,
         /// The foreman's own site, if it distinguishes that site from the sites below it.
         site: Option<String>,
@@ -76,7 +77,7 @@ pub enum RoleConfig {
 pub struct OperatorSettings {
     /// The project name that the master announces to foremen, if any.
     pub project: Option<String>,
-    /// The grace times of sites.
+    /// How long the master waits for a disconnected site.
     pub site_grace: SiteGrace,
     /// The size limit of the master's cache of delivered outputs.
     pub output_cache_bytes: u64,
@@ -139,12 +140,13 @@ impl RoleMachine {
         }
     }
 
-    /// Returns a waiting task of a master for which `explain` gives no reason (M14).
+    /// Returns a waiting task for which a master cannot name a reason, which would violate
+    /// guarantee M14.
     pub fn find_unexplained(&self, now: Time) -> Option<TaskKey> {
         let RoleMachine::Master(master) = self else {
             return None;
         };
-        // While a tick is due, a task may not have reached its queue yet.
+        // Skip the check while a tick is due, because a task may not have reached its queue yet.
         let is_at_rest = master.deadline().is_none_or(|deadline| deadline.at > now);
         let mut open = master.state().open.keys().filter(|_| is_at_rest);
         let unexplained = CurrentState::Waiting(WaitCause::Unknown.into());
@@ -214,8 +216,8 @@ fn decode_records<E: Record>(records: &[Vec<u8>]) -> impl Iterator<Item = E> {
 impl RoleStateMachine for RoleMachine {
     type Config = RoleConfig;
 
-    fn files_of(part: &RoleConfig, record: &[u8]) -> Vec<Digest> {
-        let files = if let RoleConfig::Master { .. } = part {
+    fn files_of(role_config: &RoleConfig, record: &[u8]) -> Vec<Digest> {
+        let files = if let RoleConfig::Master { .. } = role_config {
             MasterEvent::decode(record).map(|event| event.files())
         } else {
             muster_foreman::SpoolEvent::decode(record).map(|event| event.files())
@@ -225,14 +227,14 @@ impl RoleStateMachine for RoleMachine {
 
     fn start(
         now: Time,
-        part: &RoleConfig,
+        role_config: &RoleConfig,
         records: &[Vec<u8>],
         contents: &BTreeMap<Digest, u64>,
     ) -> Self {
         let files = contents
             .iter()
             .map(|(&digest, &bytes)| FileRef { digest, bytes });
-        match part.clone() {
+        match role_config.clone() {
             RoleConfig::Master {
                 seed,
                 queue,
@@ -286,8 +288,8 @@ impl RoleStateMachine for RoleMachine {
                 RoleMachine::Worker(Box::new(Worker::new(config, files).with_resources(counted)))
             }
             RoleConfig::User(script) => RoleMachine::User(Box::new(User::new(now, &script))),
-            RoleConfig::DemandReader(room) => {
-                RoleMachine::DemandReader(DemandReader::new(now, room))
+            RoleConfig::DemandReader(max_workers) => {
+                RoleMachine::DemandReader(DemandReader::new(now, max_workers))
             }
         }
     }
@@ -315,9 +317,9 @@ impl RoleStateMachine for RoleMachine {
         }
     }
 
-    fn rename(part: &mut RoleConfig, wanted: &str) {
-        if let RoleConfig::Worker { name, .. } = part {
-            *name = wanted.to_owned();
+    fn rename(role_config: &mut RoleConfig, new_name: &str) {
+        if let RoleConfig::Worker { name, .. } = role_config {
+            *name = new_name.to_owned();
         }
     }
 }
@@ -343,7 +345,7 @@ fn start_master(
         wall: WallStart::default(),
         take_over: settings.take_over.filter(|_| !has_started_here),
         location,
-        // Scenarios have limits of their own.
+        // Leave the queue unlimited, because scenarios have their own size limits.
         open_max: QueueSize {
             tasks: u64::MAX,
             bytes: u64::MAX,
@@ -370,7 +372,8 @@ impl Machine for RoleMachine {
 
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         match self {
-            // No simulated master has an event log.
+            // Drop a master's local inputs and effects, because simulated masters have no event
+            // log.
             RoleMachine::Master(master) => {
                 pass_input(&mut **master, now, input, |_| None, |_| None, out)
             }
@@ -450,15 +453,15 @@ fn pass_input<M, L, E, C>(
         Input::Missed { digest } => Input::Missed { digest },
         Input::Drain => Input::Drain,
     };
-    let mut own = Vec::new();
-    state_machine.handle(now, input, &mut own);
+    let mut outputs = Vec::new();
+    state_machine.handle(now, input, &mut outputs);
     out.extend(
-        own.into_iter()
+        outputs.into_iter()
             .filter_map(|output| convert_output(output, &effect_of)),
     );
 }
 
-/// The initial capacity of an encoded record: most outcomes fit.
+/// Initial buffer capacity for encoding a record, large enough for most outcomes.
 const RECORD_BYTES: usize = 128;
 
 /// Converts an output: encodes a record, or converts a local effect with `convert_local`. Returns
@@ -489,6 +492,6 @@ fn convert_output<E: Record, C>(
         Output::Forget { digest, gate } => Output::Forget { digest, gate },
         Output::Close { link, code } => Output::Close { link, code },
         Output::Store(request) => Output::Store(request),
-        Output::Local(own) => Output::Local(convert_local(own)?),
+        Output::Local(effect) => Output::Local(convert_local(effect)?),
     })
 }

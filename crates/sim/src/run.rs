@@ -39,14 +39,15 @@ pub struct RunOptions {
     pub name: String,
     /// The seed of all random numbers.
     pub seed: u64,
-    /// The changes made to the scenario, for the report.
+    /// The `--set` overrides that were applied to the scenario, for the report.
     pub set: Vec<String>,
     /// A real clock in nanoseconds, to measure the time that masters' state machines take. Nothing in the simulation
     /// depends on it.
     pub stopwatch: Option<fn() -> u64>,
     /// Whether the report lists each task.
     pub lists_tasks: bool,
-    /// A policy by which all masters and foremen place tasks, instead of the work's algorithm.
+    /// If set, all masters and foremen place tasks with this policy instead of the scenario's
+    /// algorithm.
     pub placement: Option<std::sync::Arc<dyn PlacementPolicy>>,
 }
 
@@ -55,7 +56,8 @@ pub fn run(scenario: &Scenario, options: &RunOptions) -> RunReport {
     run_to_end(scenario, options, build_world(scenario, &[], options))
 }
 
-/// Runs `scenario`, which has one master, with recorded work in place of its own, in order of submission.
+/// Runs a single-master scenario with `work` in place of the scenario's own tasks. `work` must be
+/// in submission order.
 pub fn run_recorded(scenario: &Scenario, work: &[RecordedWork], options: &RunOptions) -> RunReport {
     run_to_end(scenario, options, build_world(scenario, work, options))
 }
@@ -82,12 +84,12 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
         let Some(at) = next.min().filter(|at| end.is_none_or(|end| *at <= end)) else {
             break;
         };
-        let is_over = world.observer.tasks_ended() == submitted && end.is_none();
-        let is_hopeless = pools.have_ended() && end.is_none() && at > last_event;
+        let all_tasks_ended = world.observer.tasks_ended() == submitted && end.is_none();
+        let no_workers_left = pools.have_ended() && end.is_none() && at > last_event;
         // Running tasks count as activity however long they take, unless they hang.
         let active_until = world.latest_run_end().max(last_event);
-        let is_quiet = at > world.observer.latest_outcome().max(active_until) + QUIET_MAX;
-        if is_over || is_hopeless || is_quiet {
+        let is_stalled = at > world.observer.latest_outcome().max(active_until) + QUIET_MAX;
+        if all_tasks_ended || no_workers_left || is_stalled {
             break;
         }
         world.observer.sample_timeline(at);
@@ -127,7 +129,7 @@ fn perform_event(
     names: &build::ActorsByName,
 ) {
     let event = &scenario.events[n];
-    let what = match &event.action {
+    let description = match &event.action {
         EventAction::Add { pool, workers } => {
             pools.request_workers(pool, *workers, world);
             format!("{workers} workers are asked for in {pool}")
@@ -137,11 +139,11 @@ fn perform_event(
             format!("{workers} workers of {pool} are taken away")
         }
         EventAction::Cut { site, duration } => {
-            let heals = world.now() + duration.0;
+            let heals_at = world.now() + duration.0;
             if let Some(foreman) = names.get(site) {
                 for parent in world.parents(*foreman).to_vec() {
-                    world.cut_direction(*foreman, parent, heals);
-                    world.cut_direction(parent, *foreman, heals);
+                    world.cut_direction(*foreman, parent, heals_at);
+                    world.cut_direction(parent, *foreman, heals_at);
                 }
             }
             format!("{site} is cut off for {} h", span_in_hours(duration.0))
@@ -164,5 +166,5 @@ fn perform_event(
         }
     };
     let at = world.now();
-    world.observer.add_mark(at, &event.label, what);
+    world.observer.add_mark(at, &event.label, description);
 }

@@ -1,4 +1,5 @@
-//! Scenarios: masters and their work, sites and their links, pools of workers, and events.
+//! Simulator scenarios, which describe masters and their work, sites and their links, worker pools,
+//! and events.
 //!
 //! A scenario is one TOML file. [`Scenario::load`] reads it with overrides (`--set`) applied, and
 //! reports an error in one sentence with its line. Quantities have units (`"188min"`, `"64MiB"`,
@@ -6,7 +7,8 @@
 //! and every name must refer to something. `scenarios/README.md` documents each key; [`SHIPPED`]
 //! contains the built-in scenarios.
 //!
-//! Scenarios are simulated by `run`. This module reads no files: its caller passes the texts.
+//! Scenarios are simulated by the `run` module. This module does no file IO: the caller supplies
+//! file contents.
 
 mod costs;
 mod daily_hours;
@@ -45,7 +47,7 @@ pub use parse::InvalidScenario;
 pub use quantity::{Bytes, Duration, InvalidQuantity, Rate};
 pub use shipped::{SHIPPED, shipped};
 
-/// The manual of scenarios, with a table of keys for each of their tables.
+/// The scenario reference manual, which lists the keys of each TOML table.
 pub const MANUAL: &str = include_str!("../scenarios/README.md");
 
 /// A parsed and validated scenario.
@@ -53,9 +55,9 @@ pub const MANUAL: &str = include_str!("../scenarios/README.md");
 pub struct Scenario {
     /// The scenario's description and the source of its numbers, for the report.
     pub about: String,
-    /// The simulated time; without a limit the simulation ends when all work is done.
+    /// The simulated duration. If `None`, the simulation ends when all work is done.
     pub span: Option<Duration>,
-    /// Published figures to compare with the simulated ones, by the report's names.
+    /// Published results to compare the simulation with, keyed by their name in the report.
     pub claims: BTreeMap<String, f64>,
     pub masters: Vec<MasterSpec>,
     /// The work that users submit.
@@ -64,13 +66,13 @@ pub struct Scenario {
     pub sites: Vec<SiteSpec>,
     /// The pools that start workers.
     pub pools: Vec<PoolSpec>,
-    /// Events from outside, such as crashes.
+    /// Scripted events, such as crashes.
     pub events: Vec<EventSpec>,
     /// The properties of the hosts' disks.
     pub disk: DiskSpec,
-    /// The costs of masters and foremen. Without them only `task_cost` counts.
+    /// The CPU and disk costs of masters and foremen. If `None`, only `task_cost` is charged.
     pub costs: Option<Costs>,
-    /// Whether workers of a site take large files from each other.
+    /// Whether workers at the same site fetch large files from each other.
     pub has_peer_transfers: bool,
     /// Notes for the report about keys that have no effect, or an unexpected one.
     pub notes: Vec<String>,
@@ -87,25 +89,29 @@ impl Scenario {
         })
     }
 
-    /// Reads a scenario with overrides, later ones taking precedence. `read` returns the text of a trace by the name
-    /// that the scenario gives, or an error.
+    /// Parses a scenario and applies overrides, of which later ones take precedence. `read` is
+    /// called to load each file that the scenario refers to.
     ///
-    /// The key of an override is a path (`span`, `pool.condor.eviction`, `site.campus.link.latency`), in which a list
-    /// entry is identified by its `name`, work by its `category`, and an event by its `label`; or a bare key
-    /// (`fast_abort`, `bandwidth`), which is set in every table that allows it, except in distributions. The value is
-    /// TOML, or a text without quotes; `none` removes the key.
+    /// An override's key has one of two forms:
+    ///
+    /// - A path, such as `span`, `pool.condor.eviction` or `site.campus.link.latency`. It selects
+    ///   work by its `category`, an event by its `label`, and other tables by their `name`.
+    /// - A bare key, such as `fast_abort` or `bandwidth`. It is set in every table that allows it,
+    ///   except in distributions.
+    ///
+    /// The value is TOML or an unquoted string. The value `none` removes the key.
     ///
     /// # Errors
     /// Fails if the scenario or an override is invalid.
     pub fn load(
         text: &str,
-        set: &[(String, String)],
+        overrides: &[(String, String)],
         read: &mut dyn FnMut(&str) -> Result<String, String>,
     ) -> Result<Self, InvalidScenario> {
-        parse::load(text, set, read)
+        parse::load(text, overrides, read)
     }
 
-    /// Returns the time of the last thing that the scenario itself does: a submit, the opening of a pool, or an event.
+    /// Returns the time of the last scripted action: a submit, the opening of a pool, or an event.
     pub fn last_event(&self) -> Duration {
         let submits = self.work.iter().map(WorkSpec::last_submit);
         let pools = self.pools.iter().map(|pool| pool.opens_at);
@@ -114,7 +120,7 @@ impl Scenario {
         all.max().unwrap_or_default()
     }
 
-    /// Returns lines for the user that say how the lists of jobs were read.
+    /// Returns messages for the user that describe how the job lists were parsed.
     pub fn describe_lists(&self) -> Vec<String> {
         let lists = self.work.iter().filter_map(|work| work.jobs.as_deref());
         lists
@@ -132,10 +138,10 @@ impl Scenario {
     }
 }
 
-/// Masters of one kind.
+/// A `[[master]]` table: one or more identical masters.
 #[derive(Clone, Debug)]
 pub struct MasterSpec {
-    /// The kind's name; if there are several, a number from 1 is appended.
+    /// The masters' name. If `count` is above 1, each gets a numeric suffix, starting at 1.
     pub name: String,
     /// The number of masters.
     pub count: u32,
@@ -151,11 +157,11 @@ pub struct MasterSpec {
     pub task_cost: Duration,
 }
 
-/// The tasks of one `[[work]]`: a list of jobs, or tasks that differ only in their run time.
+/// A `[[work]]` table: either a job list, or generated tasks that differ only in their run time.
 #[derive(Clone, Debug)]
 pub struct WorkSpec {
-    /// The kind of masters that get this work, or `None` for all masters. Each master gets all the
-    /// tasks.
+    /// The `[[master]]` table whose masters get this work, or `None` for all masters. Each master
+    /// gets all the tasks.
     pub master: Option<String>,
     /// The number of tasks for each master.
     pub tasks: u64,
@@ -163,15 +169,15 @@ pub struct WorkSpec {
     pub at: Duration,
     /// The category, within which run times are compared.
     pub category: String,
-    /// Cores of one task, in whole cores.
+    /// Whole cores per task.
     pub cores: u32,
-    /// The GPUs of one task.
+    /// GPUs per task.
     pub gpus: u32,
     /// The run time after which a task fails.
     pub time_limit: Option<Duration>,
     /// The person who submits the tasks, unless that is the project's owner.
     pub submitter: Option<String>,
-    /// The memory of one task.
+    /// Memory per task.
     pub memory: Bytes,
     /// The run time on a machine of speed 1; the same for every attempt of a task.
     pub run_time: Dist,
@@ -183,7 +189,7 @@ pub struct WorkSpec {
     pub hang_probability: f64,
     /// The number of times that a failed task is retried.
     pub retries: u16,
-    /// Greater values are served first.
+    /// Tasks with a higher priority are served first.
     pub priority: i32,
     /// A straggler is aborted when it has run this many times the mean of its category; at least 1.
     pub fast_abort: Option<f64>,
@@ -203,7 +209,7 @@ pub struct WorkSpec {
     pub after: Option<String>,
     /// Whether a straggler runs a second time, instead of being aborted.
     pub speculation: bool,
-    /// The sites or hosts to choose, best first.
+    /// Preferred sites or hosts, best first.
     pub preferred: Vec<String>,
     /// The maximum number of tasks that run at once.
     pub running_max: Option<u32>,
@@ -254,19 +260,19 @@ impl WorkSpec {
     }
 }
 
-/// Foremen of one kind, each with its own site.
+/// A `[[site]]` table: one or more identical sites, each with a foreman.
 #[derive(Clone, Debug)]
 pub struct SiteSpec {
-    /// Whether all foremen of this kind share one link, as on one campus.
+    /// Whether all of these sites share one external link, as on one campus.
     pub shares_link: bool,
-    /// The hours of work that each site holds in reserve, as in its rules.
+    /// The hours of waiting tasks that each site holds, to run while its master is unreachable.
     pub reserve_hours: f64,
-    /// The kind's name; if there are several, a number from 1 is appended.
+    /// The sites' name. If `count` is above 1, each gets a numeric suffix, starting at 1.
     pub name: String,
-    /// The number of sites; at least 1, because kinds without any are dropped.
+    /// The number of sites. At least 1, because tables with a count of 0 are dropped.
     pub count: u32,
-    /// The kind of sites or masters over which these foremen are evenly distributed. If `None`,
-    /// each foreman is a child of every master.
+    /// The `[[site]]` or `[[master]]` table over whose members these foremen are evenly
+    /// distributed. If `None`, each foreman is a child of every master.
     pub parent: Option<String>,
     /// The link between the site and everything outside.
     pub link: LinkSpec,
@@ -291,15 +297,15 @@ pub struct LinkSpec {
     pub loss: f64,
 }
 
-/// Workers from one batch system.
+/// A `[[pool]]` table: workers that one batch system starts.
 #[derive(Clone, Debug)]
 pub struct PoolSpec {
     /// The name used in charts and in the workers' names.
     pub name: String,
     /// The kind of batch system, for the report.
     pub kind: PoolKind,
-    /// The kind of sites that each get a copy of this pool. If `None`, the workers connect directly
-    /// to the masters.
+    /// The `[[site]]` table whose sites each get a copy of this pool. If `None`, the workers
+    /// connect directly to the masters.
     pub site: Option<String>,
     /// The campus link of workers that connect directly to the masters. Defaults to the same values
     /// as the masters' link.
@@ -348,7 +354,7 @@ pub struct PoolSpec {
     pub kept: Option<OnDemandSpec>,
 }
 
-/// Outages that all workers of a pool have in common.
+/// Outages that affect all workers of a pool at once.
 #[derive(Clone, Debug)]
 pub struct OutageSpec {
     /// The time from the end of one outage to the start of the next.
@@ -357,7 +363,7 @@ pub struct OutageSpec {
     pub duration: Dist,
 }
 
-/// Options of `muster pool`, and faults of the batch system.
+/// The options of a pool that starts workers on demand, and the failure rates of its batch system.
 #[derive(Clone, Copy, Debug)]
 pub struct OnDemandSpec {
     /// Whether each job requests what the waiting tasks need. The pool's cores, memory and GPUs are
@@ -411,7 +417,7 @@ pub struct SpeedDistribution {
     pub sd: f64,
 }
 
-/// An event that changes the world.
+/// An `[[event]]` table: a scripted change during the simulation.
 #[derive(Clone, Debug)]
 pub struct EventSpec {
     pub at: Duration,
@@ -441,7 +447,7 @@ pub enum EventAction {
     Remove { pool: String, workers: u32 },
     /// Cuts a site off from everything outside.
     Cut {
-        /// The site; one of several by number, as in `campus3`.
+        /// The site's name, with its numeric suffix if it has one, as in `campus3`.
         site: String,
         duration: Duration,
     },
@@ -469,8 +475,7 @@ pub struct DiskSpec {
 }
 
 impl DiskSpec {
-    /// Returns the default fsync time, 0.28 ms: the median for a small append on the machine of
-    /// `measured-limits`.
+    /// Returns the default fsync time of 0.28 ms, the median that was measured for a small append.
     fn fsync() -> Dist {
         Dist::Fixed(Duration(Span(280)))
     }
@@ -525,7 +530,8 @@ impl PoolSpec {
     const DISK: Bytes = Bytes(20_000_000_000);
 }
 
-/// Reads the rows of a table, with or without a header. Rows that begin with `#` are comments.
+/// Creates a CSV reader that returns every row, including any header. Rows that begin with `#` are
+/// comments.
 fn csv_reader(text: &str) -> csv::Reader<&[u8]> {
     csv::ReaderBuilder::new()
         .has_headers(false)

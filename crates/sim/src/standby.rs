@@ -1,9 +1,10 @@
-//! Chaos tests of a primary, its standbys and the catalog (M15).
+//! Chaos tests for master failover, with a primary, its standbys and the catalog. They check that
+//! losing one master's disk loses nothing acknowledged while a standby is in sync (guarantee M15).
 //!
-//! Three hosts run the state machines and the backlog of `muster-standby`, and the catalog uses the
-//! real directory code. The master is a simplified model: it appends records that reference and
-//! release files, and acknowledges them up to the primary's limit. `host` and `mirror` imitate the
-//! daemon's drivers.
+//! Three hosts run the real state machines and replication backlog from `muster-standby`, and the
+//! catalog uses the real directory code. The master is a simplified model: it appends records that
+//! reference and release files, and acknowledges them as far as the primary's state machine allows.
+//! The `host` and `mirror` modules imitate the daemon's IO drivers.
 
 mod disk;
 mod faults;
@@ -19,12 +20,12 @@ use crate::chaos::{ChaosReport, FailedSeed};
 use faults::FaultPlan;
 use world::World;
 
-/// A deliberate defect of a driver, which a checker must find.
+/// A bug that is deliberately injected into a driver, to verify that a checker detects it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StandbyMutant {
     /// The primary acknowledges records that are only on its own disk.
     AcknowledgeBeforeMirror,
-    /// A standby takes over although the catalog does not name its mirror.
+    /// A standby takes over although the catalog does not list its mirror as in sync.
     PromoteStaleStandby,
     /// The primary continues without a standby before the catalog has recorded that.
     AloneWithoutCatalog,
@@ -34,7 +35,7 @@ pub enum StandbyMutant {
     RestartWithoutCatalog,
 }
 
-/// Event counts from one simulated world.
+/// Event counts from one test.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StandbyCounts {
     pub events: u64,
@@ -46,9 +47,9 @@ pub struct StandbyCounts {
     pub recovered_disks: u64,
     /// Mirrors that resumed after the loss of a link.
     pub resumed: u64,
-    /// Running primaries that learned of a successor.
+    /// Primaries that stepped down after learning of a successor.
     pub fenced: u64,
-    /// Worlds that lost the only complete copy of the journal.
+    /// 1 if the test destroyed the only complete copy of the journal.
     pub unrecoverable: u64,
 }
 
@@ -75,7 +76,7 @@ pub fn describe_seed(seed: u64) -> String {
     FaultPlan::draw(seed).to_string()
 }
 
-/// Runs one seed of the chaos profile with this name.
+/// Runs one seed and converts the result to the report type that all chaos tests share.
 pub fn report_seed(seed: u64, profile: &'static str) -> ChaosReport {
     let report = ChaosReport {
         seeds: 1,
@@ -116,13 +117,13 @@ mod tests {
 
     #[test]
     fn m15_nothing_acknowledged_is_lost_and_one_master_acknowledges() {
-        let all: Vec<StandbyCounts> = (0..300)
+        let all_counts: Vec<StandbyCounts> = (0..300)
             .map(|seed| {
-                run_seed(seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"))
+                run_seed(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}"))
             })
             .collect();
         let worlds_with = |count: fn(&StandbyCounts) -> u64| {
-            all.iter().filter(|counts| count(counts) > 0).count()
+            all_counts.iter().filter(|counts| count(counts) > 0).count()
         };
 
         assert!(worlds_with(|counts| counts.take_overs) > 100);
@@ -150,13 +151,13 @@ mod tests {
                 &["in_sync", "nothing_lost", "one_primary"],
             ),
         ] {
-            let broken = (0..200).find_map(|seed| run_seed(seed, Some(mutant)).err());
+            let violation = (0..200).find_map(|seed| run_seed(seed, Some(mutant)).err());
 
             assert!(
-                broken
+                violation
                     .as_ref()
-                    .is_some_and(|broken| checkers.contains(&broken.checker)),
-                "{mutant:?}: {broken:?}"
+                    .is_some_and(|violation| checkers.contains(&violation.checker)),
+                "{mutant:?}: {violation:?}"
             );
         }
     }

@@ -13,18 +13,18 @@ use crate::chaos_task::{digest_from_seed, output_name, path};
 use crate::scenario::{Dist, JobList, LinkedFile, ListedTask};
 use muster_proto::rng::{Rng, mix};
 
-/// The behaviour of one body of work.
+/// Determines how the tasks of one `[[work]]` table or recorded batch behave.
 #[derive(Clone, Debug)]
 pub enum TaskModel {
-    /// Drawn from distributions.
+    /// Run times and failures are drawn at random.
     Random(RandomTasks),
-    /// Known for each task.
+    /// Each task replays a recorded result.
     Recorded(ReplayedTasks),
-    /// Drawn, but with run times and files from a list.
+    /// Run times and files come from a job list, and everything else is drawn at random.
     Listed(RandomTasks, Arc<JobList>),
 }
 
-/// Tasks that differ only by chance.
+/// Parameters for tasks whose behaviour is drawn at random.
 #[derive(Clone, Debug)]
 pub struct RandomTasks {
     /// The run time on a machine of speed 1; the same for every attempt of a task.
@@ -39,13 +39,14 @@ pub struct RandomTasks {
     pub checkpoint_bytes: u64,
     /// Whether outputs that other tasks read stay at their sites.
     pub keeps_intermediates: bool,
-    /// Distinguishes the files of different lists.
+    /// The index of the job list, mixed into file digests to keep them distinct between lists.
     pub list: u64,
-    /// Distinguishes the draws of different seeds.
+    /// Derived from the simulation's seed, and mixed into all random draws.
     pub salt: u64,
 }
 
-/// Tasks with known results, which are the same for every attempt. Their master is the only one of its world.
+/// Tasks with recorded results, which are the same for every attempt. Requires a simulation with a
+/// single master.
 #[derive(Clone, Debug)]
 pub struct ReplayedTasks {
     /// The number of the first task.
@@ -54,7 +55,7 @@ pub struct ReplayedTasks {
     pub results: Arc<[RunResult]>,
 }
 
-/// The first word of a simulated task's command line.
+/// The program name in a simulated task's command line.
 const ARGV_TAG: &str = "program";
 
 impl TaskModel {
@@ -67,24 +68,24 @@ impl TaskModel {
     }
 
     /// Returns the task model that a command line refers to, if any.
-    pub fn index_from_argv(words: &Argv) -> Option<usize> {
-        let mut words = words.iter();
-        (words.next()? == ARGV_TAG)
-            .then(|| words.next()?.parse().ok())
+    pub fn index_from_argv(args: &Argv) -> Option<usize> {
+        let mut args = args.iter();
+        (args.next()? == ARGV_TAG)
+            .then(|| args.next()?.parse().ok())
             .flatten()
     }
 
     /// Returns the task model that a template refers to, if any.
     pub fn index_of(template: &Template) -> Option<usize> {
         match &template.command {
-            Command::Exec(words) => TaskModel::index_from_argv(words),
+            Command::Exec(args) => TaskModel::index_from_argv(args),
             Command::Call(_) | Command::Noop => None,
         }
     }
 
     /// Returns the position of the listed job that a command line refers to, if any.
-    pub fn job_from_argv(words: &Argv) -> Option<usize> {
-        words.iter().nth(2)?.parse().ok()
+    pub fn job_from_argv(args: &Argv) -> Option<usize> {
+        args.iter().nth(2)?.parse().ok()
     }
 
     /// Returns the command line of job `job` of task model `n`.
@@ -105,8 +106,8 @@ impl TaskModel {
             .min()
     }
 
-    /// Returns the time after which a run exceeds its task's time limit. A recorded run keeps its
-    /// result.
+    /// Returns the time until a run reaches its task's time limit. Replayed tasks ignore the limit,
+    /// so that they keep their recorded result.
     fn time_to_limit(&self, run: &SimulatedRun) -> Option<Span> {
         let limit = run
             .template
@@ -119,14 +120,14 @@ impl TaskModel {
     /// Returns the time that a run still needs after its checkpoint, at least a microsecond, or
     /// `None` if the run hangs.
     fn time_left(&self, run: &SimulatedRun, speed: f64) -> Option<Span> {
-        let whole = match self {
+        let total = match self {
             TaskModel::Random(random_tasks) | TaskModel::Listed(random_tasks, _)
                 if random_tasks.hangs(run) =>
             {
                 return None;
             }
             TaskModel::Random(random_tasks) => random_tasks.draw_run_time(run.attempt),
-            TaskModel::Recorded(known) => known.run_result(run.attempt).measured.wall,
+            TaskModel::Recorded(recorded) => recorded.run_result(run.attempt).measured.wall,
             TaskModel::Listed(random_tasks, jobs) => {
                 let job = listed(jobs, &run.argv).filter(|job| !job.is_untimed);
                 job.map_or_else(
@@ -136,30 +137,30 @@ impl TaskModel {
             }
         };
         Some(Span(
-            ((whole.0.saturating_sub(saved_work_us(run)) as f64 / speed) as u64).max(1),
+            ((total.0.saturating_sub(saved_work_us(run)) as f64 / speed) as u64).max(1),
         ))
     }
 
     /// Returns the result of an attempt whose run time has elapsed. The worker adds its own name.
     pub fn run_result(&self, run: &SimulatedRun, speed: f64) -> RunResult {
-        let (attempt, left) = (run.attempt, self.time_left(run, speed));
-        let wall = left
+        let (attempt, remaining) = (run.attempt, self.time_left(run, speed));
+        let wall = remaining
             .into_iter()
             .chain(run.stop_after)
             .chain(self.time_to_limit(run))
             .min()
             .unwrap_or_default();
         let mut ran = match self {
-            _ if left != Some(wall) && self.time_to_limit(run) == Some(wall) => {
+            _ if remaining != Some(wall) && self.time_to_limit(run) == Some(wall) => {
                 RunResult::without_run(String::new(), Err(Failure::TimeLimit))
             }
             TaskModel::Random(random_tasks) | TaskModel::Listed(random_tasks, _)
-                if left != Some(wall) =>
+                if remaining != Some(wall) =>
             {
                 random_tasks.stopped_result(
                     run,
                     wall,
-                    left.map_or(0, |_| (wall.0 as f64 * speed) as u64),
+                    remaining.map_or(0, |_| (wall.0 as f64 * speed) as u64),
                 )
             }
             TaskModel::Random(random_tasks) => {
@@ -169,14 +170,14 @@ impl TaskModel {
                 attempt,
                 listed(jobs, &run.argv).unwrap_or(&ListedTask::default()),
             ),
-            TaskModel::Recorded(known) => known.run_result(attempt).clone(),
+            TaskModel::Recorded(recorded) => recorded.run_result(attempt).clone(),
         };
         (ran.measured.wall, ran.measured.cpu) = (wall, wall);
         ran
     }
 }
 
-/// Returns where an output of a graph goes.
+/// Returns whether a named output stays at its site or is returned to the master.
 pub(crate) fn location_of(file: &LinkedFile, keeps_intermediates: bool) -> OutputLocation {
     if file.stays || keeps_intermediates && file.readers > 0 {
         OutputLocation::Site
@@ -217,8 +218,8 @@ impl RandomTasks {
     }
 
     fn run_result(&self, attempt: AttemptId, output_bytes: u64) -> RunResult {
-        let chance = self.attempt_seed(attempt);
-        let result = if unit(chance) < self.failure_probability {
+        let random = self.attempt_seed(attempt);
+        let result = if unit(random) < self.failure_probability {
             Err(Failure::Exit(1))
         } else {
             Ok(())
@@ -228,7 +229,7 @@ impl RandomTasks {
             ReturnedFile::new(
                 output_name(0),
                 FileRef {
-                    digest: digest_from_seed(chance),
+                    digest: digest_from_seed(random),
                     bytes: output_bytes,
                 },
                 OutputLocation::Master,
@@ -244,19 +245,19 @@ impl RandomTasks {
         if job.fails {
             return RunResult::without_run(String::new(), Err(Failure::Exit(1)));
         }
-        let named = job.links.as_ref().map_or(&[][..], |links| &links.outputs);
-        let usual = if named.is_empty() {
+        let named_outputs = job.links.as_ref().map_or(&[][..], |links| &links.outputs);
+        let default_bytes = if named_outputs.is_empty() {
             self.output_bytes
         } else {
             0
         };
-        let mut ran = self.run_result(attempt, job.output_bytes.unwrap_or(usual));
-        // Every attempt writes the same contents, including an attempt that recomputes a lost
-        // output.
+        let mut ran = self.run_result(attempt, job.output_bytes.unwrap_or(default_bytes));
+        // Derive digests from the task instead of the attempt, so that recomputing a lost output
+        // gives the same contents.
         let task =
             mix(attempt.key.master.0 << 40
                 | job.links.as_ref().map_or(0, |links| links.number as u64));
-        for output in named.iter().filter(|_| ran.result.is_ok()) {
+        for output in named_outputs.iter().filter(|_| ran.result.is_ok()) {
             let digest = digest_from_seed(mix(task ^ mix(self.list << 32 | output.number)));
             let file = FileRef {
                 digest,
@@ -302,8 +303,8 @@ impl RandomTasks {
         } else {
             0
         };
-        let chance = mix(self.attempt_seed(run.attempt) ^ start);
-        self.hang_probability > 0.0 && unit(chance) < self.hang_probability
+        let random = mix(self.attempt_seed(run.attempt) ^ start);
+        self.hang_probability > 0.0 && unit(random) < self.hang_probability
     }
 
     /// Returns the random seed of one attempt.

@@ -1,7 +1,7 @@
 //! Simulated users: each submits, watches, cancels and queries as its script says.
 //!
-//! A user's process is never killed, but its link can be lost. After each loss it submits again
-//! what was not acknowledged and watches again the tasks without outcomes, as the protocol demands.
+//! A user's process is never killed, but its link can be lost. After reconnecting, it resends any
+//! unacknowledged request and watches its tasks again, as the protocol requires.
 
 mod requests;
 
@@ -22,18 +22,19 @@ use crate::actor::{LocalEffect, LocalInput};
 use crate::chaos_task::{digest_from_seed, output_name};
 use crate::rng::mix;
 
-/// The actions of a user.
+/// The scripted behaviour of one user.
 #[derive(Clone, Debug)]
 pub struct Script {
-    /// The submitting session, unique in the world.
+    /// The ID of the user's session, unique within the simulation.
     pub session: u64,
-    /// The actions by time.
+    /// The actions, sorted by time.
     pub actions: Vec<(Time, UserAction)>,
     /// The time between two status requests.
     pub status_interval: Span,
     /// Whether the user also fetches outputs that stay at their site.
     pub fetches_site_outputs: bool,
-    /// Whether results stay at the master while the user submits a graph, whose later tasks read them.
+    /// Whether the user delays confirming deliveries while it submits a task graph, so that the
+    /// master keeps the outputs that later tasks read.
     pub defers_deliveries: bool,
 }
 
@@ -46,28 +47,28 @@ pub enum UserAction {
     SubmitGenerated(Arc<Template>, GeneratedTasks),
     /// Cancels every known task whose number modulo `divisor` is `remainder`.
     Cancel { divisor: u64, remainder: u64 },
-    /// Corrects the inputs of some failed tasks, and runs all of them again.
+    /// Retries failed tasks, after correcting the inputs of some of them.
     Retry,
-    /// Gives failed tasks these files.
+    /// Replaces the inputs of these failed tasks.
     Amend(Arc<Template>, Vec<(TaskId, TaskBody)>),
     /// Runs these failed tasks again.
     RunAgain(Vec<TaskId>),
-    /// Asks for a file of a site until the site has it ready.
+    /// Requests a file from a site's data directories, retrying until the site has it ready.
     FindData(FindData),
-    /// Changes the drains.
+    /// Adds or removes drain windows.
     Drain(Drains),
     /// Changes, holds or releases tasks.
     Update(Box<muster_proto::wire::UpdateTasks>),
 }
 
-/// Tasks that differ in one input at most.
+/// A batch of identical tasks, each with an optional input of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GeneratedTasks {
     /// The number of tasks.
     pub count: u32,
     /// The size of each task's own input; none if 0.
     pub input_bytes: u64,
-    /// Distinguishes these inputs from others.
+    /// Makes the input digests unique to this batch.
     pub salt: u64,
 }
 
@@ -82,9 +83,9 @@ impl GeneratedTasks {
                 },
                 kind: InputKind::Data,
             };
-            let own = (self.input_bytes > 0).then_some(()).map(input);
+            let own_input = (self.input_bytes > 0).then_some(()).map(input);
             TaskBody {
-                inputs: own.into_iter().collect(),
+                inputs: own_input.into_iter().collect(),
                 ..TaskBody::default()
             }
         };
@@ -125,11 +126,11 @@ pub struct User {
     sequence: u64,
     /// The request that is repeated until it is answered.
     unanswered: Option<Frame>,
-    /// The tasks of each submit, in order.
+    /// The first and last task ID of each submit, in order.
     submits: Vec<(TaskId, TaskId)>,
-    /// The number of tasks up to the end of each submit.
+    /// The cumulative number of tasks after each submit.
     task_counts: Vec<u64>,
-    /// The answered submits by their first task, while a retry may follow.
+    /// The accepted submits, by first task. Kept only if the script contains a retry.
     retriable: BTreeMap<TaskId, Submit>,
     /// The task numbers of the user's retries.
     retries: BTreeSet<TaskId>,
@@ -145,14 +146,15 @@ pub struct User {
     /// Whether the user asks on each reconnect which tasks the master still has. Set after a
     /// restore.
     checks_numbers: bool,
-    /// The tasks that a restore has lost.
+    /// The tasks that the master lost when it was restored from a backup.
     lost: BTreeSet<TaskId>,
     /// When to resend the `unanswered` request after it was rejected.
     resubmit_at: Option<Time>,
     ranges: Vec<(TaskId, TaskId)>,
     delivered: TaskSet,
     arriving: BTreeMap<TaskId, BTreeMap<Digest, u64>>,
-    /// Outputs being fetched that stay at their site, which may lose them.
+    /// Outputs being fetched from a site. These may legitimately be absent, because a site can lose
+    /// them.
     site_outputs: BTreeSet<Digest>,
     /// The number of live output requests sent. `output_requests` has the unanswered requests.
     output_requests_sent: u64,
@@ -203,27 +205,27 @@ impl User {
         if let Some(request) = &self.unanswered {
             return Some(format!("the answer to {:?}", request.kind()));
         }
-        let mut known = self
+        let mut task_ids = self
             .ranges
             .iter()
             .flat_map(|(first, last)| first.0..=last.0)
             .map(TaskId);
-        let task = known.find(|task| !self.delivered.contains(*task));
+        let task = task_ids.find(|task| !self.delivered.contains(*task));
         task.map(|task| format!("the outcome of {task}"))
     }
 
     /// Returns whether all actions are done and all outcomes received.
     pub fn is_satisfied(&self) -> bool {
-        let known: u64 = self
+        let task_count: u64 = self
             .ranges
             .iter()
             .map(|(first, last)| last.0 - first.0 + 1)
             .sum();
-        let is_told = self.unanswered.is_none() && self.output_requests.is_empty();
+        let has_no_pending_requests = self.unanswered.is_none() && self.output_requests.is_empty();
         // Comparing the counts first avoids most calls of `awaited`, which searches all tasks.
         self.actions.is_empty()
-            && is_told
-            && known <= self.delivered.len
+            && has_no_pending_requests
+            && task_count <= self.delivered.len
             && self.awaited().is_none()
     }
 
@@ -279,13 +281,13 @@ impl User {
 
     /// Requests the live output of a pseudo-randomly chosen task.
     fn request_output(&mut self, out: &mut UserOutputs) {
-        let known = self
+        let task_ids = self
             .ranges
             .iter()
             .flat_map(|(first, last)| first.0..=last.0);
         self.output_requests_sent += 1;
-        let nth = mix(self.output_requests_sent) % known.clone().count().max(1) as u64;
-        if let (Some(task), Some(_)) = (known.map(TaskId).nth(nth as usize), self.link) {
+        let nth = mix(self.output_requests_sent) % task_ids.clone().count().max(1) as u64;
+        if let (Some(task), Some(_)) = (task_ids.map(TaskId).nth(nth as usize), self.link) {
             self.output_requests.insert(self.output_requests_sent, task);
             let request = ReadOutput {
                 ask: self.output_requests_sent,
@@ -302,9 +304,9 @@ impl User {
     /// Panics if the output belongs to another task.
     fn check_output(&mut self, reply: &ReadOutputReply) {
         if let (Some(task), Ok(chunk)) = (self.output_requests.remove(&reply.ask), &reply.seen) {
-            let shown = String::from_utf8_lossy(&chunk.bytes);
+            let output = String::from_utf8_lossy(&chunk.bytes);
             assert_eq!(
-                shown,
+                output,
                 task.to_string(),
                 "what is shown is what was asked for"
             );
@@ -349,7 +351,8 @@ impl User {
                 && !self.arriving.contains_key(&outcome.task)
             {
                 for (&digest, &bytes) in &files {
-                    // Several tasks may have written the same file.
+                    // Skip a file that is already being fetched, because several tasks may have
+                    // written the same contents.
                     let mut arriving = self.arriving.values();
                     if arriving.any(|files| files.contains_key(&digest)) {
                         continue;
@@ -390,15 +393,16 @@ impl User {
                 bytes,
                 urgency: Urgency::default(),
             }),
-            // The checkers report the missing file, and that the user never gets the outcome.
+            // Leave the task undelivered. The checkers report both the missing file and the missing
+            // outcome.
             FetchResult::Absent if !self.site_outputs.contains(&digest) => {}
             FetchResult::Stored | FetchResult::Absent => {
                 self.site_outputs.remove(&digest);
                 self.arriving.values_mut().for_each(|files| {
                     files.remove(&digest);
                 });
-                let whole = self.arriving.iter().filter(|(_, files)| files.is_empty());
-                let tasks: Vec<TaskId> = whole.map(|(task, _)| *task).collect();
+                let complete = self.arriving.iter().filter(|(_, files)| files.is_empty());
+                let tasks: Vec<TaskId> = complete.map(|(task, _)| *task).collect();
                 self.arriving.retain(|_, files| !files.is_empty());
                 for task in &tasks {
                     self.delivered.insert(*task);
@@ -478,10 +482,10 @@ impl Machine for User {
     }
 
     fn check(&self) {
-        let twice = self
+        let duplicate = self
             .arriving
             .keys()
             .find(|task| self.delivered.contains(**task));
-        assert_eq!(twice, None, "what a user has does not arrive again");
+        assert_eq!(duplicate, None, "what a user has does not arrive again");
     }
 }

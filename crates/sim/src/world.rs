@@ -2,10 +2,11 @@
 //!
 //! This is a discrete-event simulation with a virtual clock in microseconds. Each actor is a host
 //! with a disk and, while it is up, a process with one state machine. The disk (journal and stored
-//! files) outlives the process, except on workers. The world replaces the daemons' drivers: it
-//! dials and redials, reports links, delivers frames in order, holds gated effects until the
-//! journal is durable, transfers files, and starts and finishes attempts. An [`Observer`] sees
-//! every event.
+//! files) outlives the process, except on workers.
+//!
+//! The world replaces the daemons' IO drivers. It opens connections, delivers frames in order,
+//! holds back "gated" effects until their journal record is durable, transfers files, and executes
+//! runs (attempts on workers). An [`Observer`] sees every event.
 //!
 //! The caller chooses a world's actors and faults; see `chaos` and `run`.
 
@@ -62,12 +63,12 @@ pub use processor::HostChannels;
 pub struct World<B: RoleStateMachine, O> {
     now: Time,
     event_queue: EventQueue<ScheduledEvent>,
-    /// Processes to wake when nothing else happens at this instant.
+    /// Processes to wake after all other events at the current instant.
     due_now: VecDeque<(ActorId, u32)>,
     actors: Vec<Host<B>>,
     /// The channels of all links, and the transfers that cross them.
     bandwidth: Bandwidth,
-    /// The files that were written to the storage of sites. No fault damages them.
+    /// The files written to site storage. Injected faults never damage them.
     storage:
         std::collections::BTreeMap<muster_proto::task::DataPlace, muster_proto::wire::FileVersion>,
     network: Network,
@@ -79,7 +80,8 @@ pub struct World<B: RoleStateMachine, O> {
     pub observer: O,
     /// When the last of the runs started so far ends, unless it is killed.
     latest_run_end: Time,
-    /// The ends of the runs whose time limits were raised. Their earlier events are ignored.
+    /// The new end time of each run whose time limit was raised. The run's original end event is
+    /// ignored.
     extended_ends: BTreeMap<(ActorId, u32, u64), Time>,
     inputs_this_instant: u64,
     event_count: u64,
@@ -108,13 +110,14 @@ pub struct WorldConfig {
     pub fetch_failure_permille: u64,
     /// Fetches that find the disk full, per thousand.
     pub disk_full_permille: u64,
-    /// The size of the disks of foremen and workers, if it is limited. Each grows to hold its largest task.
+    /// The disk size of foremen and workers, if limited. A disk is enlarged as needed to hold its
+    /// largest task.
     pub cache_disk_bytes: Option<u64>,
     /// The workers whose hosts lack the program that some tasks need.
     pub lacking_program: std::collections::BTreeSet<ActorId>,
     /// Whether a crash drops the files that were not synced.
     pub has_power_cuts: bool,
-    /// Whether masters and foremen keep ledgers, which costs many events.
+    /// Whether masters and foremen account for core time, which adds many events.
     pub has_ledgers: bool,
     /// Throughput of one transfer, in bytes per second.
     pub transfer_bytes_per_s: u64,
@@ -128,13 +131,13 @@ pub struct WorldConfig {
     pub duplicate_permille: u64,
     /// The maximum jitter, in percent of the latency.
     pub jitter_percent: u64,
-    /// A state machine checks its invariants once in this many inputs.
+    /// The number of inputs between checks of a state machine's invariants.
     pub check_interval: u64,
     /// The costs for hosts with a simulated CPU. If set, saturated links also have queues.
     pub costs: Option<crate::scenario::Costs>,
     /// The policy by which masters and foremen place tasks, instead of the tasks' algorithms.
     pub placement: Option<std::sync::Arc<dyn muster_sched::PlacementPolicy>>,
-    /// A deliberate defect.
+    /// A deliberately injected bug, for testing the checkers.
     pub mutant: Option<Mutant>,
 }
 
@@ -228,12 +231,12 @@ struct Process<B> {
     wake_at: Option<Time>,
     /// Whether a wake-up at this instant is pending.
     is_due_now: bool,
-    /// Effects that wait for the journal, by record and then by arrival, as in the driver.
+    /// Effects that wait for a journal record to become durable, ordered by record and then by
+    /// arrival, as in the real driver.
     gated_effects: VecDeque<(Lsn, GatedEffect)>,
     fetches: BTreeMap<u64, Fetch>,
     fetches_started: u64,
-    /// The suspended fetches of other processes that wait for more of a file which is still
-    /// arriving here, by digest.
+    /// Other processes' fetches that are blocked until more of a file has arrived here, by digest.
     followers: BTreeMap<Digest, Vec<ScheduledEvent>>,
     /// The broadcast trees through which this process's workers fetch large files from each other.
     broadcast_trees: BroadcastTrees,
@@ -255,8 +258,8 @@ enum GatedEffect {
 }
 
 impl GatedEffect {
-    fn deletes(&self, what: Digest) -> bool {
-        matches!(self, GatedEffect::DeleteContent(digest) if *digest == what)
+    fn deletes(&self, target: Digest) -> bool {
+        matches!(self, GatedEffect::DeleteContent(digest) if *digest == target)
     }
 }
 
@@ -278,7 +281,7 @@ struct Fetch {
     other_sources: Vec<ActorId>,
     /// Whether the file is forwarded while it arrives.
     is_streaming: bool,
-    /// The transfer that is under way, if it crosses channels.
+    /// The transfer in progress, if it uses bandwidth-limited channels.
     transfer: Option<StartedTransfer>,
 }
 
@@ -383,10 +386,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         next.into_iter().flatten().min()
     }
 
-    /// Processes the next event; false if there is none.
+    /// Processes the next event. Returns `false` if there is none.
     ///
-    /// A process whose deadline has passed is woken after all other events of the instant, as a driver ticks when no
-    /// more input is queued.
+    /// A process whose deadline has passed is woken after all other events at the same instant,
+    /// because a real driver ticks only when no more input is queued.
     pub fn process_next_event(&mut self) -> bool {
         self.event_count += 1;
         let next_at = self.event_queue.next_at();
@@ -556,11 +559,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return;
         };
         let mut out = std::mem::take(&mut self.output_buffer);
-        let timed = self.config.stopwatch.filter(|_| host.role == Role::Master);
-        let begun = timed.map(|clock| clock());
+        let stopwatch = self.config.stopwatch.filter(|_| host.role == Role::Master);
+        let start_ns = stopwatch.map(|clock| clock());
         process.state_machine.handle(now, input, &mut out);
-        if let (Some(clock), Some(begun)) = (timed, begun) {
-            host.machine_ns += clock().saturating_sub(begun);
+        if let (Some(clock), Some(start_ns)) = (stopwatch, start_ns) {
+            host.machine_ns += clock().saturating_sub(start_ns);
         }
         host.inputs += 1;
         if host.inputs.is_multiple_of(self.config.check_interval) {
@@ -569,17 +572,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.inputs_this_instant += 1;
         if self.inputs_this_instant > INPUTS_PER_INSTANT_MAX {
             self.inputs_this_instant = 0;
-            let why = process
+            let deadline_reason = process
                 .state_machine
                 .deadline()
                 .map(|deadline| deadline.why);
             self.report_violation(
                 "spin",
-                format!("the world stands still; actor {} wants {why:?}", actor.0),
+                format!("the world stands still; actor {} wants {deadline_reason:?}", actor.0),
             );
         }
         self.perform(actor, &mut out);
-        // If an effect led to another input, that call has left its own buffer here; it is replaced.
+        // Put the buffer back for reuse. This discards any buffer left by a nested call.
         self.output_buffer = out;
         self.schedule_wake(actor);
     }
@@ -620,19 +623,19 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 .push(ScheduledEvent::Wake { actor, incarnation });
             return;
         }
-        let shown = self.local_time(actor);
+        let local_now = self.local_time(actor);
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };
         process.is_due_now = false;
         match process.state_machine.deadline() {
-            Some(deadline) if deadline.at <= shown => self.handle_input(actor, Input::Tick),
+            Some(deadline) if deadline.at <= local_now => self.handle_input(actor, Input::Tick),
             Some(_) | None => self.schedule_wake(actor),
         }
     }
 
     fn wake(&mut self, actor: ActorId, incarnation: u32) {
-        let (now, shown) = (self.now, self.local_time(actor));
+        let (now, local_now) = (self.now, self.local_time(actor));
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };
@@ -641,7 +644,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         (process.wake_at, process.is_due_now) = (None, false);
         match process.state_machine.deadline() {
-            Some(deadline) if deadline.at <= shown => self.handle_input(actor, Input::Tick),
+            Some(deadline) if deadline.at <= local_now => self.handle_input(actor, Input::Tick),
             Some(_) | None => self.schedule_wake(actor),
         }
     }
@@ -690,7 +693,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .map(|process| &process.state_machine)
     }
 
-    /// Returns the state machine of a running process, for a change that no input makes.
+    /// Returns the state machine of a running process, for changes that bypass its inputs.
     pub fn state_machine_mut(&mut self, actor: ActorId) -> Option<&mut B> {
         let process = self.actors[actor.0].process.as_mut();
         process.map(|process| &mut process.state_machine)
@@ -703,9 +706,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Moves a host whose process is down to another machine, with a new configuration and speed.
-    pub fn move_host(&mut self, actor: ActorId, part: B::Config, speed: f64) {
+    pub fn move_host(&mut self, actor: ActorId, config: B::Config, speed: f64) {
         let host = &mut self.actors[actor.0];
-        (host.details.spec.config, host.speed) = (part, speed);
+        (host.details.spec.config, host.speed) = (config, speed);
     }
 
     /// Returns the configuration of an actor's state machine.

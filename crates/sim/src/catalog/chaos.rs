@@ -1,5 +1,7 @@
-//! Chaos tests of the catalog: replicas, clients, an operator and faults from a seed. After all
-//! faults have ended, the catalog must recover.
+//! Chaos tests for the catalog. A seed determines the replicas, clients, operator actions and
+//! faults. After all faults have ended, the catalog must recover.
+//!
+//! A test can target a mutant: a deliberately injected bug that the checks must detect.
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -74,7 +76,8 @@ impl ChaosRun {
         };
         let mut rng = Rng::new(seed ^ 0x5ca1_ab1e);
         let hosts = [1, 3, 3, 3, 5][rng.below(5) as usize];
-        // Mutants show only where several replicas can disagree.
+        // Use three replicas when targeting a mutant, because a mutant is only visible if replicas
+        // can disagree.
         let hosts = if target == CatalogMutant::None {
             hosts
         } else {
@@ -87,8 +90,8 @@ impl ChaosRun {
         }
         world.geography = Geography::draw(seed, hosts, target, mutant);
         if world.geography.distance_us > 0 {
-            // A learner could never catch up if the log were compacted more than once per round
-            // trip.
+            // Compact less often on slow links. A learner could never catch up if the log were
+            // compacted more than once per round trip.
             world.compact_entries = world.compact_entries.max(200);
         }
         world.start_all();
@@ -116,8 +119,8 @@ impl ChaosRun {
 
     fn run(&mut self) -> Result<CatalogChaosReport, String> {
         let second = SECOND * self.world.geography.slowness();
-        let formed = self.world.now + 20 * second;
-        self.run_until(formed, |run| {
+        let formation_deadline = self.world.now + 20 * second;
+        self.run_until(formation_deadline, |run| {
             run.operator.is_membership_complete(&run.world)
         })?;
         self.require(
@@ -130,16 +133,16 @@ impl ChaosRun {
         let end = self.world.now + 25 * second;
         self.run_until(end, |_| false)?;
         self.end_faults();
-        let healed = self.world.now;
-        (self.clients.slowest_call_us, self.clients.healed_at) = (0, healed);
-        self.run_until(healed + 30 * second, |run| {
+        let healed_at = self.world.now;
+        (self.clients.slowest_call_us, self.clients.healed_at) = (0, healed_at);
+        self.run_until(healed_at + 30 * second, |run| {
             run.operator.is_membership_complete(&run.world)
         })?;
         self.require(
             self.operator.is_membership_complete(&self.world),
             "the membership is not what it should be after healing",
         )?;
-        // Calls made from here on must be answered at once.
+        // Let the clients run without faults, then wait for their last calls to return.
         self.run_until(self.world.now + 5 * second, |_| false)?;
         self.clients.is_closing = true;
         self.run_until(self.world.now + 10 * second, |run| run.clients.are_idle())?;
@@ -151,11 +154,11 @@ impl ChaosRun {
     /// Advances the clock, and runs the clients and the operator, until a condition holds.
     fn run_until(&mut self, until: u64, condition: impl Fn(&Self) -> bool) -> Result<(), String> {
         while !condition(self) && self.world.run_until_due(until) {
-            for who in std::mem::take(&mut self.world.due_clients) {
-                match who {
+            for client_id in std::mem::take(&mut self.world.due_clients) {
+                match client_id {
                     OPERATOR_ID => self.operator.wake(&mut self.world),
                     FAULTS_ID => self.inject_fault(),
-                    who => self.clients.wake_client(&mut self.world, who),
+                    client_id => self.clients.wake_client(&mut self.world, client_id),
                 }
             }
             for (request, response) in std::mem::take(&mut self.world.responses) {
@@ -163,21 +166,21 @@ impl ChaosRun {
                 self.clients
                     .handle_response(&mut self.world, request, response);
             }
-            if let Some(broken) = self.world.violation.take() {
-                return Err(broken);
+            if let Some(violation) = self.world.violation.take() {
+                return Err(violation);
             }
         }
         Ok(())
     }
 
-    fn require(&self, condition: bool, sentence: &str) -> Result<(), String> {
+    fn require(&self, condition: bool, message: &str) -> Result<(), String> {
         condition.then_some(()).ok_or_else(|| {
-            let short = |nodes: &[NodeId]| {
+            let short_ids = |nodes: &[NodeId]| {
                 let ids = nodes.iter().map(|node| format!("{:04x}", node.0 >> 48));
                 Vec::from_iter(ids).join(" ")
             };
             let status = |host: &ReplicaHost| {
-                let id = short(&[host.storage]);
+                let id = short_ids(&[host.storage]);
                 host.replica
                     .as_ref()
                     .map_or(format!("{id} is down"), |node| {
@@ -188,16 +191,16 @@ impl ChaosRun {
                             applied,
                             ..
                         } = s;
-                        let leader = short(&Vec::from_iter(s.leader));
+                        let leader = short_ids(&Vec::from_iter(s.leader));
                         let (voters, outgoing, learners) =
-                            (short(&s.voters), short(&s.outgoing), short(&s.learners));
+                            (short_ids(&s.voters), short_ids(&s.outgoing), short_ids(&s.learners));
                         let log = format!("{applied} of {committed}");
                         let members = format!("[{voters}] [{outgoing}] [{learners}]");
                         format!("{id} follows {leader} in {term}, {log}, {members}")
                     })
             };
             let statuses: Vec<String> = self.world.hosts.iter().map(status).collect();
-            format!("{sentence}:\n{}", statuses.join("\n"))
+            format!("{message}:\n{}", statuses.join("\n"))
         })
     }
 
@@ -223,8 +226,8 @@ impl ChaosRun {
         let hosts = self.world.hosts.len() as u64;
         let host = self.rng.below(hosts) as usize;
         let leader = self.world.current_leader();
-        // Faults hit leaders more often than other replicas.
-        let often = match self.target {
+        // Bias faults towards the leader.
+        let leader_permille = match self.target {
             CatalogMutant::LeaseRead => 900,
             CatalogMutant::None
             | CatalogMutant::ForgetMembership
@@ -233,12 +236,13 @@ impl ChaosRun {
             | CatalogMutant::ReferToLeader
             | CatalogMutant::FoundAfterWipe => 400,
         };
-        let host = if self.rng.permille(often) {
+        let host = if self.rng.permille(leader_permille) {
             leader.unwrap_or(host)
         } else {
             host
         };
-        // Only faults that can expose the target.
+        // Choose only among faults that can expose the target mutant. The numbers select an arm of
+        // the `match` below.
         let kinds: &[u64] = match self.target {
             CatalogMutant::None => &[0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11],
             CatalogMutant::LeaseRead | CatalogMutant::ReferToLeader => &[3, 5],
@@ -249,8 +253,8 @@ impl ChaosRun {
         match kinds[self.rng.below(kinds.len() as u64) as usize] {
             0..=2 => {
                 self.report.crashes += 1;
-                let away = self.rng.between(1, 4_000) * 1_000;
-                self.world.kill_process(host, away);
+                let downtime_us = self.rng.between(1, 4_000) * 1_000;
+                self.world.kill_process(host, downtime_us);
             }
             3..=4 => {
                 self.report.pauses += 1;
@@ -265,27 +269,28 @@ impl ChaosRun {
         }
     }
 
-    /// Kills a majority or all replicas at once: whatever was acknowledged must be on their disks.
+    /// Kills all replicas, or all but one, at the same instant. Every acknowledged write must
+    /// survive on their disks.
     fn kill_majority(&mut self) {
         let spared = self.rng.below(2 * self.world.hosts.len() as u64) as usize;
         for host in (0..self.world.hosts.len()).filter(|host| *host != spared) {
             self.report.crashes += 1;
-            let away = self.rng.between(1, 2_000) * 1_000;
-            self.world.kill_process(host, away);
+            let downtime_us = self.rng.between(1, 2_000) * 1_000;
+            self.world.kill_process(host, downtime_us);
         }
     }
 
     fn cut_host(&mut self, host: usize, hosts: u64) {
         self.report.cuts += 1;
         let until = self.world.now + self.rng.between(300, 6_000) * 1_000;
-        let (ways, one) = (self.rng.below(3), self.rng.permille(300));
-        let only = self.rng.below(hosts) as usize;
-        for other in (0..hosts as usize).filter(|other| *other != host && (!one || *other == only))
+        let (directions, is_single_link) = (self.rng.below(3), self.rng.permille(300));
+        let single_peer = self.rng.below(hosts) as usize;
+        for other in (0..hosts as usize).filter(|other| *other != host && (!is_single_link || *other == single_peer))
         {
-            if ways != 0 {
+            if directions != 0 {
                 self.world.cuts.insert((host, other), until);
             }
-            if ways != 1 {
+            if directions != 1 {
                 self.world.cuts.insert((other, host), until);
             }
         }
@@ -297,8 +302,8 @@ impl ChaosRun {
         if self.is_membership_safe() && self.world.hosts.len() >= 3 {
             self.report.wipes += 1;
             self.operator.host_to_replace = None;
-            let away = self.rng.between(2_000, 4_000) * 1_000;
-            self.world.lose_disk(host, away);
+            let downtime_us = self.rng.between(2_000, 4_000) * 1_000;
+            self.world.lose_disk(host, downtime_us);
         }
     }
 
@@ -341,10 +346,10 @@ impl ChaosRun {
             after: None,
             limit: 1_000,
         };
-        let what = CatalogOperation::Query(query, Freshness::Linearizable);
+        let operation = CatalogOperation::Query(query, Freshness::Linearizable);
         let found = self
             .world
-            .request_and_wait(0, &identity(Role::User, "last"), what);
+            .request_and_wait(0, &identity(Role::User, "last"), operation);
         let Some(Response::Found(found)) = found else {
             return Err(format!("the last list is {found:?}"));
         };
@@ -356,10 +361,10 @@ impl ChaosRun {
             ));
         }
         self.clients.check_histories()?;
-        let late = self.clients.slowest_call_us / 1_000;
+        let slowest_call_ms = self.clients.slowest_call_us / 1_000;
         self.require(
-            self.report.wipes > 0 || late < 6_500 * self.world.geography.slowness(),
-            &format!("a call took {late} ms around the healing"),
+            self.report.wipes > 0 || slowest_call_ms < 6_500 * self.world.geography.slowness(),
+            &format!("a call took {slowest_call_ms} ms around the healing"),
         )?;
         Ok(CatalogChaosReport {
             calls: self.clients.call_count(),
@@ -375,13 +380,13 @@ impl ChaosRun {
 /// Tests one seed.
 ///
 /// # Errors
-/// Describes the broken guarantee, or the panic of a replica.
+/// Returns a description of the violated guarantee or of a replica's panic.
 pub fn run_seed(
     seed: u64,
     target_mutant: CatalogMutant,
     mode: FaultMode,
 ) -> Result<CatalogChaosReport, String> {
-    run_seed_timed(seed, target_mutant, mode).map_err(|(_, what)| what)
+    run_seed_timed(seed, target_mutant, mode).map_err(|(_, description)| description)
 }
 
 /// Tests one seed; an error includes the virtual time in microseconds.
@@ -391,15 +396,15 @@ fn run_seed_timed(
     mode: FaultMode,
 ) -> Result<CatalogChaosReport, (u64, String)> {
     let mut run = ChaosRun::new(seed, target_mutant, mode);
-    let ran = catch_unwind(AssertUnwindSafe(|| run.run()));
-    let ended = ran.unwrap_or_else(|panic| {
+    let outcome = catch_unwind(AssertUnwindSafe(|| run.run()));
+    let result = outcome.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         Err(text.unwrap_or_else(|| "a panic".to_owned()))
     });
-    ended.map_err(|what| (run.world.now, what))
+    result.map_err(|description| (run.world.now, description))
 }
 
-/// Tests one seed and returns its report in the form of other chaos tests.
+/// Tests one seed and converts the result to the report type that all chaos tests share.
 pub fn report_seed(seed: u64, profile: &'static str) -> crate::chaos::ChaosReport {
     let (events, failures) = match run_seed_timed(seed, CatalogMutant::None, FaultMode::NotInjected)
     {
@@ -445,7 +450,7 @@ pub fn run_seeds(seeds: Range<u64>) -> CatalogChaosReport {
     let mut sum = CatalogChaosReport::default();
     for seed in seeds {
         let report = run_seed(seed, CatalogMutant::None, FaultMode::NotInjected);
-        let report = report.unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        let report = report.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         sum.calls += report.calls;
         sum.crashes += report.crashes;
         sum.wipes += report.wipes;

@@ -1,6 +1,6 @@
-//! Simulated clients: they read and write settings at the replicas that they reach, follow hints to
-//! the leader, and repeat commands until they know the result. Each call is recorded for the
-//! linearizability check.
+//! Simulated catalog clients. They read and write settings, follow redirects to the leader, and
+//! retry each command until they know its result. Every call is recorded for the linearizability
+//! check.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub struct Clients {
     last_value: u64,
     /// Calls by key.
     pub history: BTreeMap<u64, Vec<Call>>,
-    /// Whether clients start no new calls.
+    /// When set, clients finish their pending calls but start no new ones.
     pub is_closing: bool,
     /// The client that watches all settings.
     pub watcher: CatalogWatcher,
@@ -56,7 +56,7 @@ struct PendingCall {
     begun_at: u64,
 }
 
-/// Applies all changes that a watch delivers.
+/// A client that mirrors all settings by applying the changes from a watch.
 #[derive(Default)]
 pub struct CatalogWatcher {
     revision: Revision,
@@ -77,19 +77,19 @@ const WATCHER_ID: u64 = 900;
 impl Clients {
     /// Creates clients that work on `key_count` settings.
     pub fn new(world: &mut CatalogWorld, clients: usize, key_count: u64) -> Self {
-        for who in 0..clients as u64 {
-            world.schedule(world.now + who * 1_000, CatalogEvent::Wake { client: who });
+        for client_id in 0..clients as u64 {
+            world.schedule(world.now + client_id * 1_000, CatalogEvent::Wake { client: client_id });
         }
         world.schedule(world.now, CatalogEvent::Wake { client: WATCHER_ID });
-        let client = |number: usize| Client {
-            peer: identity(Role::User, &format!("u{number}")),
+        let client = |index: usize| Client {
+            peer: identity(Role::User, &format!("u{index}")),
             session: None,
             seq: 0,
             pending: None,
             request: None,
             deadline: 0,
-            host: number % world.hosts.len(),
-            rng: Rng::new(world.rng.clone().next() ^ number as u64),
+            host: index % world.hosts.len(),
+            rng: Rng::new(world.rng.clone().next() ^ index as u64),
         };
         Self {
             clients: (0..clients).map(client).collect(),
@@ -121,7 +121,7 @@ impl Clients {
     /// Checks that the history of each key is linearizable.
     ///
     /// # Errors
-    /// Describes the violation.
+    /// Returns a description of the violation.
     pub fn check_histories(&self) -> Result<(), String> {
         for (key, calls) in &self.history {
             if !is_linearizable(calls) {
@@ -134,13 +134,13 @@ impl Clients {
         self.watcher.violation.clone().map_or(Ok(()), Err)
     }
 
-    /// Lets the client `who` take its next action.
-    pub fn wake_client(&mut self, world: &mut CatalogWorld, who: u64) {
-        if who == WATCHER_ID {
+    /// Lets the client `client_id` take its next action.
+    pub fn wake_client(&mut self, world: &mut CatalogWorld, client_id: u64) {
+        if client_id == WATCHER_ID {
             return self.watcher.wake(world);
         }
-        let number = who as usize;
-        let client = &mut self.clients[number];
+        let index = client_id as usize;
+        let client = &mut self.clients[index];
         // Normally any wake-up abandons the pending request. With distant hosts, wake-ups come
         // faster than responses, so the client waits for its deadline.
         if world.geography.distance_us > 0
@@ -149,19 +149,19 @@ impl Clients {
         {
             return;
         }
-        if let Some(old) = client.request.take() {
-            self.requests.remove(&old);
+        if let Some(abandoned) = client.request.take() {
+            self.requests.remove(&abandoned);
             client.host = world.rng.below(world.hosts.len() as u64) as usize;
         }
         if client.pending.is_none() && client.session.is_some() {
             if self.is_closing {
                 return;
             }
-            self.begin_call(world, number);
+            self.begin_call(world, index);
         }
-        let operation = self.next_operation(number);
-        let client = &mut self.clients[number];
-        let only_host = world.geography.only_host_of(number, world.hosts.len());
+        let operation = self.next_operation(index);
+        let client = &mut self.clients[index];
+        let only_host = world.geography.only_host_of(index, world.hosts.len());
         let timeout = Span(REQUEST_TIMEOUT.0 * world.geography.slowness());
         let request = world.request(
             only_host.unwrap_or(client.host),
@@ -170,10 +170,10 @@ impl Clients {
             operation,
         );
         (client.request, client.deadline) = (Some(request), world.now + timeout.0);
-        self.requests.insert(request, number);
+        self.requests.insert(request, index);
         world.schedule(
             world.now + timeout.0 + 50_000,
-            CatalogEvent::Wake { client: who },
+            CatalogEvent::Wake { client: client_id },
         );
     }
 
@@ -211,8 +211,8 @@ impl Clients {
         });
     }
 
-    fn next_operation(&self, number: usize) -> CatalogOperation {
-        let client = &self.clients[number];
+    fn next_operation(&self, index: usize) -> CatalogOperation {
+        let client = &self.clients[index];
         let (Some(session), Some(pending)) = (client.session, &client.pending) else {
             return CatalogOperation::Command(None, CatalogCommand::OpenSession);
         };
@@ -242,10 +242,10 @@ impl Clients {
         response: Response,
     ) {
         self.watcher.handle_response(world, request, &response);
-        let Some(number) = self.requests.remove(&request) else {
+        let Some(index) = self.requests.remove(&request) else {
             return;
         };
-        let client = &mut self.clients[number];
+        let client = &mut self.clients[index];
         client.request = None;
         let retry = match &response {
             Response::Applied(CommandReply::SessionOpened { session }) => {
@@ -255,7 +255,8 @@ impl Clients {
             Response::Applied(CommandReply::Refused(
                 Refusal::UnknownSession | Refusal::AlreadySuperseded,
             )) => {
-                // The result of the call stays unknown.
+                // The session is no longer valid, so abandon the call. Its result stays unknown in
+                // the history.
                 (client.session, client.pending) = (None, None);
                 false
             }
@@ -295,7 +296,7 @@ impl Clients {
         world.schedule(
             world.now + pause * 1_000,
             CatalogEvent::Wake {
-                client: number as u64,
+                client: index as u64,
             },
         );
     }
@@ -314,7 +315,7 @@ impl CatalogWatcher {
             world.now + 700_000 * world.geography.slowness(),
             CatalogEvent::Wake { client: WATCHER_ID },
         );
-        // Repeats a lost request from the last known revision.
+        // In case the last request was lost, restart the watch from the last known revision.
         self.list_request = None;
         self.watch(world);
     }
@@ -375,7 +376,7 @@ impl CatalogWatcher {
             }
             Response::Found(found) if self.list_request == Some(request) => {
                 self.list_request = None;
-                // A list is a consistent state, not older than a change that was seen.
+                // A linearizable list must not be older than any change that the watcher has seen.
                 if found.revision < self.revision {
                     self.violation =
                         Some("a linearizable list is older than a change that was seen".to_owned());

@@ -1,6 +1,6 @@
-//! Network and disk conditions, and mutants.
+//! Network and disk conditions for the catalog simulation, and the bugs that it can inject.
 
-/// A deliberate defect, to test that it is found.
+/// A bug that is injected deliberately, to verify that the chaos tests detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CatalogMutant {
     None,
@@ -8,11 +8,13 @@ pub enum CatalogMutant {
     LeaseRead,
     /// Snapshots contain the initial membership instead of the current one.
     ForgetMembership,
-    /// Messages do not wait for the disk, and everything is reported as durable.
+    /// Messages are sent before their records are synced, and all records are reported as durable
+    /// at once.
     AckBeforeSync,
     /// A wiped replica rejoins under its old node ID.
     VoteAfterWipe,
-    /// A replica that has lost its disk founds a catalog of its own instead of joining the others.
+    /// A replica that has lost its disk bootstraps a new catalog instead of joining the existing
+    /// one.
     FoundAfterWipe,
     /// A follower redirects its clients to the leader, which they may be unable to reach.
     ReferToLeader,
@@ -21,7 +23,7 @@ pub enum CatalogMutant {
 /// The quality of the network and the disks.
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
-    /// Messages lost together with their link, per thousand.
+    /// Messages dropped, per thousand.
     pub loss_permille: u64,
     /// Messages delivered twice, per thousand.
     pub duplicate_permille: u64,
@@ -31,7 +33,7 @@ pub struct Conditions {
     pub sync_ms: (u64, u64),
 }
 
-/// A good network and good disks.
+/// Fault-free conditions with low latencies.
 pub const GOOD: Conditions = Conditions {
     loss_permille: 0,
     duplicate_permille: 0,

@@ -9,11 +9,11 @@ use muster_proto::catalog::{NodeId, Response};
 /// events for an earlier process can be ignored.
 #[derive(Debug)]
 pub enum CatalogEvent {
-    /// A replica's deadline.
+    /// A replica's timer fires.
     Tick {
         host: usize,
         boot: u64,
-        /// The planned time; identifies outdated ticks.
+        /// The time for which the tick was scheduled, used to recognise superseded ticks.
         planned_at: u64,
     },
     /// A message arrives.
@@ -23,7 +23,7 @@ pub enum CatalogEvent {
         from: NodeId,
         message: Message,
     },
-    /// A sync of a journal is complete.
+    /// A journal sync completes.
     Synced {
         host: usize,
         boot: u64,
@@ -32,7 +32,7 @@ pub enum CatalogEvent {
     },
     /// A journal is rewritten.
     RewriteJournal { host: usize, boot: u64 },
-    /// Two replicas are linked.
+    /// Two replicas connect.
     LinkUp {
         host: usize,
         boot: u64,

@@ -1,4 +1,7 @@
-//! Where the hosts of a simulated catalog are, and which of them each client reaches (C11).
+//! Distances between simulated catalog hosts, and firewalls between clients and hosts.
+//!
+//! Firewalls test that a client can read and write through any one replica of a working majority
+//! (guarantee C11).
 
 use muster_proto::rng::Rng;
 
@@ -7,18 +10,19 @@ use super::conditions::CatalogMutant;
 /// The distances and firewalls of one test.
 #[derive(Clone, Debug, Default)]
 pub struct Geography {
-    /// The continent of each host. Hosts beyond the list are on the first.
+    /// The continent of each host. Hosts without an entry are on continent 0.
     continents: Vec<u64>,
     /// The one-way delay between two continents, in microseconds.
     pub distance_us: u64,
-    /// Whether some clients reach one replica only.
+    /// Whether some clients can reach only one replica.
     pub has_firewalls: bool,
     /// Whether replicas forward requests to the leader. Replicas of release 0.3 do not.
     pub forwards: bool,
 }
 
 impl Geography {
-    /// Draws a geography that can expose the mutant `target`. `mutant` is the active mutant.
+    /// Generates a random geography that can expose the injected bug `target`. `mutant` is the bug
+    /// that is actually enabled, which is either `target` or none.
     pub fn draw(seed: u64, hosts: usize, target: CatalogMutant, mutant: CatalogMutant) -> Self {
         let mut rng = Rng::new(seed ^ 0x6e0_6a9);
         if target == CatalogMutant::ReferToLeader {
@@ -40,13 +44,13 @@ impl Geography {
         }
     }
 
-    /// Returns the one-way delay between two hosts that their distance causes, in microseconds.
+    /// Returns the one-way propagation delay between two hosts, in microseconds.
     pub fn delay_us(&self, from: usize, to: usize) -> u64 {
         let [from, to] = [from, to].map(|host| self.continents.get(host).copied().unwrap_or(0));
         if from == to { 0 } else { self.distance_us }
     }
 
-    /// Returns the factor by which the distance makes elections and calls longer.
+    /// Returns the factor by which timeouts are scaled to allow for the distance.
     pub fn slowness(&self) -> u64 {
         1 + self.distance_us / 90_000
     }

@@ -1,5 +1,5 @@
-//! A linearizability checker: searches for an order of the calls on one key, each between its call
-//! and its return, in which a plain register gives the same results.
+//! A linearizability checker for the calls on one key. It searches for a sequential order that
+//! respects each call's start and end time, and in which a plain register gives the same results.
 //!
 //! Implements the search of Wing and Gong with Lowe's cache of visited states. A call without a
 //! return may take effect at any time after it was made, or never.
@@ -14,7 +14,7 @@ pub type RegisterState = Option<(u64, u64)>;
 pub enum Operation {
     /// Reads the key.
     Get,
-    /// Sets a value, if the version is the expected one (0 for none).
+    /// Sets a value if the version matches. Version 0 means that the key is absent.
     Put {
         value: u64,
         /// The expected version, or `None` for an unconditional write.
@@ -53,13 +53,13 @@ pub struct Call {
 /// Applies an operation to a plain register.
 fn run(state: RegisterState, operation: Operation) -> (RegisterState, CallResult) {
     let version = state.map_or(0, |(_, version)| version);
-    let is_met = |expect: Option<u64>| expect.is_none_or(|wanted| wanted == version);
+    let version_matches = |expect: Option<u64>| expect.is_none_or(|expected| expected == version);
     match operation {
         Operation::Get => (state, CallResult::Got(state)),
-        Operation::Put { value, expect } if is_met(expect) => {
+        Operation::Put { value, expect } if version_matches(expect) => {
             (Some((value, version + 1)), CallResult::Done(version + 1))
         }
-        Operation::Delete { expect } if is_met(expect) => match state {
+        Operation::Delete { expect } if version_matches(expect) => match state {
             Some(_) => (None, CallResult::Done(0)),
             None => (None, CallResult::Absent),
         },
@@ -67,22 +67,23 @@ fn run(state: RegisterState, operation: Operation) -> (RegisterState, CallResult
     }
 }
 
-/// Returns whether the history is that of a register that starts empty.
+/// Returns whether the history is linearizable for a register that starts empty.
 pub fn is_linearizable(calls: &[Call]) -> bool {
-    // Calls and returns by time; a missing return comes last.
+    // Sort invocations and returns by time. A missing return sorts last.
     let mut events: Vec<(u64, usize, bool)> = Vec::new();
-    for (number, call) in calls.iter().enumerate() {
-        events.push((call.begun, number, true));
-        events.push((call.ended.map_or(u64::MAX, |(at, _)| at), number, false));
+    for (call_index, call) in calls.iter().enumerate() {
+        events.push((call.begun, call_index, true));
+        events.push((call.ended.map_or(u64::MAX, |(at, _)| at), call_index, false));
     }
-    events.sort_by_key(|(at, number, begins)| (*at, !begins, *number));
+    events.sort_by_key(|(at, call_index, is_invocation)| (*at, !is_invocation, *call_index));
     Search::new(calls, &events).run()
 }
 
 struct Search<'a> {
     calls: &'a [Call],
     events: Vec<(usize, bool)>,
-    /// The events that are not ordered yet, as a linked list with its head at the end.
+    /// With `previous`, a circular doubly linked list of the events that are not yet linearized.
+    /// The last index is the sentinel head.
     next: Vec<usize>,
     previous: Vec<usize>,
     return_of: Vec<usize>,
@@ -94,20 +95,20 @@ impl<'a> Search<'a> {
     fn new(calls: &'a [Call], events: &[(u64, usize, bool)]) -> Self {
         let count = events.len();
         let mut return_of = vec![0; calls.len()];
-        for (place, (_, call, begins)) in events.iter().enumerate() {
-            if !begins {
-                return_of[*call] = place;
+        for (index, (_, call, is_invocation)) in events.iter().enumerate() {
+            if !is_invocation {
+                return_of[*call] = index;
             }
         }
         Self {
             calls,
             events: events
                 .iter()
-                .map(|(_, call, begins)| (*call, *begins))
+                .map(|(_, call, is_invocation)| (*call, *is_invocation))
                 .collect(),
-            next: (0..=count).map(|place| (place + 1) % (count + 1)).collect(),
+            next: (0..=count).map(|index| (index + 1) % (count + 1)).collect(),
             previous: (0..=count)
-                .map(|place| (place + count) % (count + 1))
+                .map(|index| (index + count) % (count + 1))
                 .collect(),
             return_of,
             ordered: vec![0; calls.len().div_ceil(64)],
@@ -118,21 +119,21 @@ impl<'a> Search<'a> {
     fn run(&mut self) -> bool {
         let head = self.events.len();
         let mut state: RegisterState = None;
-        let mut taken: Vec<(usize, RegisterState)> = Vec::new();
+        let mut stack: Vec<(usize, RegisterState)> = Vec::new();
         let mut at = self.next[head];
         loop {
             if at == head {
                 return true;
             }
-            let (call, begins) = self.events[at];
-            if begins {
+            let (call, is_invocation) = self.events[at];
+            if is_invocation {
                 let (after, outcome) = run(state, self.calls[call].operation);
-                let fits = self.calls[call]
+                let result_matches = self.calls[call]
                     .ended
-                    .is_none_or(|(_, wanted)| wanted == outcome);
+                    .is_none_or(|(_, expected)| expected == outcome);
                 self.ordered[call / 64] ^= 1 << (call % 64);
-                if fits && self.seen.insert((self.ordered.clone(), after)) {
-                    taken.push((at, state));
+                if result_matches && self.seen.insert((self.ordered.clone(), after)) {
+                    stack.push((at, state));
                     state = after;
                     self.unlink(at);
                     self.unlink(self.return_of[call]);
@@ -144,19 +145,20 @@ impl<'a> Search<'a> {
                 continue;
             }
             if self.calls[call].ended.is_none() {
-                // The remaining calls may never have taken effect.
+                // Only calls that never returned are left. They need not have taken effect, so the
+                // order is valid.
                 return true;
             }
-            // A return whose call is not ordered: the last choice was wrong.
-            let Some((place, before)) = taken.pop() else {
+            // This call returned before it could be linearized, so backtrack.
+            let Some((index, before)) = stack.pop() else {
                 return false;
             };
-            let (call, _) = self.events[place];
+            let (call, _) = self.events[index];
             state = before;
             self.ordered[call / 64] ^= 1 << (call % 64);
             self.link(self.return_of[call]);
-            self.link(place);
-            at = self.next[place];
+            self.link(index);
+            at = self.next[index];
         }
     }
 

@@ -19,9 +19,9 @@ pub const OPERATOR_ID: u64 = 1_000;
 pub struct CatalogOperator {
     request: Option<RequestId>,
     pub voters_wanted: usize,
-    /// A healthy host to remove, which then returns as a new replica.
+    /// A healthy host to remove from the catalog. It then rejoins as a new replica.
     pub host_to_replace: Option<usize>,
-    /// Membership changes made.
+    /// Number of completed membership changes.
     pub change_count: usize,
 }
 
@@ -78,7 +78,8 @@ impl CatalogOperator {
         }
     }
 
-    /// Returns whether the membership is as wanted and known to every host.
+    /// Returns whether there is a leader and every host sees the target membership: all hosts vote,
+    /// and no change is in progress.
     pub fn is_membership_complete(&self, world: &CatalogWorld) -> bool {
         let is_settled = |membership: &Membership| {
             let Membership {
@@ -103,7 +104,8 @@ impl CatalogOperator {
         world.current_leader().is_some() && world.hosts.iter().all(|host| node(host) == Some(true))
     }
 
-    /// Returns whether the final membership is durable on every host. Only then may a disk be lost.
+    /// Returns whether the target membership is durable on every host, which makes it safe to wipe
+    /// a disk.
     pub fn is_membership_durable(&self, world: &CatalogWorld) -> bool {
         let settled = |membership: &Membership| {
             membership.outgoing.is_empty()
@@ -134,17 +136,17 @@ impl CatalogOperator {
         if !outgoing.is_empty() {
             return None;
         }
-        let living: BTreeSet<NodeId> = world.hosts.iter().map(|host| host.storage).collect();
-        let lost = |nodes: &[NodeId]| nodes.iter().copied().find(|node| !living.contains(node));
-        let known = |node: &NodeId| voters.contains(node) || learners.contains(node);
-        let (new, old) = (learners.first().copied(), lost(voters));
-        if let Some(node) = lost(learners) {
+        let current_ids: BTreeSet<NodeId> = world.hosts.iter().map(|host| host.storage).collect();
+        let find_lost = |nodes: &[NodeId]| nodes.iter().copied().find(|node| !current_ids.contains(node));
+        let is_member = |node: &NodeId| voters.contains(node) || learners.contains(node);
+        let (new, old) = (learners.first().copied(), find_lost(voters));
+        if let Some(node) = find_lost(learners) {
             return Some(MembershipChange::Remove(node));
         }
         if let Some(host) = world
             .hosts
             .iter()
-            .position(|host| !known(&host.storage) && host.replica.is_some())
+            .position(|host| !is_member(&host.storage) && host.replica.is_some())
         {
             return Some(MembershipChange::AddLearner(world.member_of(host)));
         }
@@ -153,8 +155,8 @@ impl CatalogOperator {
             (None, Some(new)) => Some(MembershipChange::Promote(new)),
             (Some(_), None) => None,
             (None, None) => {
-                let unwanted = self.host_to_replace.map(|host| world.hosts[host].storage);
-                unwanted
+                let to_remove = self.host_to_replace.map(|host| world.hosts[host].storage);
+                to_remove
                     .filter(|node| voters.contains(node) && voters.len() == self.voters_wanted)
                     .map(MembershipChange::Remove)
             }

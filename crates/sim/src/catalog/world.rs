@@ -31,10 +31,10 @@ pub struct ReplicaHost {
     pub boot: u64,
     /// The virtual time at which the host's pause ends, in microseconds.
     pub paused_until: u64,
-    /// Whether the host founded the catalog.
+    /// Whether the host bootstraps the catalog instead of joining it.
     pub is_founder: bool,
     records: Vec<Vec<u8>>,
-    /// The number of the first record.
+    /// The sequence number of `records[0]`.
     first_record: u64,
     durable: u64,
     is_syncing: bool,
@@ -57,7 +57,7 @@ pub struct CatalogWorld {
     pub now: u64,
     pub rng: Rng,
     pub hosts: Vec<ReplicaHost>,
-    /// The active mutant.
+    /// The deliberately injected bug, if any.
     pub mutant: CatalogMutant,
     pub conditions: Conditions,
     pub geography: Geography,
@@ -71,7 +71,7 @@ pub struct CatalogWorld {
     pub responses: Vec<(RequestId, Response)>,
     /// Clients whose next action is due.
     pub due_clients: Vec<u64>,
-    /// The number of events so far; orders calls and returns.
+    /// The number of events processed. Serves as the logical clock for call histories.
     pub event_count: u64,
     events: BTreeMap<(u64, u64), CatalogEvent>,
     last_number: u64,
@@ -84,7 +84,7 @@ pub struct CatalogWorld {
 }
 
 impl CatalogWorld {
-    /// Creates hosts. The first founds a catalog; the others wait to be added.
+    /// Creates the hosts. The first bootstraps a catalog, and the others wait to be added.
     pub fn new(seed: u64, hosts: usize, mutant: CatalogMutant, conditions: Conditions) -> Self {
         let mut world = Self {
             now: 1_000,
@@ -107,15 +107,15 @@ impl CatalogWorld {
             first_membership: Membership::default(),
             seed,
         };
-        for number in 0..hosts {
+        for host_index in 0..hosts {
             let storage = NodeId(world.rng.next() | 1);
             world.hosts.push(ReplicaHost {
                 replica: None,
                 storage,
-                identity: identity(Role::Catalog, &format!("c{number}")),
+                identity: identity(Role::Catalog, &format!("c{host_index}")),
                 boot: 0,
                 paused_until: 0,
-                is_founder: number == 0,
+                is_founder: host_index == 0,
                 records: Vec::new(),
                 first_record: 1,
                 durable: 0,
@@ -147,7 +147,7 @@ impl CatalogWorld {
         self.last_number
     }
 
-    /// Returns a host's registration.
+    /// Returns the membership entry for a host.
     pub fn member_of(&self, host: usize) -> Member {
         Member {
             node: self.hosts[host].storage,
@@ -158,7 +158,7 @@ impl CatalogWorld {
 
     /// Returns the leader of the newest term.
     pub fn current_leader(&self) -> Option<usize> {
-        let led = |host: &usize| {
+        let leader_term = |host: &usize| {
             let node = self.hosts[*host]
                 .replica
                 .as_ref()
@@ -166,21 +166,21 @@ impl CatalogWorld {
             Some((node.status().term, *host))
         };
         (0..self.hosts.len())
-            .filter_map(|host| led(&host))
+            .filter_map(|host| leader_term(&host))
             .max()
             .map(|(_, host)| host)
     }
 
     /// Returns the membership that a host would know after a restart from its durable records.
-    pub fn durable_membership(&self, number: usize) -> Option<Membership> {
-        let host = &self.hosts[number];
-        let kept = (host.durable + 1 - host.first_record) as usize;
-        let records = host.records[..kept]
+    pub fn durable_membership(&self, host_index: usize) -> Option<Membership> {
+        let host = &self.hosts[host_index];
+        let kept_count = (host.durable + 1 - host.first_record) as usize;
+        let records = host.records[..kept_count]
             .iter()
             .map(|bytes| CatalogRecord::decode(bytes).expect("records are whole"));
         let config = Config {
             last_lsn: Lsn(host.durable),
-            ..self.config(number, 0)
+            ..self.config(host_index, 0)
         };
         let mut node =
             CatalogReplica::new(Time(self.now), config, records.collect::<Vec<_>>()).ok()?;
@@ -188,10 +188,10 @@ impl CatalogWorld {
         Some(node.membership().clone())
     }
 
-    fn config(&self, number: usize, process_run: u64) -> Config {
-        let host = &self.hosts[number];
+    fn config(&self, host_index: usize, process_run: u64) -> Config {
+        let host = &self.hosts[host_index];
         let role = if host.is_founder {
-            let addresses = vec![format!("c{number}:7000")];
+            let addresses = vec![format!("c{host_index}:7000")];
             InitialRole::Founder { addresses }
         } else {
             InitialRole::Joiner
@@ -210,11 +210,11 @@ impl CatalogWorld {
     }
 
     /// Returns the entries in a host's journal.
-    pub fn entries(&self, number: usize) -> Vec<Entry> {
-        let records = self.hosts[number].records.iter();
+    pub fn entries(&self, host_index: usize) -> Vec<Entry> {
+        let records = self.hosts[host_index].records.iter();
         let events = records.map(|bytes| CatalogRecord::decode(bytes).expect("records are whole"));
         let entries = events.map(|event| match event {
-            CatalogRecord::LogUpdated(kept) => kept.entries,
+            CatalogRecord::LogUpdated(update) => update.entries,
             CatalogRecord::Created(..) => Vec::new(),
         });
         entries.flatten().collect()
@@ -225,7 +225,8 @@ impl CatalogWorld {
         self.hosts.iter().position(|host| host.storage == id)
     }
 
-    /// Processes events until a client has something to do, or until `until`. Returns false in the latter case.
+    /// Processes events until a client needs attention or an invariant is violated. Returns `false`
+    /// if `until` is reached first.
     pub fn run_until_due(&mut self, until: u64) -> bool {
         while self.responses.is_empty() && self.due_clients.is_empty() && self.violation.is_none() {
             let Some(((at, _), _)) = self
@@ -309,14 +310,14 @@ impl CatalogWorld {
         }
     }
 
-    /// Changes a request as the active mutant does.
+    /// Applies the `LeaseRead` bug, if enabled, by downgrading a leader's reads to stale reads.
     fn mutate_request(&self, host: usize, mut request: IncomingRequest) -> IncomingRequest {
-        let leads = self.hosts[host]
+        let is_leader = self.hosts[host]
             .replica
             .as_ref()
             .is_some_and(CatalogReplica::is_leader);
         if self.mutant == CatalogMutant::LeaseRead
-            && leads
+            && is_leader
             && let CatalogOperation::Query(_, freshness) = &mut request.operation
         {
             *freshness = Freshness::Stale;
@@ -325,10 +326,10 @@ impl CatalogWorld {
     }
 
     /// Starts a process from its disk.
-    pub fn start_process(&mut self, number: usize) {
+    pub fn start_process(&mut self, host_index: usize) {
         let run = self.rng.next();
-        let config = self.config(number, run);
-        let host = &mut self.hosts[number];
+        let config = self.config(host_index, run);
+        let host = &mut self.hosts[host_index];
         host.boot += 1;
         let records: Vec<CatalogRecord> = host
             .records
@@ -339,18 +340,18 @@ impl CatalogWorld {
         host.durable = host.last_record();
         match CatalogReplica::new(Time(self.now), config, records) {
             Ok(node) => host.replica = Some(node),
-            Err(why) => self.violation = Some(format!("host {number} does not start: {why}")),
+            Err(reason) => self.violation = Some(format!("host {host_index} does not start: {reason}")),
         }
-        self.schedule_tick(number);
-        let boot = self.hosts[number].boot;
-        for other in (0..self.hosts.len()).filter(|other| *other != number) {
+        self.schedule_tick(host_index);
+        let boot = self.hosts[host_index].boot;
+        for other in (0..self.hosts.len()).filter(|other| *other != host_index) {
             if self.hosts[other].replica.is_some() {
                 let at = self.now + self.rng.between(1, 40) * 1_000;
                 let other_boot = self.hosts[other].boot;
                 self.schedule(
                     at,
                     CatalogEvent::LinkUp {
-                        host: number,
+                        host: host_index,
                         boot,
                         other,
                         other_boot,
@@ -361,7 +362,7 @@ impl CatalogWorld {
                     CatalogEvent::LinkUp {
                         host: other,
                         boot: other_boot,
-                        other: number,
+                        other: host_index,
                         other_boot: boot,
                     },
                 );
@@ -391,26 +392,26 @@ impl CatalogWorld {
     }
 
     /// Kills a process; unsynced records may be lost.
-    pub fn kill_process(&mut self, number: usize, back_in: u64) {
-        if self.hosts[number].replica.is_none() {
+    pub fn kill_process(&mut self, host_index: usize, downtime_us: u64) {
+        if self.hosts[host_index].replica.is_none() {
             return;
         }
-        let pending = self.hosts[number].last_record() - self.hosts[number].durable;
-        let torn = if pending > 0 {
+        let pending = self.hosts[host_index].last_record() - self.hosts[host_index].durable;
+        let surviving_unsynced = if pending > 0 {
             self.rng.below(pending + 1)
         } else {
             0
         };
-        let host = &mut self.hosts[number];
-        let kept = (host.durable + torn + 1 - host.first_record) as usize;
-        host.records.truncate(kept);
+        let host = &mut self.hosts[host_index];
+        let kept_count = (host.durable + surviving_unsynced + 1 - host.first_record) as usize;
+        host.records.truncate(kept_count);
         host.replica = None;
         let (id, boot) = (host.storage, host.boot);
         host.boot += 1;
         (host.is_syncing, host.is_rewriting, host.tick_at) = (false, false, None);
         host.gated_messages.clear();
         host.linked.clear();
-        for other in (0..self.hosts.len()).filter(|other| *other != number) {
+        for other in (0..self.hosts.len()).filter(|other| *other != host_index) {
             let at = self.now + self.rng.between(1, 1_500) * 1_000;
             let other_boot = self.hosts[other].boot;
             self.schedule(
@@ -420,17 +421,17 @@ impl CatalogWorld {
                     boot: other_boot,
                     other: id,
                     other_boot: boot,
-                    other_host: number,
+                    other_host: host_index,
                 },
             );
         }
-        self.schedule(self.now + back_in, CatalogEvent::Restart { host: number });
+        self.schedule(self.now + downtime_us, CatalogEvent::Restart { host: host_index });
     }
 
     /// Kills a process and wipes its disk. The host comes back as a new replica.
-    pub fn lose_disk(&mut self, number: usize, back_in: u64) {
-        self.kill_process(number, back_in);
-        let host = &mut self.hosts[number];
+    pub fn lose_disk(&mut self, host_index: usize, downtime_us: u64) {
+        self.kill_process(host_index, downtime_us);
+        let host = &mut self.hosts[host_index];
         host.records.clear();
         (host.first_record, host.durable) = (1, 0);
         host.is_founder = self.mutant == CatalogMutant::FoundAfterWipe;
@@ -453,14 +454,14 @@ impl CatalogWorld {
     }
 
     /// Ends a pause.
-    pub fn resume(&mut self, number: usize) {
-        self.hosts[number].paused_until = 0;
-        self.hosts[number].tick_at = None;
-        self.schedule_tick(number);
+    pub fn resume(&mut self, host_index: usize) {
+        self.hosts[host_index].paused_until = 0;
+        self.hosts[host_index].tick_at = None;
+        self.schedule_tick(host_index);
     }
 
-    fn schedule_tick(&mut self, number: usize) {
-        let host = &mut self.hosts[number];
+    fn schedule_tick(&mut self, host_index: usize) {
+        let host = &mut self.hosts[host_index];
         let Some(deadline) = host.replica.as_ref().and_then(|node| node.deadline()) else {
             return;
         };
@@ -472,7 +473,7 @@ impl CatalogWorld {
             self.schedule(
                 planned_at,
                 CatalogEvent::Tick {
-                    host: number,
+                    host: host_index,
                     boot,
                     planned_at,
                 },
@@ -480,20 +481,20 @@ impl CatalogWorld {
         }
     }
 
-    fn perform_outputs(&mut self, number: usize, out: Vec<ReplicaOutput>) {
+    fn perform_outputs(&mut self, host_index: usize, out: Vec<ReplicaOutput>) {
         for output in out {
             match output {
                 ReplicaOutput::Record(event) => {
                     let mut bytes = Vec::new();
                     event.encode(&mut bytes);
-                    self.hosts[number].records.push(bytes);
+                    self.hosts[host_index].records.push(bytes);
                 }
                 ReplicaOutput::Send {
                     node,
                     message,
                     gate,
                 } => {
-                    let host = &mut self.hosts[number];
+                    let host = &mut self.hosts[host_index];
                     match gate {
                         Gate::Durable(lsn)
                             if lsn.0 > host.durable
@@ -501,7 +502,7 @@ impl CatalogWorld {
                         {
                             host.gated_messages.push((lsn, node, message));
                         }
-                        Gate::Durable(_) | Gate::Now => self.send_message(number, node, message),
+                        Gate::Durable(_) | Gate::Now => self.send_message(host_index, node, message),
                     }
                 }
                 ReplicaOutput::Respond { request, response } => {
@@ -510,108 +511,108 @@ impl CatalogWorld {
                 }
                 ReplicaOutput::Close { .. } => {}
                 ReplicaOutput::RewriteJournal => {
-                    let host = &mut self.hosts[number];
+                    let host = &mut self.hosts[host_index];
                     if !std::mem::replace(&mut host.is_rewriting, true) {
                         let boot = host.boot;
                         let at = self.now + self.rng.between(1, 300) * 1_000;
-                        self.schedule(at, CatalogEvent::RewriteJournal { host: number, boot });
+                        self.schedule(at, CatalogEvent::RewriteJournal { host: host_index, boot });
                     }
                 }
                 ReplicaOutput::Halt(HaltReason::Removed) => {
-                    return self.lose_disk(number, 2_000_000);
+                    return self.lose_disk(host_index, 2_000_000);
                 }
-                ReplicaOutput::Halt(why) => {
-                    self.violation = Some(format!("host {number} halts: {why}"))
+                ReplicaOutput::Halt(reason) => {
+                    self.violation = Some(format!("host {host_index} halts: {reason}"))
                 }
             }
         }
-        self.schedule_sync(number);
+        self.schedule_sync(host_index);
         if self.mutant == CatalogMutant::AckBeforeSync
-            && self.hosts[number].last_record() > self.hosts[number].durable
+            && self.hosts[host_index].last_record() > self.hosts[host_index].durable
         {
-            let lsn = Lsn(self.hosts[number].last_record());
+            let lsn = Lsn(self.hosts[host_index].last_record());
             let mut out = Vec::new();
-            if let Some(node) = self.hosts[number].replica.as_mut() {
+            if let Some(node) = self.hosts[host_index].replica.as_mut() {
                 node.handle(Time(self.now), ReplicaInput::Durable { lsn }, &mut out);
             }
             assert!(out.is_empty(), "news of durability only stirs");
         }
     }
 
-    fn schedule_sync(&mut self, number: usize) {
-        let host = &mut self.hosts[number];
+    fn schedule_sync(&mut self, host_index: usize) {
+        let host = &mut self.hosts[host_index];
         if host.is_syncing || host.last_record() <= host.durable {
             return;
         }
         host.is_syncing = true;
         let (boot, lsn) = (host.boot, Lsn(host.last_record()));
         let (low, high) = self.conditions.sync_ms;
-        let slow = if self.rng.permille(10) { 150_000 } else { 0 };
-        let at = self.now + self.rng.between(low * 300, high * 1_000) + slow;
+        let stall_us = if self.rng.permille(10) { 150_000 } else { 0 };
+        let at = self.now + self.rng.between(low * 300, high * 1_000) + stall_us;
         self.schedule(
             at,
             CatalogEvent::Synced {
-                host: number,
+                host: host_index,
                 boot,
                 lsn,
             },
         );
     }
 
-    fn sync_done(&mut self, number: usize, boot: u64, lsn: Lsn) {
-        let host = &mut self.hosts[number];
+    fn sync_done(&mut self, host_index: usize, boot: u64, lsn: Lsn) {
+        let host = &mut self.hosts[host_index];
         if host.boot != boot {
             return;
         }
         host.is_syncing = false;
         host.durable = host.durable.max(lsn.0);
-        self.handle_input(number, ReplicaInput::Durable { lsn });
-        self.send_released(number);
-        self.schedule_sync(number);
+        self.handle_input(host_index, ReplicaInput::Durable { lsn });
+        self.send_released(host_index);
+        self.schedule_sync(host_index);
     }
 
-    fn send_released(&mut self, number: usize) {
-        let host = &mut self.hosts[number];
+    fn send_released(&mut self, host_index: usize) {
+        let host = &mut self.hosts[host_index];
         let durable = host.durable;
         let (ready, held): (Vec<_>, Vec<_>) = std::mem::take(&mut host.gated_messages)
             .into_iter()
             .partition(|(lsn, _, _)| lsn.0 <= durable);
         host.gated_messages = held;
         for (_, node, message) in ready {
-            self.send_message(number, node, message);
+            self.send_message(host_index, node, message);
         }
     }
 
-    fn rewrite_journal(&mut self, number: usize, boot: u64) {
-        let host = &mut self.hosts[number];
+    fn rewrite_journal(&mut self, host_index: usize, boot: u64) {
+        let host = &mut self.hosts[host_index];
         let Some(node) = host.replica.as_ref().filter(|_| host.boot == boot) else {
             return;
         };
-        let mut facts = node.journal_records();
+        let mut records = node.journal_records();
         if self.mutant == CatalogMutant::ForgetMembership {
-            for fact in &mut facts {
-                if let CatalogRecord::LogUpdated(kept) = fact
-                    && let Some(snapshot) = &mut kept.snapshot
+            for record in &mut records {
+                if let CatalogRecord::LogUpdated(update) = record
+                    && let Some(snapshot) = &mut update.snapshot
                 {
                     snapshot.membership = self.first_membership.clone();
                 }
             }
         }
-        let host = &mut self.hosts[number];
+        let host = &mut self.hosts[host_index];
         host.first_record = host.last_record() + 1;
-        host.records = facts
+        host.records = records
             .iter()
-            .map(|fact| {
+            .map(|record| {
                 let mut bytes = Vec::new();
-                fact.encode(&mut bytes);
+                record.encode(&mut bytes);
                 bytes
             })
             .collect();
         host.durable = host.last_record();
         host.is_rewriting = false;
         let lsn = Lsn(host.last_record());
-        self.handle_input(number, ReplicaInput::Rewritten { lsn });
-        self.send_released(number);
+        self.handle_input(host_index, ReplicaInput::Rewritten { lsn });
+        self.send_released(host_index);
     }
 
     fn send_message(&mut self, from: usize, to: NodeId, mut message: Message) {
@@ -637,9 +638,9 @@ impl CatalogWorld {
                 .learners
                 .retain(|node| !self.first_membership.voters.contains(node));
         }
-        let times = 1 + u64::from(self.rng.permille(self.conditions.duplicate_permille));
+        let copies = 1 + u64::from(self.rng.permille(self.conditions.duplicate_permille));
         let from_id = self.hosts[from].storage;
-        for _ in 0..times {
+        for _ in 0..copies {
             let (low, high) = self.conditions.latency_ms;
             let at = self.now + self.rng.between(low * 300, high * 1_000);
             let at = at + self.geography.delay_us(from, host);
@@ -660,8 +661,8 @@ impl CatalogWorld {
     }
 
     /// Checks the invariants that must hold at any time.
-    fn check_invariants(&mut self, number: usize) {
-        let Some(node) = self.hosts[number].replica.as_ref() else {
+    fn check_invariants(&mut self, host_index: usize) {
+        let Some(node) = self.hosts[host_index].replica.as_ref() else {
             return;
         };
         let status = node.status();
@@ -683,13 +684,13 @@ impl CatalogWorld {
             .or_insert(status.hash);
         if status.applied > 0 && hash != status.hash {
             self.violation = Some(format!(
-                "host {number} has another state after entry {}",
+                "host {host_index} has another state after entry {}",
                 status.applied
             ));
         }
     }
 
-    /// Sends a request to a host and returns its number.
+    /// Sends a request to a host and returns the request's ID.
     pub fn request(
         &mut self,
         host: usize,
@@ -719,16 +720,16 @@ impl CatalogWorld {
     pub fn request_and_wait(
         &mut self,
         host: usize,
-        by: &Peer,
+        requester: &Peer,
         operation: CatalogOperation,
     ) -> Option<Response> {
-        let asked = self.request(host, by, Span::secs(5), operation);
+        let request_id = self.request(host, requester, Span::secs(5), operation);
         let until = self.now + 10_000_000;
         while self.run_until_due(until) {
             self.due_clients.clear();
             if let Some((_, response)) = std::mem::take(&mut self.responses)
                 .into_iter()
-                .find(|(request, _)| *request == asked)
+                .find(|(request, _)| *request == request_id)
             {
                 return Some(response);
             }

@@ -1,4 +1,5 @@
-//! Adds updates, holds and ledgers to a generated world.
+//! Adds task updates (holds, releases and priority changes) and core time accounting to a generated
+//! chaos world.
 
 use muster_proto::rng::Rng;
 use muster_proto::task::TaskChanges;
@@ -9,7 +10,8 @@ use super::generate::GeneratedWorld;
 use crate::role_machine::RoleConfig;
 use crate::user::UserAction;
 
-/// Makes users hold and release tasks and change their priorities, which must change no result.
+/// Adds random holds, releases and priority changes to each user's script. None of them may affect
+/// a task's result.
 pub(super) fn add_updates(rng: &mut Rng, world: &mut GeneratedWorld) {
     world.config.has_ledgers = true;
     let duration = world.fault_plan.duration;

@@ -1,4 +1,4 @@
-//! Injects the faults of a plan.
+//! Injects random faults into a simulated world, as specified by a `FaultPlan`.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,8 @@ pub struct FaultInjector {
     planned_cuts: BTreeSet<(Time, LinkCut)>,
 }
 
-/// A cut of one link.
+/// A temporary partition of one link. `directions` is 0 for parent to child only, 1 for child to
+/// parent only, and any other value for both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct LinkCut {
     child: ActorId,
@@ -47,21 +48,21 @@ impl FaultInjector {
 
     /// Returns when the next fault is due.
     pub fn next_at(&self) -> Time {
-        let flap = self.planned_cuts.first().map(|(at, _)| *at);
-        flap.map_or(self.next_fault_at, |at| at.min(self.next_fault_at))
+        let cut = self.planned_cuts.first().map(|(at, _)| *at);
+        cut.map_or(self.next_fault_at, |at| at.min(self.next_fault_at))
     }
 
     /// Injects every fault that is due.
     pub fn inject_due<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let now = world.now();
-        while let Some((_, flap)) = self
+        while let Some((_, cut)) = self
             .planned_cuts
             .first()
             .copied()
             .filter(|(at, _)| *at <= now)
         {
             self.planned_cuts.pop_first();
-            cut_link(world, flap);
+            cut_link(world, cut);
         }
         if self.next_fault_at > now {
             return;
@@ -99,10 +100,10 @@ impl FaultInjector {
             .iter()
             .map(|(_, weight)| weight)
             .sum();
-        let mut at = self.rng.below(sum);
+        let mut remaining = self.rng.below(sum);
         for (kind, weight) in &self.plan.weighted_kinds {
-            match at.checked_sub(*weight) {
-                Some(rest) => at = rest,
+            match remaining.checked_sub(*weight) {
+                Some(rest) => remaining = rest,
                 None => return Some(*kind),
             }
         }
@@ -131,15 +132,15 @@ impl FaultInjector {
                 world.process_next_event();
             }
         }
-        let away = [(10, 300), (300, 3_000), (3_000, 25_000), (25_000, 90_000)];
-        let (low, high) = *self.rng.pick(&away);
-        let back = Span::millis(self.rng.between(low, high));
-        world.kill_process(victim, Some(back));
+        let downtime_ranges_ms = [(10, 300), (300, 3_000), (3_000, 25_000), (25_000, 90_000)];
+        let (low, high) = *self.rng.pick(&downtime_ranges_ms);
+        let downtime = Span::millis(self.rng.between(low, high));
+        world.kill_process(victim, Some(downtime));
     }
 
-    /// Kills a foreman and deletes its journal and store. Other roles are left out: a worker loses
-    /// its disk whenever it is killed, and a master's disk holds the only copy of its queue,
-    /// without which nothing is guaranteed.
+    /// Kills a foreman and deletes its journal and store. This fault does not apply to other roles:
+    /// a worker loses its disk whenever it is killed, and nothing is guaranteed if a master loses
+    /// the only copy of its queue.
     fn lose_foreman_disk<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let live = world.actors().filter(|actor| world.is_running(*actor));
         let foremen: Vec<ActorId> = live
@@ -160,11 +161,11 @@ impl FaultInjector {
             .collect();
         if !foremen.is_empty() {
             let victim = *self.rng.pick(&foremen);
-            world.corrupt_content(victim, |below| self.rng.below(below));
+            world.corrupt_content(victim, |bound| self.rng.below(bound));
         }
     }
 
-    /// Makes the host of a worker lose all runs for a while.
+    /// Makes every attempt on a random worker fail with `loss` for a while.
     fn break_worker<O: Observer>(&mut self, world: &mut World<RoleMachine, O>, loss: Loss) {
         let workers = running_workers(world);
         if !workers.is_empty() {
@@ -175,7 +176,7 @@ impl FaultInjector {
         }
     }
 
-    /// Gives a worker the name of another one with the same parent.
+    /// Gives a worker the same name as another worker with the same parent and site.
     fn share_worker_name<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let workers = running_workers(world);
         let pairs = workers.iter().flat_map(|one| {
@@ -189,8 +190,8 @@ impl FaultInjector {
         let siblings: Vec<(ActorId, ActorId)> = siblings.take(SIBLINGS_MAX).collect();
         if !siblings.is_empty() {
             let (one, other) = *self.rng.pick(&siblings);
-            // Never copy the last worker's name: tasks may exclude that name, and would then also
-            // exclude the renamed worker, which they may need.
+            // Never copy the last worker's name. Generated tasks may exclude that name, and would
+            // then also exclude the renamed worker, which might be the only one that can run them.
             let is_later =
                 |actor: ActorId| actor > other && world.identity(actor).role == Role::Worker;
             if world.actors().any(is_later) {
@@ -201,20 +202,20 @@ impl FaultInjector {
 
     /// Picks an actor and one of its parents.
     fn pick_link<O: Observer>(&mut self, world: &World<RoleMachine, O>) -> (ActorId, ActorId) {
-        let dialling: Vec<ActorId> = world
+        let children: Vec<ActorId> = world
             .actors()
             .filter(|actor| !world.parents(*actor).is_empty())
             .collect();
-        let low = *self.rng.pick(&dialling);
-        (low, *self.rng.pick(world.parents(low)))
+        let child = *self.rng.pick(&children);
+        (child, *self.rng.pick(world.parents(child)))
     }
 
-    /// Cuts the link of a worker with a long attempt, or its foreman's link, for slightly longer
-    /// than the usual grace period. The attempt therefore reappears after it has been replaced.
+    /// Disconnects a worker that runs a long attempt, or its foreman, for slightly longer than the
+    /// default grace period. The attempt therefore reappears after it has been replaced.
     fn cut_long_run<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
-        let (now, lasts) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
+        let (now, duration) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
         let is_long = |run: &SimulatedRun| {
-            run.started + run_result(run).measured.wall > now + lasts + REDIAL_MAX
+            run.started + run_result(run).measured.wall > now + duration + REDIAL_MAX
         };
         let busy: Vec<ActorId> = world
             .actors()
@@ -224,11 +225,11 @@ impl FaultInjector {
             return;
         }
         let worker = *self.rng.pick(&busy);
-        let above = world.parents(worker)[0];
-        let (child, lasts) = if world.parents(above).is_empty() || self.rng.permille(700) {
-            (worker, lasts)
+        let worker_parent = world.parents(worker)[0];
+        let (child, duration) = if world.parents(worker_parent).is_empty() || self.rng.permille(700) {
+            (worker, duration)
         } else {
-            (above, lasts + FOREMAN_GRACE)
+            (worker_parent, duration + FOREMAN_GRACE)
         };
         let parent = *self.rng.pick(world.parents(child));
         cut_link(
@@ -236,7 +237,7 @@ impl FaultInjector {
             LinkCut {
                 child,
                 parent,
-                heals_at: now + lasts,
+                heals_at: now + duration,
                 directions: 2,
             },
         );
@@ -245,33 +246,34 @@ impl FaultInjector {
     /// Cuts a link in one direction or both.
     fn partition_link<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (child, parent) = self.pick_link(world);
-        let lasts = [(50, 2_000), (2_000, 18_000), (15_000, 70_000)];
-        let (short, long) = *self.rng.pick(&lasts);
+        let duration_ranges_ms = [(50, 2_000), (2_000, 18_000), (15_000, 70_000)];
+        let (short, long) = *self.rng.pick(&duration_ranges_ms);
         let heals_at = world.now() + Span::millis(self.rng.between(short, long));
         let directions = self.rng.below(4);
-        let flap = LinkCut {
+        let cut = LinkCut {
             child,
             parent,
             heals_at,
             directions,
         };
-        cut_link(world, flap);
+        cut_link(world, cut);
     }
 
-    /// Cuts a link repeatedly, for shorter and longer times than its idle time-out.
+    /// Schedules a series of partitions of one link, some shorter and some longer than its idle
+    /// timeout.
     fn plan_flapping<O: Observer>(&mut self, world: &World<RoleMachine, O>) {
         let (child, parent) = self.pick_link(world);
         let (directions, longest) = (self.rng.below(4), *self.rng.pick(&[500, 3_000, 30_000]));
         let mut at = world.now();
         for _ in 0..self.rng.between(2, 10) {
             let heals_at = at + Span::millis(self.rng.between(20, longest));
-            let flap = LinkCut {
+            let cut = LinkCut {
                 child,
                 parent,
                 heals_at,
                 directions,
             };
-            self.planned_cuts.insert((at, flap));
+            self.planned_cuts.insert((at, cut));
             at = heals_at + Span::millis(self.rng.between(1, longest));
         }
     }
@@ -300,7 +302,7 @@ impl FaultInjector {
         }
     }
 
-    /// Stalls a whole node or its disk. Stalls overlap, and end at different times.
+    /// Stalls a random process or its disk, depending on `begin`. Stalls may overlap.
     fn stall<O: Observer>(
         &mut self,
         world: &mut World<RoleMachine, O>,
@@ -317,19 +319,19 @@ impl FaultInjector {
     /// Picks a running master, foreman or worker. Masters and foremen together are picked more
     /// often than workers.
     fn pick_victim<O: Observer>(&mut self, world: &World<RoleMachine, O>) -> Option<ActorId> {
-        let of = |roles: &[Role]| -> Vec<ActorId> {
+        let running_with_role = |roles: &[Role]| -> Vec<ActorId> {
             let live = world.actors().filter(|actor| world.is_running(*actor));
             live.filter(|actor| roles.contains(&world.identity(*actor).role))
                 .collect()
         };
-        let schedulers = of(&[Role::Master, Role::Foreman]);
-        let workers = of(&[Role::Worker]);
-        let some = if self.rng.permille(600) {
+        let schedulers = running_with_role(&[Role::Master, Role::Foreman]);
+        let workers = running_with_role(&[Role::Worker]);
+        let candidates = if self.rng.permille(600) {
             &schedulers
         } else {
             &workers
         };
-        (!some.is_empty()).then(|| *self.rng.pick(some))
+        (!candidates.is_empty()).then(|| *self.rng.pick(candidates))
     }
 }
 
@@ -357,13 +359,13 @@ fn running_workers<O: Observer>(world: &World<RoleMachine, O>) -> Vec<ActorId> {
 /// The maximum number of worker pairs to choose from. A large world has many more.
 const SIBLINGS_MAX: usize = 1_000;
 
-fn cut_link<O: Observer>(world: &mut World<RoleMachine, O>, flap: LinkCut) {
+fn cut_link<O: Observer>(world: &mut World<RoleMachine, O>, cut: LinkCut) {
     let LinkCut {
         child,
         parent,
         heals_at,
         directions,
-    } = flap;
+    } = cut;
     if directions != 0 {
         world.cut_direction(child, parent, heals_at);
     }

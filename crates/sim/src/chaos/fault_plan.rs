@@ -1,4 +1,4 @@
-//! The faults of one seed: which kinds, and how strong.
+//! Chooses which faults a chaos test injects, and how severe they are.
 //!
 //! Each seed picks a subset of the kinds, so that faults occur alone as well as together: one fault
 //! can hide the effect of another. Wall-clock jumps are missing because no state machine reads a
@@ -19,13 +19,13 @@ pub enum FaultKind {
     DiskLoss,
     /// No packets pass between two processes for a while, in one direction or both.
     Partition,
-    /// A link between a long run and its master is cut until that run has been replaced.
+    /// A worker with a long attempt is cut off from its master until the attempt has been replaced.
     CutLongRun,
     /// A link is cut and healed repeatedly.
     FlappingLink,
     /// A process is stopped for a while.
     Pause,
-    /// A master sleeps, or a site is cut off from it, for many minutes.
+    /// A master is suspended, or a site is cut off from it, for many minutes.
     LongAbsence,
     /// A frame from a master of an earlier epoch is delivered again.
     StaleFrame,
@@ -39,7 +39,7 @@ pub enum FaultKind {
     FullDisk,
     /// A worker starts again with the name of another one.
     SharedName,
-    /// A process's disk does not answer for a while.
+    /// A process's disk hangs for a while.
     DiskStall,
 }
 
@@ -52,7 +52,7 @@ impl FaultKind {
         FaultKind::FlappingLink,
         FaultKind::Pause,
     ];
-    /// The kinds that are injected together.
+    /// The kinds that can be combined in one test.
     pub const ALL: &'static [FaultKind] = &[
         FaultKind::Crash,
         FaultKind::DiskLoss,
@@ -83,7 +83,7 @@ pub struct AllowedFaults {
     pub clocks: Quality,
 }
 
-/// Whether something may be degraded.
+/// Whether links, disks or clocks may be degraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Quality {
     /// Never degraded.
@@ -130,7 +130,7 @@ pub struct FaultPlan {
     pub disk_full_permille: u64,
     /// Throughput of one transfer, in bytes per second.
     pub transfer_bytes_per_s: u64,
-    /// Files above this size are forwarded while they are still arriving.
+    /// Files above this size are forwarded while they are still being received.
     pub stream_above_bytes: u64,
     /// Shortest and longest fsync, in microseconds.
     pub fsync_us: (u64, u64),
@@ -138,16 +138,16 @@ pub struct FaultPlan {
     pub clock_drift_permille: u64,
     /// Workers of a site fetch files of at least this size from each other.
     pub peer_transfer_bytes_min: u64,
-    /// The size of the disks of foremen and workers, if they are small.
+    /// The disk size of foremen and workers, if it is limited.
     pub cache_disk_bytes: Option<u64>,
 }
 
 impl FaultPlan {
     /// Draws the faults of one seed.
     pub fn draw(rng: &mut Rng, allowed: &AllowedFaults) -> FaultPlan {
-        let mut pick = |quality: Quality, usual: u64, choices: &[u64]| match quality {
+        let mut pick = |quality: Quality, healthy: u64, choices: &[u64]| match quality {
             Quality::Degraded if rng.permille(FAULT_USED_PERMILLE) => *rng.pick(choices),
-            Quality::Degraded | Quality::Good => usual,
+            Quality::Degraded | Quality::Good => healthy,
         };
         let AllowedFaults {
             kinds: _,
@@ -163,7 +163,7 @@ impl FaultPlan {
         let transfer_bytes_per_s = pick(links, 100_000_000, &[20_000, 1_000_000]);
         let stream_above_bytes = pick(links, 1 << 20, &[0, 5_000]);
         let clock_drift_permille = pick(clocks, 0, &[1, 20, 100]);
-        let slow = pick(disks, 8_000, &[500, 60_000, 900_000, 5_000_000]);
+        let fsync_max_us = pick(disks, 8_000, &[500, 60_000, 900_000, 5_000_000]);
         let kinds = choose_faults(rng, allowed.kinds);
         let duration = Span::secs(rng.between(30, 240));
         let mean_interval = Span::millis(rng.between(500, 15_000));
@@ -185,7 +185,7 @@ impl FaultPlan {
             disk_full_permille,
             transfer_bytes_per_s,
             stream_above_bytes,
-            fsync_us: (slow / 16, slow),
+            fsync_us: (fsync_max_us / 16, fsync_max_us),
             clock_drift_permille,
             peer_transfer_bytes_min,
         }
@@ -202,15 +202,15 @@ fn choose_faults(rng: &mut Rng, allowed_kinds: &[FaultKind]) -> Vec<(FaultKind, 
     if chosen.is_empty() && !allowed_kinds.is_empty() {
         chosen.push(*rng.pick(allowed_kinds));
     }
-    // Shared names are not combined with silencing faults: a silent process would be replaced by
-    // the other process of the same name, and both would run its tasks.
+    // Don't combine duplicate names with faults that make a process unreachable. The unreachable
+    // process would be replaced by its namesake, and both would run its tasks.
     if chosen.contains(&FaultKind::SharedName) && (chosen.len() == 1 || rng.permille(300)) {
         chosen.retain(|kind| !FaultKind::SILENCING.contains(kind));
     } else {
         chosen.retain(|kind| *kind != FaultKind::SharedName);
     }
-    let weighed = chosen.into_iter().map(|kind| (kind, rng.between(1, 5)));
-    weighed.collect()
+    let weighted = chosen.into_iter().map(|kind| (kind, rng.between(1, 5)));
+    weighted.collect()
 }
 
 impl fmt::Display for FaultPlan {

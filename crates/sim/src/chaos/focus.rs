@@ -1,8 +1,9 @@
-//! Steers the generator towards one pair of features.
+//! Steers the chaos test generator towards exercising one pair of product features together.
 //!
-//! Two independent features rarely take effect on the same task by chance. In the profile `pairs`,
-//! each seed therefore has a pair as its focus. The generator repeats its ordinary draws until they
-//! favour both features, so it produces nothing that the profile `default` could not produce.
+//! Two independent features rarely take effect on the same task by chance. In the `pairs` profile,
+//! each seed therefore focuses on one pair. The generator uses rejection sampling: it repeats its
+//! ordinary random draws until they favour both features (make them likely to occur). It thus
+//! produces nothing that the `default` profile could not produce.
 
 #![allow(
     clippy::wildcard_enum_match_arm,
@@ -17,12 +18,12 @@ use super::{FaultKind, FaultPlan};
 use crate::chaos_task::{CARD, ChaosTask, Quirk, SEATS};
 use crate::checkers::{Feature, FeaturePair};
 
-/// The features that a world should reach together. The default is no preference.
+/// The pair of features that a test should exercise. The default has no preference.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Focus(Option<FeaturePair>);
 
 impl Focus {
-    /// Returns the focus of a seed. Consecutive seeds go through all pairs, and then begin again.
+    /// Returns the focus of a seed. Consecutive seeds cycle through all pairs.
     pub fn of_seed(seed: u64) -> Focus {
         let index = seed % FeaturePair::all().count() as u64;
         Focus(FeaturePair::all().nth(index as usize))
@@ -60,10 +61,11 @@ impl Focus {
     }
 }
 
-/// Ends the search for a value that cannot exist, for example a GPU share in a world without GPUs.
+/// Maximum number of draws, because a suitable value may not exist, for example a GPU share in a
+/// world without GPUs.
 const DRAWS_MAX: usize = 1_000;
 
-/// The features that an operator causes.
+/// The features that are triggered by operator actions.
 pub const OPERATOR_FEATURES: &[Feature] = &[
     Feature::SiteStop,
     Feature::SiteRules,
@@ -85,10 +87,11 @@ pub const DEPENDENCY_FEATURES: &[Feature] = &[
 
 /// Returns whether the faults of a world favour a feature.
 pub fn faults_favour(feature: Feature, plan: &FaultPlan) -> bool {
-    let injects = |wanted| plan.weighted_kinds.iter().any(|(kind, _)| *kind == wanted);
-    // Operators act only while faults are injected, and frequent faults keep tasks from running.
-    let leaves_time = plan.duration > Span::secs(180) && plan.mean_interval > Span::secs(4);
-    leaves_time
+    let injects = |fault_kind| plan.weighted_kinds.iter().any(|(kind, _)| *kind == fault_kind);
+    // Require a long fault phase, because operators act only during it, and infrequent faults,
+    // because frequent ones keep tasks from running.
+    let allows_progress = plan.duration > Span::secs(180) && plan.mean_interval > Span::secs(4);
+    allows_progress
         && match feature {
             Feature::Recomputation | Feature::ChangedInput => injects(FaultKind::LostSiteFiles),
             Feature::Overtaking => injects(FaultKind::CutLongRun),

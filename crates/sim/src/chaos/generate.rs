@@ -1,4 +1,5 @@
-//! Generates a world from a seed: actors, work and faults.
+//! Generates a chaos test's world from a seed: its actors (simulated processes), workload and
+//! faults.
 
 mod chains;
 mod shared;
@@ -47,18 +48,18 @@ pub struct GeneratedWorld {
 impl fmt::Display for GeneratedWorld {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.fault_plan)?;
-        let who = self.actors.iter().enumerate().map(|(n, actor_spec)| {
-            let dials = actor_spec.parents.iter().map(|dial| dial.0.to_string());
-            let dials: Vec<String> = dials.collect();
-            format!("{n} {} -> {}", actor_spec.peer.role, dials.join(" "))
+        let descriptions = self.actors.iter().enumerate().map(|(n, actor_spec)| {
+            let parents = actor_spec.parents.iter().map(|parent| parent.0.to_string());
+            let parents: Vec<String> = parents.collect();
+            format!("{n} {} -> {}", actor_spec.peer.role, parents.join(" "))
         });
-        let mut who: Vec<String> = who.collect();
-        let more = who.len().saturating_sub(DESCRIBED_ACTORS_MAX);
-        who.truncate(DESCRIBED_ACTORS_MAX);
-        write!(f, "{}", who.join(", "))?;
-        match more {
+        let mut descriptions: Vec<String> = descriptions.collect();
+        let omitted = descriptions.len().saturating_sub(DESCRIBED_ACTORS_MAX);
+        descriptions.truncate(DESCRIBED_ACTORS_MAX);
+        write!(f, "{}", descriptions.join(", "))?;
+        match omitted {
             0 => Ok(()),
-            more => write!(f, " and {more} more"),
+            omitted => write!(f, " and {omitted} more"),
         }
     }
 }
@@ -139,7 +140,7 @@ struct TopologyBuilder {
     tasks_made: u64,
     total_work: Span,
     longest_run: Span,
-    /// Whether workers offer twice what they have.
+    /// Whether workers advertise twice their real resources, as a deliberately injected bug.
     doubles_offers: bool,
     focus: Focus,
 }
@@ -184,10 +185,10 @@ impl TopologyBuilder {
 
     fn masters(&mut self, rng: &mut Rng, profile: &Profile) {
         for _ in 0..rng.between(1, profile.masters_max) {
-            let queue = MasterId(1_000 + self.actors.len() as u64);
-            let part = RoleConfig::Master {
+            let master_id = MasterId(1_000 + self.actors.len() as u64);
+            let config = RoleConfig::Master {
                 seed: rng.next(),
-                queue,
+                queue: master_id,
                 settings: OperatorSettings {
                     project: Some(format!("master{}", self.actors.len())),
                     site_grace: draw_site_grace(rng),
@@ -198,9 +199,9 @@ impl TopologyBuilder {
                     take_over: None,
                 },
             };
-            let master = self.add_actor(Role::Master, part, Vec::new(), 0);
+            let master = self.add_actor(Role::Master, config, Vec::new(), 0);
             self.masters.push(master);
-            self.actors_by_role.masters.push((master, queue));
+            self.actors_by_role.masters.push((master, master_id));
         }
     }
 
@@ -209,12 +210,12 @@ impl TopologyBuilder {
         for _ in 0..rng.between(profile.foremen_min, profile.foremen_max) {
             let nested_permille = self.focus.prefer(&[Feature::NestedForeman], 1_000, 300);
             let under_foreman = !self.foremen.is_empty() && rng.permille(nested_permille);
-            let dials = if under_foreman {
+            let parents = if under_foreman {
                 vec![*rng.pick(&self.foremen)]
             } else {
                 pick_some(&self.masters, rng)
             };
-            let part = RoleConfig::Foreman {
+            let config = RoleConfig::Foreman {
                 rules: SiteRules {
                     reserve: Span::secs(*rng.clone().pick(&[0, 60, 12 * 3_600])),
                     ..SiteRules::default()
@@ -226,19 +227,19 @@ impl TopologyBuilder {
                 cache_bytes_max: *rng.pick(&[0, 50_000, 1 << 30]),
             };
             let latency_us = *rng.pick(&[300, 5_000, 40_000, 120_000]);
-            let foreman = self.add_actor(Role::Foreman, part, dials, latency_us);
+            let foreman = self.add_actor(Role::Foreman, config, parents, latency_us);
             self.note_graces(foreman);
             self.foremen.push(foreman);
             self.actors_by_role.foremen.push(foreman);
         }
     }
 
-    /// Adds at least one worker below every parent, so that every task can run. The first worker
-    /// below a master has the feature that some tasks need.
+    /// Adds at least one worker to every master and foreman, so that every task can run. Each
+    /// master's first worker has the `LICENCE` feature that some tasks require.
     fn add_workers(&mut self, rng: &mut Rng, profile: &Profile) {
         let parents: Vec<ActorId> = self.masters.iter().chain(&self.foremen).copied().collect();
-        let more = rng.between(0, profile.workers_max);
-        for n in 0..parents.len() as u64 + more {
+        let extra_workers = rng.between(0, profile.workers_max);
+        for n in 0..parents.len() as u64 + extra_workers {
             let parent = match parents.get(n as usize) {
                 Some(parent) => *parent,
                 None => *rng.pick(&parents),
@@ -271,29 +272,30 @@ impl TopologyBuilder {
         shape: Resources,
         features: BTreeSet<String>,
     ) -> ActorId {
-        let told = if self.doubles_offers {
+        let advertised = if self.doubles_offers {
             shape.plus(&shape)
         } else {
             shape
         };
         let name = format!("worker{}", self.actors.len());
-        // A worker with every feature also gets enough cards for every task.
+        // A worker with `LICENCE` must be able to run every task, so give it enough of the counted
+        // resource `CARD`.
         let cards = if features.contains(LICENCE) {
             rng.between(2, 3)
         } else {
             rng.below(3)
         };
         let counted = Counted::from_iter([(CARD, cards as u32)]);
-        let part = RoleConfig::Worker {
+        let config = RoleConfig::Worker {
             time_limit: None,
             host: name.clone(),
             name,
-            shape: told,
+            shape: advertised,
             features: features.clone(),
             counted: counted.clone(),
             cache_bytes_max: *rng.pick(&[0, 50_000, 1 << 30]),
         };
-        let worker = self.add_actor(Role::Worker, part, vec![parent], rng.between(100, 2_000));
+        let worker = self.add_actor(Role::Worker, config, vec![parent], rng.between(100, 2_000));
         self.actors[worker.0].shape = shape;
         self.actors_by_role.workers.push((worker, shape));
         self.actors_by_role.features.insert(worker, features);
@@ -301,7 +303,7 @@ impl TopologyBuilder {
         worker
     }
 
-    /// Tells the checkers the minimum time that each parent waits for a disconnected foreman.
+    /// Records for the checkers how long each parent must wait for this foreman after a disconnect.
     fn note_graces(&mut self, foreman: ActorId) {
         let spec = &self.actors[foreman.0];
         for parent in &spec.parents {
@@ -340,13 +342,13 @@ fn draw_site_grace(rng: &mut Rng) -> SiteGrace {
 }
 
 fn pick_some(actors: &[ActorId], rng: &mut Rng) -> Vec<ActorId> {
-    let mut some: Vec<ActorId> = actors
+    let mut subset: Vec<ActorId> = actors
         .iter()
         .copied()
         .filter(|_| rng.permille(600))
         .collect();
-    if some.is_empty() {
-        some.push(*rng.pick(actors));
+    if subset.is_empty() {
+        subset.push(*rng.pick(actors));
     }
-    some
+    subset
 }

@@ -1,5 +1,5 @@
-//! The operator of a world: sends SIGTERM, changes the rules of sites, compacts journals, and
-//! restores masters.
+//! A simulated administrator for chaos tests. It sends SIGTERM, changes site rules, compacts
+//! journals, and backs up and restores masters.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::disk::Backup;
 use crate::role_machine::fold;
 use crate::role_machine::{RoleConfig, RoleMachine};
 
-/// Acts at random while faults are injected.
+/// Performs random actions during a test's fault injection phase.
 #[derive(Debug)]
 pub struct Operator {
     rng: Rng,
@@ -36,10 +36,10 @@ pub struct Operator {
     pub sets_budgets: bool,
 }
 
-/// How often leaving processes and restricted sites are polled.
+/// How often to check on terminating processes and restricted sites.
 const POLL_INTERVAL: Span = Span::millis(250);
-/// How long a process may take to exit after SIGTERM, plus the grace time of tasks that save a
-/// checkpoint.
+/// How long a process may take to exit after SIGTERM, not counting the time that tasks get to save
+/// a checkpoint.
 const LEAVING_TIME_MAX: Span = Span::secs(10);
 /// The maximum number of restores per master.
 const RESTORES_MAX: u64 = 2;
@@ -47,8 +47,8 @@ const RESTORES_MAX: u64 = 2;
 impl Operator {
     /// Creates the operator of a world. One operator in five never acts.
     pub fn new(mut rng: Rng, focus: Focus) -> Operator {
-        let drawn = *rng.pick(&[3, 6, 10, 20, 1 << 30]);
-        let mean_interval = Span::secs(focus.prefer(OPERATOR_FEATURES, 3, drawn));
+        let interval_s = *rng.pick(&[3, 6, 10, 20, 1 << 30]);
+        let mean_interval = Span::secs(focus.prefer(OPERATOR_FEATURES, 3, interval_s));
         Operator {
             next_action_at: Time(rng.below(2 * mean_interval.0)),
             rng,
@@ -112,14 +112,14 @@ impl Operator {
         }
     }
 
-    /// Ends all actions: leaving processes get SIGKILL, and all sites are open.
+    /// Kills all terminating processes and lifts all site restrictions.
     pub fn finish(&mut self, world: &mut ChaosWorld) {
         self.end_leaving(world, Time(u64::MAX));
         self.lift_rules(world, Time(u64::MAX));
     }
 
     fn terminate(&mut self, world: &mut ChaosWorld, actor: ActorId) {
-        let saving = if let Some(RoleMachine::Worker(worker)) = world.state_machine(actor) {
+        let checkpoint_time = if let Some(RoleMachine::Worker(worker)) = world.state_machine(actor) {
             worker.saving_time()
         } else {
             Span::ZERO
@@ -128,14 +128,14 @@ impl Operator {
             actor,
             (
                 world.incarnation(actor),
-                world.now() + LEAVING_TIME_MAX + saving,
+                world.now() + LEAVING_TIME_MAX + checkpoint_time,
             ),
         );
         world.announce(actor, &OperatorAction::Terminate);
         world.drain_process(actor);
     }
 
-    /// Kills the leaving processes that have drained or timed out, and schedules their restart.
+    /// Kills the terminating processes that have drained or timed out, and schedules their restart.
     fn end_leaving(&mut self, world: &mut ChaosWorld, now: Time) {
         self.leaving.retain(|actor, (incarnation, kill_at)| {
             let Some(machine) = world
@@ -144,12 +144,12 @@ impl Operator {
             else {
                 return false;
             };
-            let is_over =
+            let should_kill =
                 *kill_at <= now || machine.is_drained() && !world.has_unsynced_records(*actor);
-            if is_over {
+            if should_kill {
                 world.kill_process(*actor, Some(Span::millis(self.rng.between(10, 20_000))));
             }
-            !is_over
+            !should_kill
         });
     }
 
@@ -164,13 +164,14 @@ impl Operator {
             return;
         }
         let backup = self.backups.get(&master).cloned();
-        // The catalog knows the epoch of an earlier take-over.
-        let mut known = Epoch(2 * TAKE_OVER_EPOCHS * settings.location as u32);
+        // Pass in the highest epoch of any earlier take-over, which a real master learns from the
+        // catalog.
+        let mut known_epoch = Epoch(2 * TAKE_OVER_EPOCHS * settings.location as u32);
         if let Some(earlier) = settings.take_over {
-            known = known.max(earlier).max(last_epoch);
+            known_epoch = known_epoch.max(earlier).max(last_epoch);
         }
         let takes_over = backup.is_some() || settings.take_over.is_some() || self.rng.permille(500);
-        (settings.take_over, *seed) = (takes_over.then_some(known), self.rng.next());
+        (settings.take_over, *seed) = (takes_over.then_some(known_epoch), self.rng.next());
         settings.location += 1;
         world.kill_process(master, Some(Span::millis(self.rng.between(10, 20_000))));
         let Some(backup) = backup else {
@@ -239,7 +240,7 @@ impl Operator {
 
     fn lift_rules(&mut self, world: &mut ChaosWorld, now: Time) {
         self.restricted.retain(|foreman, until| {
-            // A paused process reads no rules.
+            // Wait until a paused foreman resumes, because it would miss the new rules.
             let is_paused = world.state_machine(*foreman).is_some() && !world.is_running(*foreman);
             let is_due = *until <= now && !is_paused;
             if is_due {
@@ -259,7 +260,8 @@ fn draw_budget(rng: &mut Rng) -> Budget {
     }
 }
 
-/// Sets a foreman's rules, which persist across its restarts. The size of its reserve is unchanged.
+/// Sets a foreman's rules, which persist across its restarts. Keeps the size of its reserve (the
+/// waiting tasks that it may start while its master is unreachable).
 fn set_rules(world: &mut ChaosWorld, foreman: ActorId, mut new: SiteRules) {
     if let RoleConfig::Foreman { rules, .. } = world.role_config_mut(foreman) {
         new.reserve = rules.reserve;

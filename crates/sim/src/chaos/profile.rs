@@ -1,4 +1,5 @@
-//! Profiles: the worlds and faults that seeds are drawn from.
+//! Named chaos test profiles. A profile bounds the size of the simulated federation (the "world")
+//! and selects the faults that a seed may inject.
 
 use std::fmt;
 
@@ -15,7 +16,7 @@ pub struct Profile {
     pub masters_max: u64,
     pub foremen_min: u64,
     pub foremen_max: u64,
-    /// The maximum number of workers in addition to the one that each parent gets.
+    /// The maximum number of extra workers. Every master and foreman also gets one worker.
     pub workers_max: u64,
     /// The maximum number of submits per user.
     pub submits_max: u64,
@@ -23,11 +24,11 @@ pub struct Profile {
     pub tasks_max: u64,
     /// The faults that may be injected.
     pub allowed_faults: AllowedFaults,
-    /// Whether each seed steers its world towards one pair of features.
+    /// Whether each seed biases the generator towards exercising one pair of features.
     pub is_steered: bool,
     /// Whether users update and hold tasks, and operators set budgets.
     pub has_updates: bool,
-    /// A deliberate defect, to test that a checker finds it.
+    /// A deliberately injected bug, to verify that a checker detects it.
     pub mutant: Option<Mutant>,
 }
 
@@ -36,13 +37,13 @@ pub struct Profile {
 pub enum Topology {
     /// A random hierarchy of masters, foremen and workers.
     Random,
-    /// All masters share one foreman and its workers, and each has more work than fits.
+    /// All masters share one foreman, and each has more work than its workers can run at once.
     SharedForeman,
-    /// Masters share several sites, tasks take long, and some hosts lack a program.
+    /// Masters share several sites, tasks are long, and some hosts lack a required program.
     Sites,
-    /// Replicas of the catalog with clients and an operator. The other sizes of the profile are not used.
+    /// Catalog replicas with clients and an operator. Ignores the profile's size limits.
     Catalog,
-    /// A primary, its standbys and the catalog. The other sizes of the profile are not used.
+    /// A primary master, its standbys and the catalog. Ignores the profile's size limits.
     Standby,
 }
 
@@ -62,9 +63,9 @@ impl std::error::Error for UnknownProfile {}
 impl Profile {
     /// Returns every profile.
     pub fn all() -> [Profile; 12] {
-        let swarm = Profile::default;
+        let base = Profile::default;
         [
-            swarm(),
+            base(),
             Profile::of_pairs(),
             Profile {
                 name: "crashes",
@@ -72,7 +73,7 @@ impl Profile {
                     kinds: &[FaultKind::Crash, FaultKind::Pause, FaultKind::StaleFrame],
                     ..AllowedFaults::NONE
                 },
-                ..swarm()
+                ..base()
             },
             Profile {
                 name: "network",
@@ -89,7 +90,7 @@ impl Profile {
                     clocks: Quality::Degraded,
                     ..AllowedFaults::NONE
                 },
-                ..swarm()
+                ..base()
             },
             Profile {
                 name: "disks",
@@ -103,7 +104,7 @@ impl Profile {
                     disks: Quality::Degraded,
                     ..AllowedFaults::NONE
                 },
-                ..swarm()
+                ..base()
             },
             Profile {
                 name: "large",
@@ -112,7 +113,7 @@ impl Profile {
                 foremen_max: 8,
                 workers_max: 500,
                 tasks_max: 200,
-                ..swarm()
+                ..base()
             },
             Profile {
                 name: "fair",
@@ -122,7 +123,7 @@ impl Profile {
                 foremen_max: 1,
                 workers_max: 6,
                 allowed_faults: AllowedFaults::NONE,
-                ..swarm()
+                ..base()
             },
             Profile::of_sites(),
             Profile::of_absences(),
@@ -141,8 +142,9 @@ impl Profile {
         }
     }
 
-    /// Returns a profile in which many tasks wait for few workers, so that sites run from their
-    /// reserves for a long time.
+    /// Returns a profile in which masters are often unreachable and many tasks wait for few
+    /// workers. Sites therefore spend a long time on their reserves (tasks that they may start
+    /// without the master).
     fn of_absences() -> Profile {
         use FaultKind::{Crash, CutLongRun, LongAbsence, Partition};
         Profile {
@@ -196,7 +198,7 @@ impl Profile {
         }
     }
 
-    /// Returns the profile of this name.
+    /// Looks up a profile by name.
     ///
     /// # Errors
     /// Fails if the name is unknown. The error lists the known names.

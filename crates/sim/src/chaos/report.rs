@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::checkers::{Coverage, SmallestShare};
 
-/// The results of some seeds: the contract `muster.sim.storm/1` without the wall time, which the caller measures.
+/// The combined results of a range of seeds. Serializes to the JSON schema `muster.sim.storm/1`,
+/// except for the wall time, which the caller adds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct ChaosReport {
     /// The number of seeds that ran.
@@ -16,37 +17,37 @@ pub struct ChaosReport {
     /// The smallest share that any master received while contending for a foreman.
     #[serde(skip)]
     pub share: Option<SmallestShare>,
-    /// Events in all worlds.
+    /// Total number of simulated events.
     #[serde(skip)]
     pub events: u64,
-    /// Tasks acknowledged in all worlds.
+    /// Total number of tasks that masters accepted.
     #[serde(skip)]
     pub tasks: u64,
-    /// Runs started in all worlds.
+    /// Total number of attempts that workers started.
     #[serde(skip)]
     pub runs: u64,
     /// Tasks that masters ran again because a site had lost their outputs.
     #[serde(skip)]
     pub recomputed: u64,
-    /// The features that were reached.
+    /// Which features and feature pairs the seeds exercised.
     #[serde(skip)]
     pub coverage: Coverage,
 }
 
 impl ChaosReport {
-    /// The name of the JSON contract.
+    /// The name of the JSON schema.
     pub const SCHEMA: &'static str = "muster.sim.storm/1";
 
     /// Adds the results of other seeds.
-    pub fn merge(&mut self, more: ChaosReport) {
-        self.seeds += more.seeds;
-        self.failures.extend(more.failures);
-        self.events += more.events;
-        self.tasks += more.tasks;
-        self.runs += more.runs;
-        self.recomputed += more.recomputed;
-        self.coverage.merge(&more.coverage);
-        self.share = match (self.share, more.share) {
+    pub fn merge(&mut self, report: ChaosReport) {
+        self.seeds += report.seeds;
+        self.failures.extend(report.failures);
+        self.events += report.events;
+        self.tasks += report.tasks;
+        self.runs += report.runs;
+        self.recomputed += report.recomputed;
+        self.coverage.merge(&report.coverage);
+        self.share = match (self.share, report.share) {
             (Some(one), Some(other)) => Some(one.worst_of(other)),
             (one, other) => one.or(other),
         };
@@ -70,7 +71,7 @@ pub struct FailedSeed {
     /// A description of the generated world.
     #[serde(skip)]
     pub world: String,
-    /// The events of the tasks concerned, oldest first.
+    /// The events that involve the affected tasks, oldest first.
     #[serde(skip)]
     pub transcript: Vec<String>,
 }

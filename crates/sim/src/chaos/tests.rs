@@ -1,4 +1,5 @@
-//! Tests of the chaos tests: they are deterministic, pass for all profiles, and find every mutant.
+//! Runs the chaos tests. Checks that they are deterministic, pass for all profiles, and detect
+//! every mutant (a deliberately injected bug).
 
 mod control;
 mod mutants;
@@ -16,7 +17,7 @@ const RARE: [Feature; 5] = [
 ];
 /// The number of seeds per profile. `cargo xtask soak` runs more.
 const SEEDS: u64 = 500;
-/// The steered seeds within which each pair of features must be reached.
+/// Maximum number of seeds to try before a feature pair counts as not covered.
 const SEEDS_PER_PAIR_MAX: usize = 100;
 
 #[test]
@@ -28,8 +29,9 @@ fn t1_the_same_seed_gives_the_same_events() {
     assert_ne!(hash(0), hash(1));
 }
 
-/// Runs the seeds that are steered towards each missing pair. Pairs with a rare feature need only
-/// meet in one world here; `cargo xtask soak` requires them to meet on one task.
+/// For each feature pair that is not yet covered, runs the seeds that are biased towards it. A pair
+/// with a rare feature only has to occur in the same simulation; `cargo xtask soak` requires it on
+/// the same task.
 #[test]
 fn steered_seeds_reach_every_feature_and_pair() {
     let profile = Profile::named("pairs").unwrap();
@@ -111,16 +113,17 @@ fn each_seed_has_its_own_description_and_faults() {
             .weighted_kinds
             .len()
     };
-    // A seed with a single kind becomes about half as likely with each kind of fault that is added.
+    // Search many seeds for one with a single fault kind, because each kind that exists makes that
+    // about half as likely.
     assert!((0..4_000).any(|seed| kinds(seed) == 1) && (0..200).any(|seed| kinds(seed) > 3));
 }
 
 #[test]
 fn unknown_profile_error_lists_the_valid_names() {
-    let refused = Profile::named("mild").map(|profile| profile.name);
-    let sentence = refused.expect_err("there is none").to_string();
+    let result = Profile::named("mild").map(|profile| profile.name);
+    let message = result.expect_err("there is none").to_string();
     assert_eq!(
-        sentence,
+        message,
         "there is no profile \"mild\": choose one of default, pairs, crashes, network, disks, large, fair, sites, away, updates, catalog, standby"
     );
 }
@@ -144,7 +147,8 @@ fn failure_report_ends_with_the_command_to_reproduce_it() {
     );
 }
 
-/// The masters contend for only a few run times here, so their shares can be far from even.
+/// The threshold is low because the masters contend for only a few task durations, so their shares
+/// can be far from even.
 #[test]
 fn q1_masters_that_share_a_foreman_starve_no_one() {
     let fair = Profile::named("fair").expect("it is one of all");
@@ -158,7 +162,8 @@ fn q1_masters_that_share_a_foreman_starve_no_one() {
     assert!(share.least_share > 0.3, "{share:?}");
 }
 
-/// Checks that the seeds break no guarantee, and reach no pair that is listed as impossible.
+/// Asserts that the seeds violate no guarantee, and cover no feature pair that is listed as
+/// impossible.
 fn assert_seeds_pass(seeds: Range<u64>, profile: &Profile) -> ChaosReport {
     let report = run_seeds(seeds.clone(), profile);
     assert!(
@@ -191,7 +196,7 @@ fn describe_first_failure(report: &ChaosReport) -> String {
 /// - a moved task that waits for a site which refuses it
 /// - a task that avoids a repaired worker
 /// - site data of waiting tasks on a full disk
-/// - a task leased ahead that a restarted foreman has lost
+/// - a task that was leased before its predecessors ended, and that a restarted foreman lost
 /// - the files of a replaced result
 /// - a cancelled attempt listed in a late inventory
 /// - a task that waits for space behind a long run

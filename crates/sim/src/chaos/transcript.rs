@@ -1,4 +1,4 @@
-//! The transcript of a failing seed: the latest events, and those of the tasks concerned.
+//! Records a readable event transcript for debugging a failed chaos seed.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write;
@@ -12,11 +12,11 @@ use muster_proto::{AttemptNo, MasterId, TaskId, TaskKey, Time};
 use crate::actor::{ActorId, Observation, Observer, OperatorAction};
 use crate::checkers::ActorsByRole;
 
-/// Records the events of some tasks, and starts and deaths of the processes concerned.
+/// Records the events that involve the selected tasks or the processes that handled them.
 #[derive(Debug, Default)]
 pub struct Transcript {
     tasks: BTreeSet<TaskKey>,
-    /// The actors that have dealt with the tasks so far.
+    /// The actors that have handled any of the tasks so far.
     actors: BTreeSet<ActorId>,
     /// The masters of the tasks.
     masters: BTreeSet<ActorId>,
@@ -49,14 +49,14 @@ impl Transcript {
             // Keep the first lines, because an endless loop would otherwise push out its own cause.
             self.lines.remove(LINES_MAX / 2);
         }
-        let mut told = String::new();
-        if write!(told, "{:>12.6} {line}", now.0 as f64 / 1e6).is_ok() {
-            self.lines.push_back(told);
+        let mut entry = String::new();
+        if write!(entry, "{:>12.6} {line}", now.0 as f64 / 1e6).is_ok() {
+            self.lines.push_back(entry);
         }
     }
 
     /// Describes what a frame says about the tasks, if anything.
-    fn describe_frame(&mut self, frame: &Frame, between: [ActorId; 2]) -> Option<String> {
+    fn describe_frame(&mut self, frame: &Frame, endpoints: [ActorId; 2]) -> Option<String> {
         let kind = frame.kind();
         if matches!(
             frame,
@@ -74,18 +74,18 @@ impl Transcript {
             let (free, tasks) = (backlog.free_cores, &backlog.tasks);
             let numbers = Vec::from_iter(tasks.iter().map(|task| task.0));
             let line = format!("{kind:?} {numbers:?} with {free} free cores");
-            let is_to_master = between.iter().any(|actor| self.masters.contains(actor));
-            return (is_to_master || self.is_relevant(&between)).then_some(line);
+            let is_to_master = endpoints.iter().any(|actor| self.masters.contains(actor));
+            return (is_to_master || self.is_relevant(&endpoints)).then_some(line);
         }
-        let found = self.attempts_in_frame(frame);
-        if !found.is_empty() {
-            self.actors.extend(between);
-            return Some(format!("{kind:?} {}", found.join(", ")));
+        let attempts = self.attempts_in_frame(frame);
+        if !attempts.is_empty() {
+            self.actors.extend(endpoints);
+            return Some(format!("{kind:?} {}", attempts.join(", ")));
         }
         let Frame::Inventory(inventory) = frame else {
             return None;
         };
-        if !self.is_relevant(&between) {
+        if !self.is_relevant(&endpoints) {
             return None;
         }
         let (last, settled) = (inventory.last, inventory.settled);
@@ -134,11 +134,11 @@ impl Transcript {
             }
             _ => Vec::new(),
         };
-        let own = lines
+        let relevant = lines
             .iter()
             .filter(|(task, _)| self.tasks.iter().any(|key| key.task == *task));
-        let own: Vec<String> = own.map(|(task, what)| format!("{task} {what}")).collect();
-        (!own.is_empty()).then(|| own.join(", "))
+        let relevant: Vec<String> = relevant.map(|(task, description)| format!("{task} {description}")).collect();
+        (!relevant.is_empty()).then(|| relevant.join(", "))
     }
 
     fn of_actor(&self, actor: ActorId, event: &str) -> Option<String> {
@@ -156,51 +156,51 @@ impl Transcript {
     )]
     fn attempts_in_frame(&self, frame: &Frame) -> Vec<String> {
         let key = |master: MasterId, task: TaskId| self.tasks.contains(&TaskKey { master, task });
-        let tries = |master, attempts: &[(TaskId, AttemptNo)]| -> Vec<String> {
-            let mine = attempts.iter().filter(|(task, _)| key(master, *task));
-            mine.map(|(task, attempt_no)| format!("{task}#{attempt_no}"))
+        let format_attempts = |master, attempts: &[(TaskId, AttemptNo)]| -> Vec<String> {
+            let selected = attempts.iter().filter(|(task, _)| key(master, *task));
+            selected.map(|(task, attempt_no)| format!("{task}#{attempt_no}"))
                 .collect()
         };
-        let bare = |task: &TaskId| self.tasks.iter().any(|key| key.task == *task);
-        let named = |tasks: &mut dyn Iterator<Item = TaskId>| -> Vec<String> {
-            let mine = tasks.filter(bare);
-            mine.map(|task| task.to_string()).collect()
+        let is_selected_id = |task: &TaskId| self.tasks.iter().any(|key| key.task == *task);
+        let format_tasks = |tasks: &mut dyn Iterator<Item = TaskId>| -> Vec<String> {
+            let selected = tasks.filter(is_selected_id);
+            selected.map(|task| task.to_string()).collect()
         };
         match frame {
             Frame::Assign(assign) => {
-                let mine = assign
+                let selected = assign
                     .tasks
                     .iter()
                     .filter(|task| key(assign.master, task.task));
-                mine.map(|task| format!("{}#{} as {}", task.task, task.attempt_no, assign.epoch))
+                selected.map(|task| format!("{}#{} as {}", task.task, task.attempt_no, assign.epoch))
                     .collect()
             }
             Frame::Reports(reports) => {
-                let mine = reports
+                let selected = reports
                     .reports
                     .iter()
                     .filter(|report| key(reports.master, report.task));
-                mine.map(describe_report).collect()
+                selected.map(describe_report).collect()
             }
-            Frame::Ack(ack) => tries(ack.master, &ack.attempts),
-            Frame::Cancel(cancel) => tries(cancel.master, &cancel.attempts),
-            Frame::Stop(stop) => tries(stop.master, &stop.attempts),
-            Frame::Vacate(vacate) => tries(vacate.master, &vacate.attempts),
-            Frame::Speculate(frame) => tries(frame.master, &frame.attempts),
-            Frame::Recall(recall) => tries(recall.master, &recall.attempts),
-            Frame::Started(started) => tries(started.master, &started.attempts),
+            Frame::Ack(ack) => format_attempts(ack.master, &ack.attempts),
+            Frame::Cancel(cancel) => format_attempts(cancel.master, &cancel.attempts),
+            Frame::Stop(stop) => format_attempts(stop.master, &stop.attempts),
+            Frame::Vacate(vacate) => format_attempts(vacate.master, &vacate.attempts),
+            Frame::Speculate(frame) => format_attempts(frame.master, &frame.attempts),
+            Frame::Recall(recall) => format_attempts(recall.master, &recall.attempts),
+            Frame::Started(started) => format_attempts(started.master, &started.attempts),
             Frame::Inventory(inventory) => {
-                let mine = inventory
+                let selected = inventory
                     .held
                     .iter()
                     .filter(|held| self.tasks.contains(&held.attempt.key));
-                mine.map(|held| format!("{} after {}", held.attempt, held.run_time))
+                selected.map(|held| format!("{} after {}", held.attempt, held.run_time))
                     .collect()
             }
             Frame::Outcomes(outcomes) => {
-                named(&mut outcomes.outcomes.iter().map(|outcome| outcome.task))
+                format_tasks(&mut outcomes.outcomes.iter().map(|outcome| outcome.task))
             }
-            Frame::Delivered(delivered) => named(&mut delivered.tasks.iter().copied()),
+            Frame::Delivered(delivered) => format_tasks(&mut delivered.tasks.iter().copied()),
             _ => Vec::new(),
         }
     }
@@ -229,12 +229,12 @@ impl Observer for Transcript {
                 from, to, frame, ..
             } => self
                 .describe_frame(frame, [*from, *to])
-                .map(|gist| format!("{} sends {} {gist}", from.0, to.0)),
+                .map(|summary| format!("{} sends {} {summary}", from.0, to.0)),
             Observation::FrameReceived {
                 from, to, frame, ..
             } => self
                 .describe_frame(frame, [*from, *to])
-                .map(|gist| format!("{} hears {} {gist}", to.0, from.0)),
+                .map(|summary| format!("{} hears {} {summary}", to.0, from.0)),
             Observation::RunStarted { actor, run } => self
                 .includes(run.attempt.key)
                 .then(|| format!("{} starts {}", actor.0, run.attempt)),
@@ -272,7 +272,7 @@ impl Observer for Transcript {
             }
             Observation::RecordDurable { actor, record } if self.masters.contains(actor) => self
                 .describe_record(record)
-                .map(|gist| format!("{} records {gist}", actor.0)),
+                .map(|summary| format!("{} records {summary}", actor.0)),
             Observation::RecordDurable { .. } => None,
             Observation::InvariantBroken {
                 checker,

@@ -21,7 +21,7 @@ pub const STATE: &str = "state";
 pub const DIRECTORY: &str = "dir";
 /// An output that is a directory of so many files that they are returned in an archive.
 pub const PACK: &str = "many";
-/// The input that a user adds for a retry.
+/// The input that a user adds to fix a failed task before retrying it.
 pub const CORRECTION: &str = "correction";
 /// The input that a site reads from its data directories.
 pub const SITE_DATA: &str = "data";
@@ -39,7 +39,7 @@ pub struct Invocation<'a> {
 }
 
 impl Invocation<'_> {
-    /// Returns what a run finds in its sandbox.
+    /// Collects the command and the files in a run's sandbox.
     pub(super) fn of(run: &SimulatedRun) -> Invocation<'_> {
         let packed = run
             .made_inputs
@@ -70,8 +70,8 @@ pub struct WrittenFiles {
     source: u64,
     /// Whether the task has deleted an input, which it does in its first step.
     has_deleted: bool,
-    /// The input that the task copies unchanged to its first site output, like a filter that finds
-    /// nothing to remove.
+    /// An input that the task copies unchanged to its first site output (an output that stays at
+    /// the site), like a filter that finds nothing to remove.
     passed_on: Option<FileRef>,
     files: Vec<(ReturnedFile, ReturnWhen)>,
     stdout: u64,
@@ -86,7 +86,7 @@ impl WrittenFiles {
         written
     }
 
-    /// Returns the files that a run finds after a checkpoint is restored.
+    /// Returns the state of the files after restoring `checkpoint`.
     pub(super) fn restored(run: &Invocation<'_>, checkpoint: &Checkpoint) -> WrittenFiles {
         let mut files: Vec<_> = run.outputs.iter().flat_map(files_of).collect();
         for (file, _) in &mut files {
@@ -98,8 +98,8 @@ impl WrittenFiles {
             .stdout
             .as_ref()
             .map_or((0, 0), |stdout| decode(stdout.file));
-        // A task that runs in place keeps its state in the user's directory, so its progress is
-        // read from the saved standard output.
+        // An in-place task runs in the user's directory and keeps its state there, not in the
+        // checkpoint. Read its progress from the saved standard output instead.
         let is_in_place = run.template.in_place.is_some();
         if is_in_place {
             files.clear();
@@ -169,7 +169,7 @@ impl WrittenFiles {
 
     /// Returns a checkpoint of these files, taken after `run_time`.
     pub(super) fn snapshot(&self, run_time: Span) -> Checkpoint {
-        let part = |name, value| InputFile {
+        let checkpoint_file = |name, value| InputFile {
             name: path(name),
             file: encode(value, self.steps),
             kind: InputKind::Data,
@@ -178,8 +178,8 @@ impl WrittenFiles {
         Checkpoint {
             files: files.collect(),
             withheld: 0,
-            layout: self.has_deleted.then(|| part("deletions", self.source)),
-            stdout: Some(part("stdout", self.stdout)),
+            layout: self.has_deleted.then(|| checkpoint_file("deletions", self.source)),
+            stdout: Some(checkpoint_file("stdout", self.stdout)),
             stderr: None,
             run_time,
             charged_time: Span::ZERO,
@@ -219,7 +219,7 @@ pub fn storage_key(place: &muster_proto::task::DataPlace) -> muster_proto::task:
     key
 }
 
-/// Returns a plain name as a path.
+/// Converts a name to a `RelPath`.
 ///
 /// # Panics
 /// Panics if `name` is not a relative path.
@@ -260,7 +260,7 @@ fn passed_input(run: &Invocation<'_>) -> Option<FileRef> {
         .map(|(_, file)| *file)
 }
 
-/// Hashes all that a program reads. The order of its inputs has no effect.
+/// Hashes a program's arguments, environment and inputs, independently of the order of the inputs.
 fn hash_source(run: &Invocation<'_>) -> u64 {
     let files = run
         .files
@@ -279,7 +279,7 @@ fn hash_source(run: &Invocation<'_>) -> u64 {
 fn hash(seed: u64, bytes: &[u8]) -> u64 {
     bytes
         .iter()
-        .fold(seed, |sum, byte| mix(sum ^ u64::from(*byte)))
+        .fold(seed, |state, byte| mix(state ^ u64::from(*byte)))
 }
 
 fn encode(value: u64, steps: u64) -> FileRef {

@@ -1,7 +1,7 @@
 //! Computes the result of an attempt at a chaos task, following the rules of the real task runner.
 //!
-//! An attempt that was asked to exit is never reported as done. It leaves a snapshot only if it
-//! changed its state and exited without SIGKILL.
+//! An attempt that was asked to exit is never reported as done. It leaves a checkpoint only if it
+//! made progress and exited without SIGKILL.
 
 use muster_proto::Span;
 use muster_proto::outcome::{
@@ -24,21 +24,22 @@ struct Exit {
     result: Result<(), Failure>,
 }
 
-/// Returns the result of a run, with its run time. The worker adds its name.
+/// Computes the result and duration of a run. The worker name is left empty for the worker to fill
+/// in.
 pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     let task = ChaosTask::from_argv(&run.argv);
-    let none = Checkpoint::default();
-    let previous = run.checkpoint.as_deref().unwrap_or(&none);
+    let empty_checkpoint = Checkpoint::default();
+    let previous = run.checkpoint.as_deref().unwrap_or(&empty_checkpoint);
     let mut written = WrittenFiles::restored(&Invocation::of(run), previous);
-    let first = written.steps;
+    let resumed_steps = written.steps;
     let attempt = run.attempt;
-    let numbers = [
+    let seed_parts = [
         attempt.key.task.0,
         attempt.attempt_no.epoch.0.into(),
         attempt.attempt_no.n.into(),
     ];
     let mut rng = Rng::new(
-        numbers
+        seed_parts
             .into_iter()
             .fold(task.task_uid, |sum, n| mix(sum ^ mix(n))),
     );
@@ -47,13 +48,13 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     } else {
         1
     };
-    let step = Span((task.run_time_us * slowness / task.steps).max(1));
-    let natural = natural_exit(run, &task, first, step, &mut rng);
-    let exit = match first_signal(run).filter(|(at, _)| *at < natural.wall) {
+    let step_time = Span((task.run_time_us * slowness / task.steps).max(1));
+    let unsignalled = natural_exit(run, &task, resumed_steps, step_time, &mut rng);
+    let exit = match first_signal(run).filter(|(at, _)| *at < unsignalled.wall) {
         Some((at, failure)) => {
-            exit_after_signal(run, task.on_signal, first, step, at, failure, &natural)
+            exit_after_signal(run, task.on_signal, resumed_steps, step_time, at, failure, &unsignalled)
         }
-        None => natural,
+        None => unsignalled,
     };
     written.advance_to(exit.steps);
     if exit.result.is_ok() && task.has_other_bytes {
@@ -70,7 +71,7 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
             // A batch job has no checkpoint files and restarts from the beginning.
             Some(Checkpoint::default())
         } else {
-            (exit.steps > first).then(|| written.snapshot(previous.run_time + exit.wall))
+            (exit.steps > resumed_steps).then(|| written.snapshot(previous.run_time + exit.wall))
         }
     };
     RunResult {
@@ -97,31 +98,31 @@ pub(crate) fn run_result(run: &SimulatedRun) -> RunResult {
     }
 }
 
-/// Returns the exit of a program that begins after `first` steps and gets no signal.
+/// Returns how a program exits if it gets no signal, when it starts with `resumed_steps` complete.
 fn natural_exit(
     run: &SimulatedRun,
     task: &ChaosTask,
-    first: u64,
-    step: Span,
+    resumed_steps: u64,
+    step_time: Span,
     rng: &mut Rng,
 ) -> Exit {
-    let early = |failure| Exit {
-        wall: step,
-        steps: first,
+    let fail_early = |failure| Exit {
+        wall: step_time,
+        steps: resumed_steps,
         result: Err(failure),
     };
     if task.quirk == Quirk::NeedsProgram && run.lacks_program {
         return Exit {
-            wall: step.min(Span::millis(3)),
-            ..early(Failure::Exit(EXIT_NOT_FOUND))
+            wall: step_time.min(Span::millis(3)),
+            ..fail_early(Failure::Exit(EXIT_NOT_FOUND))
         };
     }
     let limit = run.resources.memory_bytes;
     if task.quirk == Quirk::NeedsLateProcessor && run.processor_level < LATE_PROCESSOR {
-        return early(Failure::Signal(SIGILL));
+        return fail_early(Failure::Signal(SIGILL));
     }
     if (1..task.memory_bytes).contains(&limit) {
-        return early(Failure::Exhausted {
+        return fail_early(Failure::Exhausted {
             resource: Resource::Memory,
             measured: task.memory_bytes,
             limit,
@@ -133,12 +134,12 @@ fn natural_exit(
             .iter()
             .all(|input| input.name.as_str() != CORRECTION)
     {
-        return early(Failure::Exit(2));
+        return fail_early(Failure::Exit(2));
     }
     if rng.permille(task.stall_permille) {
-        return early(Failure::Exit(EXIT_CODE_RESTART));
+        return fail_early(Failure::Exit(EXIT_CODE_RESTART));
     }
-    let steps = task.steps.min(first + task.steps_per_run);
+    let steps = task.steps.min(resumed_steps + task.steps_per_run);
     let result = if steps < task.steps {
         Err(Failure::Exit(EXIT_CODE_RESTART))
     } else if rng.permille(task.failure_permille) {
@@ -147,13 +148,13 @@ fn natural_exit(
         Ok(())
     };
     Exit {
-        wall: Span((steps.saturating_sub(first) * step.0).max(1)),
+        wall: Span((steps.saturating_sub(resumed_steps) * step_time.0).max(1)),
         steps,
         result,
     }
 }
 
-/// Returns the run time at which a program is first told to exit, and the resulting failure.
+/// Returns the run time at which a program is first signalled, and the resulting failure.
 fn first_signal(run: &SimulatedRun) -> Option<(Span, Failure)> {
     let limit = run.time_limit.map(|at| (at, Failure::TimeLimit));
     let stop = run.stop_after.map(|at| (at, Failure::Cancelled));
@@ -163,21 +164,21 @@ fn first_signal(run: &SimulatedRun) -> Option<(Span, Failure)> {
 fn exit_after_signal(
     run: &SimulatedRun,
     on_signal: OnSignal,
-    first: u64,
-    step: Span,
-    at: Span,
+    resumed_steps: u64,
+    step_time: Span,
+    signal_time: Span,
     failure: Failure,
-    natural: &Exit,
+    unsignalled: &Exit,
 ) -> Exit {
     let (wall, steps) = match on_signal {
-        OnSignal::Exits => (at + Span(1), first),
-        OnSignal::Saves => (at + Span(run.grace.0 / 4 + 1), first + at.0 / step.0),
-        OnSignal::Ignores if natural.wall <= at + run.grace => (natural.wall, natural.steps),
-        OnSignal::Ignores => (at + run.grace, first),
+        OnSignal::Exits => (signal_time + Span(1), resumed_steps),
+        OnSignal::Saves => (signal_time + Span(run.grace.0 / 4 + 1), resumed_steps + signal_time.0 / step_time.0),
+        OnSignal::Ignores if unsignalled.wall <= signal_time + run.grace => (unsignalled.wall, unsignalled.steps),
+        OnSignal::Ignores => (signal_time + run.grace, resumed_steps),
     };
     Exit {
-        wall: wall.min(natural.wall),
-        steps: steps.min(natural.steps),
+        wall: wall.min(unsignalled.wall),
+        steps: steps.min(unsignalled.steps),
         result: Err(failure),
     }
 }

@@ -1,7 +1,8 @@
-//! Checks that files are kept as long as something needs them, and that unneeded ones stay within
-//! the cache limit.
+//! Checks that foremen and workers keep every file that a lease or result needs, and identifies the
+//! unneeded files that count against the cache limit.
 //!
-//! The simulator itself checks that a file is fetched once, however many tasks wait for it.
+//! A task is "leased ahead" if it is leased before its predecessors have ended. The simulator
+//! itself checks that a file is fetched once, however many tasks wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,18 +28,20 @@ pub struct CacheChecker {
     templates: BTreeMap<(ActorId, MasterId, TemplateId), Arc<Template>>,
     epochs: BTreeMap<(ActorId, MasterId), Epoch>,
     leases: BTreeMap<(ActorId, TaskKey), Lease>,
-    /// Actors whose disk was full. They delete inputs of leases that wait for space, and fetch them again.
+    /// Actors whose disk has been full. They may delete the inputs of waiting leases and fetch them
+    /// again later.
     disk_full: BTreeSet<ActorId>,
-    /// Actors that return new leases immediately, because they are leaving or restricted by site
-    /// rules.
+    /// Actors that return new leases immediately, because they are shutting down or restricted by
+    /// site rules.
     refusing: BTreeSet<ActorId>,
-    /// The refusing actors that are leaving, and so keep refusing even if their rules change.
+    /// Actors that are shutting down, and so keep refusing leases even if their rules change.
     leaving: BTreeSet<ActorId>,
     /// Foremen's leases that a later attempt of the same task has replaced.
     replaced: BTreeMap<(ActorId, TaskKey), Lease>,
-    /// The running tasks in the inventories that foremen received. A foreman may have adopted them.
+    /// Tasks that a reconnecting child reported as running to a foreman, which may have adopted
+    /// them.
     listed: BTreeSet<(ActorId, TaskKey)>,
-    /// The attempts that each foreman was assigned. It may restart them without its master.
+    /// The attempts assigned to each foreman.
     assigned: BTreeSet<(ActorId, AttemptId)>,
     /// The inputs and checkpoints of the attempts that a foreman may restart without its master.
     restarted: BTreeMap<(ActorId, TaskKey), Vec<Digest>>,
@@ -50,8 +53,8 @@ pub struct CacheChecker {
     outputs: BTreeMap<(ActorId, TaskKey), BTreeSet<Digest>>,
     /// Outputs that are retained at foremen, and the master that they are retained for.
     site_outputs: BTreeSet<(ActorId, MasterId, Digest)>,
-    /// The files of the writes that foremen have not answered, by foreman, parent and request. A
-    /// request may have come twice.
+    /// The files in unanswered `WriteData` requests, keyed by `(foreman, parent, request ID)`. A
+    /// duplicated request has two entries.
     writes: BTreeMap<(ActorId, ActorId, u64), Vec<Digest>>,
 }
 
@@ -65,7 +68,8 @@ struct Lease {
     has_started: bool,
 }
 
-/// Whether a lease is known to be active.
+/// Whether a lease is known to be active. Deleting an input is a violation only for a `Certain`
+/// lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Certainty {
     /// The lease is active.
@@ -107,9 +111,9 @@ impl CacheChecker {
         let inputs = leases
             .take_while(|((holder, _), _)| *holder == actor)
             .flat_map(|(_, lease)| {
-                let made = lease.predecessors.iter();
-                let made = made.filter_map(|key| self.outputs.get(&(actor, *key)));
-                lease.inputs.iter().chain(made.flatten())
+                let predecessor_outputs = lease.predecessors.iter();
+                let predecessor_outputs = predecessor_outputs.filter_map(|key| self.outputs.get(&(actor, *key)));
+                lease.inputs.iter().chain(predecessor_outputs.flatten())
             });
         let first = AttemptId {
             key: first_task,
@@ -122,13 +126,13 @@ impl CacheChecker {
         let outputs = results
             .take_while(|((holder, _), _)| *holder == actor)
             .flat_map(|(_, files)| files);
-        let staying = self.site_outputs.iter();
-        let staying = staying.filter_map(|(at, _, digest)| (*at == actor).then_some(digest));
+        let site_outputs = self.site_outputs.iter();
+        let site_outputs = site_outputs.filter_map(|(at, _, digest)| (*at == actor).then_some(digest));
         let written = self.writes.iter().filter(|(key, _)| key.0 == actor);
         let outputs = outputs.chain(written.flat_map(|(_, files)| files));
         let restarted = self.restarted.iter().filter(|(key, _)| key.0 == actor);
         let inputs = inputs.chain(restarted.flat_map(|(_, files)| files));
-        let needed: BTreeSet<&Digest> = inputs.chain(outputs).chain(staying).collect();
+        let needed: BTreeSet<&Digest> = inputs.chain(outputs).chain(site_outputs).collect();
         held.iter()
             .filter(|(digest, _)| !needed.contains(digest))
             .map(|(digest, bytes)| (*digest, *bytes))
@@ -231,8 +235,8 @@ impl CacheChecker {
         }
     }
 
-    /// Handles a disk stall. A worker then returns its unstarted leases, but cannot report this
-    /// while its link is down.
+    /// Marks a worker's unstarted leases as uncertain after a disk stall. The worker gives them up,
+    /// but cannot report that while its link is down.
     fn disk_stalled(&mut self, actor: ActorId) {
         if self.workers.contains(&actor) {
             self.mark_uncertain(actor, |lease| !lease.has_started);
@@ -302,7 +306,8 @@ impl CacheChecker {
                     self.site_outputs.remove(&(actor, master, digest));
                 }
             }
-            // A result may be reported again before its release is durable.
+            // Track the result again, because it may have been reported a second time before its
+            // release became durable.
             Ok(SpoolEvent::Spooled(results)) => {
                 for result in results {
                     self.result_held(actor, result.attempt, &result.ran);
@@ -376,7 +381,8 @@ impl CacheChecker {
                     );
                 }
             }
-            // A waiting attempt ends immediately; a running attempt ends when its process exits.
+            // Mark these leases as uncertain: a waiting attempt ends immediately, but a running
+            // attempt only when its process exits.
             Frame::Vacate(Vacate { master, attempts })
             | Frame::Stop(Stop { master, attempts })
             | Frame::Recall(Recall { master, attempts }) => {
@@ -419,7 +425,8 @@ impl CacheChecker {
         }
     }
 
-    /// An updated attempt that has not started is dropped before its return is reported.
+    /// Marks updated attempts that have not started as uncertain, because their holder drops them
+    /// before it reports doing so.
     fn tasks_revised(&mut self, to: ActorId, revise: &muster_proto::wire::Revise) {
         for &(task, attempt_no) in &revise.attempts {
             let key = TaskKey {
@@ -459,28 +466,29 @@ impl CacheChecker {
                     },
                 ));
             }
-            let known = self.leases.get(&(to, key));
-            if known.is_some_and(|known| known.attempt_no >= task.attempt_no) {
+            let existing = self.leases.get(&(to, key));
+            if existing.is_some_and(|existing| existing.attempt_no >= task.attempt_no) {
                 continue;
             }
             let Some(template) = self.templates.get(&(to, assign.master, task.template)) else {
                 continue;
             };
-            // A foreman keeps an adopted attempt if that is far ahead.
+            // The receiver may refuse the lease. For example, a foreman keeps an adopted attempt
+            // instead if that attempt has made much progress.
             let is_refused = self.listed.remove(&(to, key))
                 || self.refusing.contains(&to)
                 || self.leaving.contains(&to)
                 || self
                     .features
                     .get(&to)
-                    .is_some_and(|has| !suffice(has, template));
+                    .is_some_and(|features| !suffice(features, template));
             let inputs = template.files().chain(task.body.files());
-            let awaited = task.body.dependencies.iter();
+            let dependencies = task.body.dependencies.iter();
             let lease = Lease {
                 has_started: false,
                 attempt_no: task.attempt_no,
                 inputs: inputs.map(|input| input.file.digest).collect(),
-                predecessors: awaited
+                predecessors: dependencies
                     .map(|dependency| TaskKey {
                         task: dependency.last,
                         ..key
@@ -493,11 +501,12 @@ impl CacheChecker {
                     Certainty::Certain
                 },
             };
-            if let Some(before) = self.leases.insert((to, key), lease)
+            if let Some(previous) = self.leases.insert((to, key), lease)
                 && self.foremen.contains(&to)
             {
-                // A foreman keeps the earlier attempt if that is far ahead.
-                self.replaced.insert((to, key), before);
+                // Track both leases, because a foreman keeps the earlier attempt if it has made
+                // much progress.
+                self.replaced.insert((to, key), previous);
                 self.leases
                     .entry((to, key))
                     .and_modify(|lease| lease.certainty = Certainty::Uncertain);
@@ -525,14 +534,14 @@ impl CacheChecker {
     }
 
     fn lease_ended(&mut self, holder: ActorId, key: TaskKey, attempt_no: AttemptNo) {
-        let place = (holder, key);
-        let lease = self.leases.get(&place);
+        let lease_key = (holder, key);
+        let lease = self.leases.get(&lease_key);
         if lease.is_some_and(|lease| lease.attempt_no == attempt_no) {
-            self.leases.remove(&place);
+            self.leases.remove(&lease_key);
             self.leases
-                .extend(self.replaced.remove(&place).map(|lease| {
+                .extend(self.replaced.remove(&lease_key).map(|lease| {
                     (
-                        place,
+                        lease_key,
                         Lease {
                             certainty: Certainty::Uncertain,
                             ..lease
@@ -541,41 +550,41 @@ impl CacheChecker {
                 }));
         } else if self
             .replaced
-            .get(&place)
+            .get(&lease_key)
             .is_some_and(|lease| lease.attempt_no == attempt_no)
         {
-            self.replaced.remove(&place);
+            self.replaced.remove(&lease_key);
         }
     }
 
-    fn mark_uncertain(&mut self, actor: ActorId, whether: impl Fn(&Lease) -> bool) {
+    fn mark_uncertain(&mut self, actor: ActorId, predicate: impl Fn(&Lease) -> bool) {
         for ((holder, _), lease) in &mut self.leases {
-            if *holder == actor && whether(lease) {
+            if *holder == actor && predicate(lease) {
                 lease.certainty = Certainty::Uncertain;
             }
         }
     }
 
     fn check_deletion(&self, actor: ActorId, digest: Digest, findings: &mut Findings<'_>) {
-        let needing = self.leases.iter().find(|((holder, _), lease)| {
-            let waits = self.disk_full.contains(&actor);
+        let dependent_lease = self.leases.iter().find(|((holder, _), lease)| {
+            let may_evict_inputs = self.disk_full.contains(&actor);
             *holder == actor
-                && !waits
+                && !may_evict_inputs
                 && lease.certainty == Certainty::Certain
                 && lease.inputs.contains(&digest)
         });
-        if let Some(((_, key), _)) = needing {
-            let what = format!("actor {} gives {digest:?} up, which {key} needs", actor.0);
-            findings.add("cache", what, vec![*key]);
+        if let Some(((_, key), _)) = dependent_lease {
+            let description = format!("actor {} gives {digest:?} up, which {key} needs", actor.0);
+            findings.add("cache", description, vec![*key]);
         }
-        let staying =
+        let is_this_file =
             |(at, _, kept): &&(ActorId, MasterId, Digest)| (*at, *kept) == (actor, digest);
-        if let Some((_, master, _)) = self.site_outputs.iter().find(staying) {
-            let what = format!(
+        if let Some((_, master, _)) = self.site_outputs.iter().find(is_this_file) {
+            let description = format!(
                 "actor {} gives {digest:?} up, which stays for {master}",
                 actor.0
             );
-            findings.add("cache", what, Vec::new());
+            findings.add("cache", description, Vec::new());
         }
     }
 }

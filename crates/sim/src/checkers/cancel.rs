@@ -1,4 +1,5 @@
-//! Checks that a cancelled attempt neither starts later nor runs to completion (W2).
+//! Checks that an attempt stops within two seconds after its worker receives the cancellation, and
+//! does not start later (guarantee W2).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +49,8 @@ impl CancelChecker {
                     self.cancelled_at.entry((*to, attempt)).or_insert(now);
                 }
             }
-            // A foreman may reassign an attempt that a site below it has returned.
+            // A new assignment clears the cancellation, because a foreman may reassign an attempt
+            // that a child site has returned.
             Observation::FrameReceived {
                 to,
                 frame: Frame::Assign(assign),
@@ -74,8 +76,8 @@ impl CancelChecker {
                 result,
             } => {
                 // Use the measured run time, because a paused worker reports the end late.
-                let since = self.started_at.remove(&(*actor, *attempt));
-                let end = since.map_or(now, |since| since + result.measured.wall);
+                let start = self.started_at.remove(&(*actor, *attempt));
+                let end = start.map_or(now, |start| start + result.measured.wall);
                 self.check_cancelled(*actor, *attempt, end, findings);
             }
             Observation::RunKilled { actor, attempt, .. } => {
@@ -95,13 +97,13 @@ impl CancelChecker {
         at: Time,
         findings: &mut Findings<'_>,
     ) {
-        let told = self.cancelled_at.get(&(worker, attempt));
-        if told.is_some_and(|told| at > *told + CANCEL_TIME_MAX) {
-            let what = format!(
+        let cancel_time = self.cancelled_at.get(&(worker, attempt));
+        if cancel_time.is_some_and(|cancel_time| at > *cancel_time + CANCEL_TIME_MAX) {
+            let description = format!(
                 "{attempt} runs on at worker {} after it was cancelled",
                 worker.0
             );
-            findings.add("cancel", what, vec![attempt.key]);
+            findings.add("cancel", description, vec![attempt.key]);
         }
     }
 }

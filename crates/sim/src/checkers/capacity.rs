@@ -1,5 +1,5 @@
-//! Checks that no worker runs more at once than its resources, its GPUs and its counted resources
-//! allow.
+//! Checks that the attempts running on a worker never exceed its cores, memory, disk, GPUs or
+//! user-defined counted resources.
 
 use std::collections::BTreeMap;
 
@@ -49,10 +49,10 @@ impl CapacityChecker {
                     .entry(*actor)
                     .or_default()
                     .insert(run.attempt, occupied);
-                if let Some(what) = self.find_excess(*actor) {
+                if let Some(description) = self.find_excess(*actor) {
                     findings.add(
                         "capacity",
-                        format!("worker {} {what}", actor.0),
+                        format!("worker {} {description}", actor.0),
                         vec![run.attempt.key],
                     );
                 }
@@ -70,13 +70,13 @@ impl CapacityChecker {
     /// Describes how a worker's runs exceed its resources, if they do.
     fn find_excess(&self, worker: ActorId) -> Option<String> {
         let shape = self.shapes.get(&worker)?;
-        let (mut sum, mut counted) = (Resources::default(), Counted::NONE);
+        let (mut total, mut counted) = (Resources::default(), Counted::NONE);
         let mut gpu_use: BTreeMap<u32, u32> = BTreeMap::new();
         for Occupied { request, gpus } in self.running.get(&worker)?.values() {
             if gpus.len() != request.resources.gpus as usize {
                 return Some(format!("gives the GPUs {gpus:?} for {}", request.resources));
             }
-            sum = sum.plus(&Resources {
+            total = total.plus(&Resources {
                 gpus: 0,
                 ..request.resources
             });
@@ -85,11 +85,11 @@ impl CapacityChecker {
                 *gpu_use.entry(*gpu).or_default() += request.milli_of_each_gpu();
             }
         }
-        let has_gpus = gpu_use
+        let gpus_fit = gpu_use
             .iter()
             .all(|(gpu, used)| *gpu < shape.gpus && *used <= WHOLE_GPU);
-        let own = self.counted.get(&worker).cloned().unwrap_or_default();
-        (!sum.fits(shape) || !has_gpus || counted.times_in(&own) == 0)
-            .then(|| format!("has {shape} {own} and runs {sum} {counted} on the GPUs {gpu_use:?}"))
+        let available = self.counted.get(&worker).cloned().unwrap_or_default();
+        (!total.fits(shape) || !gpus_fit || counted.times_in(&available) == 0)
+            .then(|| format!("has {shape} {available} and runs {total} {counted} on the GPUs {gpu_use:?}"))
     }
 }

@@ -5,7 +5,7 @@ use muster_proto::wire::{Frame, TaskCounts};
 use crate::actor::Observation;
 use crate::checkers::{Facts, Findings, OutcomeChecker};
 
-/// Checks an answer to `Status`.
+/// Checks the task counts in every status reply that a master sends.
 pub(super) fn check(
     facts: Facts<'_>,
     ledger: &OutcomeChecker,
@@ -20,7 +20,7 @@ pub(super) fn check(
     else {
         return;
     };
-    let Some(known) = facts
+    let Some(acknowledged) = facts
         .actors
         .queue_of(*from)
         .map(|master| ledger.acknowledged_count(master))
@@ -44,9 +44,9 @@ pub(super) fn check(
             Vec::new(),
         );
     }
-    if submitted < known {
-        let what =
-            format!("a master says {submitted} tasks were submitted, users were told of {known}");
-        findings.add("conservation", what, Vec::new());
+    if submitted < acknowledged {
+        let description =
+            format!("a master says {submitted} tasks were submitted, users were told of {acknowledged}");
+        findings.add("conservation", description, Vec::new());
     }
 }

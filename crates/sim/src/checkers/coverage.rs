@@ -5,7 +5,8 @@ use std::fmt;
 /// Defines the `Feature` enum and `Feature::ALL` from one list.
 macro_rules! features {
 ($($(#[$doc:meta])* $name:ident,)*) => {
-/// Something that can happen to a task. A feature counts as reached once it has taken effect.
+/// Something that can happen to a task or to a run (one execution of a task on a worker). A feature
+/// is "reached" once it has taken effect in a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature { $($(#[$doc])* $name,)* }
 
@@ -21,11 +22,11 @@ features! {
     Checkpoint,
     /// A run is stopped at its checkpoint interval and saves a checkpoint.
     PeriodicStop,
-    /// A run exits with status 85 without saving anything.
+    /// A run requests a restart (exit status 85) without saving anything.
     BackOff,
     /// A run reaches its time limit.
     TimeLimit,
-    /// A failed attempt is charged to the retries.
+    /// A failed attempt uses up one of the task's retries.
     Retries,
     /// A run gets more memory after an earlier attempt ran out of memory.
     SecondTry,
@@ -43,7 +44,7 @@ features! {
     GpuShare,
     /// A run uses a software environment.
     Software,
-    /// A run is a call to a server.
+    /// A run is a call to a long-running server process.
     Server,
     /// A run executes in the user's directory.
     InPlace,
@@ -55,11 +56,11 @@ features! {
     After,
     /// A run reads an output of another task.
     InputFrom,
-    /// The task gets an output that was delivered before.
+    /// The task reads an output that was already delivered to the user.
     CachedOutput,
     /// An output of the task stays at a foreman's site.
     SiteOutput,
-    /// A run reads data of a site.
+    /// A run reads a file from a site's data directories.
     SiteData,
     /// The task runs again, because its output was lost.
     Recomputation,
@@ -67,7 +68,7 @@ features! {
     ChangedInput,
     /// A run takes the last slot that `-j` allows.
     JobLimit,
-    /// A run has `--delay`, and starts within twice that time after another.
+    /// A run has `--delay`, and starts less than twice that delay after the previous run.
     Delay,
     /// An attempt runs twice at once.
     Speculation,
@@ -89,17 +90,17 @@ features! {
     SiteRules,
     /// The worker of a run gets SIGTERM.
     LeavingWorker,
-    /// A run is below two foremen.
+    /// Two foremen lie between a run and its master.
     NestedForeman,
-    /// A restarted master takes the result of an earlier epoch.
+    /// A restarted master accepts the result of an attempt from before the restart.
     Adoption,
     /// A master recovers the task from a compacted journal.
     Compaction,
-    /// The task is open in an older copy from which its master is restored.
+    /// The task's master is restored from a backup in which the task is unfinished.
     Restore,
     /// A run that was given up as lost continues, and its replacement is cancelled.
     Overtaking,
-    /// A run starts before its master has recorded its predecessors.
+    /// A run starts before its master has recorded the outcomes of its predecessors.
     LeaseAhead,
 }
 
@@ -130,7 +131,7 @@ pub struct Coverage {
 /// Where two features must occur together for their pair to count as reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// In one world.
+    /// In the same simulation.
     World,
     /// On one task, its retries and its recomputations.
     Task,
@@ -142,10 +143,10 @@ pub struct FeaturePair(pub Feature, pub Feature);
 
 impl Default for Coverage {
     fn default() -> Self {
-        let none = [FeatureSet::default(); Feature::ALL.len()];
+        let empty = [FeatureSet::default(); Feature::ALL.len()];
         Coverage {
-            tasks: none,
-            worlds: none,
+            tasks: empty,
+            worlds: empty,
         }
     }
 }
@@ -164,9 +165,9 @@ impl Coverage {
 
     /// Adds the coverage of other worlds.
     pub fn merge(&mut self, other: &Coverage) {
-        let own = self.tasks.iter_mut().chain(&mut self.worlds);
-        for (own, other) in own.zip(other.tasks.iter().chain(&other.worlds)) {
-            own.0 |= other.0;
+        let sets = self.tasks.iter_mut().chain(&mut self.worlds);
+        for (sets, other) in sets.zip(other.tasks.iter().chain(&other.worlds)) {
+            sets.0 |= other.0;
         }
     }
 
@@ -233,7 +234,7 @@ impl fmt::Display for FeaturePair {
     }
 }
 
-/// No task has one of `these` together with one of `those`.
+/// No task can have both a feature from `these` and a feature from `those`.
 struct Exclusion {
     these: &'static [Feature],
     those: &'static [Feature],

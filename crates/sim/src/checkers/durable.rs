@@ -1,5 +1,6 @@
-//! Checks that nothing is acknowledged before it is durable: submits (M1) and outcomes (M3) to
-//! users, results to workers (F1).
+//! Checks that nothing is acknowledged before it is durable. This covers a master's submit replies
+//! (guarantee M1) and outcomes (guarantee M3), and a foreman's acknowledgements of results
+//! (guarantee F1).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +17,11 @@ use crate::checkers::{Facts, Findings};
 #[derive(Debug, Default)]
 pub struct DurabilityChecker {
     spooled: BTreeSet<(ActorId, AttemptId)>,
-    /// The attempts that foremen may continue by themselves, with the run time of their durable checkpoint.
+    /// The attempts that each foreman may restart without its master, with the run time in their
+    /// last durable checkpoint.
     saved: BTreeMap<(ActorId, AttemptId), Span>,
-    /// The saved run times of the interruptions that foremen have received, by foreman and child.
+    /// The checkpointed run time in each interrupted attempt's report, keyed by `(foreman, child,
+    /// attempt)`.
     interruptions: BTreeMap<(ActorId, ActorId, AttemptId), Span>,
 }
 
@@ -102,8 +105,8 @@ impl DurabilityChecker {
         findings: &mut Findings<'_>,
     ) {
         match (frame, facts.actors.queue_of(from)) {
-            (Frame::Submitted(answer), Some(master)) => {
-                let tasks = answer
+            (Frame::Submitted(reply), Some(master)) => {
+                let tasks = reply
                     .result
                     .iter()
                     .flat_map(|(first, count)| (first.0..).take(*count as usize));
@@ -121,8 +124,8 @@ impl DurabilityChecker {
                     );
                 }
             }
-            (Frame::Outcomes(told), Some(master)) => {
-                let mut keys = told.outcomes.iter().map(|outcome| TaskKey {
+            (Frame::Outcomes(sent), Some(master)) => {
+                let mut keys = sent.outcomes.iter().map(|outcome| TaskKey {
                     master,
                     task: outcome.task,
                 });
@@ -156,11 +159,11 @@ impl DurabilityChecker {
             let reported = self.interruptions.get(&(foreman, child, attempt));
             let is_saved = reported.is_some() && reported <= self.saved.get(&(foreman, attempt));
             if !is_saved && !self.spooled.contains(&(foreman, attempt)) {
-                let what = format!(
+                let description = format!(
                     "foreman {} acknowledges {attempt}, which is not durable",
                     foreman.0
                 );
-                findings.add("durable", what, vec![key]);
+                findings.add("durable", description, vec![key]);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Checks that the reason reported for each unsuccessful task is correct.
+//! Checks that the reason reported for each unsuccessful task is justified by events in the
+//! simulation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,20 +14,21 @@ use crate::chaos_task::SITE_DATA;
 use crate::checkers::task_book::{BookedTask, Origin};
 use crate::checkers::{ActorsByRole, Facts, Findings, TaskBook};
 
-/// The requests and faults that may keep tasks from succeeding.
+/// Tracks the user requests and faults that can justify a task's failure.
 #[derive(Debug, Default)]
 pub struct FailureChecker {
     cancelled: BTreeSet<TaskKey>,
     /// The number of processes that were killed.
     kills: u32,
-    /// The sites whose rules have shut out a person or a project.
+    /// The sites whose rules have ever restricted people or projects.
     strict_sites: BTreeSet<String>,
-    /// The sites at which a disk has refused a file.
+    /// The sites at which a disk has been full.
     full_sites: BTreeSet<String>,
     /// The leased tasks that have not been reported yet, by parent and child.
     leased: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
-    /// How many links were lost while each task was leased over them. If the lease was still in
-    /// flight, the worker reconnects without it, and its parent cannot tell that from a restart.
+    /// For each task, how many links were lost while it was leased over them. These count like
+    /// worker deaths: if the lease was still in flight, the worker reconnects without it, which
+    /// looks like a restart to its parent.
     lost_links: BTreeMap<TaskKey, u32>,
 }
 
@@ -41,15 +43,17 @@ impl FailureChecker {
         facts: Facts<'_>,
         key: TaskKey,
         place: &DataPlace,
-        why: WriteFailure,
+        failure: WriteFailure,
     ) -> bool {
-        match why {
+        match failure {
             WriteFailure::NotAllowed => self.strict_sites.contains(&place.site),
             WriteFailure::CacheFull => self.full_sites.contains(&place.site),
-            // A user has submitted the same task again while the first one was open.
+            // Justified if the other task has the same destination, which happens when a user
+            // resubmits a task that is still open.
             WriteFailure::WrittenBy(task) if task != key.task => {
                 let other = facts.book.get(TaskKey { task, ..key });
-                // A restore may have lost the other task, but not its file.
+                // An unknown writer is acceptable after a restore, which can lose the task but not
+                // its file.
                 other.map_or(facts.book.is_restored(key.master), |writer| {
                     writer
                         .description
@@ -141,9 +145,9 @@ impl FailureChecker {
         let (Some(failure), Some(entry)) = (failure, facts.book.get(key)) else {
             return;
         };
-        let has_no_retry =
+        let retries_exhausted =
             entry.failures.len() == usize::from(entry.description.template.policy.retries);
-        let is_true = match failure {
+        let is_justified = match failure {
             Failure::Cancelled => self.is_cancelled(key),
             Failure::LostTooOften => {
                 outcome
@@ -156,7 +160,8 @@ impl FailureChecker {
             Failure::InputMissing(name) if name.as_str() == SITE_DATA => {
                 facts.book.is_restored(key.master)
             }
-            // The master may forget how to make a dropped output after it has accepted a late reader.
+            // Justified if a predecessor's output is gone. The master may accept a late consumer
+            // and then forget how to recompute the output.
             Failure::InputMissing(_) => {
                 entry
                     .description
@@ -169,7 +174,7 @@ impl FailureChecker {
                             .is_some_and(|output| is_gone(facts.book, key, dependency.last, output))
                     })
             }
-            Failure::NotStored(place, why) => self.is_write_refused(facts, key, place, *why),
+            Failure::NotStored(place, write_failure) => self.is_write_refused(facts, key, place, *write_failure),
             Failure::NoCheckpoint(_) => {
                 facts
                     .runs
@@ -182,13 +187,13 @@ impl FailureChecker {
                     >= STALLS_MIN
             }
             Failure::Exhausted { limit, .. } => {
-                has_no_retry && *limit >= second_try_min(facts.actors, entry)
+                retries_exhausted && *limit >= second_try_min(facts.actors, entry)
             }
             Failure::Exit(EXIT_CODE_RESTART) => false,
-            Failure::Exit(_) | Failure::Signal(_) | Failure::TimeLimit => has_no_retry,
+            Failure::Exit(_) | Failure::Signal(_) | Failure::TimeLimit => retries_exhausted,
             _ => false,
         };
-        if !is_true {
+        if !is_justified {
             findings.add(
                 "failures",
                 format!(
@@ -227,14 +232,14 @@ fn is_prevented(book: &TaskBook, key: TaskKey, entry: &BookedTask, other: TaskId
         })
 }
 
-/// Returns whether the task `key` cannot expect an output of `producer` any more.
+/// Returns whether an output of `producer` is legitimately no longer available to the task `key`.
 fn is_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelPath) -> bool {
     let task = producer;
     is_dropped(book, TaskKey { task, ..key }, output) || is_lost(book, key, producer)
 }
 
-/// Returns whether an output has left the master's cache, or has stayed at a site only until its
-/// first readers had ended.
+/// Returns whether an output was evicted from the master's cache, or was kept at a site only until
+/// its first consumers had ended.
 fn is_dropped(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
     let Some(BookedTask {
         outcome:
@@ -269,15 +274,15 @@ fn is_lost(book: &TaskBook, key: TaskKey, producer: TaskId) -> bool {
 /// Returns the minimum memory that a task must be given before it may fail as out of memory: twice
 /// its request, limited by the smallest worker.
 fn second_try_min(actors: &ActorsByRole, entry: &BookedTask) -> u64 {
-    let asked = Some(entry.description.template.resources.memory_bytes).filter(|bytes| *bytes > 0);
+    let requested = Some(entry.description.template.resources.memory_bytes).filter(|bytes| *bytes > 0);
     let workers = actors.workers.iter().map(|(_, shape)| shape.memory_bytes);
     workers
-        .chain(asked.map(|bytes| 2 * bytes))
+        .chain(requested.map(|bytes| 2 * bytes))
         .min()
         .unwrap_or(0)
 }
 
 /// The number of worker deaths after which a master blames the task for them.
 const KILLS_MIN: u32 = 4;
-/// The number of exits with status 85 and without progress after which a task fails.
+/// The number of restart requests (exit status 85) without progress after which a task fails.
 const STALLS_MIN: usize = 6;

@@ -1,4 +1,4 @@
-//! Measures the share of each master that contends for the workers of one foreman (Q1).
+//! Checks that masters that contend for one foreman's workers each get a fair share (guarantee Q1).
 //!
 //! A master *waits* while it has acknowledged tasks that have not started. While two or more
 //! masters wait, each is entitled to an equal share of the cores that run their tasks, and the wait
@@ -15,7 +15,7 @@ use muster_proto::{AttemptId, Span, TaskKey, Time};
 use crate::actor::{ActorId, Observation};
 use crate::checkers::{ActorsByRole, Findings};
 
-/// Measures the shares of one world.
+/// Measures each master's share of core time during one test.
 #[derive(Debug)]
 pub struct FairnessChecker {
     masters: BTreeMap<ActorId, MasterShare>,
@@ -33,7 +33,8 @@ struct MasterShare {
     acknowledged: u64,
     started: BTreeSet<TaskKey>,
     cores_milli: u64,
-    /// Core time received and due during contention, in millicore-microseconds.
+    /// Core time received during contention, in millicore-microseconds. `core_time_due` is the fair
+    /// share in the same unit.
     core_time: u128,
     core_time_due: u128,
     contention: Span,
@@ -41,10 +42,10 @@ struct MasterShare {
     waiting_since: Option<Time>,
 }
 
-/// The share of the master that received least.
+/// The worst-case fairness measurements over all masters.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct SmallestShare {
-    /// Core time received, relative to an equal share, over all the time of contention.
+    /// The lowest ratio of core time received to fair share during contention.
     pub least_share: f64,
     /// The longest wait for a start.
     pub longest_wait: Span,
@@ -82,16 +83,16 @@ impl FairnessChecker {
 
     /// Returns the smallest share, if masters contended long enough to measure it.
     pub fn share(&self) -> Option<SmallestShare> {
-        let judged = self
+        let measured = self
             .masters
             .values()
-            .filter(|one| one.contention >= CONTENTION_MIN);
-        let least = judged
+            .filter(|master| master.contention >= CONTENTION_MIN);
+        let ratios = measured
             .clone()
-            .map(|one| one.core_time as f64 / one.core_time_due.max(1) as f64);
-        let contention = judged.map(|one| one.contention).max()?;
+            .map(|master| master.core_time as f64 / master.core_time_due.max(1) as f64);
+        let contention = measured.map(|master| master.contention).max()?;
         Some(SmallestShare {
-            least_share: least.fold(f64::INFINITY, f64::min),
+            least_share: ratios.fold(f64::INFINITY, f64::min),
             longest_wait: self.longest_wait,
             contention,
         })
@@ -106,13 +107,13 @@ impl FairnessChecker {
         match observation {
             Observation::FrameReceived {
                 from,
-                frame: Frame::Submitted(answer),
+                frame: Frame::Submitted(reply),
                 ..
             } => {
                 self.count_core_time(now);
-                if let (Ok((_, count)), Some(one)) = (answer.result, self.masters.get_mut(from)) {
-                    one.acknowledged += u64::from(count);
-                    one.waiting_since.get_or_insert(now);
+                if let (Ok((_, count)), Some(master)) = (reply.result, self.masters.get_mut(from)) {
+                    master.acknowledged += u64::from(count);
+                    master.waiting_since.get_or_insert(now);
                 }
             }
             Observation::RunStarted { run: run_spec, .. } => {
@@ -124,9 +125,9 @@ impl FairnessChecker {
             Observation::RunEnded { attempt, .. } | Observation::RunKilled { attempt, .. } => {
                 self.count_core_time(now);
                 if let Some(cores_milli) = self.running.remove(attempt)
-                    && let Some(one) = self.master_of(attempt.key)
+                    && let Some(master) = self.master_of(attempt.key)
                 {
-                    one.cores_milli -= cores_milli;
+                    master.cores_milli -= cores_milli;
                 }
             }
             _ => {}
@@ -147,37 +148,37 @@ impl FairnessChecker {
         findings: &mut Findings<'_>,
     ) {
         let (start_max, wait_before) = (self.start_max, self.longest_wait);
-        let Some(one) = self.master_of(key) else {
+        let Some(master) = self.master_of(key) else {
             return;
         };
-        one.cores_milli += cores_milli;
-        one.started.insert(key);
-        let wait = one.waiting_since.map_or(Span(0), |since| now.since(since));
-        one.waiting_since = one.is_waiting().then_some(now);
+        master.cores_milli += cores_milli;
+        master.started.insert(key);
+        let wait = master.waiting_since.map_or(Span(0), |since| now.since(since));
+        master.waiting_since = master.is_waiting().then_some(now);
         self.longest_wait = wait_before.max(wait);
         if wait > start_max {
-            let what = format!(
+            let description = format!(
                 "master {} waited {wait} for a start; {start_max} is the bound",
                 key.master
             );
-            findings.add("fairness", what, vec![key]);
+            findings.add("fairness", description, vec![key]);
         }
     }
 
     /// Adds the core time since the last change.
     fn count_core_time(&mut self, now: Time) {
-        let past = now.since(std::mem::replace(&mut self.counted_until, now));
-        let waiting = self.masters.values().filter(|one| one.is_waiting());
-        let (count, used) = waiting.fold((0, 0), |(count, used), one| {
-            (count + 1, used + u128::from(one.cores_milli))
+        let elapsed = now.since(std::mem::replace(&mut self.counted_until, now));
+        let waiting = self.masters.values().filter(|master| master.is_waiting());
+        let (count, used) = waiting.fold((0, 0), |(count, used), master| {
+            (count + 1, used + u128::from(master.cores_milli))
         });
         if count < 2 || used == 0 {
             return;
         }
-        for one in self.masters.values_mut().filter(|one| one.is_waiting()) {
-            one.core_time += u128::from(one.cores_milli) * u128::from(past.0);
-            one.core_time_due += used * u128::from(past.0) / count;
-            one.contention += past;
+        for master in self.masters.values_mut().filter(|master| master.is_waiting()) {
+            master.core_time += u128::from(master.cores_milli) * u128::from(elapsed.0);
+            master.core_time_due += used * u128::from(elapsed.0) / count;
+            master.contention += elapsed;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Finds out which features take effect on each task.
+//! Detects which features take effect on each task in a chaos test, for the coverage report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ pub struct FeatureTracker {
     epochs: BTreeMap<MasterId, Epoch>,
     /// The tasks that were open when each master's journal was compacted.
     compacted: BTreeMap<ActorId, Vec<TaskKey>>,
-    /// Attempts that a parent has vacated.
+    /// Attempts that a parent has asked to stop with a `Vacate` frame.
     vacated: BTreeSet<AttemptId>,
     /// Attempts that were leased while their predecessors were open. They are tracked explicitly,
     /// because a restore can reopen the predecessors of other attempts.
@@ -47,14 +47,14 @@ impl FeatureTracker {
                 self.epochs.insert(master, opened.epoch);
             }
             MasterEvent::AttemptFailed(task, _) => self.add(facts, key(*task), Feature::Retries),
-            MasterEvent::Received(task, made) => {
+            MasterEvent::Received(task, produced) => {
                 let is_delivered = |producer| {
                     facts
                         .book
                         .get(key(producer))
                         .is_some_and(|entry| entry.is_delivered)
                 };
-                if made.iter().any(|input| is_delivered(input.producer)) {
+                if produced.iter().any(|input| is_delivered(input.producer)) {
                     self.add(facts, key(*task), Feature::CachedOutput);
                 }
             }
@@ -175,7 +175,7 @@ impl FeatureTracker {
             return;
         };
         self.started.insert(key);
-        let alike = || {
+        let same_category = || {
             facts
                 .runs
                 .running()
@@ -190,19 +190,19 @@ impl FeatureTracker {
             .book
             .tasks_of(key.master)
             .take_while(|(other, _)| *other < key);
-        let passes = earlier.any(|(other, task)| {
+        let overtakes_lower_priority = earlier.any(|(other, task)| {
             task.outcome.is_none()
                 && task.description.template.policy.priority < template.policy.priority
                 && task.description.body.dependencies.is_empty()
                 && !self.started.contains(&other)
         });
         let parent = facts.actors.parents[worker.0][0];
-        let situation = [
+        let situational = [
             (
                 Feature::JobLimit,
                 template
                     .running_max
-                    .is_some_and(|most| alike().count() + 1 == most as usize),
+                    .is_some_and(|limit| same_category().count() + 1 == limit as usize),
             ),
             (Feature::Delay, is_paced),
             (Feature::WorkerResource, !template.counted.is_empty()),
@@ -216,7 +216,7 @@ impl FeatureTracker {
                     > 0,
             ),
             (Feature::GpuShare, template.gpu_share_milli > 0),
-            (Feature::Priority, passes),
+            (Feature::Priority, overtakes_lower_priority),
             (
                 Feature::Speculation,
                 template.speculation && facts.runs.runs_of(run.attempt).next().is_some(),
@@ -228,7 +228,7 @@ impl FeatureTracker {
                     .any(|actor| facts.actors.foremen.contains(actor)),
             ),
         ];
-        let features = situation
+        let features = situational
             .into_iter()
             .chain(of_settings(facts, entry, run))
             .chain(of_history(facts, entry, run));
@@ -247,7 +247,7 @@ impl FeatureTracker {
         attempt: AttemptId,
         ran: &RunResult,
     ) {
-        let run = facts.runs.runs_of(attempt).find(|(at, _)| *at == worker);
+        let run = facts.runs.runs_of(attempt).find(|(run_worker, _)| *run_worker == worker);
         let is_due = run
             .and_then(|(_, run)| run.stop_after)
             .is_some_and(|stop_after| stop_after <= ran.measured.wall);
@@ -278,7 +278,7 @@ impl FeatureTracker {
         self.add(facts, attempt.key, feature);
     }
 
-    /// Finds the reason why a parent cancels or vacates a running attempt.
+    /// Infers why a parent cancels or vacates a running attempt, and records the matching feature.
     fn run_revoked(
         &mut self,
         facts: Facts<'_>,
@@ -366,17 +366,17 @@ impl FeatureTracker {
 /// Returns the features that follow from a run's submitted settings.
 fn of_settings(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Feature, bool); 9] {
     let (template, body) = (&entry.description.template, &entry.description.body);
-    let is_rare = |feature| {
+    let is_missing_on_some_worker = |feature| {
         facts
             .actors
             .features
             .values()
-            .any(|has| !has.contains(feature))
+            .any(|features| !features.contains(feature))
     };
     [
         (
             Feature::WorkerFeature,
-            template.features.iter().any(is_rare),
+            template.features.iter().any(is_missing_on_some_worker),
         ),
         (Feature::Software, run.software.is_some()),
         (
@@ -412,7 +412,7 @@ fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fea
             .results(key)
             .filter_map(|ran| ran.result.as_ref().err())
     };
-    let lacked = failures()
+    let exhausted_limit = failures()
         .filter_map(|failure| {
             if let Failure::Exhausted { limit, .. } = failure {
                 Some(*limit)
@@ -421,11 +421,11 @@ fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fea
             }
         })
         .min();
-    let is_changed = run.made_inputs.iter().any(|made| {
+    let is_changed = run.made_inputs.iter().any(|produced| {
         let outcome = facts
             .book
             .get(TaskKey {
-                task: made.producer,
+                task: produced.producer,
                 ..key
             })
             .and_then(|producer| producer.outcome.as_ref());
@@ -442,18 +442,18 @@ fn of_history(facts: Facts<'_>, entry: &BookedTask, run: &SimulatedRun) -> [(Fea
         let first = ran
             .outputs
             .iter()
-            .find(|output| output.location == OutputLocation::Site && output.name == made.output);
-        first.is_some_and(|first| made.files.iter().all(|input| input.file != first.file))
+            .find(|output| output.location == OutputLocation::Site && output.name == produced.output);
+        first.is_some_and(|first| produced.files.iter().all(|input| input.file != first.file))
     });
     [
         (Feature::Checkpoint, run.saved_time() > Span::ZERO),
         (
             Feature::SecondTry,
-            lacked.is_some_and(|limit| limit < run.resources.memory_bytes),
+            exhausted_limit.is_some_and(|limit| limit < run.resources.memory_bytes),
         ),
         (
             Feature::Allocation,
-            lacked.is_none() && run.resources != entry.description.template.resources,
+            exhausted_limit.is_none() && run.resources != entry.description.template.resources,
         ),
         (
             Feature::LaterProcessor,

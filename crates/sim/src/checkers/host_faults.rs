@@ -1,5 +1,6 @@
-//! Checks that a task does not fail for a missing program if another host could run it (S2), that a
-//! task is moved no more often than documented, and that `--exclude` is obeyed.
+//! Checks that a task does not fail for a missing program if another host could run it (guarantee
+//! S2). Also checks that a task is moved between hosts no more often than documented, and that
+//! `--exclude` is obeyed.
 
 use std::collections::BTreeMap;
 
@@ -13,13 +14,13 @@ use crate::chaos_task::EXIT_NOT_FOUND;
 use crate::checkers::idle_fit::needs_only_a_slot;
 use crate::checkers::{Facts, Findings};
 
-/// The runs that have not found their program.
+/// Tracks the attempts that failed because their host lacked the program.
 #[derive(Debug, Default)]
 pub(super) struct HostFaultChecker {
     /// When each task failed because its program was missing.
     failed: BTreeMap<TaskKey, Vec<Time>>,
-    /// How often each task was returned. A site that returns a task forgets how often it has moved
-    /// the task.
+    /// How often each task was handed back to a parent. Each time, the site's count of moves for
+    /// the task is reset.
     returns: BTreeMap<TaskKey, usize>,
 }
 
@@ -40,8 +41,8 @@ impl HostFaultChecker {
                     .find(|name| [&peer.name, &peer.site].contains(name))
                 {
                     let key = run.attempt.key;
-                    let what = format!("{key} excludes {name}, and runs at {peer}");
-                    findings.add("host_faults", what, vec![key]);
+                    let description = format!("{key} excludes {name}, and runs at {peer}");
+                    findings.add("host_faults", description, vec![key]);
                 }
             }
             Observation::RunEnded {
@@ -64,7 +65,8 @@ impl HostFaultChecker {
         }
     }
 
-    /// Checks an outcome, if no fault was injected since the first failure of its task.
+    /// Checks a task's outcome. Skips tasks that first failed while injected faults could still
+    /// have an effect.
     pub fn check(
         &self,
         fault_free_since: Time,
@@ -73,33 +75,33 @@ impl HostFaultChecker {
         outcome: &Outcome,
         findings: &mut Findings<'_>,
     ) {
-        let (Some(failed), Some(task)) = (self.failed.get(&key), facts.book.get(key)) else {
+        let (Some(failure_times), Some(task)) = (self.failed.get(&key), facts.book.get(key)) else {
             return;
         };
-        let sent = &*task.description;
+        let submitted = &*task.description;
         let has_failed = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. }
             if ran.result == Err(Failure::Exit(EXIT_NOT_FOUND)));
         if !has_failed
-            || failed.iter().any(|at| *at < fault_free_since)
-            || !needs_only_a_slot(sent)
-            // A batch system runs a job's script once.
-            || sent.template.batch_job.is_some()
+            || failure_times.iter().any(|at| *at < fault_free_since)
+            || !needs_only_a_slot(submitted)
+            // Batch jobs are never moved, because a batch system runs a job's script only once.
+            || submitted.template.batch_job.is_some()
         {
             return;
         }
-        let (runs, tries) = (failed.len(), usize::from(sent.template.policy.retries) + 1);
+        let (runs, tries) = (failure_times.len(), usize::from(submitted.template.policy.retries) + 1);
         let returns = self.returns.get(&key).copied().unwrap_or(0);
-        let is_alone = facts.actors.workers_of(key.master).count() == 1;
-        let moves_max = if is_alone { 0 } else { usize::from(MOVES_MAX) };
-        let what = match facts.actors.able_workers(key.master, sent).next() {
-            Some(ActorId(able)) if runs <= moves_max => {
-                format!("{key} fails after {runs} run(s) without its program; worker {able} has it")
+        let has_single_worker = facts.actors.workers_of(key.master).count() == 1;
+        let moves_max = if has_single_worker { 0 } else { usize::from(MOVES_MAX) };
+        let description = match facts.actors.able_workers(key.master, submitted).next() {
+            Some(ActorId(worker)) if runs <= moves_max => {
+                format!("{key} fails after {runs} run(s) without its program; worker {worker} has it")
             }
             None if runs > tries + moves_max * (returns + 1) => {
                 format!("{key} has run {runs} times, although no host has its program")
             }
             Some(_) | None => return,
         };
-        findings.add("host_faults", what, vec![key]);
+        findings.add("host_faults", description, vec![key]);
     }
 }

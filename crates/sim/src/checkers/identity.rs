@@ -1,5 +1,6 @@
 //! Checks that each attempt has the command, environment and settings that were submitted for its
-//! task, and that no master reuses a template number for a different template (M11).
+//! task. Also checks that a master never reuses a template ID for a different template (guarantee
+//! M11).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::chaos_task::{ChaosTask, SEATS};
 use crate::checkers::task_book::SentTask;
 use crate::checkers::{Facts, Findings};
 
-/// The template that each template number has referred to.
+/// Remembers the template (the settings shared by a batch of tasks) for each template ID.
 #[derive(Debug, Default)]
 pub struct IdentityChecker {
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
@@ -34,11 +35,11 @@ impl IdentityChecker {
             } => self.check_numbers(assign, findings),
             Observation::RunStarted { actor, run } => {
                 let attempt = run.attempt;
-                // `ledger` checks that this `task_uid` belongs to the task.
-                let mut sent = facts
+                // Trust the `task_uid` in the arguments, because the `ledger` checker verifies it.
+                let mut submissions = facts
                     .book
                     .descriptions(ChaosTask::from_argv(&run.argv).task_uid);
-                if !sent.any(|task| is_as_sent(task, run)) {
+                if !submissions.any(|task| is_as_sent(task, run)) {
                     findings.add(
                         "submitted",
                         format!("{attempt} does not run as it was submitted"),
@@ -63,30 +64,30 @@ impl IdentityChecker {
     }
 
     fn check_numbers(&mut self, assign: &Assign, findings: &mut Findings<'_>) {
-        for (number, template) in &assign.templates {
-            let before = self
+        for (template_id, template) in &assign.templates {
+            let previous = self
                 .templates
-                .insert((assign.master, *number), Arc::clone(template));
-            if before.is_some_and(|before| before != *template) {
-                let what = format!("{number} of {} stands for a second template", assign.master);
-                findings.add("template_numbers", what, Vec::new());
+                .insert((assign.master, *template_id), Arc::clone(template));
+            if previous.is_some_and(|previous| previous != *template) {
+                let description = format!("{template_id} of {} stands for a second template", assign.master);
+                findings.add("template_numbers", description, Vec::new());
             }
         }
     }
 }
 
-/// Compares everything except what the master chooses: the resources, the CPU level and the
-/// capabilities.
-fn is_as_sent(sent: &SentTask, run: &SimulatedRun) -> bool {
-    let mut wanted = Template {
+/// Returns whether a run matches the submitted task. Ignores the fields that the master chooses:
+/// resources, CPU level and capabilities.
+fn is_as_sent(submission: &SentTask, run: &SimulatedRun) -> bool {
+    let mut expected = Template {
         resources: run.template.resources,
         body_needs: run.template.body_needs,
-        submitter: sent.submitter.clone(),
-        ..Template::clone(&sent.template)
+        submitter: submission.submitter.clone(),
+        ..Template::clone(&submission.template)
     };
-    // Only the master counts the resources of the project.
-    wanted.counted.set(SEATS.0, 0);
-    wanted.features.extend(
+    // Workers never see project-wide resources, because only the master counts them.
+    expected.counted.set(SEATS.0, 0);
+    expected.features.extend(
         run.template
             .features
             .iter()
@@ -94,12 +95,13 @@ fn is_as_sent(sent: &SentTask, run: &SimulatedRun) -> bool {
             .cloned(),
     );
     if let Some(submitted) = &run.template.submitted_options
-        && submitted.priority == Some(wanted.policy.priority)
+        && submitted.priority == Some(expected.policy.priority)
     {
-        // Users update only the priority; `chaos/tests/control.rs` checks the new values.
-        wanted.policy.priority = run.template.policy.priority;
-        wanted.submitted_options = Some(submitted.clone());
-        wanted.first_template = run.template.first_template;
+        // Accept a changed priority, the only setting that simulated users update.
+        // `chaos/tests/control.rs` checks that updates take effect.
+        expected.policy.priority = run.template.policy.priority;
+        expected.submitted_options = Some(submitted.clone());
+        expected.first_template = run.template.first_template;
     }
-    run.argv == sent.body.argv && *run.template == wanted
+    run.argv == submission.body.argv && *run.template == expected
 }

@@ -1,10 +1,12 @@
-//! Checks that no task waits longer than the stated bound while a suitable slot is free (S1).
+//! Checks that no task waits longer than the documented bound while a suitable slot is free
+//! (guarantee S1).
 //!
 //! The check applies only while no fault is injected. It skips tasks that may need more than a free
 //! slot: tasks with predecessors, limits, GPUs, counted or learned resources, or site data.
 //!
-//! A worker that has run long tasks may be measured as slow, and is then unsuitable while other
-//! workers would finish sooner. Its bound is therefore extended by twice its second longest run.
+//! The scheduler may rate a worker that has run long tasks as slow, and leave it idle while other
+//! workers would finish sooner. The bound for a worker is therefore extended by twice its second
+//! longest run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,8 +28,8 @@ pub(super) struct IdleFitChecker {
     changed_at: BTreeMap<ActorId, Time>,
     /// The two longest runs of each worker, in ascending order.
     longest_runs: BTreeMap<ActorId, [Span; 2]>,
-    /// The categories with a task that failed through its own fault. The scheduler may blame hosts
-    /// for such failures.
+    /// The categories in which a task failed for its own reasons. They are skipped, because the
+    /// scheduler may wrongly blame hosts for these failures.
     failing_kinds: BTreeSet<(MasterId, String)>,
 }
 
@@ -44,8 +46,8 @@ impl IdleFitChecker {
                 let longest = self.longest_runs.entry(*actor).or_default();
                 longest[0] = longest[0].max(result.measured.wall);
                 longest.sort_unstable();
-                let is_own = !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
-                if let Some(task) = facts.book.get(attempt.key).filter(|_| is_own) {
+                let is_task_failure = !matches!(result.result, Ok(()) | Err(Failure::Exit(EXIT_NOT_FOUND)));
+                if let Some(task) = facts.book.get(attempt.key).filter(|_| is_task_failure) {
                     self.failing_kinds.insert(kind_of(attempt.key, task));
                 }
                 (actor, attempt.key)
@@ -70,7 +72,8 @@ impl IdleFitChecker {
             (facts.actors.masters.iter()).flat_map(|(_, queue)| facts.book.tasks_of(*queue));
         let waiting = tasks.filter(|(key, task)| task.outcome.is_none() && !running.contains(key));
         let waiting = Vec::from_iter(waiting);
-        // A worker may keep free cores for a larger task.
+        // While a larger task waits, a worker may hold back free cores for it, so only completely
+        // idle workers count as free.
         let is_large =
             |task: &BookedTask| task.description.template.resources != Resources::cores(1);
         let may_reserve = waiting.iter().any(|(_, task)| is_large(task));
@@ -84,35 +87,35 @@ impl IdleFitChecker {
         for (worker, run) in facts.runs.running() {
             if may_reserve {
                 free.remove(&worker);
-            } else if let Some(room) = free.get_mut(&worker) {
-                *room = room.minus(&run.resources);
+            } else if let Some(remaining) = free.get_mut(&worker) {
+                *remaining = remaining.minus(&run.resources);
             }
         }
-        // A moved task waits for a host on which its category works, and meanwhile holds one of
-        // that category's leases.
+        // Skip categories with a task that was moved off a host. That task holds one of the
+        // category's leases while it waits for a host on which the category works.
         let moved = (waiting.iter()).filter(|(key, _)| facts.runs.results(*key).next().is_some());
         let moved = BTreeSet::from_iter(moved.map(|(key, task)| kind_of(*key, task)));
         for (key, task) in waiting {
             let since = (*self.waiting_since.entry(key).or_insert(now)).max(fault_free_since);
-            let sent = &*task.description;
-            let kind = kind_of(key, task);
+            let submitted = &*task.description;
+            let category = kind_of(key, task);
             if now <= since + bound
                 || task.origin != Origin::Submit
-                || moved.contains(&kind)
-                || !needs_only_a_slot(sent)
-                || self.failing_kinds.contains(&kind)
+                || moved.contains(&category)
+                || !needs_only_a_slot(submitted)
+                || self.failing_kinds.contains(&category)
             {
                 continue;
             }
-            let mut able = facts.actors.able_workers(key.master, sent);
+            let mut eligible = facts.actors.able_workers(key.master, submitted);
             let fits = |worker: &ActorId| {
                 free.get(worker)
-                    .is_some_and(|available| sent.template.resources.fits(available))
+                    .is_some_and(|available| submitted.template.resources.fits(available))
             };
-            if let Some(worker) = able.find(fits) {
+            if let Some(worker) = eligible.find(fits) {
                 let (waited, worker) = (now.since(since), worker.0);
-                let what = format!("{key} has waited for {waited}, while worker {worker} had room");
-                findings.add("idle_fit", what, vec![key]);
+                let description = format!("{key} has waited for {waited}, while worker {worker} had room");
+                findings.add("idle_fit", description, vec![key]);
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Checks that a master accepts only the latest leased attempt of an in-place task (W8). A later
+//! Checks that a master accepts only the result of the latest attempt of an in-place task
+//! (guarantee W8). An in-place task runs in the user's directory instead of a sandbox, so a later
 //! attempt may already have overwritten the files of an earlier one.
 
 use std::collections::BTreeMap;
@@ -58,7 +59,7 @@ impl InPlaceChecker {
                     if let (Some(latest), OutcomeKind::Ran { attempt_no, ran }) =
                         (self.0.remove(&key), outcome.kind)
                         && attempt_no < latest
-// A cancelled task returns its last checkpoint, which is not a result.
+// Exempt cancelled tasks, whose outcome only carries the last checkpoint.
 && ran.result != Err(muster_proto::outcome::Failure::Cancelled)
                     {
                         findings.add(

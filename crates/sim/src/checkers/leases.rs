@@ -1,8 +1,9 @@
-//! Checks that an attempt is not leased to a second child while the first may still hold it (M7,
-//! F3).
+//! Checks that a task is not leased to a second child while the first may still hold it (guarantees
+//! M7 and F3).
 //!
-//! A child may hold an attempt while its link is up, during its grace period, and until a restarted
-//! master has received its inventory.
+//! A child may hold an attempt while its link is up, during the grace period after a disconnect,
+//! and until a restarted master has received its inventory (the list of attempts that it sends on
+//! reconnect). A task is "leased ahead" if it is leased before its predecessors have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskKey, TemplateId, Ti
 use crate::actor::{ActorId, Observation, OperatorAction};
 use crate::checkers::{ActorsByRole, Findings};
 
-/// The attempts of each child, as its parent knows them.
+/// Mirrors each parent's view of the attempts that its children hold.
 #[derive(Debug)]
 pub struct LeaseChecker {
     masters: BTreeSet<ActorId>,
@@ -25,7 +26,7 @@ pub struct LeaseChecker {
     inventories: BTreeMap<(ActorId, ActorId), BTreeSet<AttemptId>>,
     /// When each link came up, by parent and child.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
-    /// The tasks that each parent has leased ahead of a task.
+    /// The successors that were leased ahead, keyed by `(parent, predecessor)`.
     successors: BTreeMap<(ActorId, TaskKey), BTreeSet<TaskKey>>,
     suspects: Vec<SuspectedConflict>,
     /// Templates whose tasks may be aborted as stragglers at any time.
@@ -64,7 +65,8 @@ impl HeldAttempt {
     }
 }
 
-/// A task was leased again while an earlier attempt may be held; allowed if a cancellation of that attempt follows.
+/// A task was leased again while an earlier attempt may still be held. This is a violation unless
+/// the earlier attempt is cancelled soon.
 #[derive(Debug)]
 struct SuspectedConflict {
     parent: ActorId,
@@ -140,13 +142,13 @@ impl LeaseChecker {
                 self.inventories.remove(&(*actor, *peer));
             }
             Observation::LinkDown { actor, peer } => self.link_lost(*actor, *peer, now),
-            // The parent has mistaken the inventory of another worker with the same name for this
-            // worker's.
+            // Drop suspicions about a renamed worker, because its parent may have confused it with
+            // another worker of the same name.
             Observation::Operated {
                 actor,
                 action: OperatorAction::Rename,
             } => self.suspects.retain(|suspect| suspect.child != *actor),
-            // The backup lacks the leases that were made after it was taken.
+            // Forget a restored master's leases, because its backup lacks the newer ones.
             Observation::Operated {
                 actor,
                 action: OperatorAction::Restore,
@@ -162,7 +164,7 @@ impl LeaseChecker {
         parent: ActorId,
         child: ActorId,
         assign: &Assign,
-        sent: Time,
+        queued_at: Time,
         now: Time,
     ) {
         let master = assign.master;
@@ -182,24 +184,25 @@ impl LeaseChecker {
             {
                 continue;
             }
-            let before = self.held.get(&(parent, key)).filter(|before| {
-                let is_bound = before.not_before.is_none_or(|until| sent < until);
-                // A chain that is withdrawn while its link is down cannot be cancelled. A new attempt
-                // at the same child replaces the old one.
+            let previous = self.held.get(&(parent, key)).filter(|previous| {
+                let is_protected = previous.not_before.is_none_or(|until| queued_at < until);
+                // Allow a new attempt to replace a leased-ahead attempt at the same child. If the
+                // parent withdrew the old attempt while the link was down, it could not send a
+                // cancellation.
                 let is_replaced =
-                    before.is_ahead && before.not_before.is_some() && before.child == child;
-                before.attempt_no != assigned.attempt_no
-                    && before.leased_at <= sent
-                    && is_bound
+                    previous.is_ahead && previous.not_before.is_some() && previous.child == child;
+                previous.attempt_no != assigned.attempt_no
+                    && previous.leased_at <= queued_at
+                    && is_protected
                     && !is_replaced
             });
-            if let Some(before) = before {
+            if let Some(previous) = previous {
                 self.suspects.push(SuspectedConflict {
                     parent,
-                    child: before.child,
+                    child: previous.child,
                     earlier: AttemptId {
                         key,
-                        attempt_no: before.attempt_no,
+                        attempt_no: previous.attempt_no,
                     },
                     later: assigned.attempt_no,
                     at: now,
@@ -214,11 +217,11 @@ impl LeaseChecker {
                 let successors = self.successors.entry((parent, TaskKey { task, ..key }));
                 successors.or_default().insert(key);
             }
-            let holding = HeldAttempt {
+            let lease = HeldAttempt {
                 is_ahead: !assigned.body.dependencies.is_empty(),
-                ..HeldAttempt::new(child, assigned.attempt_no, sent)
+                ..HeldAttempt::new(child, assigned.attempt_no, queued_at)
             };
-            self.held.insert((parent, key), holding);
+            self.held.insert((parent, key), lease);
         }
     }
 
@@ -270,13 +273,13 @@ impl LeaseChecker {
     }
 
     fn attempt_ended(&mut self, parent: ActorId, attempt: AttemptId) {
-        let place = (parent, attempt.key);
+        let lease_key = (parent, attempt.key);
         if self
             .held
-            .get(&place)
+            .get(&lease_key)
             .is_some_and(|held| held.attempt_no == attempt.attempt_no)
         {
-            self.held.remove(&place);
+            self.held.remove(&lease_key);
         }
     }
 
@@ -308,35 +311,36 @@ impl LeaseChecker {
         }
     }
 
-    fn inventory_received(&mut self, parent: ActorId, child: ActorId, told: &Inventory, now: Time) {
-        for held in told.held.iter().filter(|held| held.run_time > Span::ZERO) {
+    fn inventory_received(&mut self, parent: ActorId, child: ActorId, inventory: &Inventory, now: Time) {
+        for held in inventory.held.iter().filter(|held| held.run_time > Span::ZERO) {
             self.release_successors(parent, child, held.attempt.key);
         }
         let listing = self.inventories.entry((parent, child)).or_default();
-        for held in &told.held {
+        for held in &inventory.held {
             let AttemptId { key, attempt_no } = held.attempt;
             listing.insert(held.attempt);
             let adopted = || HeldAttempt {
                 adopted_at: Some(now),
                 ..HeldAttempt::new(child, attempt_no, now)
             };
-            let holding = self.held.entry((parent, key)).or_insert_with(adopted);
-            if holding.child != child && held.run_time > Span::ZERO {
-                holding.is_contested = true;
-                if holding.not_before.is_some() {
-                    // The listed attempt may have overtaken the attempt of a disconnected child.
-                    *holding = adopted();
+            let lease = self.held.entry((parent, key)).or_insert_with(adopted);
+            if lease.child != child && held.run_time > Span::ZERO {
+                lease.is_contested = true;
+                if lease.not_before.is_some() {
+                    // The current holder is disconnected, so the parent may have adopted the listed
+                    // attempt instead.
+                    *lease = adopted();
                 }
             }
-            if (holding.child, holding.attempt_no) == (child, attempt_no) {
-                // Leases that the parent made after the grace period may still be waiting for its
-                // journal.
-                if holding.not_before.take().is_some_and(|until| until <= now) {
-                    (holding.leased_at, holding.adopted_at) = (now, Some(now));
+            if (lease.child, lease.attempt_no) == (child, attempt_no) {
+                // If the grace period has expired, treat the attempt as newly adopted. The parent
+                // may have leased the task again, in a frame that is still waiting for its journal.
+                if lease.not_before.take().is_some_and(|until| until <= now) {
+                    (lease.leased_at, lease.adopted_at) = (now, Some(now));
                 }
             }
         }
-        if !told.last {
+        if !inventory.last {
             return;
         }
         let listed = self
@@ -346,14 +350,14 @@ impl LeaseChecker {
         let Some(since) = self.linked_since.get(&(parent, child)).copied() else {
             return;
         };
-        if told.settled {
-            self.held.retain(|(above, key), holding| {
-                let is_gone =
-                    *above == parent && holding.child == child && holding.leased_at < since;
-                !is_gone
+        if inventory.settled {
+            self.held.retain(|(lease_parent, key), lease| {
+                let predates_link =
+                    *lease_parent == parent && lease.child == child && lease.leased_at < since;
+                !predates_link
                     || listed.contains(&AttemptId {
                         key: *key,
-                        attempt_no: holding.attempt_no,
+                        attempt_no: lease.attempt_no,
                     })
             });
         }
@@ -364,8 +368,8 @@ impl LeaseChecker {
         self.linked_since.remove(&(parent, child));
         self.suspects
             .retain(|conflict| (conflict.parent, conflict.child) != (parent, child));
-        self.held.retain(|(above, _), held| {
-            (*above, held.child) != (parent, child) || !held.is_contested
+        self.held.retain(|(lease_parent, _), held| {
+            (*lease_parent, held.child) != (parent, child) || !held.is_contested
         });
         let grace = if self.foremen.contains(&child) {
             self.site_graces
@@ -375,9 +379,9 @@ impl LeaseChecker {
         } else {
             WORKER_GRACE
         };
-        for ((above, _), holding) in &mut self.held {
-            if *above == parent && holding.child == child {
-                holding
+        for ((lease_parent, _), lease) in &mut self.held {
+            if *lease_parent == parent && lease.child == child {
+                lease
                     .not_before
                     .get_or_insert(now + shortest_by_fast_clock(grace));
             }
@@ -388,22 +392,22 @@ impl LeaseChecker {
     /// for the inventories of all possible holders.
     fn parent_died(&mut self, parent: ActorId, now: Time) {
         self.suspects.retain(|conflict| conflict.parent != parent);
-        self.inventories.retain(|(above, _), _| *above != parent);
-        self.linked_since.retain(|(above, _), _| *above != parent);
-        let is_durable = |holding: &HeldAttempt| {
+        self.inventories.retain(|(lease_parent, _), _| *lease_parent != parent);
+        self.linked_since.retain(|(lease_parent, _), _| *lease_parent != parent);
+        let is_durable = |lease: &HeldAttempt| {
             self.masters.contains(&parent)
-                && holding.adopted_at.is_none_or(|at| at + SYNC_MAX < now)
+                && lease.adopted_at.is_none_or(|at| at + SYNC_MAX < now)
         };
         self.held
-            .retain(|(above, _), holding| *above != parent || is_durable(holding));
+            .retain(|(lease_parent, _), lease| *lease_parent != parent || is_durable(lease));
         if !self.masters.contains(&parent) && !self.foremen.contains(&parent) {
-            // A dead worker holds nothing, although its parent may learn that only when a worker of
-            // the same name connects.
-            self.held.retain(|_, holding| holding.child != parent);
+            // Drop a dead worker's leases now, although its parent may only notice the death when a
+            // worker of the same name connects.
+            self.held.retain(|_, lease| lease.child != parent);
         }
-        for ((above, _), holding) in &mut self.held {
-            if *above == parent {
-                holding
+        for ((lease_parent, _), lease) in &mut self.held {
+            if *lease_parent == parent {
+                lease
                     .not_before
                     .get_or_insert(now + shortest_by_fast_clock(FOREMAN_GRACE));
             }
@@ -417,11 +421,11 @@ impl LeaseChecker {
             return;
         };
         let (child, parent) = (conflict.child.0, conflict.parent.0);
-        let what = format!(
+        let description = format!(
             "{} is leased as {} while {child} holds it of {parent}",
             conflict.earlier, conflict.later
         );
-        findings.add("leases", what, vec![conflict.earlier.key]);
+        findings.add("leases", description, vec![conflict.earlier.key]);
         self.suspects.clear();
     }
 }

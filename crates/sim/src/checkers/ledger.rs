@@ -13,7 +13,7 @@ use crate::chaos_task::ChaosTask;
 use crate::checkers::task_book::Origin;
 use crate::checkers::{Facts, Findings, TaskBook};
 
-/// What users were told, and which runs have ended.
+/// Tracks what masters have acknowledged and delivered to users, and which runs have ended.
 #[derive(Debug, Default)]
 pub struct OutcomeChecker {
     /// The `task_uid`s in each submit, by user and sequence number.
@@ -28,8 +28,9 @@ pub struct OutcomeChecker {
     acknowledged_to_worker: BTreeSet<(ActorId, AttemptId)>,
     /// Attempts that may run again although they were acknowledged.
     movable: BTreeSet<AttemptId>,
-    /// The entries of each site's reserve that the master has neither leased nor acknowledged. The
-    /// master may lease an entry before it hears that the site has run it. The site must not run it again.
+    /// Attempts in each site's reserve (tasks that it may start without the master) that the master
+    /// has neither leased nor acknowledged. The master may lease one before it learns that the site
+    /// has run it, but the site must not run it again.
     reserved: BTreeSet<(ActorId, AttemptId)>,
     /// The outputs that are delivered to a user. Other outputs may stay at their sites.
     result_files: BTreeSet<Digest>,
@@ -89,7 +90,8 @@ impl OutcomeChecker {
                 ..
             } => {
                 self.allow_moves(facts, *to, frame);
-                // A site has dropped the result of an attempt that it returns. A foreman above may place it again.
+                // A site that reports an attempt as lost has dropped its result, so allow a foreman
+                // above it to lease the attempt again.
                 for report in frame
                     .reports
                     .iter()
@@ -111,7 +113,8 @@ impl OutcomeChecker {
                 self.site_files
                     .extend(result.staying().map(|file| file.digest));
             }
-            // Restored masters are exempt, because a backup lacks the files of later outcomes.
+            // A master must hold the files of every outcome that it sent to a user. Restored
+            // masters are exempt, because a backup lacks the files of later outcomes.
             Observation::FetchEnded {
                 actor,
                 peer,
@@ -125,9 +128,9 @@ impl OutcomeChecker {
                 && self.submits.contains_key(&(*actor, 1))
                 && self.result_files().any(|file| file == digest) =>
             {
-                let what =
+                let description =
                     format!("the master does not hold {digest:?} of an outcome it gave its user");
-                findings.add("ledger", what, Vec::new());
+                findings.add("ledger", description, Vec::new());
             }
             Observation::Operated {
                 action: OperatorAction::Restore,
@@ -139,8 +142,9 @@ impl OutcomeChecker {
         }
     }
 
-    /// Records the failed runs reported to a foreman, which may move them to another host under the
-    /// same attempt number (S2).
+    /// Allows failed runs that are reported to a foreman to run again. In case the host was at
+    /// fault, the foreman may move them to another host under the same attempt number (guarantee
+    /// S2).
     fn allow_moves(&mut self, facts: Facts<'_>, receiver: ActorId, frame: &Reports) {
         for report in &frame.reports {
             if matches!(&report.end, AttemptEnd::Ran(ran) if ran.result.is_err())
@@ -176,15 +180,15 @@ impl OutcomeChecker {
                     .map(|entry| (to, AttemptId::new(master, entry.task, entry.attempt_no))),
             ),
             (Frame::Submit(submit), _) => self.submit_sent(from, submit),
-            (Frame::Submitted(answer), Some(master)) => {
-                self.check_answer(facts.book, master, to, answer, findings)
+            (Frame::Submitted(reply), Some(master)) => {
+                self.check_answer(facts.book, master, to, reply, findings)
             }
-            (Frame::Outcomes(told), Some(master)) => told
+            (Frame::Outcomes(message), Some(master)) => message
                 .outcomes
                 .iter()
                 .for_each(|outcome| check_sent_outcome(facts.book, master, outcome, findings)),
-            (Frame::Delivered(told), _) => self.delivered.extend(
-                told.tasks
+            (Frame::Delivered(message), _) => self.delivered.extend(
+                message.tasks
                     .iter()
                     .filter_map(|task| facts.actors.task_key(to, *task)),
             ),
@@ -211,11 +215,11 @@ impl OutcomeChecker {
         book: &TaskBook,
         master: MasterId,
         user: ActorId,
-        answer: &Submitted,
+        reply: &Submitted,
         findings: &mut Findings<'_>,
     ) {
         let (Ok((first, count)), Some(uids)) =
-            (answer.result, self.submits.get(&(user, answer.sequence)))
+            (reply.result, self.submits.get(&(user, reply.sequence)))
         else {
             return;
         };
@@ -228,13 +232,13 @@ impl OutcomeChecker {
         }
         for (task, uid) in (first.0..).map(TaskId).zip(uids) {
             let key = TaskKey { master, task };
-            let before = self.acknowledged.insert(*uid, key);
-            if before.is_some_and(|before| before != key)
+            let previous = self.acknowledged.insert(*uid, key);
+            if previous.is_some_and(|previous| previous != key)
                 || book.get(key).is_none_or(|entry| entry.uid() != *uid)
             {
                 findings.add(
                     "ledger",
-                    format!("u{uid} is acknowledged as {key}, and was {before:?}"),
+                    format!("u{uid} is acknowledged as {key}, and was {previous:?}"),
                     vec![key],
                 );
             }
@@ -252,20 +256,20 @@ impl OutcomeChecker {
         if self.acknowledged_to_worker.contains(&(worker, attempt))
             && !self.movable.contains(&attempt)
         {
-            let what = format!(
+            let description = format!(
                 "{attempt} was acknowledged to worker {} and runs there again",
                 worker.0
             );
-            findings.add("ledger", what, vec![attempt.key]);
+            findings.add("ledger", description, vec![attempt.key]);
         }
-        if let Some(wanted) = book
+        if let Some(expected_uid) = book
             .get(attempt.key)
             .map(|task| task.uid())
-            .filter(|wanted| *wanted != uid)
+            .filter(|expected_uid| *expected_uid != uid)
         {
             findings.add(
                 "ledger",
-                format!("{} is u{wanted} and runs as u{uid}", attempt.key),
+                format!("{} is u{expected_uid} and runs as u{uid}", attempt.key),
                 vec![attempt.key],
             );
         }
@@ -278,12 +282,13 @@ impl OutcomeChecker {
         book: &TaskBook,
         to: ActorId,
         assign: &Assign,
-        sent: Time,
+        queued_at: Time,
         findings: &mut Findings<'_>,
     ) {
         for assigned in &assign.tasks {
             let attempt = AttemptId::new(assign.master, assigned.task, assigned.attempt_no);
-            // A speculative run at another site has the number of its original, which may just have ended.
+            // Exempt speculative runs, which share the attempt number of an original that may just
+            // have ended.
             let may_speculate =
                 (book.get(attempt.key)).is_some_and(|task| task.description.template.speculation);
             let was_reserved = self.reserved.remove(&(to, attempt));
@@ -293,7 +298,7 @@ impl OutcomeChecker {
                 && self
                     .acknowledged_runs
                     .get(&attempt)
-                    .is_some_and(|at| *at < sent)
+                    .is_some_and(|at| *at < queued_at)
             {
                 findings.add(
                     "ledger",
@@ -315,30 +320,31 @@ pub(super) fn check_run(
     let OutcomeKind::Ran { attempt_no, ran } = &outcome.kind else {
         return;
     };
-    // The time of a continued task includes that of its snapshot.
+    // Allow a longer reported run time for a task with checkpoints, because it includes the time
+    // before the checkpoint.
     let has_checkpoints = facts
         .book
         .get(key)
         .is_some_and(|task| task.description.template.checkpoint);
-    // The master may replace the failure of an interrupted run with the reason why the task is not
-    // continued.
-    let is_same = |seen: &RunResult| {
-        (seen.result == ran.result
-            || seen.result.is_ok()
+    // Allow a different failure for an interrupted run, because the master may replace it with the
+    // reason for not resuming the task.
+    let is_same = |observed: &RunResult| {
+        (observed.result == ran.result
+            || observed.result.is_ok()
                 && matches!(
                     ran.result,
                     Err(muster_proto::outcome::Failure::NotStored(..))
                 )
-            || seen.is_interrupted() && ran.result.is_err())
-            && (&seen.stdout, &seen.outputs) == (&ran.stdout, &ran.outputs)
-            && (seen.measured.wall == ran.measured.wall
-                || has_checkpoints && seen.measured.wall < ran.measured.wall)
+            || observed.is_interrupted() && ran.result.is_err())
+            && (&observed.stdout, &observed.outputs) == (&ran.stdout, &ran.outputs)
+            && (observed.measured.wall == ran.measured.wall
+                || has_checkpoints && observed.measured.wall < ran.measured.wall)
     };
     let is_not_run = matches!(
         ran.result,
         Err(muster_proto::outcome::Failure::InputMissing(_))
     );
-    // A task that is cancelled between two attempts returns its snapshot.
+    // A task that is cancelled between attempts reports its checkpoint, which matches no run.
     let is_snapshot = ran.worker == "checkpoint" && outcome.is_cancelled();
     if !is_not_run
         && !is_snapshot
@@ -361,21 +367,21 @@ pub(super) fn check_run(
 fn check_sent_outcome(
     book: &TaskBook,
     master: MasterId,
-    told: &Outcome,
+    outcome: &Outcome,
     findings: &mut Findings<'_>,
 ) {
     let key = TaskKey {
         master,
-        task: told.task,
+        task: outcome.task,
     };
     let recorded = book.get(key).and_then(|task| task.outcome.as_ref());
-    if recorded.is_some_and(|(recorded, _)| recorded.kind != told.kind) {
+    if recorded.is_some_and(|(recorded, _)| recorded.kind != outcome.kind) {
         findings.add("ledger", format!("{key} has two outcomes"), vec![key]);
     }
 }
 
 /// Checks that a master leases only open tasks.
-fn check_assign(book: &TaskBook, assign: &Assign, sent: Time, findings: &mut Findings<'_>) {
+fn check_assign(book: &TaskBook, assign: &Assign, queued_at: Time, findings: &mut Findings<'_>) {
     for assigned in &assign.tasks {
         let key = TaskKey {
             master: assign.master,
@@ -384,7 +390,7 @@ fn check_assign(book: &TaskBook, assign: &Assign, sent: Time, findings: &mut Fin
         let Some(entry) = book.get(key) else {
             continue;
         };
-        if entry.outcome.as_ref().is_some_and(|(_, at)| *at < sent) {
+        if entry.outcome.as_ref().is_some_and(|(_, at)| *at < queued_at) {
             findings.add(
                 "ledger",
                 format!("{key} is handed down after its outcome"),

@@ -1,5 +1,6 @@
-//! Checks that all attempts of a submit obey `-j` and `--delay`, including retries and speculative
-//! attempts, and that attempts stay within their project's counted resources.
+//! Checks that the attempts of a submitted batch obey its concurrency limit (`-j`) and start
+//! interval (`--delay`), including retries and speculative attempts. Also checks that attempts stay
+//! within the project-wide counted resource `SEATS`.
 //!
 //! A master cannot control an attempt that it has cancelled or whose link is lost. An attempt is
 //! therefore counted only while every parent above it knows about it.
@@ -24,8 +25,8 @@ pub struct LimitChecker {
     suspects: Vec<Suspect>,
 }
 
-/// Runs that violate a limit, unless the cancellation of one of them was still waiting for the
-/// journal.
+/// Runs that appear to violate a limit. They are cleared if one of them turns out to have had a
+/// cancellation waiting for the journal.
 #[derive(Debug)]
 struct Suspect {
     at: Time,
@@ -40,7 +41,7 @@ const CANCEL_SENT_WITHIN: Span = Span::secs(30);
 struct Lease {
     parent: ActorId,
     since: Time,
-    /// Whether the parent learned of the lease from an inventory.
+    /// Whether the parent learned of the lease from the inventory that the child sent on reconnect.
     is_listed: bool,
 }
 
@@ -79,7 +80,7 @@ impl LimitChecker {
             }
             Observation::ProcessKilled { actor } => {
                 self.forget_leases(|parent, child| parent == actor || child == actor);
-                // The time of the last start is not in the journal.
+                // A master does not journal its last start times, so forget them when it dies.
                 self.last_starts
                     .retain(|(master, _), _| facts.actors.queue_of(actor) != Some(*master));
             }
@@ -88,8 +89,8 @@ impl LimitChecker {
                 attempt,
                 loss: Some(_),
             } => {
-                // The worker may retry when its disk has free space. It has already reported the
-                // start.
+                // Stop checking this attempt. The worker has already reported its start, and may
+                // start it again once its disk has free space.
                 self.leases.remove(&(actor, attempt));
             }
             Observation::RunStarted { actor, run } => {
@@ -121,7 +122,8 @@ impl LimitChecker {
                     let template = facts
                         .book
                         .get(attempt.key)
-                        // Only the key of its submit ties a recomputation to the limits. Older clients send none.
+                        // Skip recomputations without a submit key, because only that key ties them
+                        // to the limits. Older clients send none.
                         .filter(|entry| {
                             entry.origin != Origin::Recomputation
                                 || entry.description.template.submit.is_some()
@@ -150,7 +152,7 @@ impl LimitChecker {
                     self.suspects.retain(|suspect| {
                         suspect.at < since || !suspect.attempts.contains(&attempt)
                     });
-                    // The attempt may have started while its cancellation waited for the journal.
+                    // Forget a start that happened while the cancellation waited for the journal.
                     self.last_starts
                         .retain(|_, (last, at)| *last != attempt || *at < since);
                 }
@@ -185,7 +187,8 @@ impl LimitChecker {
         }
     }
 
-    /// Forgets the leases over lost links. A cancellation that waited there is never sent.
+    /// Forgets the leases on lost links. Also clears their suspects, because a queued cancellation
+    /// will never be sent.
     fn forget_leases(&mut self, is_lost: impl Fn(ActorId, ActorId) -> bool) {
         self.leases.retain(|(child, attempt), lease| {
             let is_lost = is_lost(lease.parent, *child);
@@ -216,23 +219,23 @@ impl LimitChecker {
         }
     }
 
-    /// Returns the runs of a kind that their master knew of when it made a lease at `leased_at`.
+    /// Returns the runs that match `predicate` and that their master knew of at `leased_at`.
     fn known_runs(
         &self,
         facts: Facts<'_>,
         leased_at: Time,
-        is_of_kind: impl Fn(&SimulatedRun) -> bool,
+        predicate: impl Fn(&SimulatedRun) -> bool,
     ) -> Vec<AttemptId> {
         let mut known: Vec<AttemptId> = Vec::new();
-        for (worker, run) in facts.runs.running().filter(|(_, run)| is_of_kind(run)) {
-            // A run whose worker reconnects may exceed the limit. An inventory lists an attempt
-            // once, even if it runs twice.
-            let counts = |lease: Lease| {
+        for (worker, run) in facts.runs.running().filter(|(_, run)| predicate(run)) {
+            // Count a run from a reconnected worker only if it was listed before the new lease.
+            // Count it once, because an inventory lists an attempt once even if it runs twice.
+            let is_counted = |lease: Lease| {
                 !lease.is_listed || lease.since < leased_at && !known.contains(&run.attempt)
             };
             if self
                 .lease_above(facts, worker, run.attempt)
-                .is_some_and(counts)
+                .is_some_and(is_counted)
             {
                 known.push(run.attempt);
             }
@@ -269,15 +272,15 @@ impl LimitChecker {
     }
 
     fn check_count(&mut self, at: Time, facts: Facts<'_>, run: &SimulatedRun, leased_at: Time) {
-        let Some(most) = run.template.running_max else {
+        let Some(limit) = run.template.running_max else {
             return;
         };
         let mut others = self.known_runs(facts, leased_at, |other| {
             other.template.category == run.template.category
         });
-        if others.len() >= most as usize {
-            let what = format!(
-                "{} starts beside {} others, and -j is {most}",
+        if others.len() >= limit as usize {
+            let description = format!(
+                "{} starts beside {} others, and -j is {limit}",
                 run.attempt,
                 others.len()
             );
@@ -285,7 +288,7 @@ impl LimitChecker {
             self.suspects.push(Suspect {
                 at,
                 attempts: others,
-                description: what,
+                description,
             });
         }
     }
@@ -296,18 +299,18 @@ impl LimitChecker {
         };
         let attempt = run.attempt;
         let submit = (attempt.key.master, run.template.category.clone());
-        // The master's clock may run 10% fast.
+        // Allow for the master's clock running 10% fast.
         if let Some((other, at)) = self.last_starts.insert(submit, (attempt, now))
             && now.since(at) < Span(interval.0 * 10 / 11)
         {
-            let what = format!(
+            let description = format!(
                 "{attempt} starts {} after {other}, and --delay is {interval}",
                 now.since(at)
             );
             self.suspects.push(Suspect {
                 at: now,
                 attempts: vec![attempt, other],
-                description: what,
+                description,
             });
         }
     }

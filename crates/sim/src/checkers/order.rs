@@ -1,4 +1,5 @@
-//! Checks that tasks run after their predecessors, also when they are leased ahead (M10, F8).
+//! Checks that tasks run only after their predecessors (guarantee M10), even if the master leases
+//! them to a site before the predecessors have ended (guarantee F8).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use crate::actor::Observation;
 use crate::checkers::task_book::{BookedTask, Origin};
 use crate::checkers::{Facts, Findings, TaskBook};
 
-/// When attempts have run, and which successes sites have stored.
+/// Tracks when attempts started and succeeded, and which successes sites have made durable.
 #[derive(Debug, Default)]
 pub struct OrderChecker {
     last_starts: BTreeMap<AttemptId, Time>,
@@ -67,13 +68,13 @@ impl OrderChecker {
             let is_spooled = |task: &BookedTask| self.spooled.contains(&task.uid());
             book.get(*key).is_none_or(is_spooled) || success_of(book, *key).is_some()
         };
-        // Restoring a master rolls back its outcomes.
+        // Skip restored masters, because a restore rolls back outcomes.
         if !book.is_restored(master)
-            && let Some(early) =
+            && let Some(unfinished) =
                 predecessors(book, attempt.key).find(|predecessor| !is_durable(predecessor))
         {
-            let what = format!("{attempt} starts before the success of {early} is durable");
-            findings.add("order", what, vec![attempt.key, early]);
+            let description = format!("{attempt} starts before the success of {unfinished} is durable");
+            findings.add("order", description, vec![attempt.key, unfinished]);
         }
     }
 
@@ -96,10 +97,10 @@ impl OrderChecker {
             let ended = success_of(book, predecessor)
                 .and_then(|attempt| self.first_successes.get(&attempt));
             if ended.is_none_or(|ended| ended > started) {
-                let what = format!(
+                let description = format!(
                     "{key} counts, and has begun before the run of {predecessor} that counts"
                 );
-                findings.add("order", what, vec![key, predecessor]);
+                findings.add("order", description, vec![key, predecessor]);
             }
         }
     }
@@ -123,7 +124,7 @@ fn needs_success(dependency: &Dependency) -> bool {
     )
 }
 
-/// Returns the attempt by which a task or one of its retries has succeeded.
+/// Returns the successful attempt of a task or of one of its retries.
 fn success_of(book: &TaskBook, key: TaskKey) -> Option<AttemptId> {
     let family = book.family(key.master, key.task);
     let mut outcomes = family
@@ -136,7 +137,8 @@ fn success_of(book: &TaskBook, key: TaskKey) -> Option<AttemptId> {
     Some(AttemptId::new(key.master, outcome.task, attempt_no))
 }
 
-/// Checks that a master leases a task before its dependencies are met only where that is harmless.
+/// Checks that a master leases a task before its dependencies are met only if neither the task nor
+/// its predecessors have side effects.
 fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
     let master = assign.master;
     let has_side_effects = |task| {
@@ -144,11 +146,11 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
         entry.is_some_and(|entry| entry.description.template.has_side_effects())
     };
     for assigned in &assign.tasks {
-        let (task, awaited) = (assigned.task, &assigned.body.dependencies);
+        let (task, leased_dependencies) = (assigned.task, &assigned.body.dependencies);
         let key = TaskKey { master, task };
-        let is_harmless = !awaited.is_empty()
+        let is_harmless = !leased_dependencies.is_empty()
             && !has_side_effects(task)
-            && !awaited
+            && !leased_dependencies
                 .iter()
                 .any(|dependency| has_side_effects(dependency.last));
         let is_early = |dependency: &&Dependency| {
@@ -157,8 +159,8 @@ fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
         let entry = book.get(key).into_iter();
         let mut dependencies = entry.flat_map(|entry| &entry.description.body.dependencies);
         if let Some(unmet) = dependencies.find(is_early) {
-            let what = format!("{key} is leased before {unmet:?} is met");
-            findings.add("order", what, vec![key]);
+            let description = format!("{key} is leased before {unmet:?} is met");
+            findings.add("order", description, vec![key]);
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Checks that no progress is lost: a task resumes from the snapshot that its master acknowledged,
-//! and an attempt that reconnects is not cancelled in favour of an attempt with less progress.
+//! Checks that no progress is lost. A task must resume from the last checkpoint that its master
+//! acknowledged. Also, when a reconnecting child lists an attempt in its inventory, the master must
+//! not cancel it in favour of an attempt with less progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,14 +25,15 @@ struct Progress {
     leased_at: BTreeMap<AttemptNo, Time>,
     /// Attempts that the master has cancelled.
     cancelled: BTreeSet<AttemptNo>,
-    /// The times at which snapshots have reached the master, and their run times.
+    /// For each unacknowledged checkpoint, when it reached the master and how much run time it
+    /// saved.
     reported: BTreeMap<AttemptNo, (Time, Span)>,
-    /// The last snapshot that the master has acknowledged: its attempt, arrival time and run time.
+    /// The last checkpoint that the master acknowledged: its attempt, arrival time and run time.
     saved: Option<(AttemptNo, Time, Span)>,
     /// Whether any result has reached the master.
     has_result: bool,
-    /// An attempt that an inventory listed with more progress than all others, with its child and
-    /// the time of that inventory.
+    /// The attempt with the most progress according to an inventory, with the child that listed it
+    /// and when.
     leader: Option<(AttemptNo, ActorId, Time)>,
 }
 
@@ -92,7 +94,8 @@ impl ProgressChecker {
         }
     }
 
-    /// Returns the leading attempts that a master cancels in reply to an inventory.
+    /// Tracks a frame sent by a master. Returns any `leader` attempts that it cancels in reply to
+    /// an inventory.
     fn master_sent(&mut self, child: ActorId, frame: &Frame, queued_at: Time) -> Vec<AttemptId> {
         let mut leaders = Vec::new();
         match frame {
@@ -139,7 +142,7 @@ impl ProgressChecker {
         };
         let progress = self.of(master, report.task);
         progress.has_result = true;
-        // A master that has adopted a run which is further along does not take the snapshot.
+        // Ignore the checkpoint if another attempt is further along, because the master does too.
         let has_leader = progress.leader.is_some_and(|(leader, ..)| {
             leader != report.attempt_no && !progress.cancelled.contains(&leader)
         });
@@ -159,7 +162,7 @@ impl ProgressChecker {
     fn listed(&mut self, now: Time, child: ActorId, held: &HeldAttempt) {
         let AttemptId { key, attempt_no } = held.attempt;
         let progress = self.of(key.master, key.task);
-        // The master's clock may run 10% fast.
+        // Add a margin, because the master's clock may run 10% fast.
         let is_behind = |(run_time, at): &(Span, Time)| {
             *run_time + Span(now.since(*at).0 * 12 / 10) < held.run_time
         };
@@ -168,7 +171,8 @@ impl ProgressChecker {
             .iter()
             .filter(|(other, _)| **other != attempt_no)
             .peekable();
-        // A speculative run has the number of its original.
+        // Don't change the leader for a speculative run at another child, which shares its attempt
+        // number.
         let has_other_run = progress
             .leader
             .is_some_and(|(leader, at, _)| leader == attempt_no && at != child);
@@ -184,10 +188,10 @@ impl ProgressChecker {
         }
     }
 
-    /// Checks that the attempt after an interrupted one has its snapshot.
+    /// Checks that the attempt after an interrupted attempt starts from its checkpoint.
     fn check_start(&self, facts: Facts<'_>, run: &SimulatedRun, findings: &mut Findings<'_>) {
         let AttemptId { key, attempt_no } = run.attempt;
-        let Some((progress, (saver, at, run_time))) = self
+        let Some((progress, (saving_attempt, at, run_time))) = self
             .tasks
             .get(&key)
             .and_then(|progress| Some((progress, progress.saved?)))
@@ -198,19 +202,20 @@ impl ProgressChecker {
             .leased_at
             .range(..attempt_no)
             .next_back()
-            .is_some_and(|(before, _)| *before == saver)
+            .is_some_and(|(before, _)| *before == saving_attempt)
             && progress
                 .leased_at
                 .get(&attempt_no)
                 .is_some_and(|leased| at <= *leased);
-        // Another attempt between the two may have been leased over a link that was lost.
-        let is_next = is_next && (attempt_no.n == 1 || saver.n + 1 == attempt_no.n);
-        let is_kept = !progress.cancelled.contains(&saver) && is_unchanged(facts, run.attempt);
+        // Require consecutive attempt numbers, because a lease in between may have been sent over a
+        // lost link and never observed.
+        let is_next = is_next && (attempt_no.n == 1 || saving_attempt.n + 1 == attempt_no.n);
+        let is_kept = !progress.cancelled.contains(&saving_attempt) && is_unchanged(facts, run.attempt);
         if is_next && is_kept && run.saved_time() < run_time {
             findings.add(
                 "progress",
                 format!(
-                    "{} begins after {}, and {saver} has saved {run_time}",
+                    "{} begins after {}, and {saving_attempt} has saved {run_time}",
                     run.attempt,
                     run.saved_time()
                 ),
@@ -224,7 +229,8 @@ impl ProgressChecker {
     }
 }
 
-/// Returns whether a task is open, and all its attempts had the same inputs and history.
+/// Returns whether a task is still open and its earlier progress is still valid: its inputs were
+/// not replaced, and it was not affected by a restore or move of its master.
 fn is_unchanged(facts: Facts<'_>, attempt: AttemptId) -> bool {
     let (book, master) = (facts.book, attempt.key.master);
     let is_open = book

@@ -1,8 +1,9 @@
-//! Compares each successful result with a sequential reference execution (M13, M10).
+//! Compares each successful result with a reference execution. This checks that interruptions do
+//! not change a result (guarantee M13), and that a task reads its predecessors' recorded outputs
+//! (guarantee M10).
 //!
-//! The reference runs the task once and without interruption, on the inputs that its user has sent
-//! and on the recorded outputs of the tasks for which it waits. These outputs were compared in the
-//! same way.
+//! The reference runs the task once and without interruption, on the inputs that its user submitted
+//! and on the recorded outputs of its predecessors. Those outputs were checked in the same way.
 
 use std::collections::BTreeMap;
 
@@ -46,18 +47,18 @@ impl ReferenceChecker {
         let task = &*entry.description;
         let has_run = ran.measured.wall > Span::ZERO;
         if has_run && ran.ran_in_bash != task.template.prefers_bash {
-            let what =
+            let description =
                 format!("the result of {key} is from another shell than its user has chosen");
-            findings.add("reference", what, vec![key]);
+            findings.add("reference", description, vec![key]);
         }
-        let made: Vec<&Dependency> = task
+        let file_dependencies: Vec<&Dependency> = task
             .body
             .dependencies
             .iter()
             .filter(|dependency| dependency.output().is_some())
             .collect();
-        let mut choices = vec![Vec::new()];
-        for dependency in &made {
+        let mut combinations = vec![Vec::new()];
+        for dependency in &file_dependencies {
             let versions = versions(book, key.master, dependency);
             let extend = |before: &Vec<Files>| {
                 Vec::from_iter(
@@ -66,18 +67,18 @@ impl ReferenceChecker {
                         .map(|version| [&before[..], std::slice::from_ref(version)].concat()),
                 )
             };
-            choices = choices.iter().flat_map(extend).collect();
+            combinations = combinations.iter().flat_map(extend).collect();
         }
-        let Some(read) = choices
+        let Some(matching) = combinations
             .iter()
             .find(|choice| is_reference(task, choice, ran))
         else {
-            let what = format!("the result of {key} differs from that of an uninterrupted run");
-            return findings.add("reference", what, vec![key]);
+            let description = format!("the result of {key} differs from that of an uninterrupted run");
+            return findings.add("reference", description, vec![key]);
         };
-        for (dependency, files) in made
+        for (dependency, files) in file_dependencies
             .iter()
-            .zip(read)
+            .zip(matching)
             .filter(|_| entry.origin != Origin::Recomputation)
         {
             let producer = TaskKey {
@@ -87,12 +88,12 @@ impl ReferenceChecker {
             if let Some(other) = self.add_reader(book, producer, dependency, key.task, files)
                 && outcome.mixed_input.is_none()
             {
-                let what = format!(
+                let description = format!(
                     "{key} and {other} have read other bytes of {producer}, and nobody is told"
                 );
                 findings.add(
                     "mixed_input",
-                    what,
+                    description,
                     vec![key, TaskKey { task: other, ..key }, producer],
                 );
             }
@@ -115,7 +116,8 @@ impl ReferenceChecker {
             .entry((producer, dependency.output()?.clone()))
             .or_default();
         let ended_at = |task| Some(book.get(TaskKey { task, ..producer })?.outcome.as_ref()?.1);
-        // Restoring a master rolls back outcomes, and their tasks may have finished again since.
+        // Drop readers whose outcome was rolled back by a restore of the master, including those
+        // that have since finished again.
         readers
             .retain(|earlier| earlier.task != reader && ended_at(earlier.task) == earlier.ended_at);
         let other = readers
@@ -138,7 +140,8 @@ fn success(outcome: &Outcome) -> Option<&RunResult> {
     }
 }
 
-/// Returns the recorded versions of an input. Each recomputation of a site output adds a version.
+/// Returns the recorded versions of the output that `dependency` reads. There can be several,
+/// because a lost output may be recomputed with different contents.
 fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<Files> {
     let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
         return Vec::new();
@@ -166,8 +169,9 @@ fn versions(book: &TaskBook, master: MasterId, dependency: &Dependency) -> Vec<F
         .collect()
 }
 
-/// Returns whether `ran` is the result of an uninterrupted run with these outputs of other tasks.
-fn is_reference(task: &SentTask, made: &[Files], ran: &RunResult) -> bool {
+/// Returns whether `ran` equals the result of an uninterrupted run on the predecessor outputs in
+/// `produced_inputs`.
+fn is_reference(task: &SentTask, produced_inputs: &[Files], ran: &RunResult) -> bool {
     let (template, body) = (&task.template, &task.body);
     let is_file = |input: &InputFile| input.kind != InputKind::Archive;
     let is_replaced = |input: &&InputFile| {
@@ -175,27 +179,27 @@ fn is_reference(task: &SentTask, made: &[Files], ran: &RunResult) -> bool {
             && body
                 .inputs
                 .iter()
-                .any(|own| is_file(own) && own.name == input.name)
+                .any(|task_input| is_file(task_input) && task_input.name == input.name)
     };
-    let is_made = |input: &&InputFile| {
+    let is_shadowed = |input: &&InputFile| {
         // An input produced by another task replaces a directory of the same name, with all its
         // files.
         let mut names = body.dependencies.iter().filter_map(Dependency::input_name);
         names.any(|name| input.name.below(name).is_some())
     };
-    let sent = template
+    let submitted_inputs = template
         .inputs
         .iter()
         .filter(|input| !is_replaced(input))
         .chain(&body.inputs)
-        .filter(|input| !is_made(input));
-    let sent = sent.chain(body.software.as_deref().or(template.software.as_deref()));
+        .filter(|input| !is_shadowed(input));
+    let submitted_inputs = submitted_inputs.chain(body.software.as_deref().or(template.software.as_deref()));
     let invocation = Invocation {
         argv: &body.argv,
         template,
-        files: sent
+        files: submitted_inputs
             .map(|input| (input.name.clone(), input.file))
-            .chain(made.concat())
+            .chain(produced_inputs.concat())
             .collect(),
         outputs: template
             .outputs
@@ -206,8 +210,8 @@ fn is_reference(task: &SentTask, made: &[Files], ran: &RunResult) -> bool {
     };
     let reference = WrittenFiles::uninterrupted(&invocation, task.program.steps);
     let varies = |output: &ReturnedFile| task.program.has_other_bytes && may_vary(output);
-    let is_same = |(wanted, found): (&ReturnedFile, &ReturnedFile)| {
-        wanted == found || varies(wanted) && wanted.name == found.name
+    let is_same = |(expected, actual): (&ReturnedFile, &ReturnedFile)| {
+        expected == actual || varies(expected) && expected.name == actual.name
     };
     let outputs = reference.outputs_of_success();
     ran.stdout == reference.stdout()

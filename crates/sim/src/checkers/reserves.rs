@@ -1,5 +1,6 @@
-//! Checks that reserves hold only suitable tasks, and that a site starts them only while its master
-//! is away (F8).
+//! Checks each site's reserve: the waiting tasks that it may start while its master is unreachable
+//! (guarantee F8). A reserve must hold only eligible tasks, and must not be used while the master
+//! is connected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,8 @@ pub struct ReserveChecker {
     unused: BTreeMap<(ActorId, AttemptId), ActorId>,
     /// When each link came up, by actor and peer.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
-    /// Foremen that have lost a child's link. An assignment may have been dropped unseen.
+    /// Foremen that have lost the link to a child. They are exempt from the check, because an
+    /// earlier assignment may have been dropped before it was observed.
     interrupted: BTreeSet<ActorId>,
 }
 
@@ -38,7 +40,7 @@ impl ReserveChecker {
                 }
             }
             Observation::ProcessKilled { actor } => {
-                self.linked_since.retain(|(own, _), _| *own != actor)
+                self.linked_since.retain(|(link_owner, _), _| *link_owner != actor)
             }
             Observation::FrameReceived {
                 from,
@@ -101,13 +103,13 @@ impl ReserveChecker {
             let Some(entry) = facts.book.get(attempt.key) else {
                 continue;
             };
-            let sent = &entry.description.template;
-            let is_limited = sent.running_max.is_some()
-                || sent.start_interval.is_some()
-                || sent.counted.get(SEATS.0) > 0;
+            let template = &entry.description.template;
+            let is_limited = template.running_max.is_some()
+                || template.start_interval.is_some()
+                || template.counted.get(SEATS.0) > 0;
             if is_limited
-                || sent.has_side_effects()
-                || sent.excluded.contains(&facts.actors.peers[foreman.0].site)
+                || template.has_side_effects()
+                || template.excluded.contains(&facts.actors.peers[foreman.0].site)
             {
                 findings.add(
                     "reserves",

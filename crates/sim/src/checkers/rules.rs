@@ -1,4 +1,5 @@
-//! Checks that parents obey their operators: drains, the rules of sites, and SIGTERM.
+//! Checks that masters and foremen assign no tasks against an operator's orders: during a drain
+//! window, against a site's rules, or after SIGTERM.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ pub struct RuleChecker {
     rules: BTreeMap<ActorId, (SiteRules, Time)>,
     drains: BTreeMap<ActorId, (Vec<DrainWindow>, Time)>,
     leaving: BTreeMap<ActorId, Time>,
-    /// The drains that each master has after a restart.
+    /// The drain windows in each master's journal, which survive a restart.
     durable_drains: BTreeMap<ActorId, Vec<DrainWindow>>,
 }
 
@@ -36,7 +37,7 @@ impl RuleChecker {
             })
     }
 
-    /// Returns whether a drain keeps the tasks of `master` away from `child` at a time.
+    /// Returns whether a drain window forbids `master` to assign tasks to `child` at time `at`.
     pub fn is_drained(
         &self,
         actors: &ActorsByRole,
@@ -112,14 +113,14 @@ impl RuleChecker {
                 queued_at,
                 ..
             } => {
-                if let Some(why) = self.find_breach(facts, from, to, assign, queued_at) {
+                if let Some(reason) = self.find_breach(facts, from, to, assign, queued_at) {
                     let tasks = assign.tasks.iter().map(|assigned| TaskKey {
                         master: assign.master,
                         task: assigned.task,
                     });
                     findings.add(
                         "rules",
-                        format!("{} gives {} a task, although {why}", from.0, to.0),
+                        format!("{} gives {} a task, although {reason}", from.0, to.0),
                         tasks.collect(),
                     );
                 }
@@ -180,6 +181,6 @@ impl RuleChecker {
         ];
         breaches
             .into_iter()
-            .find_map(|(is_broken, why)| is_broken.then_some(why))
+            .find_map(|(is_broken, reason)| is_broken.then_some(reason))
     }
 }

@@ -1,4 +1,4 @@
-//! Records the running attempts, and the results of finished attempts.
+//! Records the runs (executions of attempts on workers) in a chaos test, for use by the checkers.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ pub struct RunLog {
 }
 
 impl RunLog {
-    /// Returns the runs under way, each with its worker.
+    /// Returns the runs in progress, each with its worker.
     pub fn running(&self) -> impl Iterator<Item = (ActorId, &SimulatedRun)> {
         self.running.iter().map(|((_, worker), run)| (*worker, run))
     }
@@ -38,15 +38,15 @@ impl RunLog {
             .get(&key)
             .into_iter()
             .flatten()
-            .map(|(_, ran)| ran)
+            .map(|(_, result)| result)
     }
 
     /// Returns the results of the finished executions of `attempt`.
     pub fn results_of(&self, attempt: AttemptId) -> impl Iterator<Item = &RunResult> {
         let ended = self.ended.get(&attempt.key).into_iter().flatten();
         ended
-            .filter(move |(no, _)| *no == attempt.attempt_no)
-            .map(|(_, ran)| ran)
+            .filter(move |(attempt_no, _)| *attempt_no == attempt.attempt_no)
+            .map(|(_, result)| result)
     }
 
     pub(super) fn observe(&mut self, observation: &Observation<'_>) {

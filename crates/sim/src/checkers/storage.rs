@@ -1,4 +1,5 @@
-//! Checks that a site's storage has the output that an outcome names, and keeps it.
+//! Checks that an output that a task sends to a site's storage is there when the task succeeds, and
+//! is not overwritten afterwards.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::chaos_task::storage_key;
 #[derive(Debug, Default)]
 pub(super) struct StorageChecker {
     files: BTreeMap<DataPlace, FileRef>,
-    /// The task whose outcome names each place.
+    /// For each storage location, the successful task whose output must be there.
     promised: BTreeMap<DataPlace, TaskKey>,
 }
 
@@ -33,7 +34,8 @@ impl StorageChecker {
             return;
         };
         let has_changed = self.files.insert((*place).clone(), *file) != Some(*file);
-        // Only a later task may write there again, or a restored master that has forgotten the outcome.
+        // The file may only be overwritten by a later task, or after a restore made the master
+        // forget the outcome.
         if let Some(key) = self.promised.get(place)
             && has_changed
             && *writer <= key.task
@@ -59,16 +61,16 @@ impl StorageChecker {
             return;
         };
         let is_original = task.origin != super::task_book::Origin::Recomputation;
-        for wanted in task
+        for destination in task
             .description
             .body
             .destinations
             .iter()
             .filter(|_| ran.result.is_ok() && is_original)
         {
-            let place = storage_key(&wanted.place);
-            let output = ran.outputs.iter().find(|output| output.name == wanted.name);
-            if !ran.stored_at.contains(wanted)
+            let place = storage_key(&destination.place);
+            let output = ran.outputs.iter().find(|output| output.name == destination.name);
+            if !ran.stored_at.contains(destination)
                 || self.files.get(&place) != output.map(|output| &output.file)
             {
                 findings.add(

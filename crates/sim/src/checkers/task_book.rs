@@ -1,7 +1,8 @@
-//! Records all tasks as users sent them, and what masters have made durable.
+//! The checkers' shared record of all tasks: what users submitted, and what masters have
+//! journalled.
 //!
 //! Commands and inputs are taken from the users' frames, so the other checkers need not trust a
-//! master's copy. Restoring a master from an older copy also rolls back its records here.
+//! master's copy. Restoring a master from a backup also rolls back its records here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,15 +26,15 @@ pub struct TaskBook {
     corrected: BTreeMap<u64, Arc<SentTask>>,
     queues: BTreeMap<MasterId, Queue>,
     backups: BTreeMap<MasterId, Queue>,
-    /// Masters that were restored from an older copy.
+    /// Masters that were restored from a backup.
     restored: BTreeSet<MasterId>,
-    /// Masters that were started on a complete copy.
+    /// Masters that were moved: restarted from an up-to-date copy of their state.
     moved: BTreeSet<MasterId>,
-    /// Outputs that became inputs.
+    /// Task outputs that other tasks have received as inputs.
     pub made_inputs: BTreeSet<Digest>,
 }
 
-/// A task as its user has sent it.
+/// A task as its user submitted it.
 #[derive(Debug)]
 pub struct SentTask {
     pub template: Arc<Template>,
@@ -50,7 +51,7 @@ struct Queue {
     families: BTreeMap<u64, Vec<TaskId>>,
 }
 
-/// A task of a master.
+/// The recorded state of a task that a master has accepted.
 #[derive(Clone, Debug)]
 pub struct BookedTask {
     pub description: Arc<SentTask>,
@@ -125,7 +126,8 @@ impl TaskBook {
         })
     }
 
-    /// Returns what a user has submitted under this number, and its correction if there is one.
+    /// Returns the task that was submitted with this `task_uid`, followed by its corrected version,
+    /// if any.
     pub fn descriptions(&self, uid: u64) -> impl Iterator<Item = &SentTask> {
         [&self.submitted, &self.corrected]
             .into_iter()
@@ -137,7 +139,7 @@ impl TaskBook {
         self.restored.contains(&master)
     }
 
-    /// Returns whether a master was started on a complete copy.
+    /// Returns whether a master was restarted from an up-to-date copy of its state.
     pub fn is_moved(&self, master: MasterId) -> bool {
         self.moved.contains(&master)
     }
@@ -175,16 +177,16 @@ impl TaskBook {
     ) {
         let now = findings.now;
         let queue = self.queues.entry(master).or_default();
-        let mut complain = |task, what: &str| {
+        let mut add_violation = |task, problem: &str| {
             let key = TaskKey { master, task };
-            findings.add("ledger", format!("{key} {what}"), vec![key]);
+            findings.add("ledger", format!("{key} {problem}"), vec![key]);
         };
         match event {
             MasterEvent::Submitted(submitted) => queue.submit(submitted, &self.submitted),
             MasterEvent::Retried(tasks) => {
                 for (task, new) in tasks {
                     if !queue.retry(*task, *new) {
-                        complain(*task, "is retried twice, or has not failed");
+                        add_violation(*task, "is retried twice, or has not failed");
                     }
                 }
             }
@@ -201,7 +203,7 @@ impl TaskBook {
                     if entry
                         .is_none_or(|entry| entry.outcome.replace((outcome.clone(), now)).is_some())
                     {
-                        complain(outcome.task, "is accounted twice, or was never submitted");
+                        add_violation(outcome.task, "is accounted twice, or was never submitted");
                     }
                 }
             }
@@ -211,15 +213,15 @@ impl TaskBook {
                 if is_repeated
                     || entry.failures.len() > entry.description.template.policy.retries.into()
                 {
-                    complain(
+                    add_violation(
                         *task,
                         "is charged twice for an attempt, or beyond its retries",
                     );
                 }
             }),
-            MasterEvent::Received(task, made) => {
+            MasterEvent::Received(task, inputs) => {
                 self.made_inputs.extend(
-                    made.iter()
+                    inputs.iter()
                         .flat_map(|input| input.all_files())
                         .map(|input| input.file.digest),
                 );
@@ -240,7 +242,7 @@ impl TaskBook {
     }
 
     fn describe(&mut self, submit: &Submit, submitter: Option<&String>) {
-        let known = if submit.amends.is_empty() {
+        let by_uid = if submit.amends.is_empty() {
             &mut self.submitted
         } else {
             &mut self.corrected
@@ -253,7 +255,7 @@ impl TaskBook {
                 program,
                 submitter: submitter.cloned(),
             };
-            known.insert(program.task_uid, Arc::new(description));
+            by_uid.insert(program.task_uid, Arc::new(description));
         }
     }
 }
@@ -261,11 +263,11 @@ impl TaskBook {
 impl Queue {
     fn submit(&mut self, submitted: &Submitted, sent: &BTreeMap<u64, Arc<SentTask>>) {
         if submitted.session == RECOMPUTE_SESSION {
-            if let Some(maker) = self.tasks.get(&TaskId(submitted.sequence)) {
+            if let Some(producer) = self.tasks.get(&TaskId(submitted.sequence)) {
                 self.add(
                     submitted.first,
-                    Arc::clone(&maker.description),
-                    maker.is_corrected,
+                    Arc::clone(&producer.description),
+                    producer.is_corrected,
                     Origin::Recomputation,
                 );
             }
@@ -284,12 +286,12 @@ impl Queue {
         let Some(failed) = self.tasks.get_mut(&task) else {
             return false;
         };
-        let is_due =
+        let is_valid =
             failed.is_done() == Some(false) && !std::mem::replace(&mut failed.is_retried, true);
         let description = Arc::clone(&failed.description);
         let is_corrected = failed.is_corrected;
         self.add(new, description, is_corrected, Origin::Retry);
-        is_due
+        is_valid
     }
 
     fn add(

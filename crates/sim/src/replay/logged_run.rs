@@ -1,4 +1,5 @@
-//! The tasks of a real run, and their scenario.
+//! Reads the tasks of a real run from a master's event log, and converts them to a simulator
+//! scenario.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use crate::scenario::{
     FoundJob, JobKind, ListedTask, NamedFile, TaskNames, category_name, write_table,
 };
 
-/// What a master has logged of its tasks and children.
+/// The tasks, workers and foremen recorded in a master's event log.
 #[derive(Debug, Default)]
 pub struct LoggedRun {
     tasks: BTreeMap<TaskId, LoggedTask>,
@@ -33,7 +34,7 @@ pub(super) struct LoggedTask {
     pub work: TaskWork,
 }
 
-/// The scenario of a real run.
+/// A scenario that reproduces a real run.
 #[derive(Clone, Debug)]
 pub struct RunScenario {
     /// The scenario as TOML, including all tasks.
@@ -105,13 +106,13 @@ impl LoggedRun {
                 };
                 (record.category, record.cores_milli) =
                     (template.category.clone(), template.resources.cores_milli);
-                let known = self.tasks.entry(*task).or_insert(LoggedTask {
+                let entry = self.tasks.entry(*task).or_insert(LoggedTask {
                     record: Box::new(record),
                     work: TaskWork::default(),
                 });
-                known.record.submitter.clone_from(&template.submitter);
-                if known.work.is_empty() {
-                    known.work = TaskWork::of(template, body, ran);
+                entry.record.submitter.clone_from(&template.submitter);
+                if entry.work.is_empty() {
+                    entry.work = TaskWork::of(template, body, ran);
                 }
             }
         }
@@ -222,7 +223,7 @@ impl LoggedRun {
         counted
             .iter()
             .filter(|counted| counted.0 > 0)
-            .map(|(count, what)| format!("{what}: {count}."))
+            .map(|(count, description)| format!("{description}: {count}."))
             .collect()
     }
 
@@ -252,7 +253,7 @@ impl LoggedRun {
         let algorithm = Algorithm::ALL
             .iter()
             .find(|named| named.0 == policy.algorithm);
-        let for_stragglers = if settings.speculation {
+        let straggler_key = if settings.speculation {
             "speculate"
         } else {
             "fast_abort"
@@ -262,7 +263,7 @@ impl LoggedRun {
             algorithm.map(|(_, name)| format!("algorithm = \"{name}\"\n")),
             policy
                 .fast_abort_percent
-                .map(|percent| format!("{for_stragglers} = {}\n", f64::from(percent) / 100.0)),
+                .map(|percent| format!("{straggler_key} = {}\n", f64::from(percent) / 100.0)),
             settings
                 .running_max
                 .map(|limit| format!("jobs = {limit}\n")),
@@ -271,9 +272,9 @@ impl LoggedRun {
     }
 
     fn jobs(&self, began_ms: u64) -> Vec<FoundJob> {
-        let mut least_inputs: BTreeMap<&String, u64> = BTreeMap::new();
+        let mut min_input_bytes: BTreeMap<&String, u64> = BTreeMap::new();
         for record in self.tasks.values().map(|task| &task.record) {
-            let least = least_inputs.entry(&record.category).or_insert(u64::MAX);
+            let least = min_input_bytes.entry(&record.category).or_insert(u64::MAX);
             *least = record.input_bytes.min(*least);
         }
         let (mut writers, steps) = (
@@ -289,7 +290,7 @@ impl LoggedRun {
             let submitted_ms = self.submitted_ms(record.task).unwrap_or(0);
             let (mut names, is_reaction) = self.names_of(task, submitted_ms, &steps, &mut writers);
             if task.lacks_files() {
-                let shared = least_inputs[&record.category];
+                let shared = min_input_bytes[&record.category];
                 let file = |name, bytes| {
                     (bytes > 0).then_some(NamedFile {
                         name,
@@ -346,44 +347,46 @@ impl LoggedRun {
         let (id, work) = (task.record.task, &task.work);
         let has_run = !task.record.host.is_empty();
         let ranges = work.after.iter().filter(|range| range.0 <= range.1);
-        let named = ranges.flat_map(|range| self.tasks.range(range.0..=range.1));
-        let named = named.filter(|(before, earlier)| {
-            **before < id && !(has_run && earlier.record.state == TaskState::Failed)
+        let declared = ranges.flat_map(|range| self.tasks.range(range.0..=range.1));
+        let declared = declared.filter(|(predecessor, earlier)| {
+            **predecessor < id && !(has_run && earlier.record.state == TaskState::Failed)
         });
-        // A simulated person can only wait for their own tasks.
-        let is_own = |before: &TaskId| self.tasks[before].record.submitter == task.record.submitter;
-        let after = BTreeSet::from_iter(named.map(|(before, _)| *before).filter(is_own));
+        // Keep only dependencies between tasks of the same submitter, because a simulated user
+        // cannot wait for other users' tasks.
+        let has_same_submitter = |predecessor: &TaskId| self.tasks[predecessor].record.submitter == task.record.submitter;
+        let after = BTreeSet::from_iter(declared.map(|(predecessor, _)| *predecessor).filter(has_same_submitter));
         let since_end =
-            |before: &TaskId| submitted_ms.checked_sub(self.tasks[before].record.ended_ms?);
+            |predecessor: &TaskId| submitted_ms.checked_sub(self.tasks[predecessor].record.ended_ms?);
         let writer_of = |file: &LoggedFile| {
-            let all = writers.get(file)?;
-            all.intersection(&after)
+            let candidates = writers.get(file)?;
+            candidates.intersection(&after)
                 .next()
-                .or(all.first().filter(|writer| since_end(writer).is_some()))
+                .or(candidates.first().filter(|writer| since_end(writer).is_some()))
                 .copied()
-                .filter(is_own)
+                .filter(has_same_submitter)
         };
-        let known = Vec::from_iter(
+        let predecessors = Vec::from_iter(
             work.inputs
                 .iter()
                 .filter_map(writer_of)
                 .chain(after.iter().copied()),
         );
-        let is_recent = |before: &TaskId| since_end(before).is_some_and(|ms| ms < REACTION_MS);
-        // The log lists no files for an in-place task, and only the largest files for a task with
-        // many.
-        let is_unlisted = after.is_empty() && (3..work.inputs.len()).contains(&known.len());
+        let is_recent = |predecessor: &TaskId| since_end(predecessor).is_some_and(|ms| ms < REACTION_MS);
+        // Fall back to waiting for the previous workflow step if the logged files are incomplete.
+        // The log lists no files for a task that ran in the user's directory, and only the largest
+        // for a task with many.
+        let has_unlisted_inputs = after.is_empty() && (3..work.inputs.len()).contains(&predecessors.len());
         let step = Some(steps.before(id))
-            .filter(|step| step.iter().all(is_own))
+            .filter(|step| step.iter().all(has_same_submitter))
             .filter(|step| {
-                if known.is_empty() {
+                if predecessors.is_empty() {
                     step.iter().any(is_recent)
                 } else {
-                    is_unlisted
+                    has_unlisted_inputs
                 }
             })
             .unwrap_or_default();
-        let is_reaction = known.iter().chain(step).any(is_recent);
+        let is_reaction = predecessors.iter().chain(step).any(is_recent);
         let names = TaskNames {
             id: id.to_string(),
             after: after.iter().chain(step).map(TaskId::to_string).collect(),

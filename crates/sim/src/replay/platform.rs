@@ -1,8 +1,8 @@
-//! The sites and workers of a real run, as tables of a scenario.
+//! Converts the sites and workers of a real run to the TOML tables of a simulator scenario.
 //!
-//! A master logs the cores, memory and GPUs of each child's workers. The equal workers of a site
-//! become one pool. Releases up to 0.5 logged only the number of slots, so the workers of their logs
-//! are estimated from the tasks.
+//! A master logs the shape (cores, memory and GPUs) of the workers behind each connection. Workers
+//! with the same site and shape become one pool. Releases up to 0.5 logged only slot counts, so for
+//! their logs the shapes are estimated from the tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,12 +14,12 @@ use super::logged_run::LoggedTask;
 use super::worker_history::{WorkerCounts, WorkerHistory};
 use crate::scenario::category_name;
 
-/// The workers to simulate instead of the real run's workers.
+/// Optional overrides for the number and size of the real run's workers.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WorkerChoice {
-    /// The workers of each site.
+    /// Number of workers at each site.
     pub workers_per_site: Option<u32>,
-    /// The cores of each worker.
+    /// Number of cores per worker.
     pub cores: Option<u32>,
 }
 
@@ -41,7 +41,7 @@ struct Change {
     at_ms: u64,
     child: String,
     slots: u32,
-    /// Empty if the log has only the slots.
+    /// Worker counts by shape. Empty if the log has only slot counts.
     workers: WorkerCounts,
 }
 
@@ -131,7 +131,7 @@ impl Platform {
         text
     }
 
-    /// Returns the workers of each site that has had any within `span_ms`.
+    /// Returns the worker history of each site that had workers within `span_ms`.
     fn histories(
         &self,
         span_ms: &Range<u64>,
@@ -192,20 +192,20 @@ impl WorkerChoice {
     /// keeps at least one worker.
     fn apply(self, arrivals: BTreeMap<Resources, Vec<Span>>) -> Vec<(Resources, Vec<Span>)> {
         let mut logged: usize = arrivals.values().map(Vec::len).sum();
-        let mut wanted = self.workers_per_site.map(|count| count as usize);
+        let mut remaining_target = self.workers_per_site.map(|count| count as usize);
         let mut pools = Vec::from_iter(arrivals);
         pools.sort_unstable_by_key(|(shape, times)| (times.len(), *shape));
         for (shape, times) in &mut pools {
             shape.cores_milli = self
                 .cores
                 .map_or(shape.cores_milli, |cores| cores.saturating_mul(1_000));
-            if let Some(wanted) = &mut wanted {
-                let count = (*wanted * times.len() / logged).clamp(1, WORKERS_MAX as usize);
-                (*wanted, logged) = (wanted.saturating_sub(count), logged - times.len());
+            if let Some(remaining_target) = &mut remaining_target {
+                let count = (*remaining_target * times.len() / logged).clamp(1, WORKERS_MAX as usize);
+                (*remaining_target, logged) = (remaining_target.saturating_sub(count), logged - times.len());
                 *times = vec![times[0]; count];
             }
         }
-        // The largest pool gets the name of the site.
+        // Put the largest pool first, so that it gets the site's plain name.
         pools.reverse();
         pools
     }
@@ -215,7 +215,8 @@ impl WorkerChoice {
 struct Estimate<'a> {
     /// The workers that have run tasks, by site.
     hosts: BTreeMap<&'a String, BTreeSet<&'a String>>,
-    /// The largest requests of any task.
+    /// The most cores that any task requested. The next two fields hold the same for memory and
+    /// GPUs.
     task_cores: u32,
     task_bytes: u64,
     task_gpus: u32,
@@ -253,13 +254,13 @@ impl<'a> Estimate<'a> {
     /// the site and gives at least as many workers as have run tasks there.
     fn cores_at(&self, site: &String, changes: &[&Change]) -> u32 {
         let slots = changes.iter().map(|change| change.slots).fold(1, u32::max);
-        let seen = self.hosts.get(site).map_or(1, |hosts| hosts.len() as u32);
+        let hosts_seen = self.hosts.get(site).map_or(1, |hosts| hosts.len() as u32);
         let divides = |cores: &u32| {
             changes
                 .iter()
                 .all(|change| change.slots.is_multiple_of(*cores))
         };
-        let cores = (1..=(slots / seen).min(10_000)).rfind(divides);
+        let cores = (1..=(slots / hosts_seen).min(10_000)).rfind(divides);
         cores.unwrap_or(1).max(self.task_cores).min(slots)
     }
 
@@ -277,32 +278,33 @@ impl<'a> Estimate<'a> {
     }
 }
 
-/// Returns a valid name for a pool of a site, such as `campus` and then `campus-2`.
+/// Returns an unused pool name for a site, for example `campus` and then `campus-2`.
 fn unique_name(site: &str, taken: &mut BTreeSet<String>) -> String {
-    let plain = category_name(site);
-    let (mut name, mut number) = (plain.clone(), 1);
+    let base_name = category_name(site);
+    let (mut name, mut number) = (base_name.clone(), 1);
     while !taken.insert(name.clone()) {
         number += 1;
-        name = format!("{plain:.16}-{number}");
+        name = format!("{base_name:.16}-{number}");
     }
     name
 }
 
-/// Returns the last keys of a pool, and the events that add its later workers.
+/// Returns the TOML for a pool's size and start time, followed by events for the workers that
+/// joined later.
 fn arrivals_toml(pool: &str, arrivals: &[Span]) -> String {
     let first = arrivals.first().copied().unwrap_or_default();
     let mut text = format!("total_workers = {}\n", arrivals.len());
     if first > TOGETHER {
         text += &format!("from = \"{}us\"\n", (SUBMIT_AT + first).0);
     }
-    for together in arrivals
+    for batch in arrivals
         .chunk_by(Span::eq)
         .filter(|times| times[0] > first + TOGETHER)
     {
         text += &format!(
             "\n[[event]]\nat = \"{}us\"\ndo = \"add\"\npool = \"{pool}\"\nworkers = {}\n",
-            (SUBMIT_AT + together[0]).0,
-            together.len()
+            (SUBMIT_AT + batch[0]).0,
+            batch.len()
         );
     }
     text
@@ -317,7 +319,7 @@ const ASSUMPTIONS: [&str; 3] = [
 ];
 const MASTER: &str = "replayed-master";
 const LINK: &str = "link = { latency = \"1ms\", bandwidth = \"10Gbit/s\" }";
-/// The time after which the first tasks are submitted: the first workers run by then.
+/// When the scenario submits its first tasks, which gives the initial workers time to start.
 pub(super) const SUBMIT_AT: Span = Span::secs(10);
 /// Workers that connect within this time count as started together.
 const TOGETHER: Span = Span::millis(500);

@@ -8,12 +8,12 @@ use muster_proto::outcome::{Outcome, OutcomeKind, RunResult};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::{MasterId, Span, TaskId, TemplateId};
 
-/// The tasks of a run and their outcomes. Times of day are missing: a journal has none.
+/// The tasks of a run and their outcomes. It has no timestamps, because a journal records none.
 #[derive(Clone, Debug, Default)]
 pub struct JournaledRun {
     /// The master that wrote the journal.
     pub master: MasterId,
-    /// The number of starts of the master.
+    /// How many times the master started.
     pub starts: u32,
     /// The submits, in order.
     pub submits: Vec<JournaledSubmit>,
@@ -22,7 +22,7 @@ pub struct JournaledRun {
     templates: BTreeMap<TemplateId, Arc<Template>>,
 }
 
-/// Consecutive tasks of one template.
+/// Consecutively submitted tasks that share a template.
 #[derive(Clone, Debug)]
 pub struct JournaledSubmit {
     pub template: Arc<Template>,
@@ -164,11 +164,11 @@ impl JournaledRun {
     /// Adds `new` as a retry of `task`, unless a user's submit already contains it.
     fn retry(&mut self, task: TaskId, new: TaskId) {
         let tasks = self.submits.iter().flat_map(|submit| &submit.tasks);
-        if tasks.clone().any(|(known, _)| *known == new) {
+        if tasks.clone().any(|(id, _)| *id == new) {
             return;
         }
         let found = self.submits.iter().find_map(|submit| {
-            let (_, body) = submit.tasks.iter().find(|(known, _)| *known == task)?;
+            let (_, body) = submit.tasks.iter().find(|(id, _)| *id == task)?;
             Some(JournaledSubmit {
                 template: submit.template.clone(),
                 tasks: vec![(new, body.clone())],
@@ -201,17 +201,17 @@ impl JournaledRun {
     /// Returns the mean run time of each category, and of all tasks.
     pub fn means(&self) -> (BTreeMap<&str, Span>, Span) {
         let mut sums: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
-        let mut all = (0, 0);
+        let mut overall = (0, 0);
         for (template, _, ran) in self.ran() {
             let sum = sums.entry(&template.category).or_default();
-            for (us, count) in [sum, &mut all] {
+            for (us, count) in [sum, &mut overall] {
                 *us += ran.measured.wall.0;
                 *count += 1;
             }
         }
         let mean = |(us, count): (u64, u64)| Span(us / count.max(1));
         let means = sums.into_iter().map(|(name, sum)| (name, mean(sum)));
-        (means.collect(), mean(all))
+        (means.collect(), mean(overall))
     }
 }
 

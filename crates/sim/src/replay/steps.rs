@@ -1,24 +1,24 @@
-//! Divides a real run into steps. A new step begins with a submit that arrives after all earlier
-//! tasks have finished.
+//! Infers the workflow steps of a real run, so that a replay can keep their order. A new step
+//! begins with a submit that arrives after all earlier tasks have finished.
 
 use std::collections::BTreeMap;
 
 use muster_proto::TaskId;
 use muster_proto::logs::task_record::{TaskRecord, TaskState};
 
-/// Maps the first task of each step to the successful tasks of the previous step that ended last.
+/// Maps the first task of each step to the last successful tasks to finish in the previous step.
 #[derive(Debug)]
 pub(super) struct Steps(BTreeMap<TaskId, Vec<TaskId>>);
 
 impl Steps {
     /// Finds the steps. `tasks` must be in order, each with the time of its submit.
     pub fn find<'a>(tasks: impl ExactSizeIterator<Item = (&'a TaskRecord, Option<u64>)>) -> Steps {
-        let awaited_max = (DEPENDENCIES_MAX / tasks.len().max(1)).max(1);
+        let dependencies_per_task = (DEPENDENCIES_MAX / tasks.len().max(1)).max(1);
         let (mut steps, mut ends, mut last_end_ms) = (BTreeMap::new(), Vec::new(), 0);
         for (record, submitted_ms) in tasks {
             if submitted_ms.is_some_and(|ms| ms >= last_end_ms) {
                 ends.sort_unstable();
-                let last = ends.drain(..).rev().take(awaited_max);
+                let last = ends.drain(..).rev().take(dependencies_per_task);
                 steps.insert(record.task, last.map(|(_, task)| task).collect());
             }
             last_end_ms = record.ended_ms.unwrap_or(u64::MAX).max(last_end_ms);
@@ -29,7 +29,7 @@ impl Steps {
         Steps(steps)
     }
 
-    /// Returns the tasks that represent the step before the step of `task`.
+    /// Returns the tasks from the previous step that `task` should wait for.
     pub fn before(&self, task: TaskId) -> &[TaskId] {
         self.0.range(..=task).next_back().map_or(&[], |step| step.1)
     }

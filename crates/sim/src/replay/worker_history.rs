@@ -1,4 +1,4 @@
-//! Follows the workers that join and leave one site in a real run.
+//! Maps the workers that joined and left one site in a real run to simulated workers.
 //!
 //! Simulated workers never leave, so that a scenario can still finish after the user has changed it.
 //! A real worker that joins after another has left therefore continues the same simulated worker.
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::{Resources, Span};
 
-/// The number of workers of each shape.
+/// The number of workers of each shape (cores, memory and GPUs).
 pub(super) type WorkerCounts = BTreeMap<Resources, u32>;
 
 /// The simulated workers of one site.
@@ -15,8 +15,8 @@ pub(super) type WorkerCounts = BTreeMap<Resources, u32>;
 pub(super) struct WorkerHistory {
     /// The arrival time and the shape of each simulated worker.
     workers: Vec<(Span, Resources)>,
-    /// Indices into `workers`, by the shape of the connected real worker. `vacant` has the same for
-    /// real workers that have left.
+    /// The indices into `workers` that stand for a connected real worker, keyed by that worker's
+    /// shape. When the real worker leaves, its index moves to `vacant` for reuse.
     connected: BTreeMap<Resources, Vec<usize>>,
     vacant: BTreeMap<Resources, Vec<usize>>,
     /// Whether a simulated worker stands for real workers of different shapes.
@@ -24,7 +24,7 @@ pub(super) struct WorkerHistory {
 }
 
 impl WorkerHistory {
-    /// Applies the change of one child's workers.
+    /// Records that the workers behind one connection changed from `before` to `after`.
     pub fn change(&mut self, at: Span, before: &WorkerCounts, after: &WorkerCounts) {
         for (shape, count) in before {
             for _ in after.get(shape).copied().unwrap_or(0)..*count {
@@ -62,17 +62,17 @@ impl WorkerHistory {
                 self.workers.push((at, shape));
                 self.workers.len() - 1
             });
-        let (_, known) = &mut self.workers[worker];
-        self.has_merged_shapes |= *known != shape;
-        *known = known.max_each(&shape);
+        let (_, simulated_shape) = &mut self.workers[worker];
+        self.has_merged_shapes |= *simulated_shape != shape;
+        *simulated_shape = simulated_shape.max_each(&shape);
         self.connected.entry(shape).or_default().push(worker);
     }
 }
 
 fn take(workers: &mut BTreeMap<Resources, Vec<usize>>, shape: &Resources) -> Option<usize> {
-    let alike = workers.get_mut(shape)?;
-    let worker = alike.pop();
-    if alike.is_empty() {
+    let same_shape = workers.get_mut(shape)?;
+    let worker = same_shape.pop();
+    if same_shape.is_empty() {
         workers.remove(shape);
     }
     worker

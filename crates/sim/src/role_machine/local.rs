@@ -1,4 +1,5 @@
-//! Converts the inputs and effects that only workers or only foremen have.
+//! Converts between the simulator's `LocalInput` and `LocalEffect` and the role-specific inputs and
+//! effects of workers and foremen.
 
 use std::sync::Arc;
 
@@ -16,10 +17,10 @@ pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> Loca
         RunnerCommand::Recall(RunId(run)) => LocalEffect::RecallRun(run),
         RunnerCommand::Extend(RunId(run), limit) => LocalEffect::ExtendRun(run, limit),
         RunnerCommand::FreeSpace => LocalEffect::FreeCaches,
-        RunnerCommand::ReadOutput(look) => LocalEffect::ReadOutput(look),
+        RunnerCommand::ReadOutput(read_request) => LocalEffect::ReadOutput(read_request),
         RunnerCommand::Start(start) => LocalEffect::StartRun(Box::new(SimulatedRun {
             run: start.run.0,
-            after_run: start.after.map(|ahead| ahead.0),
+            after_run: start.after.map(|previous_run| previous_run.0),
             attempt: start.attempt,
             argv: start.call.unwrap_or(start.argv),
             template: start.template,
@@ -50,9 +51,9 @@ pub(super) fn worker_input(input: LocalInput) -> Option<RunnerEvent> {
         LocalInput::RunLost(run, loss) => (run, Some(AttemptEnd::Lost(loss))),
         LocalInput::RunKilled(run) => (run, Some(AttemptEnd::Lost(Loss::WorkerFault))),
         LocalInput::RunRecalled(run) => (run, None),
-        LocalInput::RunEnded(run, ran) => (run, Some(AttemptEnd::Ran(Arc::new(*ran)))),
-        LocalInput::OutputRead(look, chunk) => {
-            return Some(RunnerEvent::OutputRead(look, Ok(chunk)));
+        LocalInput::RunEnded(run, result) => (run, Some(AttemptEnd::Ran(Arc::new(*result)))),
+        LocalInput::OutputRead(read_request, chunk) => {
+            return Some(RunnerEvent::OutputRead(read_request, Ok(chunk)));
         }
         LocalInput::DataRead(..)
         | LocalInput::DataWritten(_)

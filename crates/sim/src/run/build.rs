@@ -1,4 +1,5 @@
-//! Builds the world of a scenario: masters, foremen and users, and the pools that start workers.
+//! Builds the simulated world for a scenario: masters, foremen, users, and the pools that start
+//! workers.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ pub(super) struct BuiltScenario {
     pub world: World<RoleMachine, RunMetrics>,
     pub pools: Pools,
     pub actors_by_name: ActorsByName,
-    /// Tasks that will be submitted.
+    /// The total number of tasks that will be submitted.
     pub submitted: u64,
 }
 
@@ -94,9 +95,10 @@ pub(super) fn build_world(
     }
 }
 
-/// Returns how often pools look for waiting tasks. Real pools look every second, which would make
-/// the simulation of a month slow. So the interval is a sixtieth of the mean run time, between one
-/// and five seconds. It is five seconds if submits or events continue for more than a day.
+/// Returns how often pools poll for waiting tasks. Real pools poll every second, which would make
+/// simulating a month slow. The interval is therefore a sixtieth of the mean run time, clamped to
+/// between one and five seconds. It is five seconds if submits or events continue for more than a
+/// day.
 fn poll_interval(scenario: &Scenario) -> Span {
     let mean_us = |work: &WorkSpec| {
         let listed = work.listed().iter().map(|job| job.run_time.0 / work.tasks);
@@ -114,8 +116,8 @@ fn poll_interval(scenario: &Scenario) -> Span {
 fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
     let is_crash =
         |event: &crate::scenario::EventSpec| matches!(event.action, EventAction::Crash { .. });
-    let program = |work: &WorkSpec| {
-        let alike = RandomTasks {
+    let task_model = |work: &WorkSpec| {
+        let random_tasks = RandomTasks {
             run_time: work.run_time.clone(),
             failure_probability: work.failure_probability,
             hang_probability: work.hang_probability,
@@ -126,8 +128,8 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
             salt: mix(options.seed),
         };
         match &work.jobs {
-            Some(jobs) => TaskModel::Listed(alike, jobs.clone()),
-            None => TaskModel::Random(alike),
+            Some(jobs) => TaskModel::Listed(random_tasks, jobs.clone()),
+            None => TaskModel::Random(random_tasks),
         }
     };
     WorldConfig {
@@ -138,7 +140,7 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
         } else {
             JournalDetail::CountOnly
         },
-        task_models: scenario.work.iter().map(program).collect(),
+        task_models: scenario.work.iter().map(task_model).collect(),
         stopwatch: options.stopwatch,
         costs: scenario.costs,
         placement: options.placement.clone(),
@@ -153,20 +155,20 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
 }
 
 /// Returns the task models of recorded work, in order of task numbers.
-fn recorded_task_models(known: &[RecordedWork]) -> Vec<TaskModel> {
+fn recorded_task_models(recorded: &[RecordedWork]) -> Vec<TaskModel> {
     let mut first = 1;
-    let mut all = Vec::new();
-    for work in known {
-        all.push(work.task_model(TaskId(first)));
+    let mut models = Vec::new();
+    for work in recorded {
+        models.push(work.task_model(TaskId(first)));
         first += work.tasks.len() as u64;
     }
-    all
+    models
 }
 
 impl ScenarioBuilder<'_> {
     fn add_masters(&mut self) {
         for spec in &self.scenario.masters {
-            let class = self.world.observer.add_kind(&spec.name, ActorLevel::Master);
+            let kind_id = self.world.observer.add_kind(&spec.name, ActorLevel::Master);
             for n in 0..spec.count {
                 let name = numbered_name(&spec.name, spec.count, n);
                 let weight = spec.weight.map(|weight| (weight * 1_000.0).round() as u32);
@@ -174,15 +176,15 @@ impl ScenarioBuilder<'_> {
                     .extend(weight.map(|weight| (name.clone(), weight)));
                 let channel = self.add_link(&spec.link, &format!("link of master {}", spec.name));
                 let queue = MasterId(1_001 + self.actors_by_name.len() as u64);
-                let part = RoleConfig::Master {
+                let config = RoleConfig::Master {
                     seed: self.rng.next(),
                     queue,
                     settings: crate::role_machine::OperatorSettings::default(),
                 };
-                let mut actor_spec = actor_spec(Role::Master, &name, &name, part, Vec::new());
+                let mut actor_spec = actor_spec(Role::Master, &name, &name, config, Vec::new());
                 actor_spec.task_cost = spec.task_cost.0;
                 actor_spec.latency_us = spec.latency_min.0.0;
-                let master = self.add_actor(&spec.name, name, actor_spec, class, channel);
+                let master = self.add_actor(&spec.name, name, actor_spec, kind_id, channel);
                 self.add_processor(
                     master,
                     spec.processor_speed,
@@ -195,47 +197,48 @@ impl ScenarioBuilder<'_> {
 
     /// Adds the foremen, parents before children.
     fn add_sites(&mut self) {
-        let mut left: Vec<_> = self.scenario.sites.iter().collect();
-        while !left.is_empty() {
-            let before = left.len();
-            left.retain(|spec| {
+        let mut remaining: Vec<_> = self.scenario.sites.iter().collect();
+        while !remaining.is_empty() {
+            let before = remaining.len();
+            remaining.retain(|spec| {
                 let is_ready = spec
                     .parent
                     .as_ref()
-                    .is_none_or(|under| self.actors_by_kind.contains_key(under));
+                    .is_none_or(|parent_name| self.actors_by_kind.contains_key(parent_name));
                 if is_ready {
                     self.add_site(spec);
                 }
                 !is_ready
             });
-            if left.len() == before {
-                // A cycle, which scenario validation refuses.
+            if remaining.len() == before {
+                // No progress means that the sites form a cycle. Scenario validation rejects
+                // cycles.
                 return;
             }
         }
     }
 
     fn add_site(&mut self, spec: &SiteSpec) {
-        let class = self
+        let kind_id = self
             .world
             .observer
             .add_kind(&spec.name, ActorLevel::Foreman);
-        let above: Vec<(ActorId, LinkChannels)> = match &spec.parent {
-            Some(under) => self.actors_by_kind.get(under).cloned().unwrap_or_default(),
+        let parent_candidates: Vec<(ActorId, LinkChannels)> = match &spec.parent {
+            Some(parent_name) => self.actors_by_kind.get(parent_name).cloned().unwrap_or_default(),
             None => self.master_channels(),
         };
         let mut shared_link = None;
         for n in 0..spec.count {
             let name = numbered_name(&spec.name, spec.count, n);
             let parents: Vec<(ActorId, LinkChannels)> = match &spec.parent {
-                Some(_) => vec![above[n as usize % above.len()]],
-                None => above.clone(),
+                Some(_) => vec![parent_candidates[n as usize % parent_candidates.len()]],
+                None => parent_candidates.clone(),
             };
             let own_link = shared_link.unwrap_or_else(|| {
                 self.add_link(&spec.link, &format!("link of site {}", spec.name))
             });
             shared_link = spec.shares_link.then_some(own_link);
-            let part = RoleConfig::Foreman {
+            let config = RoleConfig::Foreman {
                 site: None,
                 rules: muster_foreman::SiteRules {
                     weights: self.weights.clone(),
@@ -247,15 +250,15 @@ impl ScenarioBuilder<'_> {
                 seed: self.rng.next(),
                 cache_bytes_max: spec.cache.0,
             };
-            let dials = parents.iter().map(|(actor, _)| *actor).collect();
-            let mut actor_spec = actor_spec(Role::Foreman, &name, &name, part, dials);
+            let parent_ids = parents.iter().map(|(actor, _)| *actor).collect();
+            let mut actor_spec = actor_spec(Role::Foreman, &name, &name, config, parent_ids);
             actor_spec.latency_us = spec.link.latency.0.0;
             actor_spec.loss_ppm = loss_ppm(&spec.link);
             actor_spec.task_cost = spec.task_cost.0;
             actor_spec.parent_links = parents.iter().map(|(_, link)| *link).collect();
             actor_spec.own_link = Some(own_link);
             let lan = self.add_link(&spec.lan, &format!("lan of foreman {}", spec.name));
-            let foreman = self.add_actor(&spec.name, name, actor_spec, class, lan);
+            let foreman = self.add_actor(&spec.name, name, actor_spec, kind_id, lan);
             self.add_processor(
                 foreman,
                 spec.processor_speed,
@@ -298,12 +301,12 @@ impl ScenarioBuilder<'_> {
         kind: &str,
         name: String,
         actor_spec: ActorSpec<RoleConfig>,
-        class: u16,
+        kind_id: u16,
         channel: LinkChannels,
     ) -> ActorId {
         let delay = Span(self.rng.below(1_000));
         let actor = self.world.add_actor(actor_spec, delay);
-        self.world.observer.set_kind(actor, class);
+        self.world.observer.set_kind(actor, kind_id);
         self.actors_by_name.insert(name, actor);
         let kinds = self.actors_by_kind.entry(kind.to_owned()).or_default();
         kinds.push((actor, channel));
@@ -322,13 +325,13 @@ impl ScenarioBuilder<'_> {
     /// Adds the owner of each master, and the other people who submit to it. Returns the number of
     /// tasks.
     fn add_users(&mut self) -> u64 {
-        let class = self.world.observer.add_kind("users", ActorLevel::User);
+        let kind_id = self.world.observer.add_kind("users", ActorLevel::User);
         let (mut submitted, all_work) = (0, &self.scenario.work);
-        // Owners' session numbers come from their masters' numbers, so other people's sessions
-        // start after those.
+        // An owner's session number is derived from the master's actor ID, so start other users'
+        // sessions above all of those.
         let mut last_session = self.actors_by_name.len() as u64;
         for spec in &self.scenario.masters {
-            let own = || all_work.iter().filter(|work| work.is_for(&spec.name));
+            let master_work = || all_work.iter().filter(|work| work.is_for(&spec.name));
             for (master, _) in self
                 .actors_by_kind
                 .get(&spec.name)
@@ -342,14 +345,14 @@ impl ScenarioBuilder<'_> {
                         .iter()
                         .map(|work| work.tasks.len() as u64)
                         .sum::<u64>();
-                    self.add_user(master, class, None, session, self.recorded_actions());
+                    self.add_user(master, kind_id, None, session, self.recorded_actions());
                     continue;
                 }
-                submitted += own().map(|work| work.tasks).sum::<u64>();
+                submitted += master_work().map(|work| work.tasks).sum::<u64>();
                 for (person, actions) in submits::plan(all_work, &spec.name, session) {
                     last_session += u64::from(person.is_some());
                     let session = person.as_ref().map_or(session, |_| last_session);
-                    self.add_user(master, class, person.as_deref(), session, actions);
+                    self.add_user(master, kind_id, person.as_deref(), session, actions);
                 }
             }
         }
@@ -359,7 +362,7 @@ impl ScenarioBuilder<'_> {
     fn add_user(
         &mut self,
         master: ActorId,
-        class: u16,
+        kind_id: u16,
         person: Option<&str>,
         session: u64,
         mut actions: Vec<(Time, user::UserAction)>,
@@ -380,7 +383,7 @@ impl ScenarioBuilder<'_> {
         let mut actor_spec = actor_spec(Role::User, site, name, config, vec![master]);
         actor_spec.latency_us = 50;
         let user = self.world.add_actor(actor_spec, Span::millis(10));
-        self.world.observer.set_kind(user, class);
+        self.world.observer.set_kind(user, kind_id);
     }
 
     /// Returns the submits of the recorded work. Its task models are numbered after those of the
@@ -395,17 +398,17 @@ impl ScenarioBuilder<'_> {
     fn open_pools(&mut self, pools: &mut Pools) {
         let scenario = self.scenario;
         for (n, spec) in scenario.pools.iter().enumerate() {
-            let class = self
+            let kind_id = self
                 .world
                 .observer
                 .add_kind(&spec.name, ActorLevel::Worker { pool: n });
             let site = spec.site.as_ref();
             let site =
-                site.and_then(|site| scenario.sites.iter().find(|known| known.name == *site));
+                site.and_then(|site| scenario.sites.iter().find(|candidate| candidate.name == *site));
             let Some(site) = site else {
-                let place = self.add_campus(spec);
-                let reader = self.add_demand_reader(spec, &place);
-                pools.open_pool(spec, place, class, reader, self.rng.fork(n as u64));
+                let pool_site = self.add_campus(spec);
+                let reader = self.add_demand_reader(spec, &pool_site);
+                pools.open_pool(spec, pool_site, kind_id, reader, self.rng.fork(n as u64));
                 continue;
             };
             let foremen = self
@@ -413,21 +416,22 @@ impl ScenarioBuilder<'_> {
                 .get(&site.name)
                 .cloned()
                 .unwrap_or_default();
-            for (at, (foreman, channel)) in foremen.into_iter().enumerate() {
-                let place = PoolSite {
-                    site_name: numbered_name(&site.name, site.count, at as u32),
+            for (site_index, (foreman, channel)) in foremen.into_iter().enumerate() {
+                let pool_site = PoolSite {
+                    site_name: numbered_name(&site.name, site.count, site_index as u32),
                     routes: vec![parent_route(foreman, channel, &site.lan)],
                     link: None,
                     peer_bytes_per_s: site.lan.bandwidth.0,
                 };
-                let spec = &spec.at_site(at as u32, site.count);
-                let reader = self.add_demand_reader(spec, &place);
-                pools.open_pool(spec, place, class, reader, self.rng.fork(n as u64));
+                let spec = &spec.at_site(site_index as u32, site.count);
+                let reader = self.add_demand_reader(spec, &pool_site);
+                pools.open_pool(spec, pool_site, kind_id, reader, self.rng.fork(n as u64));
             }
         }
     }
 
-    /// Adds the campus of a pool whose workers are directly under the masters.
+    /// Sets up the network for a pool without a foreman, whose workers connect directly to the
+    /// masters.
     fn add_campus(&mut self, spec: &PoolSpec) -> PoolSite {
         let mut routes = Vec::new();
         for kind in &self.scenario.masters {
@@ -449,16 +453,16 @@ impl ScenarioBuilder<'_> {
 
     /// Adds the process that polls the parents of a pool's workers for waiting tasks, if the pool
     /// starts workers on demand.
-    fn add_demand_reader(&mut self, spec: &PoolSpec, place: &PoolSite) -> Option<ActorId> {
-        let kept = spec.kept.as_ref()?;
-        let class = self.world.observer.add_kind("pools", ActorLevel::User);
-        let parents = place.routes.iter().map(|route| route.parent).collect();
-        let part = RoleConfig::DemandReader(kept.max_workers);
+    fn add_demand_reader(&mut self, spec: &PoolSpec, pool_site: &PoolSite) -> Option<ActorId> {
+        let on_demand = spec.kept.as_ref()?;
+        let kind_id = self.world.observer.add_kind("pools", ActorLevel::User);
+        let parents = pool_site.routes.iter().map(|route| route.parent).collect();
+        let config = RoleConfig::DemandReader(on_demand.max_workers);
         let name = format!("pool-{}", spec.name);
-        let mut actor_spec = actor_spec(Role::User, &place.site_name, &name, part, parents);
-        actor_spec.latency_us = place.routes.first().map_or(0, |route| route.latency_us);
+        let mut actor_spec = actor_spec(Role::User, &pool_site.site_name, &name, config, parents);
+        actor_spec.latency_us = pool_site.routes.first().map_or(0, |route| route.latency_us);
         let reader = self.world.add_actor(actor_spec, Span::millis(10));
-        self.world.observer.set_kind(reader, class);
+        self.world.observer.set_kind(reader, kind_id);
         Some(reader)
     }
 }

@@ -1,5 +1,5 @@
-//! Pools that start workers only when tasks are waiting. They use the decision logic of
-//! `muster pool` with a simulated batch system.
+//! Pools that start workers only when tasks are waiting. They use the decision logic of `muster
+//! pool` with a simulated batch system. A pilot is a batch job that runs one worker.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub(super) struct OnDemandPool {
     /// The resources of one node, which is the most that a job can get.
     node: Resources,
     pool: Pool,
-    /// The pilot of each job in the batch system, by job number.
+    /// The index of each job's pilot, by job number.
     pub pilots: BTreeMap<u64, usize>,
     refusal_chance: f64,
     silence_chance: f64,
@@ -50,16 +50,16 @@ pub(super) struct Requests {
 }
 
 impl OnDemandPool {
-    pub fn new(spec: &PoolSpec, kept: &OnDemandSpec, reader: ActorId, rng: Rng) -> OnDemandPool {
+    pub fn new(spec: &PoolSpec, on_demand: &OnDemandSpec, reader: ActorId, rng: Rng) -> OnDemandPool {
         let to_ms = |time: crate::scenario::Duration| time.0.0 / 1_000;
-        let fixed = (!kept.sizes_jobs).then(|| spec.shape());
+        let fixed = (!on_demand.sizes_jobs).then(|| spec.shape());
         let definition = Definition {
-            min_workers: kept.min_workers,
-            max_workers: kept.max_workers,
-            backlog: kept.backlog,
-            queue_time_ms: to_ms(kept.queue_time),
+            min_workers: on_demand.min_workers,
+            max_workers: on_demand.max_workers,
+            backlog: on_demand.backlog,
+            queue_time_ms: to_ms(on_demand.queue_time),
             time_limit_ms: spec.walltime.map(to_ms),
-            idle_ms: to_ms(kept.idle),
+            idle_ms: to_ms(on_demand.idle),
             cores_milli: fixed.map(|shape| shape.cores_milli),
             gpus: fixed.map(|shape| shape.gpus),
             memory_bytes: fixed.map(|shape| shape.memory_bytes),
@@ -72,8 +72,8 @@ impl OnDemandPool {
             node: spec.shape(),
             pool: Pool::default(),
             pilots: BTreeMap::new(),
-            refusal_chance: kept.refusal_chance,
-            silence_chance: kept.silence_chance,
+            refusal_chance: on_demand.refusal_chance,
+            silence_chance: on_demand.silence_chance,
             rng,
         }
     }
@@ -99,7 +99,7 @@ impl OnDemandPool {
             .filter_map(|job| self.pilots.get(&job).copied())
     }
 
-    /// Whether the worker of a job leaves when it is idle.
+    /// Returns whether a job's worker exits when it is idle.
     pub fn leaves_when_idle(&self, job: u64) -> bool {
         self.pool
             .jobs
@@ -119,8 +119,8 @@ impl OnDemandPool {
         pilots: &BTreeMap<u64, PilotState>,
     ) -> Requests {
         let now = wall_ms(now);
-        let is_up = pilots.iter().filter(|(_, pilot)| pilot.is_up);
-        let workers = is_up.map(|(job, pilot)| {
+        let running = pilots.iter().filter(|(_, pilot)| pilot.is_up);
+        let workers = running.map(|(job, pilot)| {
             let (slots, tasks) = (pilot.shape.cores_milli / 1_000, pilot.tasks);
             (self.definition.job_name(*job), WorkerUse { slots, tasks })
         });
@@ -130,15 +130,15 @@ impl OnDemandPool {
         let plan = self.pool.plan(now, &self.definition, waiting);
         let requests = self.submit_and_cancel(now, &plan, pilots);
         if plan.list {
-            let answer = self.list(pilots, &requests);
-            self.pool.listed(now, &self.definition, answer);
+            let reply = self.list(pilots, &requests);
+            self.pool.listed(now, &self.definition, reply);
         }
         self.pool.take_events();
         let jobs = pilots.len() + requests.submit.len();
-        let most = self.definition.max_workers as usize;
+        let max_workers = self.definition.max_workers as usize;
         assert!(
-            jobs <= most,
-            "pool {}: {jobs} jobs, and {most} are allowed",
+            jobs <= max_workers,
+            "pool {}: {jobs} jobs, and {max_workers} are allowed",
             self.definition.name
         );
         requests
@@ -167,20 +167,20 @@ impl OnDemandPool {
     }
 
     /// Returns the resources that a job gets, or `None` if its request fits no node. A job that
-    /// requests no memory gets the share of its cores.
-    fn grant(&self, asked: Resources) -> Option<Resources> {
+    /// requests no memory gets memory in proportion to its cores.
+    fn grant(&self, requested: Resources) -> Option<Resources> {
         let node = self.node;
-        // Requests are rounded up to whole MiB.
-        let fits = asked.cores_milli <= node.cores_milli
-            && asked.gpus <= node.gpus
-            && asked.memory_bytes <= node.memory_bytes.next_multiple_of(1 << 20);
+        // Round the node's memory up to whole MiB, because requests are rounded up too.
+        let fits = requested.cores_milli <= node.cores_milli
+            && requested.gpus <= node.gpus
+            && requested.memory_bytes <= node.memory_bytes.next_multiple_of(1 << 20);
         fits.then(|| Resources {
-            memory_bytes: match asked.memory_bytes {
-                0 => node.memory_bytes / u64::from(node.cores_milli) * u64::from(asked.cores_milli),
+            memory_bytes: match requested.memory_bytes {
+                0 => node.memory_bytes / u64::from(node.cores_milli) * u64::from(requested.cores_milli),
                 bytes => bytes.min(node.memory_bytes),
             },
             disk_bytes: node.disk_bytes,
-            ..asked
+            ..requested
         })
     }
 
@@ -202,12 +202,12 @@ impl OnDemandPool {
             if !is_refused {
                 requests.submit.push((*job, shape));
             }
-            let answer = if is_refused || self.happens(self.silence_chance) {
+            let reply = if is_refused || self.happens(self.silence_chance) {
                 Err("no answer".to_owned())
             } else {
                 Ok(job.to_string().into())
             };
-            self.pool.submitted(*job, answer);
+            self.pool.submitted(*job, reply);
         }
         for job in plan.cancel.iter().chain(&plan.kill) {
             if !self.happens(self.silence_chance) {
@@ -226,8 +226,8 @@ impl OnDemandPool {
             return Err("no answer".to_owned());
         }
         let queued = requests.submit.iter().map(|(job, _)| (*job, false));
-        let known = pilots.iter().map(|(job, pilot)| (*job, pilot.is_up));
-        let jobs = known.chain(queued).map(|(job, is_up)| ListedJob {
+        let existing = pilots.iter().map(|(job, pilot)| (*job, pilot.is_up));
+        let jobs = existing.chain(queued).map(|(job, is_up)| ListedJob {
             granted: None,
             name: self.definition.job_name(job),
             id: job.to_string(),

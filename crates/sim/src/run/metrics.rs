@@ -2,8 +2,10 @@
 //! timeline.
 //!
 //! All measurements come from observed events, not from the state of the processes. An attempt is
-//! followed from its lease to the outcome that reaches the user, or to the lease of the next
-//! attempt. The cause of a lost attempt is what was observed to happen to it.
+//! tracked from its lease until its outcome reaches the user or the next attempt is leased.
+//!
+//! Results are aggregated by actor "kind" (the scenario table that defines the actor) and by report
+//! "group" (a master, category, pool or site).
 
 mod attempts;
 mod file_traffic;
@@ -39,12 +41,12 @@ use traffic::Traffic;
 pub(super) struct RunMetrics {
     event_hash: EventHash,
     attempts: AttemptMetrics,
-    /// The groups of the categories, by name.
+    /// The group index of each category, by name.
     categories: BTreeMap<String, u16>,
-    /// The groups of the masters.
+    /// The group index of each master.
     masters: BTreeMap<MasterId, u16>,
     traffic: Traffic,
-    /// The cause of the next kill.
+    /// The loss cause to record when the next process is killed.
     pub kill_cause: LossCause,
     actors: Vec<ActorMetrics>,
     /// The kind of each actor. Stored separately from `actors`, because every message needs two
@@ -66,7 +68,7 @@ pub(super) struct RunMetrics {
     file_traffic: FileTraffic,
 }
 
-/// The known state of an actor.
+/// The observed state of one simulated process.
 #[derive(Clone, Copy, Debug, Default)]
 struct ActorMetrics {
     /// A worker's current machine.
@@ -76,7 +78,7 @@ struct ActorMetrics {
     /// A worker's cores, in thousandths.
     cores_milli: u32,
     memory_bytes: u64,
-    /// Why the worker was told to stop.
+    /// Why the worker was asked to stop.
     leave_cause: Option<LossCause>,
     /// Whether the worker ever received a task.
     was_used: bool,
@@ -138,7 +140,7 @@ impl RunMetrics {
         }
     }
 
-    /// Adds a kind of actors and returns its number.
+    /// Registers an actor kind and returns its index.
     pub fn add_kind(&mut self, name: &str, level: ActorLevel) -> u16 {
         self.traffic.add_kind(name, level)
     }
@@ -154,9 +156,9 @@ impl RunMetrics {
         self.categories.insert(name.to_owned(), group);
     }
 
-    /// Notes the files of a future submit.
-    pub fn note_submit(&mut self, act: &UserAction) {
-        match act {
+    /// Registers the shared inputs of a planned submit, so that their traffic is reported by name.
+    pub fn note_submit(&mut self, action: &UserAction) {
+        match action {
             UserAction::Submit(template, _) | UserAction::SubmitGenerated(template, _) => {
                 self.file_traffic.add_shared_inputs(template)
             }
@@ -178,14 +180,14 @@ impl RunMetrics {
         self.kind_of_actor[actor.0] = kind;
     }
 
-    /// Sets the machine of a worker's next session.
+    /// Sets the machine on which a worker will next start.
     pub fn set_machine(&mut self, actor: ActorId, machine: u32) {
-        let known = &mut self.actors[actor.0];
-        (known.machine, known.is_machine_counted) = (machine, false);
-        known.leave_cause = None;
+        let state = &mut self.actors[actor.0];
+        (state.machine, state.is_machine_counted) = (machine, false);
+        state.leave_cause = None;
     }
 
-    /// Notes why a worker is told to stop.
+    /// Records why a worker is asked to stop.
     pub fn set_leave_cause(&mut self, actor: ActorId, cause: LossCause) {
         self.actors[actor.0].leave_cause = Some(cause);
     }
@@ -229,7 +231,7 @@ impl RunMetrics {
                 self.timeline.step = self.timeline.step + self.timeline.step;
                 self.timeline.next = at + self.timeline.step;
             }
-            // Skips points while nothing happens.
+            // Skip ahead over long periods without events.
             if now.since(self.timeline.next).0 > 64 * self.timeline.step.0 {
                 self.timeline.next = now;
             }
@@ -272,25 +274,25 @@ impl RunMetrics {
                         self.attempts
                             .attempt_reached_worker(now, key, task.attempt_no, to);
                     }
-                    let known = &mut self.actors[to.0];
-                    if !assign.tasks.is_empty() && !known.is_machine_counted {
-                        (known.was_used, known.is_machine_counted) = (true, true);
-                        self.machines_used.insert(known.machine);
+                    let state = &mut self.actors[to.0];
+                    if !assign.tasks.is_empty() && !state.is_machine_counted {
+                        (state.was_used, state.is_machine_counted) = (true, true);
+                        self.machines_used.insert(state.machine);
                     }
                 }
             }
             Frame::Reports(reports) => {
-                let leaves = self.actors[from.0].leave_cause;
-                self.attempts.attempts_reported(reports, leaves);
+                let leave_cause = self.actors[from.0].leave_cause;
+                self.attempts.attempts_reported(reports, leave_cause);
             }
             Frame::Submit(submit) => {
                 if let Some(rows) = &mut self.attempts.tasks {
                     rows.add_submit(from, self.traffic.name_of(receiver), submit);
                 }
             }
-            Frame::Submitted(answer) => {
+            Frame::Submitted(reply) => {
                 if let Some(rows) = &mut self.attempts.tasks {
-                    rows.add_answer(to, self.actors[from.0].queue, answer);
+                    rows.add_answer(to, self.actors[from.0].queue, reply);
                 }
             }
             Frame::Outcomes(outcomes) => {
@@ -340,17 +342,17 @@ impl RunMetrics {
     }
 
     fn content_fetched(&mut self, actor: ActorId, peer: ActorId, digest: Digest, bytes: u64) {
-        let (own, other) = (self.level_of(actor), self.level_of(peer));
+        let (receiver_level, sender_level) = (self.level_of(actor), self.level_of(peer));
         let (sender, receiver) = (self.kind_of_actor[peer.0], self.kind_of_actor[actor.0]);
         self.traffic.count_file(sender, receiver, bytes);
         let from_above = self.traffic.is_above(sender, receiver);
         self.file_traffic
-            .file_arrived(digest, bytes, own, from_above);
+            .file_arrived(digest, bytes, receiver_level, from_above);
         let add = |(files, sum): &mut (u64, u64)| {
             *files += 1;
             *sum += bytes;
         };
-        match (own, other) {
+        match (receiver_level, sender_level) {
             (ActorLevel::Worker { .. }, ActorLevel::Foreman) => {
                 add(&mut self.inputs.by_workers);
                 add(&mut self.inputs.from_foremen);
@@ -366,8 +368,8 @@ impl RunMetrics {
 
     fn process_started(&mut self, now: Time, actor: ActorId) {
         let level = self.level_of(actor);
-        let known = &mut self.actors[actor.0];
-        known.up_since = Some(now);
+        let state = &mut self.actors[actor.0];
+        state.up_since = Some(now);
         if let ActorLevel::Worker { pool } = level {
             self.workers_present[pool] += 1;
         }
@@ -375,13 +377,13 @@ impl RunMetrics {
 
     fn process_killed(&mut self, now: Time, actor: ActorId) {
         let level = self.level_of(actor);
-        let known = &mut self.actors[actor.0];
-        let Some(since) = known.up_since.take() else {
+        let state = &mut self.actors[actor.0];
+        let Some(since) = state.up_since.take() else {
             return;
         };
         if let ActorLevel::Worker { pool } = level {
             self.workers_present[pool] -= 1;
-            self.present_core_us += core_microseconds(known.cores_milli, now.since(since));
+            self.present_core_us += core_microseconds(state.cores_milli, now.since(since));
             self.attempts.worker_died(actor, self.kill_cause);
         }
     }
@@ -412,13 +414,13 @@ impl RunMetrics {
             category.unwrap_or_default(),
             pool,
         );
-        let (cores_milli, of_worker) =
+        let (cores_milli, worker_cores_milli) =
             (run.resources.cores_milli, self.actors[actor.0].cores_milli);
         let by_memory = self.actors[actor.0]
             .memory_bytes
             .checked_div(run.resources.memory_bytes);
-        let slots = u64::from(of_worker / cores_milli.max(1)).min(by_memory.unwrap_or(u64::MAX));
-        let slot_milli = of_worker / slots.max(1) as u32;
+        let slots = u64::from(worker_cores_milli / cores_milli.max(1)).min(by_memory.unwrap_or(u64::MAX));
+        let slot_milli = worker_cores_milli / slots.max(1) as u32;
         self.attempts.run_started(
             actor,
             run.attempt,
@@ -443,7 +445,7 @@ impl RunMetrics {
     }
 }
 
-/// Core time in core microseconds.
+/// Returns the core microseconds that `cores_milli` millicores provide during `span`.
 fn core_microseconds(cores_milli: u32, span: Span) -> u128 {
     u128::from(cores_milli) * u128::from(span.0) / 1_000
 }

@@ -1,8 +1,9 @@
 //! Simulated batch systems, which start, evict, restart and stop a scenario's workers.
 //!
-//! A pool issues *pilots*: worker requests that the batch system starts, evicts and starts again on
-//! another machine until the pilot's time is over. Other processes see a pilot as one worker with
-//! one name. Each session is a new process on a new machine without state.
+//! A pool submits *pilots*: batch jobs that each run one worker. The batch system may evict a pilot
+//! and restart it on another machine, until the pilot's lifetime ends. Each period in which it runs
+//! is a *session*. Other processes see a pilot as one worker with one name, but each session is a
+//! new process without state.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,7 +21,7 @@ use crate::scenario::{HostTimes, PoolSpec, Scenario};
 use crate::world::{LinkChannels, World};
 use muster_proto::rng::Rng;
 
-/// The time that a worker takes to stop when told to; SIGTERM ends within 10 s (D2).
+/// How long a worker takes to exit after SIGTERM. The real limit is 10 s (guarantee D2).
 const SHUTDOWN_TIME: Span = Span::secs(2);
 
 /// An event of a pool.
@@ -59,7 +60,7 @@ pub(super) struct PoolSite {
     pub site_name: String,
     /// The routes to parents, assigned to the workers round-robin. Never empty.
     pub routes: Vec<ParentRoute>,
-    /// The link between the workers and their parents, if they are at a campus without a foreman.
+    /// The shared link to the masters, if the workers connect without a foreman.
     pub link: Option<LinkChannels>,
     /// Bandwidth between the site's workers, in bytes per second.
     pub peer_bytes_per_s: u64,
@@ -84,7 +85,7 @@ struct Pool {
     site: PoolSite,
     kind: u16,
     cache_bytes_max: u64,
-    /// The speeds of the machines that are ever free.
+    /// The relative speed of each machine that the pool may use.
     machines: Vec<f64>,
     /// The index of the pool's first machine among the machines of all pools.
     first_machine: u32,
@@ -113,7 +114,7 @@ struct Pilot {
     host: Option<HostSessions>,
 }
 
-/// The sessions that a worker has on one host.
+/// The periods in which a specific host is available to a worker.
 #[derive(Debug)]
 struct HostSessions {
     machine: usize,
@@ -130,9 +131,10 @@ pub(super) struct Pools {
     pub waits_for_checkpoints: bool,
     /// How often pools with `max_workers` look for waiting tasks.
     pub poll_interval: Span,
-    /// Whether pools report their full size, which only reserves need.
+    /// Whether pools report their maximum size. This is only needed if sites keep a reserve of
+    /// tasks to run without their master.
     pub reports_limits: bool,
-    /// Pilots that are not gone.
+    /// The number of pilots that are running or may still start.
     pilots_left: usize,
 }
 
@@ -149,7 +151,7 @@ impl Pools {
         self.event_queue.pop().map(|(_, event)| event)
     }
 
-    /// Opens a pool at a site; `kind` is the kind of its workers in the metrics.
+    /// Opens a pool at a site. `kind` identifies its workers in the metrics.
     ///
     /// For an on-demand pool, `reader` is the process that polls for waiting tasks.
     pub fn open_pool(
@@ -169,14 +171,14 @@ impl Pools {
             .collect();
         let pool = self.pools.len();
         let from = Time(0) + spec.opens_at.0;
-        if let Some(every) = &spec.request_interval {
-            let at = from + every.draw(&mut rng);
+        if let Some(interval) = &spec.request_interval {
+            let at = from + interval.draw(&mut rng);
             self.event_queue
                 .schedule(at, PoolEvent::RequestWorker { pool });
         }
-        let kept = spec.kept.as_ref().zip(reader).map(|(kept, reader)| {
+        let on_demand = spec.kept.as_ref().zip(reader).map(|(on_demand, reader)| {
             self.event_queue.schedule(from, PoolEvent::Keep { pool });
-            OnDemandPool::new(spec, kept, reader, rng.fork(1))
+            OnDemandPool::new(spec, on_demand, reader, rng.fork(1))
         });
         let first_machine = self.machine_count;
         self.machine_count += machines.len() as u32;
@@ -192,7 +194,7 @@ impl Pools {
             ended_at: None,
             closed_until: Time(0),
             rng,
-            kept,
+            kept: on_demand,
         });
         self.begin_hours(pool, from);
         for _ in 0..spec.initial_workers {
@@ -230,7 +232,7 @@ impl Pools {
         }
     }
 
-    /// Adds the worker of a host that is free at certain times.
+    /// Adds a pilot that runs on one host whenever that host is available.
     fn add_host_pilot(&mut self, pool: usize, machine: usize, times: VecDeque<(Time, Time)>) {
         let Some((first, _)) = times.front().copied() else {
             return;
@@ -249,9 +251,9 @@ impl Pools {
         world: &mut World<RoleMachine, RunMetrics>,
     ) {
         let now = world.now();
-        let named = self.pools_named(name);
+        let matching = self.pools_named(name);
         for n in 0..workers as usize {
-            if let Some(pool) = named.get(n % named.len().max(1)) {
+            if let Some(pool) = matching.get(n % matching.len().max(1)) {
                 self.enqueue_pilot(*pool, now);
             }
         }
@@ -264,13 +266,13 @@ impl Pools {
         workers: u32,
         world: &mut World<RoleMachine, RunMetrics>,
     ) {
-        let mut left = workers;
+        let mut remaining = workers;
         for pool in self.pools_named(name) {
             for pilot in 0..self.pools[pool].pilots.len() {
-                if left == 0 {
+                if remaining == 0 {
                     return;
                 }
-                left -= u32::from(self.remove_pilot(pool, pilot, world));
+                remaining -= u32::from(self.remove_pilot(pool, pilot, world));
             }
         }
     }
@@ -285,9 +287,9 @@ impl Pools {
         if !self.end_pilot(pool, pilot, world.now()) {
             return false;
         }
-        let known = &mut self.pools[pool].pilots[pilot];
-        let session = known.sessions;
-        if known.is_up {
+        let pilot_state = &mut self.pools[pool].pilots[pilot];
+        let session = pilot_state.sessions;
+        if pilot_state.is_up {
             self.dismiss_worker(pool, pilot, session, LossCause::Removed, world);
         }
         true
@@ -307,8 +309,8 @@ impl Pools {
             PoolEvent::RequestWorker { pool } => {
                 self.enqueue_pilot(pool, now);
                 let Pool { spec, rng, .. } = &mut self.pools[pool];
-                if let Some(every) = &spec.request_interval {
-                    let at = now + every.draw(rng).max(Span(1));
+                if let Some(interval) = &spec.request_interval {
+                    let at = now + interval.draw(rng).max(Span(1));
                     self.event_queue
                         .schedule(at, PoolEvent::RequestWorker { pool });
                 }
@@ -369,15 +371,16 @@ impl Pools {
         let next = PoolEvent::Keep { pool };
         self.event_queue.schedule(now + self.poll_interval, next);
         self.dismiss_idle(pool, world);
-        let Pool { kept, pilots, .. } = &mut self.pools[pool];
-        let Some(kept) = kept else {
+        let Pool { kept: on_demand, pilots, .. } = &mut self.pools[pool];
+        let Some(on_demand) = on_demand else {
             return;
         };
-        kept.pilots.retain(|_, pilot| !pilots[*pilot].is_gone);
+        on_demand.pilots.retain(|_, pilot| !pilots[*pilot].is_gone);
         let state = |(job, pilot): (&u64, &usize)| {
             let pilot = &pilots[*pilot];
             let tasks = if pilot.is_up {
-                // A worker that only fetches inputs is not idle.
+                // Count a worker that is only fetching inputs as running one task, because it is
+                // not idle.
                 let is_busy = world
                     .state_machine(pilot.actor)
                     .is_some_and(|worker| !worker.is_idle());
@@ -395,25 +398,25 @@ impl Pools {
                 },
             )
         };
-        let states = kept.pilots.iter().map(state).collect();
+        let states = on_demand.pilots.iter().map(state).collect();
         let mut waiting = Vec::new();
-        if let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(kept.reader) {
-            (reader.room, reader.interval) = (kept.room(now), self.poll_interval);
-            reader.limit = self.reports_limits.then(|| kept.limit());
+        if let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(on_demand.reader) {
+            (reader.room, reader.interval) = (on_demand.room(now), self.poll_interval);
+            reader.limit = self.reports_limits.then(|| on_demand.limit());
             waiting = reader.waiting();
         }
-        let requests = kept.decide(now, &waiting, &states);
+        let requests = on_demand.decide(now, &waiting, &states);
         self.pools[pool].report_retired(world);
         for (job, shape) in requests.submit {
             let pilot = self.enqueue_pilot(pool, now);
             self.pools[pool].pilots[pilot].shape = shape;
-            if let Some(kept) = &mut self.pools[pool].kept {
-                kept.pilots.insert(job, pilot);
+            if let Some(on_demand) = &mut self.pools[pool].kept {
+                on_demand.pilots.insert(job, pilot);
             }
         }
         for job in requests.cancel {
-            let kept = self.pools[pool].kept.as_ref();
-            if let Some(pilot) = kept.and_then(|kept| kept.pilots.get(&job)) {
+            let on_demand = self.pools[pool].kept.as_ref();
+            if let Some(pilot) = on_demand.and_then(|on_demand| on_demand.pilots.get(&job)) {
                 self.remove_pilot(pool, *pilot, world);
             }
         }
@@ -422,19 +425,19 @@ impl Pools {
     /// Removes the workers of an on-demand pool that have reached the idle timeout.
     fn dismiss_idle(&mut self, pool: usize, world: &mut World<RoleMachine, RunMetrics>) {
         let now = world.now();
-        let Pool { kept, pilots, .. } = &mut self.pools[pool];
-        let Some(kept) = kept else {
+        let Pool { kept: on_demand, pilots, .. } = &mut self.pools[pool];
+        let Some(on_demand) = on_demand else {
             return;
         };
         let mut idle = Vec::new();
-        for (job, pilot) in &kept.pilots {
-            let known = &mut pilots[*pilot];
-            let worker = known.running_actor();
+        for (job, pilot) in &on_demand.pilots {
+            let pilot_state = &mut pilots[*pilot];
+            let worker = pilot_state.running_actor();
             let worker = worker.and_then(|actor| world.state_machine(actor));
             let is_idle = worker.is_some_and(RoleMachine::is_idle);
-            known.idle_since = known.idle_since.or(Some(now)).filter(|_| is_idle);
-            let is_over = |since: Time| now.since(since).0 / 1_000 >= kept.idle_ms();
-            if known.idle_since.is_some_and(is_over) && kept.leaves_when_idle(*job) {
+            pilot_state.idle_since = pilot_state.idle_since.or(Some(now)).filter(|_| is_idle);
+            let has_timed_out = |since: Time| now.since(since).0 / 1_000 >= on_demand.idle_ms();
+            if pilot_state.idle_since.is_some_and(has_timed_out) && on_demand.leaves_when_idle(*job) {
                 idle.push(*pilot);
             }
         }
@@ -448,9 +451,9 @@ impl Pools {
     pub fn job_time(&self) -> BTreeMap<String, JobTime> {
         let mut times: BTreeMap<String, JobTime> = BTreeMap::new();
         for pool in &self.pools {
-            if let Some(kept) = &pool.kept {
+            if let Some(on_demand) = &pool.kept {
                 let sum = times.entry(pool.spec.name.clone()).or_default();
-                sum.add(&kept.time());
+                sum.add(&on_demand.time());
             }
         }
         times
@@ -470,17 +473,17 @@ impl Pools {
 
     fn add_pilot(&mut self, pool: usize, at: Time) -> usize {
         let pool_state = &mut self.pools[pool];
-        let stays = pool_state
+        let lifetime = pool_state
             .spec
             .returns_for
             .as_ref()
-            .map(|stays| stays.draw(&mut pool_state.rng));
+            .map(|lifetime| lifetime.draw(&mut pool_state.rng));
         let pilot = pool_state.pilots.len();
         pool_state.pilots.push(Pilot {
             actor: NOT_STARTED,
             shape: pool_state.spec.shape(),
             idle_since: None,
-            returns_until: stays.map_or(at, |stays| at + stays),
+            returns_until: lifetime.map_or(at, |lifetime| at + lifetime),
             sessions: 0,
             is_up: false,
             is_gone: false,
@@ -503,7 +506,7 @@ impl Pools {
         true
     }
 
-    /// Whether no worker is left, and none will come unless an event asks for one.
+    /// Returns whether no workers remain and no pool will request more by itself.
     pub fn have_ended(&self) -> bool {
         self.pilots_left == 0 && self.pools.iter().all(|pool| !pool.asks_for_more())
     }
@@ -528,9 +531,9 @@ impl Pools {
     fn wait_in_queue(&mut self, pool: usize, pilot: usize, now: Time) {
         let Pool { spec, rng, .. } = &mut self.pools[pool];
         let queue = spec.queue_wait.as_ref().map(|queue| queue.draw(rng));
-        let begins = now.max(self.pools[pool].closed_until);
+        let opens_at = now.max(self.pools[pool].closed_until);
         self.event_queue.schedule(
-            begins + queue.unwrap_or_default(),
+            opens_at + queue.unwrap_or_default(),
             PoolEvent::StartSession { pool, pilot },
         );
     }
@@ -561,26 +564,26 @@ impl Pools {
             None => pool_state.rng.below(pool_state.machines.len() as u64) as usize,
         };
         pool_state.ensure_host(pilot, machine, world);
-        let (part, speed) = (
+        let (config, speed) = (
             pool_state.role_config(pilot, machine),
             pool_state.machines[machine],
         );
-        world.move_host(pool_state.pilots[pilot].actor, part, speed);
-        let lasts = pool_state.spec.eviction.as_ref();
-        let lasts = lasts.map(|eviction| eviction.draw(&mut pool_state.rng));
+        world.move_host(pool_state.pilots[pilot].actor, config, speed);
+        let duration = pool_state.spec.eviction.as_ref();
+        let duration = duration.map(|eviction| eviction.draw(&mut pool_state.rng));
         let free = free_until.map(|until| until.since(now).max(Span(1)));
-        let lasts = lasts.into_iter().chain(free).min();
-        let known = &mut pool_state.pilots[pilot];
-        (known.sessions, known.is_up) = (known.sessions + 1, true);
-        let session = known.sessions;
+        let duration = duration.into_iter().chain(free).min();
+        let pilot_state = &mut pool_state.pilots[pilot];
+        (pilot_state.sessions, pilot_state.is_up) = (pilot_state.sessions + 1, true);
+        let session = pilot_state.sessions;
         let machine = pool_state.first_machine + machine as u32;
-        world.observer.set_machine(known.actor, machine);
-        world.restart_process(known.actor);
+        world.observer.set_machine(pilot_state.actor, machine);
+        world.restart_process(pilot_state.actor);
         let walltime = pool_state.spec.walltime.map(|walltime| walltime.0);
-        let (lasts, cause) = match (lasts, walltime) {
-            (Some(lasts), Some(walltime)) if lasts <= walltime => (lasts, LossCause::Evicted),
+        let (duration, cause) = match (duration, walltime) {
+            (Some(duration), Some(walltime)) if duration <= walltime => (duration, LossCause::Evicted),
             (_, Some(walltime)) => (walltime, LossCause::Walltime),
-            (Some(lasts), None) => (lasts, LossCause::Evicted),
+            (Some(duration), None) => (duration, LossCause::Evicted),
             (None, None) => return,
         };
         let end = PoolEvent::EndSession {
@@ -590,26 +593,26 @@ impl Pools {
             cause,
         };
         if let Some(notice) = pool_state.spec.eviction_notice {
-            let at = now + (lasts - notice.0);
-            let told = PoolEvent::AnnounceEnd {
+            let at = now + (duration - notice.0);
+            let announcement = PoolEvent::AnnounceEnd {
                 pool,
                 pilot,
                 session,
             };
-            self.event_queue.schedule(at, told);
-            let needed = if self.waits_for_checkpoints {
+            self.event_queue.schedule(at, announcement);
+            let shutdown_time = if self.waits_for_checkpoints {
                 notice.0
             } else {
                 SHUTDOWN_TIME
             };
             self.event_queue
-                .schedule((at + needed).min(now + lasts).max(at), end);
+                .schedule((at + shutdown_time).min(now + duration).max(at), end);
         } else {
-            self.event_queue.schedule(now + lasts, end);
+            self.event_queue.schedule(now + duration, end);
         }
     }
 
-    /// Stops a worker, with a warning if its pool gives one.
+    /// Stops a worker, gracefully if its pool gives notice.
     fn dismiss_worker(
         &mut self,
         pool: usize,
@@ -619,8 +622,8 @@ impl Pools {
         world: &mut World<RoleMachine, RunMetrics>,
     ) {
         let actor = self.pools[pool].pilots[pilot].actor;
-        // A worker of an on-demand pool leaves by itself, or gets SIGTERM when its job is
-        // cancelled.
+        // Workers of an on-demand pool always stop gracefully: they either exit by themselves or
+        // get SIGTERM when their job is cancelled.
         if self.pools[pool].spec.eviction_notice.is_some() || self.pools[pool].kept.is_some() {
             world.observer.set_leave_cause(actor, cause);
             world.drain_process(actor);
@@ -648,19 +651,19 @@ impl Pools {
             return;
         }
         let now = world.now();
-        let known = &mut self.pools[pool].pilots[pilot];
-        known.is_up = false;
+        let pilot_state = &mut self.pools[pool].pilots[pilot];
+        pilot_state.is_up = false;
         world.observer.kill_cause = cause;
-        world.kill_process(known.actor, None);
-        if let Some(host) = &mut known.host {
+        world.kill_process(pilot_state.actor, None);
+        if let Some(host) = &mut pilot_state.host {
             host.times.retain(|(_, until)| *until > now);
             if let Some((from, _)) = host.times.front() {
                 let event = PoolEvent::StartSession { pool, pilot };
                 return self.event_queue.schedule(now.max(*from), event);
             }
         }
-        let comes_back = known.returns_until > now || self.pools[pool].closed_until > now;
-        if comes_back && !self.pools[pool].pilots[pilot].is_gone {
+        let will_restart = pilot_state.returns_until > now || self.pools[pool].closed_until > now;
+        if will_restart && !self.pools[pool].pilots[pilot].is_gone {
             self.wait_in_queue(pool, pilot, now);
         } else {
             self.end_pilot(pool, pilot, now);
@@ -683,10 +686,10 @@ impl Pool {
 
     /// Makes an on-demand pool tell its workers' parents which workers should get no more tasks.
     fn report_retired(&self, world: &mut World<RoleMachine, RunMetrics>) {
-        if let Some(kept) = &self.kept
-            && let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(kept.reader)
+        if let Some(on_demand) = &self.kept
+            && let Some(RoleMachine::DemandReader(reader)) = world.state_machine_mut(on_demand.reader)
         {
-            reader.retiring = kept
+            reader.retiring = on_demand
                 .retired_pilots()
                 .take(BATCH_MAX)
                 .map(|pilot| self.worker_name(pilot))
@@ -694,7 +697,7 @@ impl Pool {
         }
     }
 
-    /// Adds the host of a pilot at its first start.
+    /// Creates a pilot's simulated host when the pilot first starts.
     fn ensure_host(
         &mut self,
         pilot: usize,
@@ -726,7 +729,7 @@ impl Pool {
     }
 
     fn actor_spec(&self, pilot: usize, machine: usize) -> ActorSpec<RoleConfig> {
-        let way = self.site.routes[pilot % self.site.routes.len()];
+        let route = self.site.routes[pilot % self.site.routes.len()];
         ActorSpec {
             peer: Peer {
                 role: Role::Worker,
@@ -734,10 +737,10 @@ impl Pool {
                 name: self.worker_name(pilot),
             },
             config: self.role_config(pilot, machine),
-            parents: vec![way.parent],
-            latency_us: way.latency_us,
-            loss_ppm: way.loss_ppm,
-            parent_links: vec![way.channel],
+            parents: vec![route.parent],
+            latency_us: route.latency_us,
+            loss_ppm: route.loss_ppm,
+            parent_links: vec![route.channel],
             own_link: self.site.link,
             task_cost: Span::ZERO,
             peer_bytes_per_s: self.site.peer_bytes_per_s,
@@ -751,7 +754,8 @@ pub(super) fn draw_unit(rng: &mut Rng) -> f64 {
     (rng.next() >> 11) as f64 / (1_u64 << 53) as f64
 }
 
-/// Draws the speed of a machine: normal, as a sum of twelve uniform draws, and at least 0.1.
+/// Draws a machine's speed from a normal distribution, approximated by a sum of twelve uniform
+/// draws. The minimum is 0.1.
 fn draw_speed(spec: &PoolSpec, rng: &mut Rng) -> f64 {
     let Some(speed) = spec.speed else {
         return 1.0;

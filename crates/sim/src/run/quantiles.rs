@@ -23,7 +23,7 @@ impl Quantiles {
         }
     }
 
-    /// The buckets in use, with their counts.
+    /// Returns the index and count of each non-empty bucket.
     fn counts(&self) -> impl Iterator<Item = (usize, u64)> {
         let octaves = (0..).step_by(COUNTERS_PER_OCTAVE as usize);
         let octaves = octaves.zip(&self.octaves);
@@ -35,10 +35,10 @@ impl Quantiles {
     }
 
     pub fn add(&mut self, span: Span) {
-        let counter = counter_of(span.0);
-        let octave = &mut self.octaves[counter / COUNTERS_PER_OCTAVE as usize];
+        let bucket = counter_of(span.0);
+        let octave = &mut self.octaves[bucket / COUNTERS_PER_OCTAVE as usize];
         let counts = octave.get_or_insert_with(|| Box::new([0; COUNTERS_PER_OCTAVE as usize]));
-        counts[counter % COUNTERS_PER_OCTAVE as usize] += 1;
+        counts[bucket % COUNTERS_PER_OCTAVE as usize] += 1;
         self.total += 1;
     }
 
@@ -46,32 +46,32 @@ impl Quantiles {
         self.total
     }
 
-    /// Returns the quantile in seconds; 0 if there are no values.
+    /// Returns the quantile `permille / 1000` in seconds, or 0 if there are no values.
     pub fn permille(&self, permille: u64) -> f64 {
-        let wanted = (self.total * permille).div_ceil(1_000).max(1);
-        let mut below = 0;
-        for (at, count) in self.counts() {
-            below += count;
-            if below >= wanted {
-                return longest_span(at) as f64 / 1e6;
+        let rank = (self.total * permille).div_ceil(1_000).max(1);
+        let mut cumulative = 0;
+        for (bucket, count) in self.counts() {
+            cumulative += count;
+            if cumulative >= rank {
+                return longest_span(bucket) as f64 / 1e6;
             }
         }
         0.0
     }
 
-    /// Returns a histogram of `bars` equal parts up to the 99.9 % quantile, as upper limits in seconds and counts.
-    /// The last bar includes the rest.
+    /// Returns `bars` equal-width bars up to the 99.9 % quantile, each as `(upper limit in seconds,
+    /// count)`. The last bar also includes all larger values.
     pub fn histogram(&self, bars: u64) -> Vec<(u64, u64)> {
         let width = ((self.permille(999) / bars as f64).ceil() as u64).max(1);
         let bar_of = |us: u64| (us / 1_000_000 / width).min(bars - 1) as usize;
         let mut counts = vec![0; bars as usize];
-        for (at, count) in self.counts() {
-            let lowest = at.checked_sub(1).map_or(0, |below| longest_span(below) + 1);
-            // A bucket may be wider than a bar: its values are assumed to be evenly distributed.
-            let (first, last) = (bar_of(lowest), bar_of(longest_span(at)));
-            let over = (last - first + 1) as u64;
+        for (bucket, count) in self.counts() {
+            let lowest = bucket.checked_sub(1).map_or(0, |previous| longest_span(previous) + 1);
+            // A bucket may span several bars, so spread its count evenly over them.
+            let (first, last) = (bar_of(lowest), bar_of(longest_span(bucket)));
+            let bars_spanned = (last - first + 1) as u64;
             for (bar, share) in (first..=last).zip(0..) {
-                counts[bar] += count * (share + 1) / over - count * share / over;
+                counts[bar] += count * (share + 1) / bars_spanned - count * share / bars_spanned;
             }
         }
         let ends = (1..=bars).map(|bar| bar * width);
@@ -90,14 +90,14 @@ fn counter_of(us: u64) -> usize {
 }
 
 /// Returns the longest duration of a bucket, in microseconds.
-fn longest_span(counter: usize) -> u64 {
-    let counter = counter as u64;
-    if counter < 2 * COUNTERS_PER_OCTAVE {
-        return counter;
+fn longest_span(bucket: usize) -> u64 {
+    let bucket = bucket as u64;
+    if bucket < 2 * COUNTERS_PER_OCTAVE {
+        return bucket;
     }
     let (octave, step) = (
-        counter / COUNTERS_PER_OCTAVE - 1,
-        counter % COUNTERS_PER_OCTAVE,
+        bucket / COUNTERS_PER_OCTAVE - 1,
+        bucket % COUNTERS_PER_OCTAVE,
     );
     ((COUNTERS_PER_OCTAVE + step) << octave) + ((1 << octave) - 1)
 }
@@ -109,23 +109,23 @@ mod tests {
     #[test]
     fn every_span_is_counted_near_its_length() {
         for us in (0..70).chain([1_000, 65_535, 65_536, 7_500_000_000, 1 << 50, u64::MAX]) {
-            let at = longest_span(counter_of(us));
+            let rounded = longest_span(counter_of(us));
             assert!(
-                at >= us && at - us <= us / 16 + 1,
-                "{us} is counted as {at}"
+                rounded >= us && rounded - us <= us / 16 + 1,
+                "{us} is counted as {rounded}"
             );
         }
     }
 
     #[test]
     fn quantiles_of_evenly_spaced_values() {
-        let mut ladder = Quantiles::new();
-        (1..=1_000).for_each(|n| ladder.add(Span::secs(n)));
-        for (permille, wanted) in [(500, 500.0), (900, 900.0), (990, 990.0)] {
-            let got = ladder.permille(permille);
-            assert!(got >= wanted && got < wanted * 1.07, "{permille}: {got}");
+        let mut quantiles = Quantiles::new();
+        (1..=1_000).for_each(|n| quantiles.add(Span::secs(n)));
+        for (permille, expected) in [(500, 500.0), (900, 900.0), (990, 990.0)] {
+            let got = quantiles.permille(permille);
+            assert!(got >= expected && got < expected * 1.07, "{permille}: {got}");
         }
-        let bars = ladder.histogram(10);
+        let bars = quantiles.histogram(10);
         assert_eq!(bars.iter().map(|(_, count)| count).sum::<u64>(), 1_000);
         assert_eq!(Quantiles::new().permille(500), 0.0);
     }

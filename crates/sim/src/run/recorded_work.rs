@@ -1,5 +1,5 @@
-//! Work whose results are known in advance: from a journal, or from a workload that is also run for
-//! real.
+//! Simulates tasks whose results are known in advance, either from a journal or from a workload
+//! that also runs on real processes.
 //!
 //! The tasks keep their templates, files and policy. Only their programs are simulated.
 
@@ -19,7 +19,7 @@ pub struct RecordedWork {
     /// When the tasks are submitted, from the start of the simulation.
     pub at: Span,
     pub template: Template,
-    /// Each task with its result on a machine of speed 1. A run takes as long as was measured.
+    /// Each task with its measured result. The measured run time applies to a machine of speed 1.
     pub tasks: Vec<(TaskBody, RunResult)>,
 }
 
@@ -32,18 +32,18 @@ impl RecordedWork {
         })
     }
 
-    /// Returns the submits of the work, as task model `n`.
-    pub(super) fn submit_actions(&self, n: usize) -> Vec<(Time, UserAction)> {
+    /// Returns the user actions that submit these tasks with the task model at `model_index`.
+    pub(super) fn submit_actions(&self, model_index: usize) -> Vec<(Time, UserAction)> {
         let mut template = self.template.clone();
-        if let Command::Exec(words) = &template.command {
-            template.command = Command::Exec(replace_argv(words, n));
+        if let Command::Exec(args) = &template.command {
+            template.command = Command::Exec(replace_argv(args, model_index));
         }
         let mut actions = Vec::new();
         let (mut bodies, mut bytes) = (Vec::new(), 0);
         for (body, _) in &self.tasks {
             let mut body = body.clone();
             if !body.argv.is_empty() {
-                body.argv = replace_argv(&body.argv, n);
+                body.argv = replace_argv(&body.argv, model_index);
             }
             let weight = body.weight();
             if bodies.len() == BATCH_MAX || bytes + template.weight() + weight > BODY_BYTES_MAX {
@@ -55,20 +55,20 @@ impl RecordedWork {
         }
         actions.push(bodies);
         let submit = |bodies| {
-            let act = UserAction::Submit(Arc::new(template.clone()), bodies);
-            (Time(0) + self.at, act)
+            let action = UserAction::Submit(Arc::new(template.clone()), bodies);
+            (Time(0) + self.at, action)
         };
         let actions = actions.into_iter().filter(|bodies| !bodies.is_empty());
         actions.map(submit).collect()
     }
 }
 
-/// Returns a command line for task model `n` that is about as long as `real`.
-fn replace_argv(real: &Argv, n: usize) -> Argv {
-    let program = TaskModel::argv(n).unwrap_or_default();
-    let words: Vec<&str> = program.iter().chain(real.iter().skip(1)).collect();
-    // Beyond the limit the padding is left out; the task model does not read it.
-    Argv::new(&words).unwrap_or(program)
+/// Returns a command line for task model `model_index` that is about as long as `real`.
+fn replace_argv(real: &Argv, model_index: usize) -> Argv {
+    let program = TaskModel::argv(model_index).unwrap_or_default();
+    let args: Vec<&str> = program.iter().chain(real.iter().skip(1)).collect();
+    // The real arguments are only padding, so drop them if they exceed the size limit.
+    Argv::new(&args).unwrap_or(program)
 }
 
 #[cfg(test)]
@@ -90,10 +90,10 @@ mod tests {
         let report = run_recorded(&scenario(1), &[work], &RunOptions::default());
         assert_eq!((report.received, report.failed), (2, 1));
         assert_eq!(report.assigned, 4, "the one that fails is tried again");
-        let wanted = (1_000 + 2 * 300 + 2_000) as f64 / 1e3;
+        let expected_s = (1_000 + 2 * 300 + 2_000) as f64 / 1e3;
         assert!(
-            (wanted..wanted + 0.1).contains(&report.makespan_s),
-            "{} s, not {wanted}",
+            (expected_s..expected_s + 0.1).contains(&report.makespan_s),
+            "{} s, not {expected_s}",
             report.makespan_s
         );
         assert!(report.is_complete);
@@ -103,7 +103,7 @@ mod tests {
     fn large_submits_are_split_into_frames() {
         let lengths = vec![10; BATCH_MAX + 5];
         let actions = work(&lengths, usize::MAX).submit_actions(0);
-        let sizes = actions.iter().map(|(_, act)| match act {
+        let sizes = actions.iter().map(|(_, action)| match action {
             UserAction::Submit(_, bodies) => bodies.len(),
             UserAction::SubmitGenerated(..)
             | UserAction::Retry

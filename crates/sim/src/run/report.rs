@@ -1,6 +1,7 @@
 //! The report of a simulated run, with all values that tables and figures show.
 //!
-//! Its JSON is a contract, `muster.sim.run/1`. All values are measured by observing the world.
+//! It serializes to the stable JSON schema `muster.sim.run/1`. All values come from observing the
+//! simulation. In field descriptions, a "run" is one execution of a task on a worker.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ pub struct RunReport {
     /// The scenario's own description.
     pub about: String,
     pub seed: u64,
-    /// The changes made to the scenario, as `key=value`.
+    /// The overrides applied to the scenario, as `key=value`.
     pub set: Vec<String>,
     /// Tasks submitted.
     pub submitted: u64,
@@ -29,20 +30,20 @@ pub struct RunReport {
     pub failed: u64,
     /// Run times of the successful results.
     pub execution_minutes: MeanAndDeviation,
-    /// Workers that received at least one task. A worker that returns is counted once.
+    /// Workers that received at least one task. A restarted worker is counted once.
     pub workers: u64,
     /// Machines on which workers received tasks.
     pub machines: u64,
     /// Lost attempts by cause. Together with `received` and the attempts still `open` at the end,
     /// they sum to `assigned`.
     pub losses: BTreeMap<&'static str, u64>,
-    /// The core time of workers by use.
+    /// The workers' core time, split into busy, lost and idle.
     pub core_days: CoreDays,
-    /// Core days of `received`; the contract's name for `core_days.busy`.
+    /// The same as `core_days.busy`, under the name that the JSON schema requires.
     pub busy_cpu_days: f64,
     /// The share of running core time that led to a successful result.
     pub goodput: f64,
-    /// From the first submit to the last outcome, or to the end of the span.
+    /// Seconds from the first submit to the last outcome, or to the end of the scenario's `span`.
     pub makespan_s: f64,
     /// Throughput, loads and the bottleneck.
     #[serde(flatten)]
@@ -68,7 +69,7 @@ pub struct RunReport {
     pub latency: Vec<Latency>,
     /// Workers and tasks over time.
     pub timeline: Vec<TimelinePoint>,
-    /// The pools, in the order of the numbers in `timeline`.
+    /// The pool names, in the same order as `TimelinePoint::workers`.
     pub pools: Vec<String>,
     /// The breakdown of job time for each pool that starts workers on demand.
     pub pool_times: Vec<PoolHours>,
@@ -79,7 +80,7 @@ pub struct RunReport {
     pub tasks: Vec<TaskRow>,
     /// A histogram of the run times of successful results.
     pub run_times: Vec<Bar>,
-    /// The run time from which fast abort cancels a straggler, in seconds, by category.
+    /// The run time in seconds above which an attempt is aborted as a straggler, by category.
     pub abort_lines: BTreeMap<String, f64>,
     /// Published figures next to the simulated ones.
     pub claims: Vec<PublishedFigure>,
@@ -87,9 +88,10 @@ pub struct RunReport {
     pub events: u64,
     /// Inputs handled by all state machines.
     pub inputs: u64,
-    /// The time that the simulation took, in seconds; 0 until the caller sets it. Not in the hash.
+    /// Wall-clock seconds that the simulation took; 0 until the caller sets it. Does not affect
+    /// `trace_hash`.
     pub wall_s: f64,
-    /// Real time per event, in microseconds; 0 until the caller sets it. Not in the hash.
+    /// Wall-clock microseconds per event; 0 until the caller sets it. Does not affect `trace_hash`.
     pub event_us: f64,
     /// The hash of all events, in hexadecimal.
     pub trace_hash: String,
@@ -102,9 +104,9 @@ pub struct Scaling {
     pub has_costs: bool,
     /// Successful results per second.
     pub throughput_per_s: f64,
-    /// The core time of successful results, divided by the time of the run.
+    /// The core time of successful results, divided by the simulated duration.
     pub speedup: f64,
-    /// The core time of successful results, divided by that of the workers while they were up.
+    /// The core time of successful results, divided by the core time for which workers were up.
     pub efficiency: f64,
     /// The CPU utilization of the busiest master.
     pub master_load: f64,
@@ -118,7 +120,7 @@ pub struct Scaling {
     pub bottleneck: String,
     /// Notes on assumptions, and on scenario keys that had no effect or an unexpected one.
     pub notes: Vec<String>,
-    /// How the lists of jobs were read: used columns, ignored columns and skipped rows.
+    /// How each job list was parsed: used columns, ignored columns and skipped rows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub job_lists: Vec<String>,
 }
@@ -182,7 +184,7 @@ pub struct TaskRow {
     pub cores: f64,
     /// Attempts that were leased.
     pub attempts: u32,
-    /// The job's identifier in its list, or else its number there. Generated tasks have none.
+    /// The job's ID in its job list, or its position if it has no ID. Empty for generated tasks.
     pub id: String,
     /// The person who submitted the task.
     pub submitter: String,
@@ -207,7 +209,7 @@ pub struct DoneTimes {
     pub p99_s: f64,
 }
 
-/// The runs that have a master, a category, a pool or a site in common.
+/// Statistics for one master, category, pool or site.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct GroupReport {
     /// `master`, `category`, `pool` or `site`.
@@ -232,7 +234,6 @@ pub struct GroupReport {
     pub wait_p95_s: f64,
 }
 
-/// A mean and a standard deviation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct MeanAndDeviation {
     pub mean: f64,
@@ -242,20 +243,20 @@ pub struct MeanAndDeviation {
 /// Core time in days.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct CoreDays {
-    /// In runs with a successful result.
+    /// Time in runs with a successful result.
     pub busy: f64,
-    /// In all other runs: lost, failed, superseded, or still running at the end.
+    /// Time in all other runs: lost, failed, superseded, or still running at the end.
     pub lost: f64,
-    /// Without a run while the worker was up.
+    /// Time in which a worker was up but the core had no task.
     pub idle: f64,
 }
 
 /// The traffic of one kind of link, in both directions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct LinkReport {
-    /// The parent's name, or its kind where there are many.
+    /// The name of the scenario table that defines the parents.
     pub upper: String,
-    /// The children's name, or kind.
+    /// The name of the scenario table that defines the children.
     pub lower: String,
     /// Messages from parent to child.
     pub messages_down: u64,
@@ -280,8 +281,8 @@ pub struct MastersLoad {
     pub bytes: u64,
     /// Inputs handled by the masters' state machines.
     pub inputs: u64,
-    /// CPU seconds used by the masters' state machines, or 0 if not measured. Not included in the
-    /// hash.
+    /// Real CPU seconds used by the masters' state machines, or 0 if not measured. Does not affect
+    /// `trace_hash`.
     #[serde(rename = "brain_s")]
     pub processing_s: f64,
 }
@@ -340,7 +341,7 @@ pub struct TimelinePoint {
     pub at_s: u64,
     /// Running workers by pool.
     pub workers: Vec<u32>,
-    /// Runs under way.
+    /// The number of runs in progress.
     pub running: u64,
     /// Results received so far.
     pub received: u64,
@@ -380,10 +381,10 @@ pub struct PublishedFigure {
 }
 
 impl RunReport {
-    /// The name of the JSON contract.
+    /// The name of the JSON schema.
     pub const SCHEMA: &'static str = "muster.sim.run/1";
 
-    /// Returns the simulated value for the claim `name`.
+    /// Returns the simulated value that corresponds to the published figure `name`.
     pub fn figure(&self, name: &str) -> Option<f64> {
         Some(match name {
             "assigned" => self.assigned as f64,

@@ -1,4 +1,5 @@
-//! Turns the work of a scenario into submits: the templates and tasks that a real user sends.
+//! Converts a scenario's `[[work]]` tables to the submits (templates and tasks) that a real user
+//! would send. Tasks are either listed (one per row of a job list) or generated from a count.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,7 +21,8 @@ use crate::user::{GeneratedTasks, UserAction};
 /// One person's submits, in chronological order.
 pub(super) type Submits = Vec<(Time, UserAction)>;
 
-/// The submits of one person. Dependencies count the person's tasks from 1.
+/// Builds one person's submits. Dependencies refer to that person's tasks by their 1-based
+/// position.
 #[derive(Default)]
 struct SubmitPlan<'a> {
     /// Distinguishes the files of different masters.
@@ -31,9 +33,10 @@ struct SubmitPlan<'a> {
     /// frame.
     last_first: u64,
     free_bytes: usize,
-    /// The numbers and submit times of the tasks of graphs, by table and position.
+    /// The ID and submit time of each listed task that is part of a dependency graph, by table and
+    /// position.
     listed: BTreeMap<(usize, usize), (TaskId, Span)>,
-    /// The tasks that are in no list, by category.
+    /// The ID ranges of the generated tasks, by category.
     generated: BTreeMap<&'a str, Vec<Dependency>>,
 }
 
@@ -48,16 +51,16 @@ struct Entry {
 }
 
 /// Returns the submits to `master` by person. The owner, who has no name, is always included.
-pub(super) fn plan(all: &[WorkSpec], master: &str, salt: u64) -> BTreeMap<Option<String>, Submits> {
-    let kinds = Vec::from_iter(all.iter().map(WorkSpec::kinds));
-    let templates = Vec::from_iter(all.iter().map(templates_of));
+pub(super) fn plan(all_work: &[WorkSpec], master: &str, salt: u64) -> BTreeMap<Option<String>, Submits> {
+    let kinds = Vec::from_iter(all_work.iter().map(WorkSpec::kinds));
+    let templates = Vec::from_iter(all_work.iter().map(templates_of));
     let new_plan = || SubmitPlan {
         salt,
         ..SubmitPlan::default()
     };
     let mut plans = BTreeMap::from([(&None, new_plan())]);
-    for entry in sorted_entries(all, master) {
-        let work = &all[entry.work];
+    for entry in sorted_entries(all_work, master) {
+        let work = &all_work[entry.work];
         let kind = entry.row.map_or(0, |row| work.listed()[row].kind);
         let template = &templates[entry.work][kind];
         let plan = plans
@@ -77,10 +80,10 @@ pub(super) fn plan(all: &[WorkSpec], master: &str, salt: u64) -> BTreeMap<Option
         .collect()
 }
 
-fn sorted_entries(all: &[WorkSpec], master: &str) -> Vec<Entry> {
+fn sorted_entries(all_work: &[WorkSpec], master: &str) -> Vec<Entry> {
     let mut entries = Vec::new();
     let mut last_at: BTreeMap<&String, Time> = BTreeMap::new();
-    for spec in all.iter().filter(|spec| spec.is_for(master)) {
+    for spec in all_work.iter().filter(|spec| spec.is_for(master)) {
         let before = spec
             .after
             .as_ref()
@@ -88,18 +91,18 @@ fn sorted_entries(all: &[WorkSpec], master: &str) -> Vec<Entry> {
         let at = (Time(0) + spec.at.0).max(before.unwrap_or_default());
         let last = last_at.entry(&spec.category).or_default();
         *last = at.max(*last);
-        let whole = Entry {
+        let table_entry = Entry {
             at,
             work: spec.table,
             graph_order: 0,
             row: None,
         };
-        entries.extend(spec.jobs.is_none().then_some(whole));
+        entries.extend(spec.jobs.is_none().then_some(table_entry));
         entries.extend(spec.listed().iter().enumerate().map(|(row, job)| Entry {
             at: at + job.at,
             graph_order: job.links.as_ref().map_or(0, |links| links.order),
             row: Some(row),
-            ..whole
+            ..table_entry
         }));
     }
     entries.sort_unstable();
@@ -109,27 +112,27 @@ fn sorted_entries(all: &[WorkSpec], master: &str) -> Vec<Entry> {
 impl<'a> SubmitPlan<'a> {
     fn add_generated(&mut self, at: Time, work: &'a WorkSpec, template: &Arc<Template>) {
         let first = TaskId(self.task_count + 1);
-        let awaited = work
+        let dependencies = work
             .after
             .as_deref()
             .and_then(|category| self.generated.get(category).cloned());
         let input_bytes = work.own_input_bytes.0;
-        let each = BATCH_MAX as u64 / if input_bytes > 0 { 2 } else { 1 };
-        for part in 0..work.tasks.div_ceil(each) {
-            let many = GeneratedTasks {
-                count: each.min(work.tasks - part * each) as u32,
+        let batch_size = BATCH_MAX as u64 / if input_bytes > 0 { 2 } else { 1 };
+        for part in 0..work.tasks.div_ceil(batch_size) {
+            let batch = GeneratedTasks {
+                count: batch_size.min(work.tasks - part * batch_size) as u32,
                 input_bytes,
                 salt: self.file_seed(work, part),
             };
-            if let Some(awaited) = &awaited {
-                for mut body in many.task_bodies() {
-                    body.dependencies = awaited.clone().into();
+            if let Some(dependencies) = &dependencies {
+                for mut body in batch.task_bodies() {
+                    body.dependencies = dependencies.clone().into();
                     self.add_body(at, template, body);
                 }
             } else {
-                self.task_count += u64::from(many.count);
+                self.task_count += u64::from(batch.count);
                 self.actions
-                    .push((at, UserAction::SubmitGenerated(Arc::clone(template), many)));
+                    .push((at, UserAction::SubmitGenerated(Arc::clone(template), batch)));
             }
         }
         self.generated
@@ -142,8 +145,8 @@ impl<'a> SubmitPlan<'a> {
             });
     }
 
-    /// Adds a task to the last submit, or begins a new submit. A submit has one time and one
-    /// template, fits a frame, and depends only on earlier submits.
+    /// Appends a task to the last submit if possible, and otherwise starts a new submit. A submit
+    /// has one time and one template, fits in a frame, and depends only on earlier submits.
     fn add_body(&mut self, at: Time, template: &Arc<Template>, body: TaskBody) {
         self.task_count += 1;
         let weight = body.weight();
@@ -172,7 +175,7 @@ impl<'a> SubmitPlan<'a> {
         mix(mix(mix(self.salt) ^ work.table as u64) ^ row)
     }
 
-    /// Returns the next task, which is the job in this row of the work's list.
+    /// Builds the task for one row of a job list.
     fn listed_body(&mut self, work: &WorkSpec, row: usize, job: &ListedTask) -> TaskBody {
         let mut body = TaskBody {
             argv: TaskModel::job_argv(work.table, row).unwrap_or_default(),
@@ -182,12 +185,12 @@ impl<'a> SubmitPlan<'a> {
             .links
             .as_ref()
             .is_some_and(|links| !links.inputs.is_empty());
-        let usual = if has_named_inputs {
+        let default_bytes = if has_named_inputs {
             0
         } else {
             work.own_input_bytes.0
         };
-        if let bytes @ 1.. = job.input_bytes.unwrap_or(usual) {
+        if let bytes @ 1.. = job.input_bytes.unwrap_or(default_bytes) {
             let digest = digest_from_seed(self.file_seed(work, row as u64));
             body.inputs.push(InputFile {
                 name: path("input"),
@@ -206,7 +209,7 @@ impl<'a> SubmitPlan<'a> {
     }
 
     fn add_links(&self, body: &mut TaskBody, work: &WorkSpec, links: &TaskLinks) {
-        let on = |number: usize, kind| {
+        let dependency_on = |number: usize, kind| {
             let (task, _) = self.listed[&(work.table, number)];
             Dependency {
                 first: task,
@@ -214,11 +217,12 @@ impl<'a> SubmitPlan<'a> {
                 kind,
             }
         };
-        // The user has received the outputs of earlier submits, and sends them again.
-        let at = |number: usize| self.listed[&(work.table, number)].1;
+        // If a file's producer was submitted at an earlier time, the user has downloaded the file
+        // and uploads it as a plain input, unless it stayed at a site.
+        let submit_time = |number: usize| self.listed[&(work.table, number)].1;
         let writer_of = |file: &LinkedFile| {
             file.writer.filter(|writer| {
-                at(*writer) == at(links.number)
+                submit_time(*writer) == submit_time(links.number)
                     || location_of(file, work.keeps_intermediates).is_at_site()
             })
         };
@@ -226,7 +230,7 @@ impl<'a> SubmitPlan<'a> {
             match writer_of(input) {
                 Some(writer) => body
                     .dependencies
-                    .push(on(writer, DependencyKind::Output(input.name.clone()))),
+                    .push(dependency_on(writer, DependencyKind::Output(input.name.clone()))),
                 None => body.inputs.push(named_input(work, input)),
             }
         }
@@ -235,7 +239,7 @@ impl<'a> SubmitPlan<'a> {
             links
                 .after
                 .difference(&writers)
-                .map(|predecessor| on(*predecessor, DependencyKind::Succeeded)),
+                .map(|predecessor| dependency_on(*predecessor, DependencyKind::Succeeded)),
         );
         body.outputs
             .extend(links.outputs.iter().map(|output| OutputFile {
@@ -247,7 +251,7 @@ impl<'a> SubmitPlan<'a> {
     }
 }
 
-/// Returns a file of a graph that the user sends.
+/// Returns the input that the user uploads for a named file of a task graph.
 pub(super) fn named_input(work: &WorkSpec, file: &LinkedFile) -> InputFile {
     let digest = digest_from_seed(mix(1 << 61 | (work.table as u64) << 32 | file.number));
     let bytes = file.bytes.unwrap_or(work.own_input_bytes.0);
@@ -261,7 +265,7 @@ pub(super) fn named_input(work: &WorkSpec, file: &LinkedFile) -> InputFile {
 /// Returns a template for each of [`WorkSpec::kinds`].
 fn templates_of(work: &WorkSpec) -> Vec<Arc<Template>> {
     let common = common_template(work);
-    let of_kind = |kind: &JobKind| Template {
+    let template_for = |kind: &JobKind| Template {
         resources: Resources {
             cores_milli: kind.cores * 1_000,
             gpus: kind.gpus,
@@ -276,16 +280,16 @@ fn templates_of(work: &WorkSpec) -> Vec<Arc<Template>> {
         category: kind.category.clone(),
         ..common.clone()
     };
-    work.kinds().iter().map(of_kind).map(Arc::new).collect()
+    work.kinds().iter().map(template_for).map(Arc::new).collect()
 }
 
 /// Returns the settings that all tasks of a `[[work]]` table share.
 fn common_template(work: &WorkSpec) -> Template {
     let shared = work.shared_inputs.iter().zip(0_u64..);
-    let inputs = shared.map(|(bytes, at)| InputFile {
-        name: RelPath::new(&format!("shared{at}")).expect("a word and a number are a path"),
+    let inputs = shared.map(|(bytes, index)| InputFile {
+        name: RelPath::new(&format!("shared{index}")).expect("a word and a number are a path"),
         file: FileRef {
-            digest: digest_from_seed(mix(1 << 60 | (work.table as u64) << 32 | at)),
+            digest: digest_from_seed(mix(1 << 60 | (work.table as u64) << 32 | index)),
             bytes: bytes.0,
         },
         kind: InputKind::Data,

@@ -1,4 +1,4 @@
-//! Small scenarios whose results can be calculated by hand.
+//! Simulator tests with small scenarios whose results can be calculated by hand.
 
 use crate::run::{RunOptions, RunReport, run};
 use crate::scenario::Scenario;
@@ -17,7 +17,7 @@ mod workloads;
 fn play(text: &str, seed: u64) -> RunReport {
     let scenario = match Scenario::parse(text) {
         Ok(scenario) => scenario,
-        Err(bad) => panic!("{bad}"),
+        Err(error) => panic!("{error}"),
     };
     let options = RunOptions {
         seed,
@@ -43,10 +43,10 @@ fn play_changed(text: &str, changes: &str) -> RunReport {
 }
 
 #[track_caller]
-fn assert_near(found: f64, wanted: f64, error: f64) {
+fn assert_near(actual: f64, expected: f64, tolerance: f64) {
     assert!(
-        (found / wanted - 1.0).abs() <= error,
-        "{found}, not {wanted}"
+        (actual / expected - 1.0).abs() <= tolerance,
+        "{actual}, not {expected}"
     );
 }
 
@@ -166,8 +166,8 @@ workers = 2
         .collect();
     assert_eq!(marks, [(60, "A"), (150, "B")]);
     assert_eq!(report.losses["removed"], 2);
-    let most = report.timeline.iter().map(|point| point.workers[0]).max();
-    assert_eq!(most, Some(4));
+    let peak_workers = report.timeline.iter().map(|point| point.workers[0]).max();
+    assert_eq!(peak_workers, Some(4));
     assert_eq!(
         report.timeline.last().map(|point| point.workers[0]),
         Some(2)
@@ -213,7 +213,7 @@ fn work_may_come_late_and_take_long() {
         let text = TWO_CORES.replace("run = \"1min\"", run);
         assert!(play(&text, 1).is_complete, "{run}");
     }
-    // A pool that opens late is waited for.
+    // The simulation must also wait for a pool that opens late.
     assert!(play(&format!("{TWO_CORES}from = \"300d\"\n"), 1).is_complete);
 }
 
@@ -224,8 +224,8 @@ fn results_and_waits_are_shown_by_master_category_pool_and_site() {
     let report = play(&text, 1);
     let group = |by: &str, name: &str| {
         let mut groups = report.groups.iter();
-        let found = groups.find(|group| (&*group.by, &*group.name) == (by, name));
-        found.cloned().expect("a group")
+        let actual = groups.find(|group| (&*group.by, &*group.name) == (by, name));
+        actual.cloned().expect("a group")
     };
     let [c, d] = ["c", "d"].map(|name| group("category", name));
     assert_eq!((c.received, c.failed, d.received, d.failed), (10, 0, 0, 2));
@@ -264,16 +264,16 @@ fn evictions_below_a_foreman_are_reported_as_evictions() {
 fn stragglers_are_judged_by_their_category() {
     let mut text = TWO_CORES.replace("run =", "fast_abort = 2\nrun =");
     text += "[[work]]\ncategory = \"d\"\ntasks = 20\nrun = \"3min\"\nfast_abort = 3\n";
-    let lines: Vec<_> = play(&text, 1).abort_lines.into_iter().collect();
-    assert_eq!(lines, [("c".to_owned(), 120.0), ("d".to_owned(), 540.0)]);
+    let thresholds: Vec<_> = play(&text, 1).abort_lines.into_iter().collect();
+    assert_eq!(thresholds, [("c".to_owned(), 120.0), ("d".to_owned(), 540.0)]);
 }
 
 /// A worker exists only while tasks are waiting or running, and the report accounts for all of its
 /// time.
 #[test]
 fn a_kept_pool_starts_workers_for_waiting_tasks() {
-    let kept = "max_workers = 2\nbacklog = 2\nidle_timeout = \"1min\"\nqueue = \"30s\"\n";
-    let text = TWO_CORES.replace("at_once = 2\n", kept)
+    let pool_keys = "max_workers = 2\nbacklog = 2\nidle_timeout = \"1min\"\nqueue = \"30s\"\n";
+    let text = TWO_CORES.replace("at_once = 2\n", pool_keys)
         + "[[work]]\ncategory = \"late\"\nat = \"1h\"\ntasks = 1\nrun = \"1min\"\n";
     let report = play(&text, 1);
     assert!(report.is_complete);
@@ -292,15 +292,15 @@ fn a_kept_pool_starts_workers_for_waiting_tasks() {
         panic!("{:?}", report.pool_times);
     };
     let minutes = [time.queued_h, time.used_h, time.idle_h].map(|hours| hours * 60.0);
-    let wanted = [1.5, 11.0, 2.5];
-    let is_near = |(is, wanted): (&f64, &f64)| (is - wanted).abs() < 1.0;
-    assert!(minutes.iter().zip(&wanted).all(is_near), "{minutes:?}");
+    let expected = [1.5, 11.0, 2.5];
+    let is_near = |(measured, expected): (&f64, &f64)| (measured - expected).abs() < 1.0;
+    assert!(minutes.iter().zip(&expected).all(is_near), "{minutes:?}");
 }
 
 #[test]
 fn idle_pool_keeps_min_workers() {
-    let kept = "max_workers = 2\nmin_workers = 1\nidle_timeout = \"1min\"\n";
-    let text = format!("span = \"2h\"{}", TWO_CORES.replace("at_once = 2\n", kept));
+    let pool_keys = "max_workers = 2\nmin_workers = 1\nidle_timeout = \"1min\"\n";
+    let text = format!("span = \"2h\"{}", TWO_CORES.replace("at_once = 2\n", pool_keys));
     let report = play(&text, 1);
     let last = report.timeline.last().map(|point| point.workers.clone());
     assert_eq!((last, report.workers), (Some(vec![1]), 2));
@@ -348,9 +348,9 @@ at_once = 20
 
 #[test]
 fn masters_with_short_and_with_long_tasks_share_a_site_by_weight() {
-    for (weight, due) in [("", 0.5), ("weight = 3", 0.75), ("weight = 0.5", 1.0 / 3.0)] {
-        let part = part_of_short(weight);
-        assert!((0.9 * due..1.1 * due).contains(&part), "{part} of {due}");
+    for (weight, expected_share) in [("", 0.5), ("weight = 3", 0.75), ("weight = 0.5", 1.0 / 3.0)] {
+        let share = part_of_short(weight);
+        assert!((0.9 * expected_share..1.1 * expected_share).contains(&share), "{share} of {expected_share}");
     }
 }
 
@@ -488,23 +488,23 @@ fn a_pool_closes_by_day_and_all_its_workers_fail_together() {
 
 #[test]
 fn hung_tasks_are_ended_by_fast_abort_and_never_without_it() {
-    let hung = |more: &str| {
-        let text = TWO_CORES.replace("tasks = 10", &format!("tasks = 200\nhangs = 0.05\n{more}"));
+    let run_with_hangs = |extra_keys: &str| {
+        let text = TWO_CORES.replace("tasks = 10", &format!("tasks = 200\nhangs = 0.05\n{extra_keys}"));
         play(
             &text.replace("machines = 2\nat_once = 2", "machines = 9\nat_once = 20"),
             1,
         )
     };
-    let report = hung("fast_abort = 3");
+    let report = run_with_hangs("fast_abort = 3");
     assert!(report.is_complete);
     assert!(report.losses["fast_abort"] > 2, "{:?}", report.losses);
-    let report = hung("");
+    let report = run_with_hangs("");
     assert!(!report.is_complete && report.losses["open"] > 2);
 }
 
 #[test]
 fn a_master_takes_no_more_tasks_than_its_processor_can_handle() {
-    let rate = |cost: &str| {
+    let makespan_with = |cost: &str| {
         let text = TWO_CORES
             .replace(
                 "link = { latency = \"0s\" }",
@@ -517,8 +517,8 @@ fn a_master_takes_no_more_tasks_than_its_processor_can_handle() {
         assert!(report.is_complete);
         report.makespan_s
     };
-    let (free, slow) = (rate(""), rate("task_cost = \"2ms\""));
+    let (free, slow) = (makespan_with(""), makespan_with("task_cost = \"2ms\""));
     assert!((10.0..12.0).contains(&free), "{free}");
-    // 20 000 tasks of 2 ms.
+    // 20 000 tasks at 2 ms of master CPU time each take 40 s.
     assert!((40.0..46.0).contains(&slow), "{slow}");
 }

@@ -1,4 +1,5 @@
-//! The CPU and disk costs of masters and foremen.
+//! The simulated CPU and disk costs of masters and foremen, which a scenario sets with the `costs`
+//! key.
 
 use muster_proto::Span;
 use serde::Serialize;
@@ -13,8 +14,8 @@ pub struct Costs {
     pub handshake: Span,
     /// CPU time per second for the keep-alives of one child.
     pub connection: Span,
-    /// CPU time for waking an idle process. A busy process amortizes its turns and syncs over many
-    /// messages.
+    /// CPU time for waking an idle process. A busy process does not pay this, because it handles
+    /// many messages per wake-up and sync.
     pub wake_up: Span,
     /// CPU time per frame sent or received.
     pub message: Span,
@@ -29,7 +30,8 @@ pub struct Costs {
 }
 
 impl Costs {
-    /// The value of `costs = "measured"`. `docs/reference/benchmarks.md` has the method and the machine.
+    /// The costs selected by `costs = "measured"`. `docs/reference/benchmarks.md` describes how and
+    /// where they were measured.
     pub const MEASURED: Costs = Costs {
         handshake: Span(3_431),
         connection: Span(55),
@@ -70,26 +72,26 @@ impl Costs {
         if !keys.has("costs") {
             return Ok(None);
         }
-        let (mut keys, usual) = (
+        let (mut keys, default) = (
             keys.table_or_word("costs", Some("measured"))?,
             Costs::MEASURED,
         );
-        let mut time = |key, usual| {
-            Ok::<_, InvalidScenario>(keys.duration(key)?.map_or(usual, |duration| duration.0))
+        let mut time = |key, default| {
+            Ok::<_, InvalidScenario>(keys.duration(key)?.map_or(default, |duration| duration.0))
         };
         let costs = Costs {
-            handshake: time("handshake", usual.handshake)?,
-            connection: time("connection", usual.connection)?,
-            wake_up: time("wake_up", usual.wake_up)?,
-            message: time("message", usual.message)?,
-            task: time("task", usual.task)?,
-            file: time("file", usual.file)?,
+            handshake: time("handshake", default.handshake)?,
+            connection: time("connection", default.connection)?,
+            wake_up: time("wake_up", default.wake_up)?,
+            message: time("message", default.message)?,
+            task: time("task", default.task)?,
+            file: time("file", default.file)?,
             transfer_bytes_per_s: keys
                 .rate("transfer_rate")?
-                .map_or(usual.transfer_bytes_per_s, |rate| rate.0),
+                .map_or(default.transfer_bytes_per_s, |rate| rate.0),
             disk_bytes_per_s: keys
                 .rate("disk_rate")?
-                .map_or(usual.disk_bytes_per_s, |rate| rate.0),
+                .map_or(default.disk_bytes_per_s, |rate| rate.0),
         };
         keys.finish().map(|()| Some(costs))
     }

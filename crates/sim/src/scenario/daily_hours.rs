@@ -17,11 +17,11 @@ const DAY: u64 = 24 * 3_600 * 1_000_000;
 impl DailyHours {
     /// Whether the pool has workers at this time.
     pub fn is_open(&self, now: Time) -> bool {
-        let of_day = now.0 % DAY;
+        let time_of_day = now.0 % DAY;
         if self.opens < self.closes {
-            (self.opens..self.closes).contains(&of_day)
+            (self.opens..self.closes).contains(&time_of_day)
         } else {
-            of_day >= self.opens || of_day < self.closes
+            time_of_day >= self.opens || time_of_day < self.closes
         }
     }
 
@@ -37,8 +37,8 @@ impl DailyHours {
 }
 
 /// Returns the next time after `now` at this time of day.
-fn next(now: Time, of_day: u64) -> Time {
-    let wait = (of_day + DAY - now.0 % DAY - 1) % DAY + 1;
+fn next(now: Time, time_of_day: u64) -> Time {
+    let wait = (time_of_day + DAY - now.0 % DAY - 1) % DAY + 1;
     now + Span(wait)
 }
 
@@ -78,8 +78,8 @@ mod tests {
         let days: DailyHours = "8:00-24:00".parse().expect("hours");
         assert!(!days.is_open(hour(7)) && days.is_open(hour(23)));
         assert_eq!(days.next_close(hour(23)), hour(24));
-        for wrong in ["", "8-9", "8:00-8:00", "8:60-9:00", "25:00-26:00"] {
-            assert!(wrong.parse::<DailyHours>().is_err(), "{wrong}");
+        for invalid in ["", "8-9", "8:00-8:00", "8:60-9:00", "25:00-26:00"] {
+            assert!(invalid.parse::<DailyHours>().is_err(), "{invalid}");
         }
     }
 }

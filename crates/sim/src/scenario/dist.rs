@@ -1,15 +1,16 @@
-//! Distributions of times.
+//! Random distributions of durations, such as task run times and times to eviction.
 
-// The platform's math functions may differ in the last bit, which would change the events of a
-// seed.
+// Use `libm`, because the platform's math functions may differ in the last bit, which would make
+// seeds irreproducible.
 use libm::{exp, log as ln, tgamma as gamma};
 use muster_proto::Span;
 use muster_proto::rng::Rng;
 
 use super::{Duration, MeasuredTimes};
 
-/// A distribution of times. The scenario reader enforces the bounds of the parameters: means above 0, standard
-/// deviations of at most [`SPREAD_MAX`] means, shapes between [`SHAPE_MIN`] and [`SHAPE_MAX`].
+/// A distribution of durations. The scenario parser ensures that the mean is positive, the standard
+/// deviation is at most [`SPREAD_MAX`] times the mean, and the shape is between [`SHAPE_MIN`] and
+/// [`SHAPE_MAX`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Dist {
     /// A constant.
@@ -18,11 +19,13 @@ pub enum Dist {
         low: Duration,
         high: Duration,
     },
-    /// Exponential (memoryless): for example evictions by returning owners.
+    /// Exponential (memoryless), for example for the time until a desktop's owner returns and
+    /// evicts a worker.
     Exponential {
         mean: Duration,
     },
-    /// Weibull: with a shape above 1 the end becomes more likely with time, with one below 1 less likely.
+    /// Weibull: the hazard rate rises with time if the shape is above 1, and falls if it is below
+    /// 1.
     Weibull {
         mean: Duration,
         shape: f64,
@@ -43,9 +46,9 @@ pub enum Dist {
     Measured(MeasuredTimes),
 }
 
-/// The smallest shape of a Weibull distribution; its mean is already 10! times its scale.
+/// The minimum Weibull shape. At this value, the mean is already 10 factorial times the scale.
 pub const SHAPE_MIN: f64 = 0.1;
-/// The greatest shape of a Weibull distribution, which is nearly constant.
+/// The maximum Weibull shape. At this value, the distribution is nearly constant.
 pub const SHAPE_MAX: f64 = 100.0;
 /// The maximum standard deviation, as a multiple of the mean.
 pub const SPREAD_MAX: f64 = 100.0;
@@ -54,7 +57,7 @@ impl Dist {
     /// Draws a time.
     pub fn draw(&self, rng: &mut Rng) -> Span {
         match self {
-            Dist::Fixed(always) => always.0,
+            Dist::Fixed(duration) => duration.0,
             Dist::Uniform { low, high } => {
                 to_span(low.secs() + draw_unit(rng) * (high.secs() - low.secs()))
             }
@@ -82,7 +85,7 @@ impl Dist {
 
     pub fn mean(&self) -> Span {
         match self {
-            Dist::Fixed(always) => always.0,
+            Dist::Fixed(duration) => duration.0,
             Dist::Uniform { low, high } => Span(low.0.0.midpoint(high.0.0)),
             Dist::Exponential { mean }
             | Dist::Weibull { mean, .. }
@@ -100,7 +103,7 @@ impl Duration {
 }
 
 fn to_span(seconds: f64) -> Span {
-    // The conversion saturates.
+    // The cast saturates, so very large draws cannot wrap.
     Span((seconds * 1e6).round() as u64)
 }
 
@@ -177,7 +180,7 @@ mod tests {
     /// Distributions with their means and standard deviations in seconds.
     fn cases() -> Vec<(Dist, f64, f64)> {
         let [mean, sd] = [600, 1_200].map(|seconds| Duration(Span::secs(seconds)));
-        let none = Duration::default();
+        let zero = Duration::default();
         let trace = MeasuredTimes::read("60\n120\n180\n", None).unwrap();
         vec![
             (Dist::Fixed(mean), 600.0, 0.0),
@@ -194,9 +197,9 @@ mod tests {
             (Dist::Weibull { mean, shape: 0.7 }, 600.0, 600.0 * 1.4624),
             (Dist::Gamma { mean: sd, sd: mean }, 1_200.0, 600.0),
             (Dist::Gamma { mean, sd }, 600.0, 1_200.0),
-            (Dist::Gamma { mean, sd: none }, 600.0, 0.0),
+            (Dist::Gamma { mean, sd: zero }, 600.0, 0.0),
             (Dist::Lognormal { mean: sd, sd: mean }, 1_200.0, 600.0),
-            (Dist::Lognormal { mean, sd: none }, 600.0, 0.0),
+            (Dist::Lognormal { mean, sd: zero }, 600.0, 0.0),
             (Dist::Measured(trace), 120.0, 60.0 * (2.0_f64 / 3.0).sqrt()),
         ]
     }

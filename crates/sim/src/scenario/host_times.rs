@@ -8,7 +8,7 @@ use muster_proto::Span;
 use super::csv_reader;
 use super::job_list::{InvalidJobs, offset_of, parse_instant};
 
-/// The hosts of a pool, each with the times at which it is free, in order.
+/// The hosts of a pool, each with its sorted `(from, to)` intervals of availability.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HostTimes(Arc<[Vec<(Span, Span)>]>);
 
@@ -20,9 +20,9 @@ impl HostTimes {
     pub fn read(text: &str) -> Result<HostTimes, InvalidJobs> {
         let mut reader = csv_reader(text);
         let mut rows = (1..).zip(reader.records().flatten());
-        let (_, heading) = rows.next().ok_or(InvalidJobs::Empty)?;
+        let (_, header) = rows.next().ok_or(InvalidJobs::Empty)?;
         let column = |wanted: &'static str, example: &'static str| {
-            let found = heading
+            let found = header
                 .iter()
                 .position(|name| name.eq_ignore_ascii_case(example));
             found.ok_or(InvalidJobs::NoColumn { wanted, example })
@@ -78,8 +78,8 @@ mod tests {
             hosts,
             [&[secs(10, 20), secs(7_200, 10_800)][..], &[secs(0, 3_600)]]
         );
-        let said = |text| HostTimes::read(text).expect_err("no table").to_string();
-        assert!(said("host,from\na,1\n").contains("a heading such as to"));
-        assert!(said("host,from,to\na,1,late\n").starts_with("has \"late\" in row 2"));
+        let error_for = |text| HostTimes::read(text).expect_err("no table").to_string();
+        assert!(error_for("host,from\na,1\n").contains("a heading such as to"));
+        assert!(error_for("host,from,to\na,1,late\n").starts_with("has \"late\" in row 2"));
     }
 }

@@ -1,10 +1,9 @@
-//! Lists of jobs, each with its own times and needs: tables, Slurm's accounting records, job logs,
-//! files of the Parallel Workloads Archive (SWF), transactions logs of Work Queue, and workflows in
-//! WfFormat.
+//! Parses job lists, in which each job has its own submit time, run time and resources. The
+//! supported formats are CSV tables, Slurm accounting records, job logs, the Standard Workload
+//! Format (SWF), Work Queue transaction logs, and WfFormat workflows.
 //!
-//! The reader of each format returns [`FoundJobs`]. [`read`] resolves their dependencies, and makes
-//! one [`JobList`] in the order of the rows. A job and its files are identified by their position in
-//! that list.
+//! Each format's parser returns [`FoundJobs`]. [`read`] resolves their dependencies and builds a
+//! [`JobList`] in row order. A job and its files are identified by their position in that list.
 
 mod cells;
 mod columns;
@@ -67,7 +66,7 @@ pub struct JobKind {
     pub submitter: Option<String>,
 }
 
-/// The jobs of one input. There is at least one job.
+/// The jobs parsed from one file. Never empty.
 #[derive(Clone, Debug, Default)]
 pub struct JobList {
     /// The jobs in the order of their rows.
@@ -79,7 +78,7 @@ pub struct JobList {
 }
 
 impl JobList {
-    /// Puts jobs into an empty list, and numbers their kinds.
+    /// Fills an empty list with `jobs`, deduplicating their settings into `kinds`.
     fn fill(&mut self, jobs: impl Iterator<Item = (JobKind, ListedTask)>) {
         let mut kind_numbers = BTreeMap::new();
         for (kind, mut job) in jobs {
@@ -102,7 +101,7 @@ pub enum InvalidJobs {
     /// There are no jobs that ran.
     #[error("has no jobs with a run time")]
     Empty,
-    /// The heading lacks a column.
+    /// The header lacks a required column.
     #[error("has no column with {wanted}: its first row must have a heading such as {example}")]
     NoColumn {
         /// What the missing column should contain.
@@ -113,10 +112,10 @@ pub enum InvalidJobs {
     /// The output of `sacct` lacks the run times, as it does by default.
     #[error("has no column with run times; export the jobs with `{SACCT_COMMAND}`")]
     NoElapsed,
-    /// The output of `sacct` has job steps, but no column that tells them from jobs.
+    /// The output of `sacct` has job steps, but no column that distinguishes them from jobs.
     #[error("has job steps but no column JobID; export the jobs with `{SACCT_COMMAND}`")]
     UnknownSteps,
-    /// The output of `sacct` has aligned columns, which cut long values short.
+    /// The output of `sacct` has fixed-width columns, which truncate long values.
     #[error("is the output of `sacct` without `-P`; export the jobs with `{SACCT_COMMAND}`")]
     AlignedSacct,
     /// A row has an invalid value.
@@ -149,7 +148,7 @@ pub enum InvalidJobs {
     Workflow(String),
 }
 
-/// A job as the reader of a format returns it.
+/// A parsed job whose dependencies are not yet resolved.
 #[derive(Clone, Debug, Default)]
 pub struct FoundJob {
     pub kind: JobKind,
@@ -188,38 +187,38 @@ impl FoundJobs {
     }
 }
 
-/// Reads a list of jobs in any of the formats. `name` is for messages, and `usual` has the settings
-/// that the list does not state.
+/// Parses a job list in any supported format. `name` is used in messages, and `defaults` supplies
+/// the settings that the list omits.
 ///
 /// # Errors
 /// Fails if there are no jobs, or invalid ones.
-pub fn read(name: &str, text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
+pub fn read(name: &str, text: &str, defaults: &JobKind) -> Result<JobList, InvalidJobs> {
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
-    let mut found = FoundJobs::default();
+    let mut parsed = FoundJobs::default();
     if wfformat::is_json(text) {
-        found.jobs = wfformat::read(text, usual)?;
+        parsed.jobs = wfformat::read(text, defaults)?;
     } else if transactions::is_log(text) {
-        found.jobs = transactions::read(text, usual);
+        parsed.jobs = transactions::read(text, defaults);
     } else if sacct::is_aligned(text) {
         return Err(InvalidJobs::AlignedSacct);
     } else if swf::is_swf(text) {
-        found = swf::read(text, usual)?;
+        parsed = swf::read(text, defaults)?;
     } else {
-        found = table::read(text, usual)?;
+        parsed = table::read(text, defaults)?;
     }
-    if found.jobs.len() > JOBS_MAX {
+    if parsed.jobs.len() > JOBS_MAX {
         return Err(InvalidJobs::TooMany);
     }
-    let first = found.jobs.iter().map(|found| found.job.at).min();
+    let first = parsed.jobs.iter().map(|parsed| parsed.job.at).min();
     let offset = offset_of(first.ok_or(InvalidJobs::Empty)?);
-    graph::link(&mut found.jobs)?;
-    check_submitters(&found.jobs)?;
-    let counts = found
+    graph::link(&mut parsed.jobs)?;
+    check_submitters(&parsed.jobs)?;
+    let counts = parsed
         .counts
         .iter()
         .map(|(reason, count)| format!("{reason}: {count}"));
     let mut list = JobList {
-        description: found
+        description: parsed
             .columns
             .into_iter()
             .chain(counts)
@@ -228,7 +227,7 @@ pub fn read(name: &str, text: &str, usual: &JobKind) -> Result<JobList, InvalidJ
         ..JobList::default()
     };
     list.fill(
-        found
+        parsed
             .jobs
             .into_iter()
             .map(|FoundJob { kind, mut job, .. }| {
@@ -239,7 +238,8 @@ pub fn read(name: &str, text: &str, usual: &JobKind) -> Result<JobList, InvalidJ
     Ok(list)
 }
 
-/// Checks that no dependency connects two people. A simulated person knows only their own tasks.
+/// Checks that no job depends on another submitter's job, because a simulated user knows only their
+/// own tasks.
 fn check_submitters(jobs: &[FoundJob]) -> Result<(), InvalidJobs> {
     for (found, number) in jobs.iter().zip(1..) {
         let Some(links) = &found.job.links else {
@@ -247,14 +247,15 @@ fn check_submitters(jobs: &[FoundJob]) -> Result<(), InvalidJobs> {
         };
         let writers = links.inputs.iter().filter_map(|input| input.writer);
         let mut predecessors = writers.chain(links.after.iter().copied());
-        if predecessors.any(|before| jobs[before].kind.submitter != found.kind.submitter) {
+        if predecessors.any(|predecessor| jobs[predecessor].kind.submitter != found.kind.submitter) {
             return Err(InvalidJobs::OtherSubmitter(number));
         }
     }
     Ok(())
 }
 
-/// Whether a text has a fixed format, and must therefore not be converted like a spreadsheet's table.
+/// Returns whether `text` is in one of the non-CSV formats, which must not be normalised like a
+/// spreadsheet export.
 pub fn has_fixed_format(text: &str) -> bool {
     let text = text.trim_start_matches(BYTE_ORDER_MARK);
     wfformat::is_json(text)
@@ -278,7 +279,7 @@ const SACCT_COMMAND: &str =
 /// The maximum number of jobs: ten times as many as in the longest logs of the Parallel Workloads
 /// Archive.
 const JOBS_MAX: usize = 50_000_000;
-/// The maximum length of a name in a scenario.
+/// The maximum length of a category name, the same as for other names in a scenario.
 const CATEGORY_CHARS_MAX: usize = 24;
 
 #[cfg(test)]

@@ -1,18 +1,19 @@
-//! Measured times from a CSV file, one per row.
+//! Reads measured durations from a CSV file, one per row, for use as an empirical distribution.
 
 use std::sync::Arc;
 
 use super::csv_reader;
 use muster_proto::Span;
 
-/// Measured times; at least one.
+/// A non-empty list of measured durations.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MeasuredTimes {
     values: Arc<[Span]>,
     mean: Span,
 }
 
-/// The reason why a text contains no measured times; completes a sentence that begins with the file's name.
+/// Why a file of measured times is invalid. The message completes a sentence that begins with the
+/// file's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTimes {
     /// There are no rows besides a heading.
@@ -51,10 +52,11 @@ impl MeasuredTimes {
     /// Fails if there are no numbers, or invalid ones.
     pub fn read(text: &str, column: Option<&str>) -> Result<Self, InvalidTimes> {
         let mut reader = csv_reader(text);
-        // Text in memory is always readable, and rows may have any number of fields.
+        // `flatten` drops no rows: reading from memory cannot fail, and rows may have any number of
+        // fields.
         let mut rows = (1..).zip(reader.records().flatten()).peekable();
         let (_, first) = rows.peek().ok_or(InvalidTimes::Empty)?;
-        let cell = match column {
+        let column_index = match column {
             Some(column) => first
                 .iter()
                 .position(|heading| heading.eq_ignore_ascii_case(column))
@@ -71,7 +73,7 @@ impl MeasuredTimes {
         }
         let values = rows
             .map(|(row, cells)| {
-                let found = cells.get(cell).ok_or(InvalidTimes::ShortRow { row })?;
+                let found = cells.get(column_index).ok_or(InvalidTimes::ShortRow { row })?;
                 parse_seconds(found).ok_or_else(|| InvalidTimes::InvalidRow {
                     row,
                     found: found.to_owned(),
@@ -84,7 +86,7 @@ impl MeasuredTimes {
             .ok_or(InvalidTimes::Empty)?;
         Ok(Self {
             values,
-            // A mean never exceeds the greatest value.
+            // The cast cannot truncate, because the mean is at most the largest value.
             mean: Span(mean as u64),
         })
     }
@@ -106,7 +108,7 @@ fn parse_seconds(text: &str) -> Option<Span> {
         .then(|| Span((seconds * 1e6).round() as u64))
 }
 
-/// A century.
+/// The longest accepted duration: a century.
 const SECONDS_MAX: f64 = 36_500.0 * 86_400.0;
 
 #[cfg(test)]
@@ -139,23 +141,23 @@ mod tests {
 
     #[test]
     fn errors_name_the_row() {
-        let said = |text, column| MeasuredTimes::read(text, column).unwrap_err().to_string();
-        assert_eq!(said("", None), "has no rows of numbers");
-        assert_eq!(said("seconds\n", None), "has no rows of numbers");
+        let error_for = |text, column| MeasuredTimes::read(text, column).unwrap_err().to_string();
+        assert_eq!(error_for("", None), "has no rows of numbers");
+        assert_eq!(error_for("seconds\n", None), "has no rows of numbers");
         assert_eq!(
-            said("1\n-2\n", None),
+            error_for("1\n-2\n", None),
             "has \"-2\" in row 2 where a number of seconds from 0 to a century should be"
         );
         assert_eq!(
-            said("a,b\n1,2\n3\n", Some("b")),
+            error_for("a,b\n1,2\n3\n", Some("b")),
             "ends in row 3 before the column"
         );
         assert_eq!(
-            said("a,b\n1,2\n", None),
+            error_for("a,b\n1,2\n", None),
             "has several columns, so say which one as { trace = { file = .., column = .. } }"
         );
         assert_eq!(
-            said("a,b\n1,2\n", Some("c")),
+            error_for("a,b\n1,2\n", Some("c")),
             "has no column `c` in its first row"
         );
         for nonsense in ["nan", "inf", "1e99", "?"] {

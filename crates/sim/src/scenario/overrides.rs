@@ -8,7 +8,8 @@ use toml::de::{DeTable, DeValue};
 use super::parse::{InvalidScenario, SourceLocation, line_of};
 use super::suggestions::nearest_words;
 
-/// Overrides, each of which must apply somewhere.
+/// The overrides for one scenario. Tracks which were used, because each must match at least one
+/// key.
 #[derive(Debug)]
 pub(super) struct OverrideSet<'d> {
     all: &'d [ParsedOverride<'d>],
@@ -27,7 +28,7 @@ pub(super) struct ParsedOverride<'d> {
 }
 
 impl<'d> ParsedOverride<'d> {
-    /// Parses a key and its value, which need not be TOML.
+    /// Parses a key and its value. A value that is not valid TOML is taken as a string.
     pub fn new((key, value): &'d (String, String)) -> Self {
         Self {
             key: key.trim(),
@@ -53,18 +54,19 @@ impl<'d> OverrideSet<'d> {
         }
     }
 
-    /// Returns the last override of `path`, or of the `bare` key in any table, with its text.
+    /// Returns the text and value of the last override that matches `path` or the unqualified key
+    /// `bare`.
     pub fn find(&mut self, path: &str, bare: Option<&str>) -> Option<(&'d str, &'d DeValue<'d>)> {
         self.settable.insert(path.to_owned());
         self.settable.extend(bare.map(str::to_owned));
         let mut last = None;
         for (change, used) in self.all.iter().zip(&mut self.used) {
             // A dotted key such as `link.latency` matches every path that ends with it.
-            let is_end = change.key.contains('.')
+            let is_suffix = change.key.contains('.')
                 && path
                     .strip_suffix(change.key)
                     .is_some_and(|prefix| prefix.ends_with('.'));
-            if change.key == path || is_end || Some(change.key) == bare {
+            if change.key == path || is_suffix || Some(change.key) == bare {
                 *used = true;
                 last = Some((change.text.as_str(), &change.value));
             }
@@ -80,40 +82,41 @@ impl<'d> OverrideSet<'d> {
         })
     }
 
-    /// Refuses overrides that applied nowhere.
+    /// Fails if an override matched no key.
     pub fn check_all_used(&self) -> Result<(), InvalidScenario> {
-        let lost = self.all.iter().zip(&self.used).find(|(_, used)| !**used);
-        let Some((change, _)) = lost else {
+        let unused = self.all.iter().zip(&self.used).find(|(_, used)| !**used);
+        let Some((change, _)) = unused else {
             return Ok(());
         };
         let is_path = change.key.contains('.');
-        let alike = self.settable.iter().map(String::as_str);
-        let few = nearest_words(change.key, alike.filter(|key| key.contains('.') == is_path));
+        let candidates = self.settable.iter().map(String::as_str);
+        let suggestions = nearest_words(change.key, candidates.filter(|key| key.contains('.') == is_path));
         Err(SourceLocation::Override(&change.text).error(format!(
-            "the scenario has no key `{}` to set; the nearest are {few}",
+            "the scenario has no key `{}` to set; the nearest are {suggestions}",
             change.key
         )))
     }
 }
 
-/// Returns the runs of a sweep. Each spec is `key=value` or `key=one,another`; all values are combined, the last key
-/// changing fastest. Commas within quotes, brackets and braces do not separate values.
+/// Expands a parameter sweep to the overrides of each run. Each spec is `key=value` or
+/// `key=first,second,...`. The result is the Cartesian product, with the last key changing fastest.
+/// Commas within quotes, brackets and braces do not separate values.
 ///
 /// # Errors
 /// Fails if a spec has no key or no value, or there are more than [`RUNS_MAX`] runs.
 pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
     let mut runs: Vec<Vec<(String, String)>> = vec![Vec::new()];
     for spec in specs {
-        let bad = |what: &str| SourceLocation::Whole.error(format!("the change `{spec}` {what}"));
+        let spec_error = |problem: &str| SourceLocation::Whole.error(format!("the change `{spec}` {problem}"));
         let (key, values) = spec
             .split_once('=')
-            .ok_or_else(|| bad("must be written as key=value"))?;
+            .ok_or_else(|| spec_error("must be written as key=value"))?;
         let (key, values) = (key.trim(), split_values(values));
         if key.is_empty() || values.iter().any(String::is_empty) {
-            return Err(bad("lacks a key or a value"));
+            return Err(spec_error("lacks a key or a value"));
         }
         if runs.len() * values.len() > RUNS_MAX {
-            return Err(bad("makes more than 1000 runs"));
+            return Err(spec_error("makes more than 1000 runs"));
         }
         runs = runs
             .iter()
@@ -130,35 +133,35 @@ pub fn sweep(specs: &[String]) -> Result<Vec<Vec<Override>>, InvalidScenario> {
 
 /// Splits values at commas outside quotes, brackets and braces.
 fn split_values(values: &str) -> Vec<String> {
-    let mut all = vec![String::new()];
+    let mut parts = vec![String::new()];
     let (mut depth, mut quote) = (0_i32, None);
-    for letter in values.chars() {
-        match (quote, letter) {
-            (Some(open), _) if letter == open => quote = None,
-            (None, '"' | '\'') => quote = Some(letter),
+    for character in values.chars() {
+        match (quote, character) {
+            (Some(open), _) if character == open => quote = None,
+            (None, '"' | '\'') => quote = Some(character),
             (None, '[' | '{') => depth += 1,
             (None, ']' | '}') => depth -= 1,
             _ => {}
         }
-        match (letter, quote, depth) {
-            (',', None, 0) => all.push(String::new()),
-            _ => all
+        match (character, quote, depth) {
+            (',', None, 0) => parts.push(String::new()),
+            _ => parts
                 .iter_mut()
                 .last()
                 .into_iter()
-                .for_each(|value| value.push(letter)),
+                .for_each(|value| value.push(character)),
         }
     }
-    for value in &mut all {
+    for value in &mut parts {
         *value = value.trim().to_owned();
     }
-    all
+    parts
 }
 
 /// An override of a value in a scenario: key and new value.
 pub type Override = (String, String);
 
-/// A name with its overrides.
+/// A named set of overrides.
 pub type Variant = (String, Vec<Override>);
 
 /// Returns the variants in `[variants.NAME]`, in the order of the file.
@@ -168,39 +171,39 @@ pub(super) fn variants(text: &str) -> Result<Vec<Variant>, InvalidScenario> {
     let Some(entry) = document.get_ref().get("variants") else {
         return Ok(Vec::new());
     };
-    let wrong = |at: usize| InvalidScenario {
-        line: Some(line_of(text, at)),
+    let format_error = |offset: usize| InvalidScenario {
+        line: Some(line_of(text, offset)),
         message:
             "variants are written as [variants.NAME] with a line `key = value` for each change"
                 .to_owned(),
     };
     let table = entry.get_ref().as_table();
-    let mut all = Vec::new();
-    for (name, changes) in table.ok_or_else(|| wrong(entry.span().start))? {
+    let mut found = Vec::new();
+    for (name, changes) in table.ok_or_else(|| format_error(entry.span().start))? {
         let table = changes.get_ref().as_table();
-        let table = table.ok_or_else(|| wrong(changes.span().start))?;
-        let at = name.span().start;
-        all.push((at, (name.get_ref().to_string(), flatten(text, table))));
+        let table = table.ok_or_else(|| format_error(changes.span().start))?;
+        let offset = name.span().start;
+        found.push((offset, (name.get_ref().to_string(), flatten(text, table))));
     }
-    all.sort_by_key(|(at, _)| *at);
-    Ok(all.into_iter().map(|(_, variant)| variant).collect())
+    found.sort_by_key(|(offset, _)| *offset);
+    Ok(found.into_iter().map(|(_, variant)| variant).collect())
 }
 
-/// Returns dotted keys and their values as written.
+/// Flattens a table to dotted keys and their raw TOML values, in file order.
 fn flatten(text: &str, table: &DeTable<'_>) -> Vec<(String, String)> {
     let mut flat = Vec::new();
-    let mut open: Vec<(String, &DeTable<'_>)> = vec![(String::new(), table)];
-    while let Some((path, table)) = open.pop() {
+    let mut pending: Vec<(String, &DeTable<'_>)> = vec![(String::new(), table)];
+    while let Some((path, table)) = pending.pop() {
         for (key, value) in table {
             let path = format!("{path}{}", key.get_ref());
             let raw = text.get(value.span()).unwrap_or_default();
             match value.get_ref().as_table() {
-                Some(inner) if !raw.starts_with('{') => open.push((format!("{path}."), inner)),
+                Some(inner) if !raw.starts_with('{') => pending.push((format!("{path}."), inner)),
                 _ => flat.push((value.span().start, (path, raw.to_owned()))),
             }
         }
     }
-    flat.sort_by_key(|(at, _)| *at);
+    flat.sort_by_key(|(offset, _)| *offset);
     flat.into_iter().map(|(_, change)| change).collect()
 }
 

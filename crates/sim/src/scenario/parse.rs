@@ -15,9 +15,10 @@ use super::*;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}{message}", line.map(|line| format!("line {line}: ")).unwrap_or_default())]
 pub struct InvalidScenario {
-    /// The line in the TOML, from 1; none if the error concerns the whole scenario or an override.
+    /// The 1-based line in the TOML, or `None` if the error concerns the whole scenario or an
+    /// override.
     pub line: Option<usize>,
-    /// One sentence.
+    /// A one-sentence description of the error.
     pub message: String,
 }
 
@@ -62,37 +63,37 @@ impl SourceLocation<'_> {
     }
 }
 
-/// The state of loading a scenario, besides the current table.
+/// State that is shared by all tables while a scenario is loaded.
 pub(super) struct LoadContext<'d> {
-    /// Where the lines of the scenario end.
+    /// The byte offset of each newline in the scenario.
     line_ends: Vec<usize>,
     /// The overrides, which take precedence over the file.
     pub overrides: OverrideSet<'d>,
-    /// Reads other files.
+    /// Loads a file that the scenario refers to.
     read: &'d mut dyn FnMut(&str) -> Result<String, String>,
     files: BTreeMap<String, String>,
-    /// The location of each table in a list, in the order of the lists.
+    /// The key and location of each `[[key]]` table, in the order in which they were read.
     pub entry_locations: Vec<(&'static str, SourceLocation<'d>)>,
-    /// Names that must refer to something.
+    /// References to other tables by name, which are validated after parsing.
     pub references: Vec<Reference<'d>>,
 }
 
 impl<'d> LoadContext<'d> {
-    /// Returns the location of `span`, which is within `around`.
-    pub fn locate(&self, around: SourceLocation<'d>, span: Range<usize>) -> SourceLocation<'d> {
-        match around {
+    /// Returns the location of `span`, which is within `enclosing`.
+    pub fn locate(&self, enclosing: SourceLocation<'d>, span: Range<usize>) -> SourceLocation<'d> {
+        match enclosing {
             SourceLocation::Override(text) => SourceLocation::Override(text),
             SourceLocation::Whole | SourceLocation::Line(_) => {
-                let ended = self.line_ends.partition_point(|end| *end < span.start);
-                SourceLocation::Line(1 + ended)
+                let lines_before = self.line_ends.partition_point(|end| *end < span.start);
+                SourceLocation::Line(1 + lines_before)
             }
         }
     }
 
     /// Returns the text of a file, which is read only once.
     pub fn read_file(&mut self, name: &str) -> Result<String, String> {
-        if let Some(known) = self.files.get(name) {
-            return Ok(known.clone());
+        if let Some(cached) = self.files.get(name) {
+            return Ok(cached.clone());
         }
         let text = (self.read)(name)?;
         self.files.insert(name.to_owned(), text.clone());
@@ -106,7 +107,7 @@ impl fmt::Debug for LoadContext<'_> {
     }
 }
 
-/// Returns the line, from 1, of a byte of `text`.
+/// Returns the 1-based line number of a byte offset in `text`.
 pub(super) fn line_of(text: &str, at: usize) -> usize {
     let before = text.as_bytes().iter().take(at);
     1 + before.filter(|byte| **byte == b'\n').count()
@@ -144,9 +145,9 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
     let span = keys.nonzero_duration("span")?;
     let costs = Costs::read(&mut keys)?;
     let has_peer_transfers = keys.boolean("peer_transfers")?.unwrap_or(true);
-    let mut claimed = keys.table("claims")?;
-    let claims = claimed.numbers(&CLAIM_NAMES)?.into_iter().collect();
-    claimed.finish()?;
+    let mut claim_keys = keys.table("claims")?;
+    let claims = claim_keys.numbers(&CLAIM_NAMES)?.into_iter().collect();
+    claim_keys.finish()?;
     let mut disks = keys.table("disk")?;
     let fsync = disks.dist("fsync")?.unwrap_or_else(DiskSpec::fsync);
     disks.finish()?;
@@ -155,13 +156,13 @@ fn scenario(mut keys: TableReader<'_, '_>) -> Result<Scenario, InvalidScenario> 
     let pools = keys.each("pool", "name", pool)?;
     let mut notes = BTreeSet::new();
     let mut work = Vec::new();
-    for (table, (spec, own_notes)) in keys
+    for (table, (spec, work_notes)) in keys
         .each("work", "category", |keys| work_keys::read(keys, &pools))?
         .into_iter()
         .enumerate()
     {
         work.push(WorkSpec { table, ..spec });
-        notes.extend(own_notes);
+        notes.extend(work_notes);
     }
     let events = keys.each("event", "label", event)?;
     keys.refuse_unknown()?;
@@ -224,11 +225,11 @@ fn site(mut keys: TableReader<'_, '_>) -> Result<SiteSpec, InvalidScenario> {
     keys.finish().map(|()| spec)
 }
 
-fn link(mut keys: TableReader<'_, '_>, usual: LinkSpec) -> Result<LinkSpec, InvalidScenario> {
+fn link(mut keys: TableReader<'_, '_>, defaults: LinkSpec) -> Result<LinkSpec, InvalidScenario> {
     let spec = LinkSpec {
-        latency: keys.duration("latency")?.unwrap_or(usual.latency),
-        bandwidth: keys.rate("bandwidth")?.unwrap_or(usual.bandwidth),
-        loss: keys.number("loss", 0.0..=LOSS_MAX)?.unwrap_or(usual.loss),
+        latency: keys.duration("latency")?.unwrap_or(defaults.latency),
+        bandwidth: keys.rate("bandwidth")?.unwrap_or(defaults.bandwidth),
+        loss: keys.number("loss", 0.0..=LOSS_MAX)?.unwrap_or(defaults.loss),
     };
     keys.finish().map(|()| spec)
 }
@@ -333,13 +334,13 @@ fn speed(mut keys: TableReader<'_, '_>) -> Result<SpeedDistribution, InvalidScen
 fn event(mut keys: TableReader<'_, '_>) -> Result<EventSpec, InvalidScenario> {
     let at = keys.require("at", TableReader::duration)?;
     let label = keys.text("label")?.unwrap_or_default();
-    let doing = keys.require("do", |keys, key| keys.one_of(key, &ACTION_KINDS))?;
-    let action = match doing {
+    let action_kind = keys.require("do", |keys, key| keys.one_of(key, &ACTION_KINDS))?;
+    let action = match action_kind {
         ActionKind::Add | ActionKind::Remove => {
             let pool =
                 keys.require("pool", |keys, key| keys.reference(key, ReferenceKind::Pool))?;
             let workers = keys.require("workers", |keys, key| keys.count(key, 1..=WORKERS_MAX))?;
-            match doing {
+            match action_kind {
                 ActionKind::Remove => EventAction::Remove { pool, workers },
                 ActionKind::Add | ActionKind::Cut | ActionKind::Crash | ActionKind::Suspend => {
                     EventAction::Add { pool, workers }
@@ -357,7 +358,7 @@ fn event(mut keys: TableReader<'_, '_>) -> Result<EventSpec, InvalidScenario> {
                 keys.reference(key, ReferenceKind::OneProcess)
             })?;
             let duration = keys.require("lasts", TableReader::nonzero_duration)?;
-            if matches!(doing, ActionKind::Crash) {
+            if matches!(action_kind, ActionKind::Crash) {
                 EventAction::Crash { name, duration }
             } else {
                 EventAction::Suspend { name, duration }
@@ -384,7 +385,7 @@ const ACTION_KINDS: [(ActionKind, &str); 5] = [
     (ActionKind::Crash, "crash"),
     (ActionKind::Suspend, "suspend"),
 ];
-/// Figures of the report that a scenario may compare.
+/// The report values for which a scenario's `[claims]` table may state a published value.
 const CLAIM_NAMES: [&str; 8] = [
     "assigned",
     "received",
@@ -395,27 +396,29 @@ const CLAIM_NAMES: [&str; 8] = [
     "busy_cpu_days",
     "makespan_s",
 ];
-/// As many masters as fit into the memory of one machine.
+/// Maximum number of masters, limited by the memory of the simulating machine.
 const MASTERS_MAX: u32 = 1_000;
-/// Ten times what `million.toml` has.
+/// Maximum number of sites: ten times as many as in `million.toml`.
 const SITES_MAX: u32 = 10_000;
-/// Ten times what `million.toml` has.
+/// Maximum number of workers: ten times as many as in `million.toml`.
 const WORKERS_MAX: u32 = 10_000_000;
-/// Ten times what `million.toml` has.
+/// Maximum number of tasks: ten times as many as in `million.toml`.
 pub(super) const TASKS_MAX: u32 = 100_000_000;
-/// More cores than any machine has, and few enough that their millicores fit in 32 bits.
+/// Maximum number of cores: more than any machine has, and few enough that millicores fit in 32
+/// bits.
 pub(super) const CORES_MAX: u32 = 10_000;
-/// At this packet loss, each packet is sent ten times on average. Above it, the link is useless.
+/// Maximum packet loss. At this rate, each packet is already sent ten times on average.
 const LOSS_MAX: f64 = 0.9;
-/// If more replies are lost, a pool learns almost nothing about its jobs.
+/// Maximum probability that a batch system's reply is lost. Above it, a pool learns almost nothing
+/// about its jobs.
 const SILENCE_MAX: f64 = 0.5;
-/// The same limit as for real projects.
+/// Maximum fair-share weight, the same as for real projects.
 const WEIGHT_MAX: f64 = 1_000_000.0;
-/// Below 1, so that some machines of a pool are free.
+/// Maximum share of unavailable machines. Below 1, so that a pool has some machines.
 const UNUSED_MAX: f64 = 0.99;
-/// A hundredth of the reference machine's speed.
+/// Minimum speed relative to the reference machine.
 const SPEED_MIN: f64 = 0.01;
-/// A hundred times the reference machine's speed.
+/// Maximum speed relative to the reference machine.
 const SPEED_MAX: f64 = 100.0;
 /// The maximum number of GPUs of a worker or task.
 pub(super) const GPUS_MAX: u32 = 1_000;

@@ -1,4 +1,5 @@
-//! Quantities with their units: `"188min"`, `"64MiB"`, `"1Gbit/s"`.
+//! Parses the durations, sizes and rates in a scenario, such as `"188min"`, `"64MiB"` and
+//! `"1Gbit/s"`.
 
 use std::str::FromStr;
 
@@ -120,11 +121,11 @@ impl Rate {
     pub(super) const EXAMPLE: &str = "a rate such as \"100Mbit/s\" or \"50MB/s\"";
 }
 
-/// Reads a quantity that needs a unit; `wanted` and `units` are for the message.
+/// Parses a quantity that needs a unit. `example` and `units` are only used in error messages.
 fn parse_amount(
     text: &str,
     parse: fn(&str) -> Result<f64, QuantityError>,
-    wanted: &'static str,
+    example: &'static str,
     units: &[&'static str],
 ) -> Result<f64, InvalidQuantity> {
     let found = text.to_owned();
@@ -136,7 +137,7 @@ fn parse_amount(
         Some(_) | None => {}
     }
     parse(text).map_err(|error| match error {
-        QuantityError::NoNumber => InvalidQuantity::NoNumber { wanted, found },
+        QuantityError::NoNumber => InvalidQuantity::NoNumber { wanted: example, found },
         QuantityError::NoUnit { .. } => InvalidQuantity::NoUnit {
             found,
             units: units(),
@@ -157,9 +158,9 @@ const RATE_UNITS: [&str; 12] = [
     "bit/s", "kbit/s", "Mbit/s", "Gbit/s", "Tbit/s", "B/s", "kB/s", "KiB/s", "MB/s", "MiB/s",
     "GB/s", "GiB/s",
 ];
-/// A century.
+/// The longest accepted duration: a century.
 const TIME_MICROS_MAX: f64 = 36_500.0 * 86_400e6;
-/// An exbibyte: above the size of any disk, and small enough for exact arithmetic in floating point.
+/// The largest accepted size: one exbibyte, which exceeds any disk and is exact as an `f64`.
 const SIZE_BYTES_MAX: f64 = (1_u64 << 60) as f64;
 
 #[cfg(test)]
@@ -221,14 +222,14 @@ mod tests {
 
     #[test]
     fn errors_describe_the_problem() {
-        let said = |text: &str| text.parse::<Duration>().unwrap_err().to_string();
-        assert_eq!(said("-5min"), "must not be negative, and is \"-5min\"");
+        let error_for = |text: &str| text.parse::<Duration>().unwrap_err().to_string();
+        assert_eq!(error_for("-5min"), "must not be negative, and is \"-5min\"");
         assert_eq!(
-            said("5mm"),
+            error_for("5mm"),
             "is \"5mm\", whose unit \"mm\" is not among us, ms, s, min, h, d, w"
         );
         assert_eq!(
-            said("soon"),
+            error_for("soon"),
             "must be a duration such as \"90s\" or \"1.5h\", not \"soon\""
         );
     }

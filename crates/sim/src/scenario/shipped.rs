@@ -1,6 +1,6 @@
-//! The built-in scenarios.
+//! The simulator scenarios that are built into Muster.
 
-/// Names and texts; the default one first.
+/// The name and TOML of each built-in scenario. The first is the default.
 pub const SHIPPED: [(&str, &str); 7] = [
     (
         "folding-at-work",
@@ -28,6 +28,6 @@ pub const SHIPPED: [(&str, &str); 7] = [
 
 /// Returns the text of a built-in scenario.
 pub fn shipped(name: &str) -> Option<&'static str> {
-    let found = SHIPPED.iter().find(|(known, _)| *known == name);
+    let found = SHIPPED.iter().find(|(candidate, _)| *candidate == name);
     found.map(|(_, text)| *text)
 }

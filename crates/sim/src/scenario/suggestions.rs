@@ -1,8 +1,9 @@
-//! Suggestions for misspelled words.
+//! "Did you mean" suggestions for misspelled keys and names in a scenario.
 
 use strsim::levenshtein;
 
-/// Returns a hint about an unknown `word`: the nearest of `known`, or all of them if none is near.
+/// Returns a hint for an unknown `word`: the closest of `known` if it looks like a typo, and
+/// otherwise the whole list.
 pub(super) fn suggest<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
     let mut known: Vec<&str> = known.collect();
     known.sort_unstable();
@@ -24,7 +25,8 @@ pub(super) fn nearest_words<'a>(word: &str, known: impl Iterator<Item = &'a str>
     quote(&known)
 }
 
-/// Returns whether one word is likely a misspelling of the other: at most a third of its letters, or two, differ.
+/// Returns whether `word` is probably a misspelling of `other`. The allowed edit distance grows
+/// from 1 to 4 with the length of `other`.
 pub(super) fn is_likely_typo(word: &str, other: &str) -> bool {
     let length = other.chars().count();
     levenshtein(word, other) <= (length / 3).max(usize::from(length > 3) + 1).min(4)

@@ -1,4 +1,4 @@
-//! Reads a table of a scenario key by key.
+//! Reads one TOML table of a scenario, key by key.
 //!
 //! The caller requests each allowed key with its type and bounds. [`TableReader::finish`] then
 //! rejects any key that was not requested, and suggests the most similar known key. Overrides
@@ -62,7 +62,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         }
     }
 
-    /// Returns the value that `get` finds under `key`.
+    /// Reads a mandatory key with the accessor `get`.
     ///
     /// # Errors
     /// Fails if the key is missing.
@@ -77,7 +77,6 @@ impl<'r, 'd> TableReader<'r, 'd> {
         }
     }
 
-    /// Reads a string.
     pub fn text(&mut self, key: &'static str) -> Result<Option<String>, InvalidScenario> {
         self.get(key, |value| match value.as_str() {
             Some(text) => Ok(text.to_owned()),
@@ -100,7 +99,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         })
     }
 
-    /// Reads the name of another part of the scenario.
+    /// Reads a name that refers to another table, and records it for later validation.
     pub fn reference(
         &mut self,
         key: &'static str,
@@ -110,11 +109,11 @@ impl<'r, 'd> TableReader<'r, 'd> {
             return Ok(None);
         };
         let Some(name) = found.value.as_str() else {
-            let complaint = format!(
+            let problem = format!(
                 "must be a name in quotes, not {}",
                 describe_value(found.value)
             );
-            return Err(self.error(found.location, key, &complaint));
+            return Err(self.error(found.location, key, &problem));
         };
         self.reader.references.push(Reference {
             location: found.location,
@@ -125,7 +124,6 @@ impl<'r, 'd> TableReader<'r, 'd> {
         Ok(Some(name.to_owned()))
     }
 
-    /// Reads an integer.
     pub fn integer(
         &mut self,
         key: &'static str,
@@ -135,16 +133,15 @@ impl<'r, 'd> TableReader<'r, 'd> {
             parse_integer(value)
                 .filter(|n| bounds.contains(n))
                 .ok_or_else(|| {
-                    let (least, most) = (bounds.start(), bounds.end());
+                    let (min, max) = (bounds.start(), bounds.end());
                     format!(
-                        "must be a whole number from {least} to {most}, not {}",
+                        "must be a whole number from {min} to {max}, not {}",
                         describe_value(value)
                     )
                 })
         })
     }
 
-    /// Reads a count of 32 bits.
     pub fn count(
         &mut self,
         key: &'static str,
@@ -155,7 +152,6 @@ impl<'r, 'd> TableReader<'r, 'd> {
         Ok(count.and_then(|count| u32::try_from(count).ok()))
     }
 
-    /// Reads a number.
     pub fn number(
         &mut self,
         key: &'static str,
@@ -165,16 +161,15 @@ impl<'r, 'd> TableReader<'r, 'd> {
             parse_number(value)
                 .filter(|n| bounds.contains(n))
                 .ok_or_else(|| {
-                    let (least, most) = (bounds.start(), bounds.end());
+                    let (min, max) = (bounds.start(), bounds.end());
                     format!(
-                        "must be a number from {least} to {most}, not {}",
+                        "must be a number from {min} to {max}, not {}",
                         describe_value(value)
                     )
                 })
         })
     }
 
-    /// Reads a duration.
     pub fn duration(&mut self, key: &'static str) -> Result<Option<Duration>, InvalidScenario> {
         self.get(key, |value| parse_quantity(value, Duration::EXAMPLE))
     }
@@ -186,32 +181,31 @@ impl<'r, 'd> TableReader<'r, 'd> {
     ) -> Result<Option<Duration>, InvalidScenario> {
         self.get(key, |value| {
             match parse_quantity(value, Duration::EXAMPLE)? {
-                none if none == Duration::default() => Err(format!(
+                zero if zero == Duration::default() => Err(format!(
                     "must be longer than 0, and is {}",
                     describe_value(value)
                 )),
-                some => Ok(some),
+                duration => Ok(duration),
             }
         })
     }
 
     /// Reads a distribution with a mean above zero, so that repeated events make progress.
     pub fn nonzero_dist(&mut self, key: &'static str) -> Result<Option<Dist>, InvalidScenario> {
-        let place = self.place_of(key);
+        let location = self.place_of(key);
         match self.dist(key)? {
-            Some(none) if none.mean() < MEAN_MIN => {
-                Err(self.error(place, key, "must be 1ms or longer on average"))
+            Some(zero) if zero.mean() < MEAN_MIN => {
+                Err(self.error(location, key, "must be 1ms or longer on average"))
             }
             other => Ok(other),
         }
     }
 
-    /// Reads a number of bytes.
     pub fn bytes(&mut self, key: &'static str) -> Result<Option<Bytes>, InvalidScenario> {
         self.get(key, parse_bytes)
     }
 
-    /// Reads sizes of files, none of which is empty.
+    /// Reads a list of non-zero file sizes.
     pub fn file_sizes(&mut self, key: &'static str) -> Result<Option<Vec<Bytes>>, InvalidScenario> {
         self.get(key, |value| {
             let files = value
@@ -238,7 +232,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
         self.get(key, |value| parse_quantity(value, Rate::EXAMPLE))
     }
 
-    /// Reads one of several words.
+    /// Reads a string that must be one of `choices`.
     pub fn one_of<T: Copy>(
         &mut self,
         key: &'static str,
@@ -259,7 +253,6 @@ impl<'r, 'd> TableReader<'r, 'd> {
         })
     }
 
-    /// Reads `true` or `false`.
     pub fn boolean(&mut self, key: &'static str) -> Result<Option<bool>, InvalidScenario> {
         self.get(key, |value| {
             value
@@ -301,15 +294,15 @@ impl<'r, 'd> TableReader<'r, 'd> {
         })
     }
 
-    /// Reads the list of jobs that is the text of `key`.
+    /// Parses the string value of `key` as a job list.
     pub fn inline_jobs(
         &mut self,
         key: &'static str,
-        usual: &JobKind,
+        defaults: &JobKind,
     ) -> Result<Option<JobList>, InvalidScenario> {
         self.get(key, |value| {
-            job_list::read(key, value.as_str().unwrap_or_default(), usual)
-                .map_err(|why| why.to_string())
+            job_list::read(key, value.as_str().unwrap_or_default(), defaults)
+                .map_err(|cause| cause.to_string())
         })
     }
 
@@ -317,34 +310,34 @@ impl<'r, 'd> TableReader<'r, 'd> {
     pub fn jobs(
         &mut self,
         key: &'static str,
-        usual: &JobKind,
+        defaults: &JobKind,
     ) -> Result<Option<JobList>, InvalidScenario> {
         let Some(file) = self.text(key)? else {
             return Ok(None);
         };
         let jobs = match self.reader.read_file(&file) {
-            Ok(text) => job_list::read(&file, &text, usual).map_err(|why| why.to_string()),
-            Err(why) => Err(format!("cannot be read: {why}")),
+            Ok(text) => job_list::read(&file, &text, defaults).map_err(|cause| cause.to_string()),
+            Err(cause) => Err(format!("cannot be read: {cause}")),
         };
-        let jobs = jobs.map_err(|why| {
-            let complaint = format!("needs the jobs from `{file}`, which {why}");
-            self.error(self.location, key, &complaint)
+        let jobs = jobs.map_err(|cause| {
+            let problem = format!("needs the jobs from `{file}`, which {cause}");
+            self.error(self.location, key, &problem)
         });
         jobs.map(Some)
     }
 
-    /// Reads the table of free hosts in the file that `key` names.
+    /// Reads host availability from the file that `key` names.
     pub fn host_times(&mut self, key: &'static str) -> Result<Option<HostTimes>, InvalidScenario> {
         let Some(file) = self.text(key)? else {
             return Ok(None);
         };
         let hosts = match self.reader.read_file(&file) {
-            Ok(text) => HostTimes::read(&text).map_err(|why| why.to_string()),
-            Err(why) => Err(format!("cannot be read: {why}")),
+            Ok(text) => HostTimes::read(&text).map_err(|cause| cause.to_string()),
+            Err(cause) => Err(format!("cannot be read: {cause}")),
         };
-        let hosts = hosts.map_err(|why| {
-            let complaint = format!("needs the hosts from `{file}`, which {why}");
-            self.error(self.location, key, &complaint)
+        let hosts = hosts.map_err(|cause| {
+            let problem = format!("needs the hosts from `{file}`, which {cause}");
+            self.error(self.location, key, &problem)
         });
         hosts.map(Some)
     }
@@ -375,8 +368,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
             Some((DeValue::String(text), location)) if word == Some(text) => (None, location),
             Some((other, location)) => {
                 let or_word = word.map(|word| format!(" or {word:?}")).unwrap_or_default();
-                let complaint = format!("must be a table{or_word}, not {}", describe_value(other));
-                return Err(self.error(location, key, &complaint));
+                let problem = format!("must be a table{or_word}, not {}", describe_value(other));
+                return Err(self.error(location, key, &problem));
             }
         };
         Ok(TableReader {
@@ -401,7 +394,8 @@ impl<'r, 'd> TableReader<'r, 'd> {
             || self.reader.overrides.has_key_below(&path)
     }
 
-    /// Reads each of the tables `[[key]]`; overrides identify them by their `label`.
+    /// Calls `read` for each `[[key]]` table. In overrides, a table is identified by the value of
+    /// its `label` key.
     pub fn each<T>(
         &mut self,
         key: &'static str,
@@ -413,16 +407,16 @@ impl<'r, 'd> TableReader<'r, 'd> {
             return Ok(Vec::new());
         };
         let entries = value.as_array().map(|entries| entries.iter());
-        let wrong = format!("must be written as [[{key}]], once for each");
-        let mut all = Vec::new();
-        for entry in entries.ok_or_else(|| self.error(location, key, &wrong))? {
+        let problem = format!("must be written as [[{key}]], once for each");
+        let mut items = Vec::new();
+        for entry in entries.ok_or_else(|| self.error(location, key, &problem))? {
             let DeValue::Table(table) = entry.get_ref() else {
-                return Err(self.error(location, key, &wrong));
+                return Err(self.error(location, key, &problem));
             };
             let name = table.get(label).and_then(|name| name.get_ref().as_str());
             let location = self.reader.locate(location, entry.span());
             self.reader.entry_locations.push((key, location));
-            all.push(read(TableReader {
+            items.push(read(TableReader {
                 title: name.map_or_else(|| format!("[[{key}]]"), |name| format!("{key} `{name}`")),
                 path: join_path(key, name.unwrap_or_default()),
                 reader: self.reader,
@@ -432,7 +426,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
                 known_keys: Vec::new(),
             })?);
         }
-        Ok(all)
+        Ok(items)
     }
 
     /// Reads the `known` keys that have a numeric value.
@@ -440,13 +434,13 @@ impl<'r, 'd> TableReader<'r, 'd> {
         &mut self,
         known: &[&'static str],
     ) -> Result<Vec<(String, f64)>, InvalidScenario> {
-        let mut all = Vec::new();
+        let mut values = Vec::new();
         for key in known {
             if let Some(number) = self.number(key, 0.0..=CLAIM_MAX)? {
-                all.push(((*key).to_owned(), number));
+                values.push(((*key).to_owned(), number));
             }
         }
-        Ok(all)
+        Ok(values)
     }
 
     /// Refuses keys that were not requested.
@@ -462,9 +456,9 @@ impl<'r, 'd> TableReader<'r, 'd> {
         }
     }
 
-    /// Makes an error about this table.
-    pub fn complain(&self, complaint: &str) -> InvalidScenario {
-        self.location.error(format!("{} {complaint}", self.title))
+    /// Creates an error about this table as a whole.
+    pub fn complain(&self, problem: &str) -> InvalidScenario {
+        self.location.error(format!("{} {problem}", self.title))
     }
 
     /// Returns the error for a scenario without any `[[key]]` table.
@@ -486,7 +480,7 @@ impl<'r, 'd> TableReader<'r, 'd> {
             None => Ok(None),
             Some(found) => read(found.value)
                 .map(Some)
-                .map_err(|complaint| self.error(found.location, key, &complaint)),
+                .map_err(|problem| self.error(found.location, key, &problem)),
         }
     }
 
@@ -532,27 +526,27 @@ impl<'r, 'd> TableReader<'r, 'd> {
     }
 
     /// Returns the error for a missing or misspelled `key`.
-    fn missing(&self, key: &'static str, complaint: &str) -> InvalidScenario {
+    fn missing(&self, key: &'static str, problem: &str) -> InvalidScenario {
         let typo = self
             .unknown()
             .find(|found| is_likely_typo(found.get_ref(), key));
         match typo {
             Some(typo) => self.unknown_key(typo),
-            None => self.complain(complaint),
+            None => self.complain(problem),
         }
     }
 
     fn unknown_key(&self, key: &Spanned<DeString<'_>>) -> InvalidScenario {
-        let advice = suggest(key.get_ref(), self.known_keys.iter().copied());
+        let suggestion = suggest(key.get_ref(), self.known_keys.iter().copied());
         self.reader.locate(self.location, key.span()).error(format!(
-            "{} has no key `{}`; {advice}",
+            "{} has no key `{}`; {suggestion}",
             self.title,
             key.get_ref()
         ))
     }
 
-    fn error(&self, place: SourceLocation<'_>, key: &str, complaint: &str) -> InvalidScenario {
-        place.error(format!("`{key}` of {} {complaint}", self.title))
+    fn error(&self, location: SourceLocation<'_>, key: &str, problem: &str) -> InvalidScenario {
+        location.error(format!("`{key}` of {} {problem}", self.title))
     }
 }
 
@@ -567,13 +561,13 @@ fn is_name(name: &str) -> bool {
     muster_proto::peer::is_name(name) && name.len() <= NAME_BYTES_MAX && name != OverrideSet::REMOVE
 }
 
-fn parse_quantity<T: FromStr>(value: &DeValue<'_>, wanted: &str) -> Result<T, String>
+fn parse_quantity<T: FromStr>(value: &DeValue<'_>, expected: &str) -> Result<T, String>
 where
     T::Err: std::fmt::Display,
 {
     match value.as_str() {
-        Some(text) => text.parse().map_err(|why: T::Err| why.to_string()),
-        None => Err(format!("must be {wanted}, not {}", describe_value(value))),
+        Some(text) => text.parse().map_err(|cause: T::Err| cause.to_string()),
+        None => Err(format!("must be {expected}, not {}", describe_value(value))),
     }
 }
 
@@ -582,7 +576,7 @@ fn parse_bytes(value: &DeValue<'_>) -> Result<Bytes, String> {
         Some(plain) => plain
             .to_string()
             .parse()
-            .map_err(|why: super::InvalidQuantity| why.to_string()),
+            .map_err(|cause: super::InvalidQuantity| cause.to_string()),
         None => parse_quantity(value, Bytes::EXAMPLE),
     }
 }
@@ -612,7 +606,7 @@ fn describe_value(value: &DeValue<'_>) -> String {
     }
 }
 
-/// The distributions with parameters.
+/// The names of the supported distributions.
 const DISTRIBUTIONS: [&str; 6] = [
     "uniform",
     "exponential",
@@ -621,13 +615,15 @@ const DISTRIBUTIONS: [&str; 6] = [
     "lognormal",
     "trace",
 ];
-/// Shorter than any real interval between events, and long enough for the simulation to make progress.
+/// Minimum mean interval between repeated events, so that simulated time advances. Real intervals
+/// are longer.
 const MEAN_MIN: Span = Span::millis(1);
-/// Above every figure of a report, and below the limit of exact integers.
+/// Maximum value in `[claims]`: above any reported value, and small enough to be an exact integer
+/// in an `f64`.
 const CLAIM_MAX: f64 = 1e15;
 /// The maximum length of a name. Two names, with numbers and dashes, must fit into a worker's name
 /// such as `campus12-condor-345678`.
 const NAME_BYTES_MAX: usize = 24;
-/// The digits of the greatest numbers of sites and of workers in a pool.
+/// The maximum digits in a site number plus a worker number.
 const DIGITS_MAX: usize = 5 + 8;
 const _: () = assert!(2 * NAME_BYTES_MAX + DIGITS_MAX + 2 <= muster_proto::limits::NAME_BYTES_MAX);

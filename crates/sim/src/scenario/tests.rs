@@ -49,14 +49,14 @@ fn a_scenario_is_read_with_its_defaults() {
 fn every_scenario_that_ships_is_sound_in_all_its_variants() {
     for (name, text) in SHIPPED {
         assert_eq!(shipped(name), Some(text));
-        let scenario = Scenario::parse(text).unwrap_or_else(|bad| panic!("{name}: {bad}"));
+        let scenario = Scenario::parse(text).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert!(
             !scenario.about.is_empty() && text.starts_with('#'),
             "{name}"
         );
-        for (variant, set) in Scenario::variants(text).unwrap() {
-            let varied = Scenario::load(text, &set, &mut no_files);
-            varied.unwrap_or_else(|bad| panic!("{name}, {variant}: {bad}"));
+        for (variant, overrides) in Scenario::variants(text).unwrap() {
+            let varied = Scenario::load(text, &overrides, &mut no_files);
+            varied.unwrap_or_else(|error| panic!("{name}, {variant}: {error}"));
         }
     }
     assert_eq!(shipped("folding"), None);
@@ -77,19 +77,19 @@ fn hierarchies_all_have_the_same_workers() {
             "three-levels"
         ]
     );
-    for (name, set) in &variants {
-        let scenario = Scenario::load(text, set, &mut no_files).unwrap();
+    for (name, overrides) in &variants {
+        let scenario = Scenario::load(text, overrides, &mut no_files).unwrap();
         assert_eq!(workers(&scenario), 512, "{name}");
-        let wanted = usize::from(name != "flat") + usize::from(name == "three-levels");
-        assert_eq!(scenario.sites.len(), wanted, "{name}");
+        let expected = usize::from(name != "flat") + usize::from(name == "three-levels");
+        assert_eq!(scenario.sites.len(), expected, "{name}");
     }
 }
 
 #[test]
 fn powers_of_ten_have_ten_tasks_for_each_worker() {
     let text = shipped("million").unwrap();
-    for (name, set) in Scenario::variants(text).unwrap() {
-        let scenario = Scenario::load(text, &set, &mut no_files).unwrap();
+    for (name, overrides) in Scenario::variants(text).unwrap() {
+        let scenario = Scenario::load(text, &overrides, &mut no_files).unwrap();
         assert_eq!(workers(&scenario).to_string(), name);
         let masters = u64::from(scenario.masters[0].count);
         assert_eq!(masters * scenario.work[0].tasks, 10 * workers(&scenario));
@@ -98,7 +98,7 @@ fn powers_of_ten_have_ten_tasks_for_each_worker() {
 
 #[test]
 fn dotted_override_sets_one_table_and_bare_override_sets_all() {
-    let load = |set: &[(&str, &str)]| Scenario::load(SMALL, &owned(set), &mut no_files).unwrap();
+    let load = |overrides: &[(&str, &str)]| Scenario::load(SMALL, &owned(overrides), &mut no_files).unwrap();
     let scenario = load(&[
         ("span", "2d"),
         (
@@ -132,7 +132,7 @@ fn dotted_override_sets_one_table_and_bare_override_sets_all() {
 
 #[test]
 fn later_override_wins_and_none_removes_a_key() {
-    let load = |set: &[(&str, &str)]| Scenario::load(SMALL, &owned(set), &mut no_files).unwrap();
+    let load = |overrides: &[(&str, &str)]| Scenario::load(SMALL, &owned(overrides), &mut no_files).unwrap();
     let scenario = load(&[
         ("machines", "7"),
         ("pool.condor.machines", "8"),
@@ -169,11 +169,11 @@ fn a_trace_that_two_settings_use_is_read_once() {
 fn sites_with_count_zero_are_dropped() {
     let text = SMALL.replace("name = \"campus\"", "name = \"campus\"\nunder = \"region\"")
         + "\n[[site]]\nname = \"region\"\ncount = 0\n";
-    let set = [("site.campus.under", "none")];
-    let scenario = Scenario::load(&text, &owned(&set), &mut no_files).unwrap();
+    let overrides = [("site.campus.under", "none")];
+    let scenario = Scenario::load(&text, &owned(&overrides), &mut no_files).unwrap();
     assert_eq!(scenario.sites.len(), 1);
-    let set = [("count", "3")];
-    let scenario = Scenario::load(&text, &owned(&set), &mut no_files).unwrap();
+    let overrides = [("count", "3")];
+    let scenario = Scenario::load(&text, &owned(&overrides), &mut no_files).unwrap();
     let counts: Vec<u32> = scenario.sites.iter().map(|site| site.count).collect();
     assert_eq!((counts, scenario.masters[0].count), (vec![3, 3], 3));
 }
@@ -203,7 +203,7 @@ fn sweep_is_the_cartesian_product() {
         .map(|(_, value)| value)
         .collect();
     assert_eq!(values, ["1h", gamma]);
-    for (spec, said) in [
+    for (spec, message) in [
         (
             "machines",
             "the change `machines` must be written as key=value",
@@ -214,11 +214,11 @@ fn sweep_is_the_cartesian_product() {
             "the change `machines=1,,2` lacks a key or a value",
         ),
     ] {
-        assert_eq!(runs(&[spec]).unwrap_err().to_string(), said);
+        assert_eq!(runs(&[spec]).unwrap_err().to_string(), message);
     }
     let many = format!("a={}", vec!["1"; 40].join(","));
-    let bad = runs(&[&many, &many]).unwrap_err();
-    assert!(bad.message.ends_with("makes more than 1000 runs"), "{bad}");
+    let error = runs(&[&many, &many]).unwrap_err();
+    assert!(error.message.ends_with("makes more than 1000 runs"), "{error}");
 }
 
 #[test]
@@ -239,18 +239,18 @@ fn variants_keep_their_order_and_their_values() {
         ]
     );
     assert_eq!(Scenario::variants("about = \"x\"").unwrap(), []);
-    let bad = Scenario::variants("x = 1\nvariants = 3").unwrap_err();
-    assert_eq!(bad.line, Some(2));
+    let error = Scenario::variants("x = 1\nvariants = 3").unwrap_err();
+    assert_eq!(error.line, Some(2));
 }
 
-fn owned(set: &[(&str, &str)]) -> Vec<(String, String)> {
-    set.iter()
+fn owned(overrides: &[(&str, &str)]) -> Vec<(String, String)> {
+    overrides.iter()
         .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
         .collect()
 }
 
 fn workers(scenario: &Scenario) -> u64 {
-    let places = |pool: &PoolSpec| match &pool.site {
+    let site_count = |pool: &PoolSpec| match &pool.site {
         None => 1,
         Some(name) => {
             let site = scenario.sites.iter().find(|site| site.name == *name);
@@ -259,7 +259,7 @@ fn workers(scenario: &Scenario) -> u64 {
     };
     let pools = scenario.pools.iter();
     pools
-        .map(|pool| places(pool) * u64::from(pool.initial_workers))
+        .map(|pool| site_count(pool) * u64::from(pool.initial_workers))
         .sum()
 }
 

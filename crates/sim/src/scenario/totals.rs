@@ -1,4 +1,5 @@
-//! Resolves the keys that depend on others, so that a sweep can hold a total fixed.
+//! Resolves `total_workers` and `tasks_per_worker`, whose effect depends on other keys. They let a
+//! parameter sweep vary, for example, the number of sites while the number of workers stays fixed.
 
 use muster_proto::limits::CHILDREN_MAX;
 
@@ -8,12 +9,12 @@ use super::{EventAction, EventSpec, PoolSpec, Scenario};
 impl Scenario {
     /// Returns the number of workers that the pools start when they open.
     pub fn initial_workers(&self) -> u64 {
-        let of_pool = |pool: &PoolSpec| {
-            let each = u64::from(pool.initial_workers) * u64::from(self.site_count(pool));
+        let pool_workers = |pool: &PoolSpec| {
+            let requested = u64::from(pool.initial_workers) * u64::from(self.site_count(pool));
             pool.total_workers
-                .map_or(each, |total| each.min(total.into()))
+                .map_or(requested, |total| requested.min(total.into()))
         };
-        self.pools.iter().map(of_pool).sum()
+        self.pools.iter().map(pool_workers).sum()
     }
 
     fn site_count(&self, pool: &PoolSpec) -> u32 {
@@ -26,7 +27,8 @@ impl Scenario {
 }
 
 impl PoolSpec {
-    /// Returns the pool of site `number`, counted from 0, of `count` sites.
+    /// Returns this pool's share for the site with the 0-based index `number`, out of `count`
+    /// sites.
     pub fn at_site(&self, number: u32, count: u32) -> PoolSpec {
         let share = self.total_workers.map_or(u32::MAX, |total| {
             total / count + u32::from(number < total % count)
@@ -72,9 +74,9 @@ fn apply_total_workers(scenario: &mut Scenario) {
                 pool.name
             ));
         }
-        let first = subtract_added(&mut scenario.events, &pool.name, total);
+        let initial = subtract_added(&mut scenario.events, &pool.name, total);
         let sites = site.map_or(1, |site| site.count.max(1));
-        (pool.total_workers, pool.initial_workers) = (Some(first), first.div_ceil(sites));
+        (pool.total_workers, pool.initial_workers) = (Some(initial), initial.div_ceil(sites));
         if pool.machines == 0 {
             pool.machines = total.div_ceil(sites);
         }
@@ -104,10 +106,10 @@ pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
             .sum::<u32>(),
     );
     for work in &mut scenario.work {
-        let Some(each) = work.tasks_per_worker else {
+        let Some(per_worker) = work.tasks_per_worker else {
             continue;
         };
-        work.tasks = workers.saturating_mul(each.into());
+        work.tasks = workers.saturating_mul(per_worker.into());
         if !(1..=TASKS_MAX.into()).contains(&work.tasks) {
             let message = format!(
                 "`tasks_per_worker` gives {} tasks for the {workers} workers that start at once; it must give 1 to {TASKS_MAX}",
@@ -121,10 +123,10 @@ pub(super) fn deal_out(scenario: &mut Scenario) -> Result<(), InvalidScenario> {
         .iter_mut()
         .filter(|pool| pool.eviction.is_none() && pool.walltime.is_none())
     {
-        let most =
+        let max_workers =
             (CHILDREN_MAX as u32).saturating_mul(if pool.site.is_some() { 1 } else { masters });
-        if pool.initial_workers > most {
-            pool.initial_workers = most;
+        if pool.initial_workers > max_workers {
+            pool.initial_workers = max_workers;
             scenario.notes.push(format!("a master or foreman takes at most {CHILDREN_MAX} workers, so the others of pool `{}` are left out", pool.name));
         }
     }

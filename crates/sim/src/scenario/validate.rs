@@ -1,5 +1,8 @@
 //! Validates a scenario as a whole: references, the hierarchy of foremen, and whether every task
 //! can run.
+//!
+//! A "kind" is a `[[master]]` or `[[site]]` table. If its `count` is above 1, its members are named
+//! with a numeric suffix, such as `campus1` and `campus2`.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +24,13 @@ pub(super) struct Reference<'d> {
 /// What a reference must refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReferenceKind {
-    /// A kind of masters.
+    /// A `[[master]]` table.
     Masters,
-    /// A kind of sites.
+    /// A `[[site]]` table.
     Sites,
-    /// A kind of sites whose count may be 0.
+    /// A `[[site]]` table, whose count may be 0.
     SitesOrNone,
-    /// A kind of sites or masters.
+    /// A `[[site]]` or `[[master]]` table, as the parent of a site.
     Above,
     /// A pool.
     Pool,
@@ -44,20 +47,20 @@ pub(super) fn validate(
     references: &[Reference<'_>],
 ) -> Result<(), InvalidScenario> {
     let mut locations: BTreeMap<&str, Vec<SourceLocation<'_>>> = BTreeMap::new();
-    for (list, place) in entries {
-        locations.entry(list).or_default().push(*place);
+    for (list, location) in entries {
+        locations.entry(list).or_default().push(*location);
     }
-    let checked = Validator {
+    let validator = Validator {
         scenario,
         locations,
     };
-    checked.check_names()?;
+    validator.check_names()?;
     for reference in references {
-        checked.check_reference(reference)?;
+        validator.check_reference(reference)?;
     }
-    checked.check_hierarchy()?;
-    checked.check_pools()?;
-    checked.check_work()
+    validator.check_hierarchy()?;
+    validator.check_pools()?;
+    validator.check_work()
 }
 
 struct Validator<'s, 'd> {
@@ -66,13 +69,13 @@ struct Validator<'s, 'd> {
 }
 
 impl Validator<'_, '_> {
-    fn error_at(&self, list: &str, at: usize, what: String) -> InvalidScenario {
-        let places = self.locations.get(list);
-        let place = places.and_then(|places| places.get(at));
-        place.copied().unwrap_or(SourceLocation::Whole).error(what)
+    fn error_at(&self, list: &str, index: usize, message: String) -> InvalidScenario {
+        let list_locations = self.locations.get(list);
+        let location = list_locations.and_then(|list_locations| list_locations.get(index));
+        location.copied().unwrap_or(SourceLocation::Whole).error(message)
     }
 
-    /// Checks that names are unique, also with numbers appended.
+    /// Checks that names are unique, including the numbered names of a kind's members.
     fn check_names(&self) -> Result<(), InvalidScenario> {
         let Scenario {
             masters,
@@ -96,18 +99,18 @@ impl Validator<'_, '_> {
             let mut seen: Vec<(&str, u32)> = Vec::new();
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
             for (list, kind) in all {
-                let at = counts.entry(list).or_default();
+                let index = counts.entry(list).or_default();
                 let collides =
                     |other: &&(&str, u32)| names_collide(other.0, other.1, kind.0, kind.1);
                 if let Some(other) = seen.iter().find(collides) {
-                    let what = if other.0 == kind.0 {
+                    let message = if other.0 == kind.0 {
                         format!("the name `{}` is taken already", kind.0)
                     } else {
                         format!("one of `{}` may be called `{}` as well", other.0, kind.0)
                     };
-                    return Err(self.error_at(list, *at, what));
+                    return Err(self.error_at(list, *index, message));
                 }
-                *at += 1;
+                *index += 1;
                 seen.push(kind);
             }
         }
@@ -128,9 +131,9 @@ impl Validator<'_, '_> {
                 .iter()
                 .map(|master| (master.name.as_str(), master.count))
         };
-        let is_one = |(kind, count): (&str, u32)| is_one_of(name, kind, count);
+        let names_one_member = |(kind, count): (&str, u32)| is_one_of(name, kind, count);
         let is_kind = |(kind, count): (&str, u32)| kind == name && count > 0;
-        let (exists, what) = match reference.kind {
+        let (exists, message) = match reference.kind {
             ReferenceKind::Masters => (kinds_of_masters().any(is_kind), "[[master]]"),
             ReferenceKind::Sites => (kinds_of_sites().any(is_kind), "[[site]]"),
             ReferenceKind::SitesOrNone => (kinds_of_sites().any(|kind| kind.0 == name), "[[site]]"),
@@ -139,9 +142,9 @@ impl Validator<'_, '_> {
                 "[[site]] or [[master]]",
             ),
             ReferenceKind::Pool => (pools.iter().any(|pool| pool.name == name), "[[pool]]"),
-            ReferenceKind::OneSite => (kinds_of_sites().any(is_one), "site"),
+            ReferenceKind::OneSite => (kinds_of_sites().any(names_one_member), "site"),
             ReferenceKind::OneProcess => (
-                kinds_of_sites().chain(kinds_of_masters()).any(is_one),
+                kinds_of_sites().chain(kinds_of_masters()).any(names_one_member),
                 "site or master",
             ),
         };
@@ -150,17 +153,17 @@ impl Validator<'_, '_> {
         }
         let text = &reference.origin;
         let hint = self.suggestion_for(name, reference.kind);
-        let what = format!("{text} is `{name}`, and there is no {what} of that name{hint}");
-        Err(reference.location.error(what))
+        let message = format!("{text} is `{name}`, and there is no {message} of that name{hint}");
+        Err(reference.location.error(message))
     }
 
     /// Returns a suggestion for a name that refers to nothing.
-    fn suggestion_for(&self, name: &str, wanted: ReferenceKind) -> String {
+    fn suggestion_for(&self, name: &str, reference_kind: ReferenceKind) -> String {
         let sites = self.scenario.sites.iter();
         let sites = sites.map(|site| (site.name.as_str(), site.count));
         let masters = self.scenario.masters.iter();
         let masters = masters.map(|master| (master.name.as_str(), master.count));
-        let kinds: Vec<(&str, u32)> = match wanted {
+        let kinds: Vec<(&str, u32)> = match reference_kind {
             ReferenceKind::Masters => masters.collect(),
             ReferenceKind::Sites | ReferenceKind::SitesOrNone | ReferenceKind::OneSite => {
                 sites.collect()
@@ -171,11 +174,11 @@ impl Validator<'_, '_> {
                 pools.map(|pool| (pool.name.as_str(), 1)).collect()
             }
         };
-        let is_one = matches!(wanted, ReferenceKind::OneSite | ReferenceKind::OneProcess);
+        let names_one_member = matches!(reference_kind, ReferenceKind::OneSite | ReferenceKind::OneProcess);
         let many = kinds.iter().find(|(kind, count)| {
             let number = name.strip_prefix(kind);
             let is_numbered = number.is_some_and(|rest| rest.bytes().all(|b| b.is_ascii_digit()));
-            is_one && *count > 1 && is_numbered
+            names_one_member && *count > 1 && is_numbered
         });
         if let Some((kind, count)) = many {
             return format!(", but `{kind}1` to `{kind}{count}`");
@@ -192,29 +195,29 @@ impl Validator<'_, '_> {
 
     /// Checks that each chain of foremen ends at a master.
     fn check_hierarchy(&self) -> Result<(), InvalidScenario> {
-        for (at, site) in self.scenario.sites.iter().enumerate() {
+        for (index, site) in self.scenario.sites.iter().enumerate() {
             if self.root_masters(site).is_none() {
-                let what = format!(
+                let message = format!(
                     "site `{}` is its own ancestor: the `under` keys form a cycle",
                     site.name
                 );
-                return Err(self.error_at("site", at, what));
+                return Err(self.error_at("site", index, message));
             }
         }
         Ok(())
     }
 
-    /// Returns the masters above a site's foremen; none if the chain is a cycle.
+    /// Returns the masters at the top of a site's hierarchy, or `None` if its parents form a cycle.
     fn root_masters<'a>(&'a self, site: &'a SiteSpec) -> Option<RootMasters<'a>> {
         let sites = &self.scenario.sites;
         let mut site = site;
         for _ in 0..=sites.len() {
-            let Some(under) = &site.parent else {
+            let Some(parent_name) = &site.parent else {
                 return Some(RootMasters::All);
             };
-            match sites.iter().find(|other| other.name == *under) {
-                Some(above) => site = above,
-                None => return Some(RootMasters::Kind(under)),
+            match sites.iter().find(|other| other.name == *parent_name) {
+                Some(parent) => site = parent,
+                None => return Some(RootMasters::Kind(parent_name)),
             }
         }
         None
@@ -222,13 +225,13 @@ impl Validator<'_, '_> {
 
     /// Checks that each pool starts workers.
     fn check_pools(&self) -> Result<(), InvalidScenario> {
-        for (at, pool) in self.scenario.pools.iter().enumerate() {
+        for (index, pool) in self.scenario.pools.iter().enumerate() {
             if let (Some(site), Some(_)) = (&pool.site, &pool.link) {
-                let what = format!(
+                let message = format!(
                     "pool `{}` has no `link` of its own: its workers use the links of site `{site}`",
                     pool.name
                 );
-                return Err(self.error_at("pool", at, what));
+                return Err(self.error_at("pool", index, message));
             }
             let is_added = self.scenario.events.iter().any(|event| {
                 let action = &event.action;
@@ -240,11 +243,11 @@ impl Validator<'_, '_> {
                 && pool.hosts.is_none()
                 && !is_added
             {
-                let what = format!(
+                let message = format!(
                     "pool `{}` never has a worker: it needs `at_once`, `every`, `max_workers`, `hosts` or an event that adds some",
                     pool.name
                 );
-                return Err(self.error_at("pool", at, what));
+                return Err(self.error_at("pool", index, message));
             }
         }
         Ok(())
@@ -252,7 +255,7 @@ impl Validator<'_, '_> {
 
     /// Checks that each task fits some worker of its master.
     fn check_work(&self) -> Result<(), InvalidScenario> {
-        for (at, work) in self.scenario.work.iter().enumerate() {
+        for (index, work) in self.scenario.work.iter().enumerate() {
             let masters = self
                 .scenario
                 .masters
@@ -261,14 +264,14 @@ impl Validator<'_, '_> {
                     Some(name) => *name == master.name,
                     None => true,
                 });
-            self.check_names_of_work(at)
-                .map_err(|what| self.error_at("work", at, what))?;
+            self.check_names_of_work(index)
+                .map_err(|message| self.error_at("work", index, message))?;
             for master in masters {
                 for (number, kind) in work.kinds().iter().enumerate() {
-                    self.fits(work, kind, master).map_err(|what| {
+                    self.fits(work, kind, master).map_err(|message| {
                         let job = work.listed().iter().find(|job| job.kind == number);
                         let id = job.map(|job| format!(" (job {:?} of the list)", job.id));
-                        self.error_at("work", at, what + &id.unwrap_or_default())
+                        self.error_at("work", index, message + &id.unwrap_or_default())
                     })?;
                 }
             }
@@ -277,25 +280,25 @@ impl Validator<'_, '_> {
     }
 
     /// Checks the names in `after` and `prefer`.
-    fn check_names_of_work(&self, at: usize) -> Result<(), String> {
+    fn check_names_of_work(&self, index: usize) -> Result<(), String> {
         let Scenario {
             work: all,
             sites,
             pools,
             ..
         } = self.scenario;
-        let (work, category) = (&all[at], &all[at].category);
+        let (work, category) = (&all[index], &all[index].category);
         if let Some(name) = &work.after {
-            let mut named = all[..at]
+            let mut named = all[..index]
                 .iter()
                 .filter(|other| other.category == *name)
                 .peekable();
-            let suits = |other: &WorkSpec| {
+            let is_compatible = |other: &WorkSpec| {
                 other.jobs.is_none()
                     && other.master == work.master
                     && other.submitter == work.submitter
             };
-            if named.peek().is_none() || !named.chain([work]).all(suits) {
+            if named.peek().is_none() || !named.chain([work]).all(is_compatible) {
                 return Err(format!(
                     "`after` of work `{category}` must name an earlier [[work]] of the same master and submitter, and neither may be a list"
                 ));
@@ -335,37 +338,37 @@ impl Validator<'_, '_> {
         let bytes = files
             .saturating_add(work.own_input_bytes.0)
             .saturating_add(work.output_bytes.0);
-        let most = |of: fn(&PoolSpec) -> u64| pools.iter().map(|pool| of(pool)).max().unwrap_or(0);
-        for (asked, most, of) in [
+        let largest = |of: fn(&PoolSpec) -> u64| pools.iter().map(|pool| of(pool)).max().unwrap_or(0);
+        for (requested, largest, of) in [
             (
                 u64::from(kind.cores),
-                most(|pool| u64::from(pool.cores)),
+                largest(|pool| u64::from(pool.cores)),
                 "cores",
             ),
-            (kind.gpus.into(), most(|pool| pool.gpus.into()), "GPUs"),
+            (kind.gpus.into(), largest(|pool| pool.gpus.into()), "GPUs"),
             (
                 kind.memory_bytes,
-                most(|pool| pool.memory.0),
+                largest(|pool| pool.memory.0),
                 "bytes of memory",
             ),
             (
                 bytes,
-                most(|pool| pool.disk.0),
+                largest(|pool| pool.disk.0),
                 "bytes of disk for its files",
             ),
         ] {
-            if asked > most {
+            if requested > largest {
                 return Err(format!(
-                    "a task of work `{category}` needs {asked} {of}, and no worker that master `{}` can reach has more \
-                     than {most}",
+                    "a task of work `{category}` needs {requested} {of}, and no worker that master `{}` can reach has more \
+                     than {largest}",
                     master.name
                 ));
             }
         }
-        let together = pools
+        let fits_one_pool = pools
             .iter()
             .any(|pool| super::work_keys::has_resources_for(pool, kind) && pool.disk.0 >= bytes);
-        if together {
+        if fits_one_pool {
             Ok(())
         } else {
             Err(format!(

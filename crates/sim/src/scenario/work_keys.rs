@@ -1,4 +1,4 @@
-//! Reads a table `[[work]]`. Its keys have the names of the options of `submit`.
+//! Parses a scenario's `[[work]]` table. Its keys are named after the options of `muster submit`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,10 +32,10 @@ pub(super) fn read(
         notes.push("the algorithm `hosts` acts like `fcfs`, because `prefer` names no host");
     }
     if has_list {
-        let usual = spec.default_kind();
-        let mut list = match keys.jobs("from", &usual)? {
+        let defaults = spec.default_kind();
+        let mut list = match keys.jobs("from", &defaults)? {
             Some(list) => list,
-            None => keys.require("list", |keys, key| keys.inline_jobs(key, &usual))?,
+            None => keys.require("list", |keys, key| keys.inline_jobs(key, &defaults))?,
         };
         list.split_by_node(&|kind| pools.iter().any(|pool| has_resources_for(pool, kind)));
         notes.extend(read_run_times(&mut keys, &mut spec, &mut list)?);
@@ -114,7 +114,7 @@ fn read_settings(
         jobs: None,
         failure_probability: keys.number("fails", 0.0..=1.0)?.unwrap_or(0.0),
         hang_probability: keys.number("hangs", 0.0..=1.0)?.unwrap_or(0.0),
-        // Both conversions are within their bounds.
+        // These two casts cannot truncate, because the ranges are checked first.
         retries: keys.count("retries", 0..=65_535)?.unwrap_or(0) as u16,
         priority: keys
             .integer("priority", i32::MIN.into()..=i32::MAX.into())?
@@ -143,7 +143,7 @@ fn read_run_times(
     spec: &mut WorkSpec,
     list: &mut JobList,
 ) -> Result<Option<&'static str>, InvalidScenario> {
-    let usual = keys.dist("run")?;
+    let default_dist = keys.dist("run")?;
     let mut by_category = BTreeMap::new();
     for (name, Duration(run_time)) in keys.durations("runs")?.unwrap_or_default() {
         let category = category_name(&name);
@@ -157,26 +157,26 @@ fn read_run_times(
     let mut is_overridden = false;
     for job in &mut list.jobs {
         let category = &list.kinds[job.kind].category;
-        let of_category = by_category.get(category);
+        let category_run_time = by_category.get(category);
         if !job.is_untimed {
-            is_overridden |= of_category.is_some() || usual.is_some();
-        } else if let Some(run_time) = of_category {
+            is_overridden |= category_run_time.is_some() || default_dist.is_some();
+        } else if let Some(run_time) = category_run_time {
             (job.run_time, job.is_untimed) = (*run_time, false);
-        } else if usual.is_none() {
+        } else if default_dist.is_none() {
             return Err(keys.complain(&format!(
                 "has tasks without a run time; give `run`, or `runs = {{ {category} = \"5min\" }}`"
             )));
         }
     }
-    if let Some(usual) = usual {
-        spec.run_time = usual;
+    if let Some(default_dist) = default_dist {
+        spec.run_time = default_dist;
     }
     Ok(is_overridden.then_some(
         "tasks whose list or log has a run time keep it; `run` and `runs` are for the others",
     ))
 }
 
-/// Returns notes on the sizes that a list's named files get.
+/// Returns notes that explain which sizes a job list's named files get.
 fn notes_on_files(work: &WorkSpec) -> Notes {
     let mut notes = Notes::new();
     let links = work.listed().iter().flat_map(|job| &job.links);
@@ -194,5 +194,5 @@ fn notes_on_files(work: &WorkSpec) -> Notes {
     notes
 }
 
-/// Far above any useful factor, and small enough to be stored as a percentage.
+/// Maximum straggler factor: far above any useful value, and small enough to store as a percentage.
 const FAST_ABORT_MAX: f64 = 10_000.0;

@@ -1,10 +1,11 @@
-//! The simplified master's records, and a host's simulated disk.
+//! Journal records and disks for the standby chaos tests, which use a simplified model of the
+//! master.
 
 use std::collections::BTreeSet;
 
 use muster_proto::{CopyId, Digest, Epoch, Lsn, MirrorId};
 
-/// A journal record. Its random `id` distinguishes it from every other record in the world.
+/// A journal record. Its random `id` makes it unique within a test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Record {
     pub id: u64,
@@ -14,9 +15,9 @@ pub(super) struct Record {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fact {
     Opened(Epoch),
-    /// A submit or a result with this file.
+    /// References this file, as a submit or a result does.
     Names(u8),
-    /// A delivery, after which nothing needs this file.
+    /// Releases this file, as a delivery does.
     Releases(u8),
 }
 
@@ -33,15 +34,15 @@ impl Record {
     }
 
     pub fn decode(bytes: &[u8]) -> Record {
-        let number =
+        let packed =
             u128::from_le_bytes(bytes.try_into().expect("the backlog returns what it got"));
-        let fact = match (number >> 32) as u32 {
-            0 => Fact::Opened(Epoch(number as u32)),
-            1 => Fact::Names(number as u8),
-            _ => Fact::Releases(number as u8),
+        let fact = match (packed >> 32) as u32 {
+            0 => Fact::Opened(Epoch(packed as u32)),
+            1 => Fact::Names(packed as u8),
+            _ => Fact::Releases(packed as u8),
         };
         Record {
-            id: (number >> 64) as u64,
+            id: (packed >> 64) as u64,
             fact,
         }
     }
@@ -51,7 +52,8 @@ pub(super) fn digest_of(file: u8) -> Digest {
     Digest([file; 32])
 }
 
-/// The role of a state directory, as the daemon stores it.
+/// The replication role stored in a state directory: a primary without a standby, a primary with
+/// one, or a standby's mirror.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Alone,
@@ -59,7 +61,7 @@ pub(super) enum Role {
     Mirror(MirrorId),
 }
 
-/// What survives a crash.
+/// The state of a host that survives a crash.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     pub id: CopyId,
@@ -107,8 +109,8 @@ pub(super) fn is_needed<'a>(
     records: impl DoubleEndedIterator<Item = &'a Record>,
     file: u8,
 ) -> bool {
-    let is_about = |fact: &Fact| *fact == Fact::Names(file) || *fact == Fact::Releases(file);
-    records.rev().map(|record| record.fact).find(is_about) == Some(Fact::Names(file))
+    let mentions_file = |fact: &Fact| *fact == Fact::Names(file) || *fact == Fact::Releases(file);
+    records.rev().map(|record| record.fact).find(mentions_file) == Some(Fact::Names(file))
 }
 
 /// The number of distinct files. It is small, so that a deleted file is soon referenced again.

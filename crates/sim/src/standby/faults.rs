@@ -1,4 +1,4 @@
-//! The faults of a seed.
+//! Generates the schedule of faults for a standby chaos test from its seed.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use muster_proto::{Span, Time};
 
 use super::network::{CATALOG, HOSTS};
 
-/// The process that a fault hits, by its role at that time.
+/// The process that a fault affects. Roles are resolved when the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     Primary,
@@ -22,7 +22,7 @@ pub(super) enum Fault {
     /// Like `Crash`, but the host restarts with an empty disk.
     LoseDisk(Target, Span),
     Pause(Target, Span),
-    /// Cuts directions between primary, standby and catalog: one bit for each of the six.
+    /// Partitions the primary, standby and catalog. Each bit selects one entry of `DIRECTIONS`.
     Cut(u8, Span),
     /// No host reaches the catalog.
     CatalogDown(Span),
@@ -33,7 +33,8 @@ pub(super) enum Fault {
     HandOver,
 }
 
-/// The directions of [`Fault::Cut`], between primary, standby and catalog.
+/// The `(from, to)` direction for each bit of [`Fault::Cut`]. 0 is the primary and 1 is the
+/// standby.
 pub(super) const DIRECTIONS: [(usize, usize); 6] = [
     (0, 1),
     (1, 0),
@@ -43,11 +44,11 @@ pub(super) const DIRECTIONS: [(usize, usize); 6] = [
     (CATALOG, 1),
 ];
 
-/// The faults of a world, and how its network behaves.
+/// The scheduled faults and network conditions of one test.
 #[derive(Clone, Debug)]
 pub(super) struct FaultPlan {
     pub faults: Vec<(Time, Fault)>,
-    /// The longest usual delay of a message.
+    /// The maximum message delay in the absence of faults.
     pub delay: Span,
     /// Calls to the catalog that arrive after their caller has timed out, per thousand.
     pub late_calls: u64,
@@ -58,7 +59,7 @@ impl FaultPlan {
         let mut rng = Rng::new(seed).fork(1);
         let (mut faults, mut at) = (Vec::new(), Time(0));
         loop {
-            // Faults come in bursts, so that some happen during a take-over or a snapshot.
+            // Vary the gaps widely, so that some faults hit during a take-over or a snapshot.
             let pause_max = *rng.pick(&[50_000, 1_000_000, 4_000_000, 20_000_000]);
             at = at + Span(rng.below(pause_max));
             if at >= FAULTS_END {
@@ -75,17 +76,17 @@ impl FaultPlan {
 }
 
 fn draw_fault(rng: &mut Rng) -> Fault {
-    let any = Target::Host(rng.below(HOSTS as u64) as usize);
-    let target = *rng.pick(&[Target::Primary, Target::Primary, Target::Standby, any]);
-    let time_max = *rng.pick(&[500_000, 7_000_000, FAULT_TIME_MAX.0]);
-    let time = Span(rng.below(time_max));
+    let random_host = Target::Host(rng.below(HOSTS as u64) as usize);
+    let target = *rng.pick(&[Target::Primary, Target::Primary, Target::Standby, random_host]);
+    let duration_max = *rng.pick(&[500_000, 7_000_000, FAULT_TIME_MAX.0]);
+    let duration = Span(rng.below(duration_max));
     match rng.below(16) {
-        0..=2 => Fault::Crash(target, time),
-        3..=4 => Fault::LoseDisk(target, time),
-        5..=6 => Fault::Pause(target, time),
-        7..=10 => Fault::Cut(rng.between(1, 63) as u8, time),
-        11..=12 => Fault::CatalogDown(time),
-        13 => Fault::SlowDisk(target, time),
+        0..=2 => Fault::Crash(target, duration),
+        3..=4 => Fault::LoseDisk(target, duration),
+        5..=6 => Fault::Pause(target, duration),
+        7..=10 => Fault::Cut(rng.between(1, 63) as u8, duration),
+        11..=12 => Fault::CatalogDown(duration),
+        13 => Fault::SlowDisk(target, duration),
         14 => Fault::ResetLinks,
         _ => Fault::HandOver,
     }
@@ -105,7 +106,7 @@ impl fmt::Display for FaultPlan {
     }
 }
 
-/// The time at which the last fault begins.
+/// No fault starts after this time.
 pub(super) const FAULTS_END: Time = Time(60_000_000);
-/// The longest fault: longer than any time-out.
+/// Maximum duration of a fault, which exceeds every timeout.
 pub(super) const FAULT_TIME_MAX: Span = Span::secs(20);

@@ -1,15 +1,16 @@
-//! Checkers that compare disks and acknowledgements with the history of all acknowledged records.
+//! Safety checks for the standby chaos tests. They compare disks and acknowledgements with the
+//! history of all acknowledged records.
 
 use super::disk::{Disk, Record};
 
-/// The name of a checker, and what it has found.
+/// The name of a violated check, and a description of the violation.
 pub(super) type Finding = (&'static str, String);
 
 /// The acknowledged records, and the latest primary.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub acknowledged: Vec<Record>,
-    /// The process of the latest primary, and the journal with which it has started.
+    /// The latest primary's process ID, and the journal that it started with.
     latest: (u64, Vec<Record>),
 }
 
@@ -31,11 +32,11 @@ impl History {
         record: Record,
     ) -> Result<(), Finding> {
         let (latest, inherited) = &self.latest;
-        let is_known = self
+        let matches_history = self
             .acknowledged
             .get(index)
-            .is_none_or(|known| *known == record);
-        if !is_known || process != *latest && inherited.get(index) != Some(&record) {
+            .is_none_or(|earlier| *earlier == record);
+        if !matches_history || process != *latest && inherited.get(index) != Some(&record) {
             return Err((
                 "one_primary",
                 format!(
@@ -54,11 +55,11 @@ impl History {
     /// to the mirror that the catalog lists as in sync.
     pub fn check_disk(&self, checker: &'static str, disk: &Disk) -> Result<(), Finding> {
         if !disk.journal.starts_with(&self.acknowledged) {
-            let (has, needs) = (disk.journal.len(), self.acknowledged.len());
+            let (on_disk, acknowledged) = (disk.journal.len(), self.acknowledged.len());
             return Err((
                 checker,
                 format!(
-                    "a disk with {has} records lacks some of the {needs} that were acknowledged"
+                    "a disk with {on_disk} records lacks some of the {acknowledged} that were acknowledged"
                 ),
             ));
         }

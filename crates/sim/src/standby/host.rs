@@ -1,4 +1,5 @@
-//! A host and its process: starts, crashes, and the model of a primary's event loop.
+//! Hosts in the standby chaos tests: process starts and crashes, and a model of the primary's event
+//! loop.
 
 use std::collections::BTreeSet;
 
@@ -78,18 +79,18 @@ impl World {
     /// Starts a master on a host's disk. For a promoted standby, `promoted` is its process ID as
     /// recorded in the catalog.
     pub fn start_primary(&mut self, host: usize, promoted: Option<u64>) -> Result<(), Finding> {
-        let (number, id) = (promoted.unwrap_or_else(|| self.rng.next()), self.rng.next());
+        let (process_id, id) = (promoted.unwrap_or_else(|| self.rng.next()), self.rng.next());
         let host = &mut self.hosts[host];
-        self.history.start_primary(number, &host.disk)?;
+        self.history.start_primary(process_id, &host.disk)?;
         let epoch = Epoch(host.disk.epoch().0 + 1);
         let own = PrimaryRecord {
             project: PROJECT.to_owned(),
             epoch,
             copy: host.disk.id,
-            process: number,
+            process: process_id,
             standby: None,
         };
-        (host.number, host.disk.role) = (number, Role::Alone);
+        (host.number, host.disk.role) = (process_id, Role::Alone);
         host.process = Process::Primary(Box::new(PrimaryProcess {
             machine: Primary::new(
                 host.clock(self.now),
@@ -112,10 +113,10 @@ impl World {
     }
 
     /// Kills a host's process. Its disk keeps some of the records that were being written.
-    pub fn crash(&mut self, host: usize, time: Span) {
+    pub fn crash(&mut self, host: usize, downtime: Span) {
         let host = &mut self.hosts[host];
         host.number = 0;
-        let unwritten = match std::mem::replace(&mut host.process, Process::Down(self.now + time)) {
+        let unwritten = match std::mem::replace(&mut host.process, Process::Down(self.now + downtime)) {
             Process::Down(_) => Vec::new(),
             Process::Primary(primary) => primary.unwritten,
             Process::Standby(standby) => standby.unwritten,
@@ -126,16 +127,16 @@ impl World {
 
     pub fn tick(&mut self, host: usize) -> Result<(), Finding> {
         let disk = &self.hosts[host].disk;
-        let is_unchecked =
+        let skips_catalog_check =
             disk.role == Role::Paired && self.mutant == Some(StandbyMutant::RestartWithoutCatalog);
         match self.hosts[host].process {
             Process::Down(until) if self.now < until => Ok(()),
             Process::Down(_)
-                if (disk.role == Role::Alone || is_unchecked) && !disk.journal.is_empty() =>
+                if (disk.role == Role::Alone || skips_catalog_check) && !disk.journal.is_empty() =>
             {
                 self.start_primary(host, None)
             }
-            // The first host has crashed before its first record.
+            // If the first host crashed before writing any record, restart it as the primary.
             Process::Down(_)
                 if host == 0 && self.history.acknowledged.is_empty() && disk.journal.is_empty() =>
             {
@@ -163,7 +164,8 @@ impl World {
         }
     }
 
-    /// Commits records, makes a new one, and deletes a file whose release is acknowledged.
+    /// Simulates one step of the master: commits pending records, may delete a file whose release
+    /// is acknowledged, and may append a new record.
     fn work(&mut self, host: usize) {
         let Host {
             disk,
@@ -179,12 +181,12 @@ impl World {
         }
         let file = self.rng.below(FILES.into()) as u8;
         let (acknowledged, later) = disk.journal.split_at(primary.acknowledged);
-        let is_named_again = later
+        let is_referenced_again = later
             .iter()
             .chain(&primary.unwritten)
             .any(|record| record.fact == Fact::Names(file));
         if !is_needed(acknowledged.iter(), file)
-            && !is_named_again
+            && !is_referenced_again
             && disk.files.remove(&digest_of(file))
         {
             primary
@@ -194,24 +196,25 @@ impl World {
         }
         if self.rng.permille(500) {
             let file = self.rng.below(FILES.into()) as u8;
-            let named = self.rng.permille(500).then(|| digest_of(file));
+            let referenced = self.rng.permille(500).then(|| digest_of(file));
             let record = Record {
                 id: self.rng.next(),
-                fact: if named.is_some() {
+                fact: if referenced.is_some() {
                     Fact::Names(file)
                 } else {
                     Fact::Releases(file)
                 },
             };
-            disk.files.extend(named);
+            disk.files.extend(referenced);
             primary.unwritten.push(record);
             primary.backlog.iter_mut().for_each(|backlog| {
-                backlog.push_record(self.now, record.encode(), named.into_iter().collect())
+                backlog.push_record(self.now, record.encode(), referenced.into_iter().collect())
             });
         }
     }
 
-    /// Passes an input to a primary, and then acknowledges records up to its limit.
+    /// Passes an input to a primary, and then acknowledges as many records as its state machine
+    /// allows.
     pub fn step_primary(&mut self, host: usize, input: PrimaryInput) -> Result<(), Finding> {
         let now = self.hosts[host].clock(self.now);
         let Host {
@@ -287,7 +290,7 @@ impl World {
         let Host {
             disk,
             process: Process::Primary(primary),
-            number,
+            number: process_id,
             ..
         } = &mut self.hosts[host]
         else {
@@ -311,7 +314,7 @@ impl World {
         }
         for index in primary.acknowledged..limit.0 as usize {
             self.history
-                .acknowledge(*number, index, disk.journal[index])?;
+                .acknowledge(*process_id, index, disk.journal[index])?;
         }
         primary.acknowledged = limit.0 as usize;
         self.check_in_sync()

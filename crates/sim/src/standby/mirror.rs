@@ -1,4 +1,5 @@
-//! Both ends of a mirror: what a primary sends, and the process of a standby.
+//! Simulates replication for the standby chaos tests: the primary's sender, and the standby process
+//! that mirrors the primary's journal and files.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use super::host::{Host, Process};
 use super::network::{HOSTS, Message, Stream};
 use super::world::{PROJECT, World};
 
-/// The primary's end of a link.
+/// The primary's end of a replication link.
 pub(super) struct Sender {
     pub link: LinkId,
     stage: Stage,
@@ -25,26 +26,27 @@ pub(super) struct Sender {
 }
 
 enum Stage {
-    /// Waiting until the journal reaches this position. The set has the standby's files.
+    /// Waiting for the journal to reach this position before taking a snapshot. The set holds the
+    /// files that the standby already has.
     Journal(Lsn, BTreeSet<Digest>),
-    /// The journal's records have been read, and the store is listed next.
+    /// The snapshot's records have been read. The missing files and the records are sent next.
     Store(Vec<Record>, BTreeSet<Digest>),
     Changes(Cursor),
 }
 
 impl Sender {
-    pub fn with_snapshot(link: LinkId, last: Lsn, held: BTreeSet<Digest>) -> Sender {
+    pub fn with_snapshot(link: LinkId, last: Lsn, standby_files: BTreeSet<Digest>) -> Sender {
         Sender {
             link,
-            stage: Stage::Journal(last, held),
+            stage: Stage::Journal(last, standby_files),
             next_heartbeat: Time(0),
         }
     }
 
-    pub fn resuming(link: LinkId, last: Lsn, held: BTreeSet<Digest>) -> Sender {
+    pub fn resuming(link: LinkId, last: Lsn, standby_files: BTreeSet<Digest>) -> Sender {
         Sender {
             link,
-            stage: Stage::Changes(Cursor::new(last, held)),
+            stage: Stage::Changes(Cursor::new(last, standby_files)),
             next_heartbeat: Time(0),
         }
     }
@@ -74,7 +76,7 @@ fn local_copy(disk: &Disk) -> Option<LocalCopy> {
 }
 
 impl World {
-    /// Sends the next part of a snapshot, or the backlog.
+    /// Advances the initial snapshot by one stage, or sends the changes made since then.
     pub fn send_to_standby(&mut self, host: usize) {
         let Host {
             disk,
@@ -89,20 +91,20 @@ impl World {
         };
         let mut messages = Vec::new();
         match &mut sender.stage {
-            Stage::Journal(least, _) if disk.last() < *least => {}
-            Stage::Journal(_, held) => {
-                sender.stage = Stage::Store(disk.journal.clone(), std::mem::take(held))
+            Stage::Journal(min_lsn, _) if disk.last() < *min_lsn => {}
+            Stage::Journal(_, standby_files) => {
+                sender.stage = Stage::Store(disk.journal.clone(), std::mem::take(standby_files))
             }
-            Stage::Store(records, held) => {
+            Stage::Store(records, standby_files) => {
                 let cursor = Cursor::new(Lsn(records.len() as u64), disk.files.clone());
                 messages.extend(
                     disk.files
-                        .difference(held)
+                        .difference(standby_files)
                         .map(|digest| Message::Step(Step::File(*digest))),
                 );
                 messages.push(Message::Snapshot(std::mem::take(records)));
                 messages.extend(
-                    held.difference(&disk.files)
+                    standby_files.difference(&disk.files)
                         .map(|digest| Message::Step(Step::Forget(*digest))),
                 );
                 sender.stage = Stage::Changes(cursor);
@@ -153,8 +155,8 @@ impl World {
         }));
     }
 
-    /// Lets a standby commit records, and report progress or connect. It dials a random host, so it
-    /// also reaches replaced primaries.
+    /// Commits a standby's pending records, then reports its progress or reconnects. It dials a
+    /// random host, so that it sometimes reaches a replaced primary.
     pub fn tick_standby(&mut self, host: usize) -> Result<(), Finding> {
         let Host {
             disk,

@@ -1,4 +1,5 @@
-//! Links between hosts: ordered streams, and partitions that delay them.
+//! The network for the standby chaos tests. Each link carries ordered streams, which partitions
+//! delay.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,7 +33,7 @@ pub(super) enum Stream {
     Items,
 }
 
-/// A link from a standby's host to another.
+/// A link from a standby to the host that it dialled.
 #[derive(Debug)]
 struct Link {
     standby: usize,
@@ -43,7 +44,7 @@ struct Link {
 #[derive(Debug, Default)]
 pub(super) struct Network {
     links: Vec<Link>,
-    /// The end of the last cut, by source and destination.
+    /// When each one-way partition ends, by `(source, destination)`.
     cut_until: BTreeMap<(usize, usize), Time>,
 }
 
@@ -76,12 +77,12 @@ impl Network {
             .or_default()
     }
 
-    pub fn cut(&mut self, from: usize, to: usize, now: Time, time: Span) {
+    pub fn cut(&mut self, from: usize, to: usize, now: Time, duration: Span) {
         let until = self.cut_until.entry((from, to)).or_default();
-        *until = (*until).max(now + time);
+        *until = (*until).max(now + duration);
     }
 
-    /// Returns the time from which messages pass.
+    /// Returns when the latest partition from `from` to `to` ends.
     pub fn open_at(&self, from: usize, to: usize) -> Time {
         self.cut_until.get(&(from, to)).copied().unwrap_or_default()
     }

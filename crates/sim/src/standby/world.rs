@@ -1,4 +1,5 @@
-//! The event loop of a world: time, messages, the catalog and the faults.
+//! The event loop of a standby chaos test. It advances time, delivers messages, runs the catalog
+//! and injects faults.
 
 use muster_catalog::{Directory, Proposal};
 use muster_proto::catalog::{CatalogCommand, CommandId, CommandReply, Key, Value};
@@ -26,7 +27,7 @@ pub(super) enum Event {
     Fault(Fault),
 }
 
-/// A host and its process.
+/// A host index and the ID of its process.
 pub(super) type Caller = (usize, u64);
 
 pub(super) struct World {
@@ -94,7 +95,7 @@ impl World {
         self.run_until(FAULTS_END + WARM_UP + FAULT_TIME_MAX)?;
         self.plan.late_calls = 0;
         self.run_until(self.now + RECOVERY_TIME)?;
-        let before = self.history.acknowledged.len();
+        let acknowledged_before = self.history.acknowledged.len();
         self.run_until(self.now + Span::secs(5))?;
         if !(0..HOSTS).any(|host| self.may_be_primary(host)) {
             self.counts.unrecoverable += 1;
@@ -105,7 +106,7 @@ impl World {
                 primary.machine.standby_state() == Some(StandbyState::InSync)
             })
         };
-        if self.history.acknowledged.len() == before || !self.hosts.iter().any(is_in_sync) {
+        if self.history.acknowledged.len() == acknowledged_before || !self.hosts.iter().any(is_in_sync) {
             return Err((
                 "liveness",
                 "after the faults, no primary acknowledges with a standby in sync".to_owned(),
@@ -194,8 +195,7 @@ impl World {
         self.events.schedule(at, Event::Deliver(link, stream));
     }
 
-    /// Sends a call to the catalog. A delayed call may arrive after its caller was told that it
-    /// failed.
+    /// Sends a call to the catalog. A delayed call may still arrive after its caller has timed out.
     pub fn call(&mut self, host: usize, call: CatalogCall) {
         let caller = (host, self.hosts[host].number);
         let mut at = self.network.open_at(host, CATALOG).max(self.now) + self.draw_delay();
@@ -215,14 +215,14 @@ impl World {
         }
     }
 
-    /// Checks the disk of the mirror that the catalog names.
+    /// Checks that the mirror which the catalog lists as in sync has every acknowledged record.
     pub fn check_in_sync(&self) -> Result<(), Finding> {
-        let named = self.recorded().and_then(|found| found.record.standby);
+        let listed_mirror = self.recorded().and_then(|found| found.record.standby);
         let disk = self
             .hosts
             .iter()
             .map(|host| &host.disk)
-            .find(|disk| named.is_some_and(|id| disk.role == Role::Mirror(id)));
+            .find(|disk| listed_mirror.is_some_and(|id| disk.role == Role::Mirror(id)));
         disk.map_or(Ok(()), |disk| self.history.check_disk("in_sync", disk))
     }
 
@@ -308,13 +308,13 @@ impl World {
                     .is_some_and(|record| record.copy == host.disk.id)
             })
             .unwrap_or(0);
-        let follows = |host: &usize| {
+        let is_following = |host: &usize| {
             *host != primary
                 && matches!(&self.hosts[*host].process, Process::Standby(standby) if standby.start.is_some())
         };
         match target {
             Target::Primary => primary,
-            Target::Standby => (0..HOSTS).find(follows).unwrap_or((primary + 1) % HOSTS),
+            Target::Standby => (0..HOSTS).find(is_following).unwrap_or((primary + 1) % HOSTS),
             Target::Host(host) => host,
         }
     }
@@ -322,22 +322,22 @@ impl World {
     fn inject(&mut self, fault: Fault) -> Result<(), Finding> {
         let now = self.now;
         match fault {
-            Fault::Crash(target, time) => self.crash(self.host_of(target), time),
-            Fault::LoseDisk(target, time) => {
+            Fault::Crash(target, duration) => self.crash(self.host_of(target), duration),
+            Fault::LoseDisk(target, duration) => {
                 let host = self.host_of(target);
-                let is_only = !(0..HOSTS).any(|other| other != host && self.may_be_primary(other));
-                self.crash(host, time);
-                // Usually spare the only complete copy, so that most worlds can recover. The other
-                // worlds show that no stale standby takes over.
-                if !is_only || self.rng.permille(50) {
+                let is_only_copy = !(0..HOSTS).any(|other| other != host && self.may_be_primary(other));
+                self.crash(host, duration);
+                // Usually spare the only complete copy, so that most tests can recover. The
+                // remaining tests verify that a stale standby never takes over.
+                if !is_only_copy || self.rng.permille(50) {
                     self.hosts[host].disk = Disk::empty(CopyId(self.rng.next()));
                 }
             }
-            Fault::Pause(target, time) => {
+            Fault::Pause(target, duration) => {
                 let host = self.host_of(target);
-                self.hosts[host].paused_until = now + time;
+                self.hosts[host].paused_until = now + duration;
             }
-            Fault::Cut(bits, time) => {
+            Fault::Cut(bits, duration) => {
                 let ends = [
                     self.host_of(Target::Primary),
                     self.host_of(Target::Standby),
@@ -349,15 +349,15 @@ impl World {
                     .enumerate()
                     .filter(|(bit, _)| bits & (1 << bit) != 0)
                 {
-                    self.network.cut(ends[from], ends[to], now, time);
+                    self.network.cut(ends[from], ends[to], now, duration);
                 }
             }
-            Fault::CatalogDown(time) => {
-                (0..HOSTS).for_each(|host| self.network.cut(host, CATALOG, now, time))
+            Fault::CatalogDown(duration) => {
+                (0..HOSTS).for_each(|host| self.network.cut(host, CATALOG, now, duration))
             }
-            Fault::SlowDisk(target, time) => {
+            Fault::SlowDisk(target, duration) => {
                 let host = self.host_of(target);
-                self.hosts[host].slow_until = now + time;
+                self.hosts[host].slow_until = now + duration;
             }
             Fault::ResetLinks => (0..HOSTS).for_each(|host| self.leave_primary(host)),
             Fault::HandOver => {
@@ -374,5 +374,6 @@ const MASTER: MasterId = MasterId(7);
 const CALL_TIMEOUT: Span = Span::secs(3);
 /// The time before the first fault.
 const WARM_UP: Span = Span::secs(1);
-/// The time for a take-over and a new mirror after the last fault, and the last late call.
+/// Time allowed after the last fault for late catalog calls to arrive, a standby to take over, and
+/// a new mirror to catch up.
 const RECOVERY_TIME: Span = Span::secs(40);

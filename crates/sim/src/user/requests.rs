@@ -14,11 +14,11 @@ use muster_proto::{Span, TaskId, Time};
 use super::{User, UserAction, UserOutputs};
 use crate::chaos_task::{CORRECTION, digest_from_seed, path};
 
-/// The pause before a refused request is repeated.
+/// The delay before a rejected request is resent.
 const REPEAT_PAUSE: Span = Span::secs(1);
 
-/// The maximum number of submits that a user watches separately. Chaos tests, in which a restore
-/// can lose individual submits, stay below it.
+/// Maximum number of task ranges that a user watches individually, before it switches to watching
+/// all tasks. Chaos tests stay below this limit, because a restore can lose individual submits.
 pub(super) const SEPARATE_RANGES_MAX: usize = 256;
 /// How many task numbers after each submit a cancellation also covers.
 const NEIGHBOURS: u64 = 8;
@@ -26,8 +26,8 @@ const NEIGHBOURS: u64 = 8;
 impl User {
     pub(super) fn perform(&mut self, action: UserAction, out: &mut UserOutputs) {
         match action {
-            UserAction::SubmitGenerated(template, many) => {
-                self.submit(template, many.task_bodies(), Vec::new(), out)
+            UserAction::SubmitGenerated(template, generated) => {
+                self.submit(template, generated.task_bodies(), Vec::new(), out)
             }
             UserAction::Submit(template, mut tasks) => {
                 for dependency in tasks.iter_mut().flat_map(|task| &mut task.dependencies) {
@@ -40,13 +40,14 @@ impl User {
                 self.submit(template, tasks, Vec::new(), out);
             }
             UserAction::Cancel { divisor, remainder } => {
-                // The task numbers after a submit may belong to other people or to recomputations.
-                let known = self
+                // Also target the IDs just after each submit, which may belong to other users or to
+                // recomputations.
+                let task_ids = self
                     .submits
                     .iter()
                     .flat_map(|(first, last)| first.0..=last.0 + NEIGHBOURS)
                     .chain(self.retries.iter().map(|task| task.0));
-                let chosen = known.filter(|task| task % divisor == remainder).map(TaskId);
+                let chosen = task_ids.filter(|task| task % divisor == remainder).map(TaskId);
                 let ranges: Vec<_> = chosen.map(|task| (task, task)).collect();
                 match remainder % 4 {
                     0 => self.send(CancelTasks { ranges }, out),
@@ -77,12 +78,12 @@ impl User {
         }
     }
 
-    pub(super) fn handle_submitted(&mut self, now: Time, answer: Submitted, out: &mut UserOutputs) {
-        if !matches!(&self.unanswered, Some(Frame::Submit(pending)) if pending.sequence == answer.sequence)
+    pub(super) fn handle_submitted(&mut self, now: Time, reply: Submitted, out: &mut UserOutputs) {
+        if !matches!(&self.unanswered, Some(Frame::Submit(pending)) if pending.sequence == reply.sequence)
         {
             return;
         }
-        let Ok((first, count)) = answer.result else {
+        let Ok((first, count)) = reply.result else {
             self.resubmit_at = Some(now + REPEAT_PAUSE);
             return;
         };
@@ -93,10 +94,10 @@ impl User {
         self.submits.push(range);
         self.task_counts
             .push(self.task_counts.last().unwrap_or(&0) + u64::from(count));
-        // A master does not keep the outcomes of batch jobs for delivery to a user.
+        // Don't wait for batch jobs, because a master does not deliver their outcomes.
         if submit.template.batch_job.is_none() {
             self.ranges.push(range);
-            // Beyond the limit, one watch covers all later tasks.
+            // Past the limit, a single watch already covers all tasks, so no new watch is needed.
             if self.ranges.len() <= SEPARATE_RANGES_MAX + 1 {
                 self.watch_outcomes(out);
             }
@@ -106,9 +107,9 @@ impl User {
         }
     }
 
-    pub(super) fn handle_retried(&mut self, answer: &Retried) {
+    pub(super) fn handle_retried(&mut self, reply: &Retried) {
         self.retries
-            .extend(answer.tasks.iter().map(|(_, new)| *new));
+            .extend(reply.tasks.iter().map(|(_, new)| *new));
         self.unanswered
             .take_if(|request| matches!(request, Frame::RetryTasks(_)));
     }
@@ -118,9 +119,9 @@ impl User {
             .take_if(|request| matches!(request, Frame::UpdateTasks(_)));
     }
 
-    pub(super) fn handle_found(&mut self, now: Time, answer: &FoundData) {
-        if matches!(&self.unanswered, Some(Frame::FindData(pending)) if pending.ask == answer.ask) {
-            if answer.found.is_ok() {
+    pub(super) fn handle_found(&mut self, now: Time, reply: &FoundData) {
+        if matches!(&self.unanswered, Some(Frame::FindData(pending)) if pending.ask == reply.ask) {
+            if reply.found.is_ok() {
                 self.unanswered = None;
             } else {
                 self.resubmit_at = Some(now + REPEAT_PAUSE);
@@ -130,20 +131,21 @@ impl User {
 
     /// Forgets the tasks that a restored master does not have, and the dependencies on them.
     pub(super) fn forget_lost(&mut self, numbering: &Numbering) {
-        let known = self
+        let task_ids = self
             .submits
             .iter()
             .chain(&self.ranges)
             .flat_map(|(first, last)| first.0..=last.0);
         self.lost
-            .extend(known.map(TaskId).filter(|task| !numbering.is_issued(*task)));
+            .extend(task_ids.map(TaskId).filter(|task| !numbering.is_issued(*task)));
         self.ranges.retain(|(first, _)| !self.lost.contains(first));
         if let Some(Frame::Submit(submit)) = &mut self.unanswered {
             drop_dependencies(&mut submit.tasks, &self.lost);
         }
     }
 
-    /// Remembers a failed task for a later retry, and the task number of a retry.
+    /// Remembers a failed task for a later retry. Also starts tracking an unknown task ID, as a
+    /// retry has.
     pub(super) fn note_outcome(&mut self, outcome: &Outcome) {
         let task = outcome.task;
         if self.watches_all
@@ -163,8 +165,8 @@ impl User {
         }
     }
 
-    /// Plans a correction for every second failed task, and a retry for two out of three. The
-    /// master adds their dependent tasks.
+    /// Queues a retry of two thirds of the failed tasks, and first corrects the inputs of half of
+    /// those. The master also retries their dependents.
     fn plan_retry(&mut self) {
         let tasks: Vec<TaskId> = self
             .failed
@@ -223,12 +225,12 @@ impl User {
 
     /// Returns the number of the user's `n`-th task.
     fn nth_task(&self, n: u64) -> TaskId {
-        let at = self.task_counts.partition_point(|count| *count < n);
+        let submit_index = self.task_counts.partition_point(|count| *count < n);
         let (_, last) = self
             .submits
-            .get(at)
+            .get(submit_index)
             .expect("a script refers to earlier submits");
-        TaskId(last.0 - (self.task_counts[at] - n))
+        TaskId(last.0 - (self.task_counts[submit_index] - n))
     }
 }
 
@@ -245,8 +247,8 @@ fn corrected_body(body: &TaskBody) -> TaskBody {
     body
 }
 
-/// Adds a common input to a template that has a submit key. A template without a key stays
-/// unchanged, because it is the only thing that ties a submit's tasks together.
+/// Adds a shared input to a template, but only if it has a submit key. Without a key, the template
+/// itself is the only thing that identifies the submit, so it must not change.
 fn corrected_template(template: &Template) -> Arc<Template> {
     let mut template = template.clone();
     template

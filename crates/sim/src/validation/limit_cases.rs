@@ -1,5 +1,5 @@
-//! Workloads that test the model at its limits: a saturated CPU, a saturated link, and a task
-//! graph.
+//! Validation workloads that stress the simulator's model: a saturated CPU, a saturated link, and a
+//! task graph.
 //!
 //! Each workload is a list of tasks. The simulation reads the list like any scenario's job list,
 //! and the real run uses commands that sleep and write files of the listed sizes.
@@ -19,25 +19,26 @@ use super::wide_area::{SITE_WORKER_CORES, SITE_WORKERS, WideAreaLink};
 use crate::chaos_task::path;
 use crate::scenario::{Costs, FoundJob, JobKind, ListedTask, NamedFile, TaskNames, write_table};
 
-/// The workers that saturate a slow master.
+/// The number of workers that is used to saturate a slowed master.
 pub const MANY_WORKERS: u32 = 300;
 
 /// A workload that tests one limit of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitCase {
-    /// More tasks in a second than a slow master can lease to its workers.
+    /// Directly connected workers finish tasks faster than a slowed master can lease them.
     Flat,
     /// Like `Flat`, but with foremen between the master and the workers.
     Foremen,
     /// Inputs and outputs that fill both directions of a link.
     Link,
-    /// A graph with files at a distant site.
+    /// A task graph with files, run at a distant site.
     Graph,
-    /// A graph that is simulated from the event log of its run.
+    /// A task graph that is simulated from the event log of its real run.
     Replay,
 }
 
-/// The master of [`LimitCase::Flat`] and [`LimitCase::Foremen`], as measured in other runs.
+/// The separately measured costs of the slowed master in [`LimitCase::Flat`] and
+/// [`LimitCase::Foremen`].
 #[derive(Clone, Copy, Debug)]
 pub struct SlowMaster {
     pub costs: Costs,
@@ -102,13 +103,13 @@ impl LimitCase {
     /// Generates the workload's tasks in layers. Each task of a later layer reads outputs of the
     /// previous layer.
     pub fn layers(self, tasks: Option<u32>, seed: u64) -> Vec<Vec<FoundJob>> {
-        let (usual, depth, mean_ms, bytes) = match self {
+        let (default_count, depth, mean_ms, bytes) = match self {
             LimitCase::Flat | LimitCase::Foremen => (6_000, 1, 500, 0),
             LimitCase::Link => (160, 1, 500, 100_000),
             LimitCase::Graph | LimitCase::Replay => (200, 5, 1_200, 200_000),
         };
         let (count, mut rng) = (
-            u64::from(tasks.unwrap_or(usual)),
+            u64::from(tasks.unwrap_or(default_count)),
             Rng::new(seed).fork(self as u64),
         );
         let width = count.div_ceil(depth);
@@ -116,7 +117,7 @@ impl LimitCase {
             name,
             bytes: Some(bytes),
         };
-        let all = Vec::from_iter((0..count).map(|number| {
+        let jobs = Vec::from_iter((0..count).map(|number| {
             let mut inputs = match (number / width).checked_sub(1) {
                 Some(layer) => [number - width, layer * width + rng.below(width)]
                     .map(|task| file(format!("out{task}")))
@@ -142,7 +143,7 @@ impl LimitCase {
                 names: (bytes > 0).then(|| Box::new(names)),
             }
         }));
-        all.chunks(width as usize).map(<[_]>::to_vec).collect()
+        jobs.chunks(width as usize).map(<[_]>::to_vec).collect()
     }
 
     /// Returns the workload's scenario as TOML.
@@ -153,16 +154,16 @@ impl LimitCase {
         master: Option<SlowMaster>,
     ) -> String {
         let mut jobs = layers.concat();
-        for found in jobs.iter_mut().filter(|found| found.names.is_some()) {
-            found.job.run_time += Span(host.script_us);
+        for entry in jobs.iter_mut().filter(|entry| entry.names.is_some()) {
+            entry.job.run_time += Span(host.script_us);
         }
-        let table = |latency_us: u64, bytes_per_s: u64| {
+        let link_toml = |latency_us: u64, bytes_per_s: u64| {
             format!("{{ latency = \"{latency_us}us\", bandwidth = \"{bytes_per_s}B/s\" }}")
         };
-        let near = table(host.latency_us, host.bytes_per_s);
-        let far = self.link().map_or_else(
-            || near.clone(),
-            |link| table(link.round_trip.0 / 2, link.bytes_per_s),
+        let local_link = link_toml(host.latency_us, host.bytes_per_s);
+        let site_link = self.link().map_or_else(
+            || local_link.clone(),
+            |link| link_toml(link.round_trip.0 / 2, link.bytes_per_s),
         );
         let (sites, workers, cores) = self
             .foremen()
@@ -175,8 +176,8 @@ impl LimitCase {
         });
         format!(
             "about = \"Written by `muster sim validate`.\"\n{}\n[disk]\nfsync = \"{}us\"\n\n\
-             [[master]]\nname = \"{MASTER}\"\nlink = {near}\nprocessor_speed = {speed:.4}\n\n\
-             [[site]]\nname = \"site\"\ncount = {sites}\nlink = {far}\nlan = {near}\n\n\
+             [[master]]\nname = \"{MASTER}\"\nlink = {local_link}\nprocessor_speed = {speed:.4}\n\n\
+             [[site]]\nname = \"site\"\ncount = {sites}\nlink = {site_link}\nlan = {local_link}\n\n\
              [[pool]]\nname = \"w\"\nsite = \"site\"\ntotal_workers = {workers}\ncores = {cores}\n\n\
              [[work]]\nat = \"{}us\"\nlist = '''\n{}'''\n",
             costs.to_toml(),
@@ -187,7 +188,8 @@ impl LimitCase {
     }
 }
 
-/// Returns the tasks of each layer for a new master. `store` takes the contents of each input.
+/// Converts the layers to real tasks. The master must be fresh, because dependencies assume that
+/// task IDs start at 1. `store` is called with the contents of each input.
 ///
 /// # Errors
 /// Returns any error from `store`.
@@ -196,10 +198,10 @@ pub fn real_tasks<E>(
     mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,
 ) -> Result<Vec<Vec<TaskBody>>, E> {
     let (mut writers, mut count) = (BTreeMap::new(), 0);
-    let mut body_of = |found: &FoundJob| {
+    let mut body_of = |entry: &FoundJob| {
         count += 1;
         let (mut body, mut script) = (TaskBody::default(), "sleep $0".to_owned());
-        let names = found.names.clone().unwrap_or_default();
+        let names = entry.names.clone().unwrap_or_default();
         for NamedFile { name, bytes } in names.inputs {
             if let Some(&task) = writers.get(&name) {
                 body.dependencies.push(Dependency {
@@ -235,7 +237,7 @@ pub fn real_tasks<E>(
             "/bin/sh",
             "-c",
             &script,
-            &found.job.run_time.as_secs_f64().to_string(),
+            &entry.job.run_time.as_secs_f64().to_string(),
         ])
         .unwrap_or_default();
         Ok(body)

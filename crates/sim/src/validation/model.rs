@@ -1,4 +1,4 @@
-//! The simulation model of a workload: a scenario in TOML, made of the host's measured parameters.
+//! Builds the simulator scenario for a validation workload, from parameters measured on the host.
 
 use muster_proto::outcome::{ResourceUsage, ReturnedFile, RunResult};
 use muster_proto::task::{FileRef, OutputLocation};
@@ -19,11 +19,11 @@ pub struct HostParameters {
     pub latency_us: u64,
     /// Throughput of a transfer, including storing and verifying.
     pub bytes_per_s: u64,
-    /// Time that a slot needs for a task beyond its sleep.
+    /// Overhead per task: how long it occupies a slot in addition to its sleep.
     pub start_us: u64,
-    /// Time that a slot needs for a script with files beyond its sleep.
+    /// Like `start_us`, for a shell script with input and output files.
     pub script_us: u64,
-    /// Time from killing a worker until it takes work again.
+    /// Time from killing a worker until its replacement accepts tasks.
     pub back_us: u64,
 }
 
@@ -34,13 +34,13 @@ pub struct Model {
     toml: String,
     /// The run time of each task in seconds, one per line.
     lengths: String,
-    /// Time that a slot needs for a task beyond its sleep.
+    /// The overhead that is added to each task's sleep.
     start: Span,
     own_bytes: Option<u64>,
 }
 
 impl Model {
-    /// Makes the model of `workload` on a host; `site_name` names the sites by number.
+    /// Builds the model of `workload` on a host. `site_name` maps a site's index to its name.
     pub fn new(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String) -> Model {
         let start = Span(match workload.files {
             Some(_) => host.script_us,
@@ -79,12 +79,12 @@ impl Model {
                 .map(|(n, (body, length))| (body.clone(), self.ran(n, *length)))
                 .collect(),
         };
-        let asked = RunOptions {
+        let options = RunOptions {
             name: self.name.clone(),
             seed,
             ..RunOptions::default()
         };
-        Ok(run_recorded(&scenario, &[work], &asked))
+        Ok(run_recorded(&scenario, &[work], &options))
     }
 
     /// Returns the result of task `n`.
@@ -155,22 +155,23 @@ fn toml(workload: &Workload, host: &HostParameters, site_name: fn(u32) -> String
     toml
 }
 
-/// Returns the keys of a worker's pool that make it die as in the real run: it starts after `back`, is evicted at its
-/// time, starts again after `back`, and then outlives the work.
-fn eviction(workload: &Workload, worker: usize, back: Span) -> String {
+/// Returns the pool keys that reproduce a worker's kill in the real run. The worker starts after
+/// `restart_delay`, is evicted at the kill time, restarts after the same delay, and then outlives
+/// the work.
+fn eviction(workload: &Workload, worker: usize, restart_delay: Span) -> String {
     let kill = workload.kills.iter().find(|(killed, _)| *killed == worker);
     kill.map_or_else(String::new, |(_, at)| {
-        let lives = SUBMIT_AT + *at - back;
+        let lifetime = SUBMIT_AT + *at - restart_delay;
         format!(
             "queue = \"{}us\"\neviction = \"{}us\"\nstays = \"1d\"\n",
-            back.0, lives.0
+            restart_delay.0, lifetime.0
         )
     })
 }
 
 /// The name of the master in the model's scenario.
 pub const MASTER: &str = "master";
-/// The time after which the work is submitted: all workers run by then.
+/// When the work is submitted, which is late enough for all workers to have started.
 pub(super) const SUBMIT_AT: Span = Span::secs(60);
 
 #[cfg(test)]
@@ -197,16 +198,16 @@ mod tests {
             let model = Model::new(&workload, &HOST, |n| format!("site-{n}"));
             let report = model.run(&tasks, 0).expect("a scenario");
             let losses: u64 = report.losses.values().sum();
-            let slept: f64 = workload
+            let total_sleep_s: f64 = workload
                 .lengths
                 .iter()
                 .map(|length| length.as_secs_f64())
                 .sum();
-            let least = slept / f64::from(WORKERS * workload.cores);
+            let lower_bound_s = total_sleep_s / f64::from(WORKERS * workload.cores);
             assert_eq!(report.received, workload.lengths.len() as u64, "{kind:?}");
             assert!(
-                (least..least + 3.0).contains(&report.makespan_s),
-                "{kind:?}: {least} s at least, not {}",
+                (lower_bound_s..lower_bound_s + 3.0).contains(&report.makespan_s),
+                "{kind:?}: {lower_bound_s} s at least, not {}",
                 report.makespan_s
             );
             assert_eq!(losses > 0, !workload.kills.is_empty(), "{kind:?}");

@@ -1,4 +1,5 @@
-//! Workloads that test scheduling: tasks of many sizes, several people, unequal sites and pools.
+//! Validation workloads that compare simulated and real scheduling: tasks of many sizes, several
+//! submitters, unequal sites, and pools.
 //!
 //! Each workload is an ordinary scenario with lists of jobs. The real run starts the sites, workers
 //! and pools of that scenario, and submits its lists as tables of tasks that sleep.
@@ -18,7 +19,7 @@ pub struct SiteCase {
     pub description: &'static str,
     /// The name of each site, and the bandwidth of its link in bytes per second.
     sites: &'static [(&'static str, u64)],
-    /// The keys of each pool.
+    /// The comma-separated TOML keys of each pool.
     pools: &'static [&'static str],
     submits: &'static [Submit],
 }
@@ -29,7 +30,7 @@ struct Submit {
     keys: &'static str,
     after_s: u64,
     tasks: u32,
-    /// The values from which each task's request is drawn.
+    /// The values from which each task's core count is drawn.
     cores: &'static [u64],
     memory_mib: (u64, u64),
     /// Whether the run time grows with the memory, and the largest tasks come first.
@@ -160,10 +161,10 @@ impl SiteCase {
                 keys.replace(", ", "\n")
             );
         }
-        let usual_total: u32 = self.submits.iter().map(|submit| submit.tasks).sum();
+        let default_total: u32 = self.submits.iter().map(|submit| submit.tasks).sum();
         let mut rng = Rng::new(seed);
         for (number, submit) in (1..).zip(self.submits) {
-            let count = (submit.tasks * tasks.unwrap_or(usual_total)).div_ceil(usual_total);
+            let count = (submit.tasks * tasks.unwrap_or(default_total)).div_ceil(default_total);
             text += &format!(
                 "\n[[work]]\ncategory = 'submit{number}'\nat = '{}s'\n{}\nlist = '''\nrun_time,cores,memory\n{}'''\n",
                 SUBMIT_AT.0 / 1_000_000 + submit.after_s,
@@ -177,8 +178,8 @@ impl SiteCase {
 
 impl Submit {
     fn draw_rows(&self, count: u32, rng: &mut Rng) -> String {
-        let (least, most) = self.memory_mib;
-        let mut sizes = Vec::from_iter((0..count).map(|_| least + rng.below(1 + most - least)));
+        let (min_mib, max_mib) = self.memory_mib;
+        let mut sizes = Vec::from_iter((0..count).map(|_| min_mib + rng.below(1 + max_mib - min_mib)));
         if self.is_sorted {
             sizes.sort_unstable_by_key(|mib| Reverse(*mib));
         }
@@ -204,5 +205,5 @@ const USUAL: Submit = Submit {
     is_sorted: false,
 };
 const THREE_NODES: &str = "site = 'a', machines = 3, at_once = 3, cores = 8, memory = '4GiB'";
-/// 1 Gbit/s.
+/// The bandwidth of a fast link in bytes per second: 1 Gbit/s.
 const FAST: u64 = 125_000_000;

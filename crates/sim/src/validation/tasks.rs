@@ -1,4 +1,4 @@
-//! The tasks of a workload as they are submitted, and the contents of their input files.
+//! Generates the tasks and input files of a validation workload.
 
 use muster_proto::task::{
     Argv, Command, FileRef, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy,
@@ -12,7 +12,7 @@ use muster_proto::rng::Rng;
 /// The tasks of a workload.
 #[derive(Clone, Debug)]
 pub struct WorkloadTasks {
-    /// The common part of all tasks.
+    /// The settings shared by all tasks.
     pub template: Template,
     pub bodies: Vec<TaskBody>,
     /// The time that each task sleeps.
@@ -20,7 +20,7 @@ pub struct WorkloadTasks {
 }
 
 impl WorkloadTasks {
-    /// Makes the tasks of `workload`; `store` takes the contents of each input file as they are generated.
+    /// Generates the tasks of `workload`, calling `store` with the contents of each input file.
     ///
     /// # Errors
     /// Returns any error from `store`.
@@ -51,10 +51,10 @@ impl WorkloadTasks {
         }
         let mut bodies = Vec::new();
         for (n, length) in workload.lengths.iter().enumerate() {
-            let own = workload.files.map(|files| files.own_bytes);
-            let inputs = own.map(|bytes| input("own", bytes, 1 + n as u64));
+            let input_bytes = workload.files.map(|files| files.own_bytes);
+            let inputs = input_bytes.map(|bytes| input("own", bytes, 1 + n as u64));
             bodies.push(TaskBody {
-                argv: command(&seconds(*length), own.is_some()),
+                argv: command(&seconds(*length), input_bytes.is_some()),
                 inputs: inputs.transpose()?.into_iter().collect(),
                 ..TaskBody::default()
             });
@@ -81,22 +81,22 @@ pub fn template(category: String) -> Template {
     }
 }
 
-/// Returns the size of the output that a task writes for an own input of `own_bytes`.
+/// Returns the size of a task's output, which is a copy of its input followed by its sleep time.
 pub fn output_bytes(own_bytes: u64, length: Span) -> u64 {
     own_bytes + seconds(length).len() as u64 + 1
 }
 
 /// Returns the command of a task: it sleeps, and writes a unique output file if it has files.
 fn command(seconds: &str, has_files: bool) -> Argv {
-    let words = if has_files {
+    let argv = if has_files {
         Argv::new(&["/bin/sh", "-c", SCRIPT, "task", seconds])
     } else {
         Argv::new(&["/bin/sleep", seconds])
     };
-    words.expect("a few short words without NUL")
+    argv.expect("a few short words without NUL")
 }
 
-/// Formats a length for `sleep`.
+/// Formats a duration as the argument of `sleep`.
 fn seconds(length: Span) -> String {
     format!("{:.3}", length.as_secs_f64())
 }

@@ -13,21 +13,20 @@ use crate::chaos_task::{digest_from_seed, path};
 use crate::run::{RecordedWork, RunOptions, run_recorded};
 use crate::scenario::{InvalidScenario, Scenario};
 
-/// The workers of the site.
+/// Number of workers at the site.
 pub const SITE_WORKERS: u32 = 4;
-/// The cores of each worker. Tasks mostly sleep, so there may be more cores than the host has.
+/// Cores per worker. This may exceed the host's cores, because tasks mostly sleep.
 pub const SITE_WORKER_CORES: u32 = 8;
 
 /// The link between the master and the site.
 #[derive(Clone, Copy, Debug)]
 pub struct WideAreaLink {
-    /// The time of a round trip.
     pub round_trip: Span,
     /// The bandwidth in each direction.
     pub bytes_per_s: u64,
 }
 
-/// A shape of work.
+/// The structure of a workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkShape {
     /// Independent tasks without files.
@@ -36,11 +35,11 @@ pub enum WorkShape {
     Files,
     /// Chains of dependent tasks without files.
     Chains,
-    /// Chains whose tasks pass a large file on.
+    /// Chains in which each task passes a large file to the next.
     Pipelines,
 }
 
-/// One submit of a shape, whose tasks are alike.
+/// A batch of identical tasks that forms one step of a workload.
 struct Step {
     tasks: u64,
     sleep: Span,
@@ -80,8 +79,8 @@ impl WorkShape {
         }
     }
 
-    /// Returns a lower bound on the makespan: the sleeps or the upload of the inputs, plus a round
-    /// trip, and one more for files.
+    /// Returns a lower bound on the makespan. It is the longer of the sleep time and the input
+    /// upload time, plus one round trip, or two if there are files.
     pub fn least_time(self, link: WideAreaLink) -> Span {
         let slots = u64::from(SITE_WORKERS * SITE_WORKER_CORES);
         let steps = self.steps();
@@ -91,14 +90,14 @@ impl WorkShape {
         let inputs = steps
             .iter()
             .filter_map(|step| Some(step.input_bytes? * step.tasks));
-        let sending = inputs.sum::<u64>() * 1_000_000 / link.bytes_per_s.max(1);
+        let upload_us = inputs.sum::<u64>() * 1_000_000 / link.bytes_per_s.max(1);
         let has_files = steps.iter().any(|step| step.output.is_some());
-        let trips = link.round_trip.0 * (1 + u64::from(has_files));
-        Span(sleeps.sum::<u64>().max(sending) + trips)
+        let round_trips_us = link.round_trip.0 * (1 + u64::from(has_files));
+        Span(sleeps.sum::<u64>().max(upload_us) + round_trips_us)
     }
 
-    /// Returns the workload's submits for a new master, with the results that `host` would produce.
-    /// `store` receives the contents of each input file.
+    /// Returns the workload's submits, with the results that `host` would produce. Task IDs are
+    /// assumed to start at 1. `store` receives the contents of each input file.
     ///
     /// # Errors
     /// Returns any error from `store`.
@@ -181,12 +180,12 @@ fn pipeline_steps() -> Vec<Step> {
 }
 
 impl Step {
-    /// Returns the task with this number, without its own input.
+    /// Builds the task with ID `number`. The caller adds its input file.
     fn body(&self, number: u64) -> TaskBody {
-        let before = TaskId(number.saturating_sub(self.tasks));
+        let predecessor = TaskId(number.saturating_sub(self.tasks));
         let dependency = self.needs.clone().map(|kind| Dependency {
-            first: before,
-            last: before,
+            first: predecessor,
+            last: predecessor,
             kind,
         });
         let output = self.output.map(|(_, location)| OutputFile {
@@ -233,23 +232,23 @@ impl Step {
 /// Returns the simulated makespan of `work` at a site behind `link`, in seconds.
 ///
 /// # Errors
-/// Fails if the link is beyond the bounds of a scenario.
+/// Fails if the link's parameters are outside the range that a scenario allows.
 pub fn predict_seconds(
     work: &[RecordedWork],
     host: &HostParameters,
     link: WideAreaLink,
 ) -> Result<f64, InvalidScenario> {
-    let table = |latency_us: u64, bytes_per_s: u64| {
+    let link_toml = |latency_us: u64, bytes_per_s: u64| {
         format!("{{ latency = \"{latency_us}us\", bandwidth = \"{bytes_per_s}B/s\" }}")
     };
-    let near = table(host.latency_us, host.bytes_per_s);
-    let far = table(link.round_trip.0 / 2, link.bytes_per_s);
+    let local_link = link_toml(host.latency_us, host.bytes_per_s);
+    let site_link = link_toml(link.round_trip.0 / 2, link.bytes_per_s);
     let toml = format!(
         "about = \"A distant site.\"\n\
          [disk]\nfsync = \"{}us\"\n\
-         [[master]]\nname = \"{MASTER}\"\nlink = {near}\n\
+         [[master]]\nname = \"{MASTER}\"\nlink = {local_link}\n\
          [[work]]\ncategory = \"recorded\"\ntasks = 1\nrun = \"1s\"\n\
-         [[site]]\nname = \"far\"\nlink = {far}\nlan = {near}\n\
+         [[site]]\nname = \"far\"\nlink = {site_link}\nlan = {local_link}\n\
          [[pool]]\nname = \"w\"\nsite = \"far\"\nmachines = {SITE_WORKERS}\n\
          at_once = {SITE_WORKERS}\ncores = {SITE_WORKER_CORES}\n",
         host.fsync_us

@@ -1,4 +1,5 @@
-//! The three validation workloads, each of which exercises a different part of the model.
+//! The three basic workloads for validating the simulator against real runs. Each exercises a
+//! different part of the model.
 
 use muster_proto::Span;
 
@@ -8,11 +9,11 @@ use muster_proto::rng::Rng;
 /// The kinds of workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkloadKind {
-    /// Sleeps of random lengths: scheduling, and the cost of starting a task.
+    /// Tasks that sleep for random times. Exercises scheduling and the cost of starting a task.
     Sleeps,
-    /// Short sleeps with inputs and outputs: files, caches, bandwidth.
+    /// Short sleeps with inputs and outputs. Exercises transfers, caches and bandwidth.
     Files,
-    /// Sleeps while workers are killed and restarted: lost attempts and retries.
+    /// Sleeps while workers are killed and restarted. Exercises lost attempts and retries.
     Churn,
 }
 
@@ -44,8 +45,8 @@ pub struct Workload {
     pub lengths: Vec<Span>,
     /// The files of the tasks, if they have any.
     pub files: Option<WorkloadFiles>,
-    /// The workers to kill: the number, from 0, and the time after the submit, in order of time. No worker is killed
-    /// twice.
+    /// The index of each worker to kill and the delay after the submit, in chronological order. No
+    /// worker is killed twice.
     pub kills: Vec<(usize, Span)>,
 }
 
@@ -54,42 +55,42 @@ pub struct Workload {
 pub struct WorkloadFiles {
     /// Size of the input that all tasks share.
     pub shared_bytes: u64,
-    /// Size of the input that each task has alone; its output is about as large.
+    /// Size of each task's private input. Its output is about the same size.
     pub own_bytes: u64,
 }
 
 impl Workload {
-    /// Makes a workload of `tasks` tasks, or of as many as take a few seconds.
+    /// Generates a workload of `tasks` tasks. The default count runs for a few seconds.
     pub fn new(kind: WorkloadKind, tasks: Option<u32>, seed: u64) -> Workload {
-        let sleeping = Dist::Lognormal {
+        let long_sleeps = Dist::Lognormal {
             mean: Duration(Span::millis(800)),
             sd: Duration(Span::millis(400)),
         };
-        let short = Dist::Uniform {
+        let short_sleeps = Dist::Uniform {
             low: Duration(Span::millis(300)),
             high: Duration(Span::millis(900)),
         };
-        let (cores, usual, lengths) = match kind {
+        let (cores, default_count, lengths) = match kind {
             // 64 slots at 0.8 s per task give 80 tasks/s, far below the rate at which tasks can be
             // started.
-            WorkloadKind::Sleeps | WorkloadKind::Churn => (16, 600, sleeping),
+            WorkloadKind::Sleeps | WorkloadKind::Churn => (16, 600, long_sleeps),
             // 16 slots, 0.6 s each: 27 tasks/s and 28 MB/s in all.
-            WorkloadKind::Files => (4, 200, short),
+            WorkloadKind::Files => (4, 200, short_sleeps),
         };
         let mut rng = Rng::new(seed).fork(kind as u64);
         let draw = |_| in_millis(lengths.draw(&mut rng));
         Workload {
             kind,
             cores,
-            lengths: (0..tasks.unwrap_or(usual)).map(draw).collect(),
+            lengths: (0..tasks.unwrap_or(default_count)).map(draw).collect(),
             files: (kind == WorkloadKind::Files).then_some(WorkloadFiles {
                 shared_bytes: 4 << 20,
                 own_bytes: 256 << 10,
             }),
             kills: match kind {
                 WorkloadKind::Sleeps | WorkloadKind::Files => Vec::new(),
-                // The kills come early, so that even the longest task is not the last to end if it
-                // is lost.
+                // Kill early, so that even the rerun of the longest task does not determine the
+                // makespan.
                 WorkloadKind::Churn => [(0, 1_000), (1, 2_000), (2, 3_000), (3, 4_000)]
                     .map(|(worker, ms)| (worker, Span::millis(ms)))
                     .into(),
@@ -130,9 +131,9 @@ fn in_millis(length: Span) -> Span {
     Span::millis((length.0 / 1_000).max(1))
 }
 
-/// Sites of the federation that runs a workload.
+/// Number of sites that run a workload.
 pub const SITES: u32 = 2;
-/// Workers of the federation that runs a workload.
+/// Total number of workers that run a workload.
 pub const WORKERS: u32 = 4;
 
 #[cfg(test)]
@@ -144,11 +145,11 @@ mod tests {
         let lengths = |seed| Workload::new(WorkloadKind::Sleeps, None, seed).lengths;
         assert_eq!(lengths(3), lengths(3));
         assert_ne!(lengths(3), lengths(4));
-        let long = lengths(0)
+        let total_s = lengths(0)
             .iter()
             .map(|length| length.as_secs_f64())
             .sum::<f64>();
-        assert!((430.0..530.0).contains(&long), "{long} s in all");
+        assert!((430.0..530.0).contains(&total_s), "{total_s} s in all");
     }
 
     #[test]

@@ -4,10 +4,10 @@
 //! rates, and the other rates continue to rise. No transfer can become faster without slowing down
 //! an equally slow or slower transfer.
 //!
-//! Transfers with the same path have the same rate. A path counts *virtual bytes*: what one of its
-//! transfers would have received since the beginning. A transfer of `n` bytes that starts at count
-//! `v` is complete at `v + n`, however many others start and end meanwhile. So a change costs time
-//! for the paths that share links with it, not for transfers.
+//! Transfers with the same path have the same rate. Each path therefore counts *virtual bytes*: how
+//! much a single transfer on it would have received so far. A transfer of `n` bytes that starts at
+//! count `v` completes at `v + n`, however many others start and end meanwhile. The cost of an
+//! update thus depends on the number of affected paths, not on the number of transfers.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -23,7 +23,7 @@ pub struct LinkChannels {
     pub up: ChannelId,
 }
 
-/// The number of a channel: one direction of a link.
+/// Identifies a channel, which is one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelId(u32);
 
@@ -36,7 +36,7 @@ pub struct Path {
     pub transfer_bytes_per_s_max: Option<u64>,
 }
 
-/// The number of a transfer, chosen by its owner.
+/// Identifies a transfer. Chosen by the caller.
 pub type TransferId = u64;
 
 /// A handle for cancelling a started transfer.
@@ -52,18 +52,18 @@ pub struct StartedTransfer {
 pub struct Bandwidth {
     channels: Vec<Channel>,
     paths: Vec<ActivePath>,
-    /// The numbers of the paths that have transfers.
+    /// The index into `paths` of each path that has transfers.
     numbers: BTreeMap<Path, usize>,
-    /// Numbers of paths that can be used again.
+    /// Free indices in `paths`.
     unused: Vec<usize>,
     /// The next completion of each path.
     completions: BTreeSet<(Time, usize)>,
     /// Channels whose transfers have changed since the rates were last computed.
     changed: Vec<ChannelId>,
-    /// For each path and file size, the time by which the files that are sent in order will have
-    /// left, assuming no other traffic.
+    /// When the files queued by `start_in_order` will have been sent, assuming no other traffic.
+    /// Keyed by path and by the order of magnitude of the file size.
     order_ends: BTreeMap<(Path, u32), Time>,
-    /// Counts the computations of rates.
+    /// The number of rate computations so far.
     round: u64,
 }
 
@@ -76,7 +76,8 @@ struct Channel {
     paths: Vec<usize>,
     /// The last rate computation that visited this channel.
     round: u64,
-    /// While rates are computed: the bandwidth that is left, and the transfers that have no rate yet.
+    /// During a rate computation, the unallocated bandwidth. `waiting` counts the transfers that
+    /// have no rate yet.
     left: f64,
     waiting: u64,
     /// The fraction of the bandwidth in use since `load_since`.
@@ -97,7 +98,7 @@ struct ActivePath {
     virtual_bytes: u128,
     /// When `virtual_bytes` was last updated.
     updated_at: Time,
-    /// The transfers, by the count at which they are complete.
+    /// The transfers, ordered by the virtual byte count at which they complete.
     transfers: BTreeSet<(u128, TransferId)>,
     /// When the next transfer completes.
     completion: Option<Time>,
@@ -105,11 +106,11 @@ struct ActivePath {
     round: u64,
 }
 
-/// Units of a virtual byte: small enough to count a share of one byte per hour.
+/// Fixed-point scale for byte counts, fine enough to represent a rate of one byte per hour.
 const BYTE_PARTS: u128 = 1 << 32;
 
 impl Bandwidth {
-    /// Adds an idle channel of this bandwidth, in bytes per second; at least one.
+    /// Adds an idle channel with this bandwidth, raised to at least one byte per second.
     pub fn add_channel(&mut self, bytes_per_s: u64) -> ChannelId {
         self.channels.push(Channel {
             bytes_per_s: bytes_per_s.max(1),
@@ -142,8 +143,8 @@ impl Bandwidth {
         StartedTransfer { path, completes_at }
     }
 
-    /// Returns the start time, no earlier than `ready`, of a file that is queued behind earlier
-    /// files of the same kind.
+    /// Queues a file behind the other files that this method has queued on the path's channels.
+    /// Returns its start time, which is no earlier than `ready`.
     pub fn take_turn(&mut self, ready: Time, path: &Path, bytes: u64) -> Time {
         let ends = path
             .channels
@@ -214,10 +215,10 @@ impl Bandwidth {
         complete
     }
 
-    /// Returns the number of a path, which is about to get a transfer.
+    /// Returns the index of a path, activating the path if necessary.
     fn number_of(&mut self, path: Path, now: Time) -> usize {
-        if let Some(number) = self.numbers.get(&path) {
-            return *number;
+        if let Some(index) = self.numbers.get(&path) {
+            return *index;
         }
         let active = ActivePath {
             path: path.clone(),
@@ -228,10 +229,10 @@ impl Bandwidth {
             completion: None,
             round: 0,
         };
-        let number = match self.unused.pop() {
-            Some(number) => {
-                self.paths[number] = active;
-                number
+        let index = match self.unused.pop() {
+            Some(index) => {
+                self.paths[index] = active;
+                index
             }
             None => {
                 self.paths.push(active);
@@ -239,10 +240,10 @@ impl Bandwidth {
             }
         };
         for channel in &path.channels {
-            self.channels[channel.0 as usize].paths.push(number);
+            self.channels[channel.0 as usize].paths.push(index);
         }
-        self.numbers.insert(path, number);
-        number
+        self.numbers.insert(path, index);
+        index
     }
 
     /// Marks a path's channels as changed after transfers have ended, and removes the path if it
@@ -258,7 +259,7 @@ impl Bandwidth {
         }
         for channel in &active.path.channels {
             let paths = &mut self.channels[channel.0 as usize].paths;
-            if let Some(at) = paths.iter().position(|known| *known == path) {
+            if let Some(at) = paths.iter().position(|other| *other == path) {
                 paths.swap_remove(at);
             }
         }
@@ -278,8 +279,8 @@ impl Bandwidth {
             })
             .collect();
         limited.sort_unstable_by(|a, b| b.cmp(a));
-        // A channel's fair share never falls while rates are assigned, so an outdated heap entry
-        // can only be too small.
+        // Process channels in order of increasing fair share. A share never falls while rates are
+        // assigned, so a stale heap entry can only be too small, and is reinserted.
         let mut shares: BinaryHeap<Reverse<(u64, ChannelId)>> = channels
             .iter()
             .map(|channel| Reverse((self.share_of(*channel).to_bits(), *channel)))
@@ -288,13 +289,13 @@ impl Bandwidth {
             if self.channels[channel.0 as usize].waiting == 0 {
                 continue;
             }
-            let now_share = self.share_of(channel);
-            if now_share.to_bits() > share {
-                shares.push(Reverse((now_share.to_bits(), channel)));
+            let current_share = self.share_of(channel);
+            if current_share.to_bits() > share {
+                shares.push(Reverse((current_share.to_bits(), channel)));
                 continue;
             }
             if let Some((max, path)) = limited.last().copied()
-                && (max as f64) < now_share
+                && (max as f64) < current_share
             {
                 limited.pop();
                 self.set_rate(now, path, max as f64);
@@ -303,7 +304,7 @@ impl Bandwidth {
             }
             for at in 0..self.channels[channel.0 as usize].paths.len() {
                 let path = self.channels[channel.0 as usize].paths[at];
-                self.set_rate(now, path, now_share);
+                self.set_rate(now, path, current_share);
             }
         }
         for id in channels {
@@ -315,7 +316,7 @@ impl Bandwidth {
         }
     }
 
-    /// Returns the seconds that a channel needs at its full rate for the bytes that have crossed it.
+    /// Returns a channel's busy time: the bytes that it has carried, divided by its bandwidth.
     pub fn used_seconds(&self, now: Time, channel: ChannelId) -> f64 {
         let channel = &self.channels[channel.0 as usize];
         channel.used_s + channel.load * now.since(channel.load_since).as_secs_f64()
@@ -326,21 +327,22 @@ impl Bandwidth {
         self.channels[channel.0 as usize].full_since
     }
 
-    /// Returns the channels and paths that are connected with changed channels, and prepares the channels.
+    /// Returns the channels and paths that are transitively connected to a changed channel, and
+    /// resets those channels for a new rate computation.
     fn affected(&mut self) -> (Vec<ChannelId>, Vec<usize>) {
         let mut pending = std::mem::take(&mut self.changed);
         let (mut channels, mut paths) = (Vec::new(), BTreeSet::new());
         while let Some(channel) = pending.pop() {
-            let known = &mut self.channels[channel.0 as usize];
-            if std::mem::replace(&mut known.round, self.round) == self.round {
+            let state = &mut self.channels[channel.0 as usize];
+            if std::mem::replace(&mut state.round, self.round) == self.round {
                 continue;
             }
-            known.left = known.bytes_per_s as f64;
-            known.waiting = 0;
+            state.left = state.bytes_per_s as f64;
+            state.waiting = 0;
             channels.push(channel);
-            for path in &known.paths {
+            for path in &state.paths {
                 let active = &self.paths[*path];
-                known.waiting += active.transfers.len() as u64;
+                state.waiting += active.transfers.len() as u64;
                 if paths.insert(*path) {
                     pending.extend(&active.path.channels);
                 }
@@ -392,8 +394,8 @@ impl ActivePath {
 
     fn next_completion(&self) -> Option<Time> {
         let (completes_at, _) = self.transfers.first()?;
-        let left = completes_at.saturating_sub(self.virtual_bytes);
-        let us = left.saturating_mul(1_000_000).div_ceil(self.rate);
+        let remaining = completes_at.saturating_sub(self.virtual_bytes);
+        let us = remaining.saturating_mul(1_000_000).div_ceil(self.rate);
         let span = Span(u64::try_from(us).unwrap_or(u64::MAX));
         Some(self.updated_at + span)
     }

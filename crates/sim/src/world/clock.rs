@@ -29,9 +29,9 @@ impl HostClock {
         Time(now.0 * self.rate_permille / 1_000) + self.offset
     }
 
-    /// Returns the first virtual time at which the clock reads `shown`.
-    pub fn time_of_reading(self, shown: Time) -> Time {
-        Time((shown.0.saturating_sub(self.offset.0) * 1_000).div_ceil(self.rate_permille.max(1)))
+    /// Returns the first virtual time at which the clock reads `reading`.
+    pub fn time_of_reading(self, reading: Time) -> Time {
+        Time((reading.0.saturating_sub(self.offset.0) * 1_000).div_ceil(self.rate_permille.max(1)))
     }
 }
 
@@ -41,7 +41,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.actors[actor.0].clock = clock;
     }
 
-    /// Returns what an actor's clock shows.
+    /// Returns the current reading of an actor's clock.
     pub fn local_time(&self, actor: ActorId) -> Time {
         self.actors[actor.0].clock.reading_at(self.now)
     }
@@ -58,10 +58,10 @@ mod tests {
                 rate_permille,
                 offset: Span(5),
             };
-            for shown in [5, 6, 7, 1_000_003, 77_777_777] {
-                let at = clock.time_of_reading(Time(shown));
-                assert!(clock.reading_at(at) >= Time(shown));
-                assert!(at.0 == 0 || clock.reading_at(Time(at.0 - 1)) < Time(shown));
+            for reading in [5, 6, 7, 1_000_003, 77_777_777] {
+                let at = clock.time_of_reading(Time(reading));
+                assert!(clock.reading_at(at) >= Time(reading));
+                assert!(at.0 == 0 || clock.reading_at(Time(at.0 - 1)) < Time(reading));
             }
         }
     }

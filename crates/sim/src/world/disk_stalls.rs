@@ -1,4 +1,5 @@
-//! Stalls the disk of a host. Its process keeps its links, but its syncs and downloads do not end.
+//! Simulates a hung disk. The host's process keeps its connections, but its fsyncs and downloads do
+//! not complete until the stall ends.
 
 use muster_proto::limits::DISK_SILENCE_MAX;
 use muster_proto::machine::{Input, Output, StoreEvent};
@@ -12,14 +13,14 @@ use crate::actor::{ActorId, LocalEffect, Observation, Observer, RoleStateMachine
 
 #[derive(Debug, Default)]
 pub(super) struct DiskStall {
-    /// The end of the stall, while there is one.
+    /// When the current stall ends, or `None` if the disk is healthy.
     until: Option<Time>,
     is_noticed: bool,
     delayed: Vec<ScheduledEvent>,
 }
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Stalls a host's disk for `span`. Its driver notices that after a few seconds.
+    /// Stalls a host's disk for `span`. The process notices after `DISK_SILENCE_MAX`.
     pub fn stall_disk(&mut self, actor: ActorId, span: Span) {
         self.actors[actor.0].details.stall.until = Some(self.now + span);
         for delay in [DISK_SILENCE_MAX, span] {
@@ -36,7 +37,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns an event, unless it has to wait for a stalled disk.
+    /// Returns `event` if it can be handled now. If it needs a stalled disk, defers it and returns
+    /// `None`.
     pub(super) fn pass_disk(&mut self, event: ScheduledEvent) -> Option<ScheduledEvent> {
         if let ScheduledEvent::FsyncDone { actor, .. }
         | ScheduledEvent::FetchDone { actor, .. }
@@ -49,7 +51,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         Some(event)
     }
 
-    /// Ends a stall that is over, and tells the state machine of any change.
+    /// Ends an expired stall, and notifies the state machine when a stall begins or ends.
     pub(super) fn check_disk(&mut self, actor: ActorId) {
         let stall = &mut self.actors[actor.0].details.stall;
         if stall.until.take_if(|until| *until <= self.now).is_some() {
@@ -57,24 +59,25 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 self.event_queue.schedule(self.now, event);
             }
         }
-        let holds_work = stall.until.is_some();
-        if std::mem::replace(&mut stall.is_noticed, holds_work) != holds_work
+        let is_stalled = stall.until.is_some();
+        if std::mem::replace(&mut stall.is_noticed, is_stalled) != is_stalled
             && !self.has_mutant(Mutant::IgnoreStall)
         {
-            if holds_work {
+            if is_stalled {
                 self.observe(&Observation::DiskStalled { actor });
             }
             self.handle_input(
                 actor,
                 Input::Store(StoreEvent::Stalls(DiskStalls {
                     disks: Vec::new(),
-                    holds_work,
+                    holds_work: is_stalled,
                 })),
             );
         }
     }
 
-    /// Checks that a master leases nothing, and a worker starts nothing, once it knows of its stall.
+    /// Checks that a master leases no tasks, and a worker starts none, after noticing that its disk
+    /// has stalled.
     pub(super) fn check_stalled_output(
         &mut self,
         actor: ActorId,

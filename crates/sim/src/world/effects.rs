@@ -24,7 +24,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     link,
                     digest,
                     bytes,
-                    // Here all transfers share a channel equally, whatever their urgency.
+                    // Ignore the urgency, because simulated transfers share bandwidth equally.
                     urgency: _,
                 } => self.start_fetch(actor, link, digest, bytes),
                 Output::Hurry { .. } => {}
@@ -41,7 +41,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 Output::Local(LocalEffect::RecallRun(run)) => self.recall_run(actor, run),
                 Output::Local(LocalEffect::KillRun(run)) => self.kill_run(actor, run),
                 Output::Local(LocalEffect::FreeCaches) => {}
-                Output::Local(LocalEffect::ReadOutput(look)) => self.read_output(actor, look),
+                Output::Local(LocalEffect::ReadOutput(read_request)) => self.read_output(actor, read_request),
             }
         }
         if has_written {
@@ -141,7 +141,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns the record that a gate still waits for.
+    /// Returns the journal position that `gate` must wait for, or `None` if the effect can proceed
+    /// now.
     fn gate_to_wait_for(&mut self, actor: ActorId, gate: Gate) -> Option<Lsn> {
         let Gate::Durable(lsn) = gate else {
             return None;
@@ -163,10 +164,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     fn hold_effect(&mut self, actor: ActorId, lsn: Lsn, effect: GatedEffect) {
         if let Some(process) = &mut self.actors[actor.0].process {
-            let at = process
+            let index = process
                 .gated_effects
-                .partition_point(|(held, _)| *held <= lsn);
-            process.gated_effects.insert(at, (lsn, effect));
+                .partition_point(|(queued_lsn, _)| *queued_lsn <= lsn);
+            process.gated_effects.insert(index, (lsn, effect));
         }
     }
 
@@ -181,20 +182,20 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Sends a frame. It is lost if its link is gone.
+    /// Sends a frame, or drops it if the link is closed.
     fn transmit_frame(&mut self, actor: ActorId, link: LinkId, queued_at: Time, frame: Frame) {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
-        let Some(held) = process.links.get_mut(link) else {
+        let Some(link_state) = process.links.get_mut(link) else {
             return;
         };
-        let (conn, side, to) = (held.conn, held.side, held.peer);
-        let again = held.is_sending_inventory;
+        let (conn, side, to) = (link_state.conn, link_state.side, link_state.peer);
+        let is_sending_inventory = link_state.is_sending_inventory;
         if let Frame::Inventory(inventory) = &frame {
-            held.is_sending_inventory &= !inventory.last;
+            link_state.is_sending_inventory &= !inventory.last;
         }
-        if self.loses_frame(actor, &frame, again) {
+        if self.loses_frame(actor, &frame, is_sending_inventory) {
             return;
         }
         let bytes = self.frame_bytes(&frame);
@@ -217,8 +218,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = &self.actors[actor.0].process else {
             return;
         };
-        if let Some(held) = process.links.get(link) {
-            let (conn, side) = (held.conn, held.side);
+        if let Some(link_state) = process.links.get(link) {
+            let (conn, side) = (link_state.conn, link_state.side);
             self.close_endpoint(conn, side, CloseMode::Notify);
         }
     }

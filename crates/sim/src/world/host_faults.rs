@@ -12,13 +12,13 @@ use crate::network::{ConnId, ConnectionSide, EndpointState};
 use crate::world::links::CloseMode;
 use crate::world::{Mutant, ScheduledEvent, World};
 
-/// The maximum time to detect that a run cannot start.
+/// Maximum delay until a worker detects that an attempt cannot start, in microseconds.
 const REFUSAL_US_MAX: u64 = 20_000;
 /// How long a worker takes to start again under another name.
 const RENAME_TIME: Span = Span::millis(50);
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Makes a host lose every run that it starts within `span`, for this reason.
+    /// Makes every attempt that a host starts during the next `span` fail with `loss`.
     pub fn break_host(&mut self, actor: ActorId, loss: Loss, span: Span) {
         self.actors[actor.0].details.fault = Some((loss, self.now + span));
     }
@@ -55,9 +55,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.handle_input(actor, Input::Local(LocalInput::RunLost(run, loss)));
     }
 
-    /// Starts a worker again under the name of another one, as from a copy of its state directory.
-    pub fn share_name(&mut self, actor: ActorId, with: ActorId) {
-        let name = self.actors[with.0].details.spec.peer.name.clone();
+    /// Restarts a worker under another worker's name, as if it had been started from a copy of that
+    /// worker's state directory.
+    pub fn share_name(&mut self, actor: ActorId, other: ActorId) {
+        let name = self.actors[other.0].details.spec.peer.name.clone();
         self.has_shared_names = true;
         self.rename(actor, name);
     }
@@ -70,23 +71,23 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         spec.peer.name = name;
     }
 
-    /// Returns whether a new connection is accepted, given that its dialler may have the same name
-    /// as a connected process. If the older connection is alive, the dialler is rejected and takes
-    /// another name. If the older connection is silent, it is closed.
-    pub(super) fn admit_name(&mut self, conn: ConnId, dialler: ActorId, dialled: ActorId) -> bool {
+    /// Resolves a name conflict between a dialler and already connected processes, and returns
+    /// whether the new connection is accepted. If the older connection is alive, the dialler is
+    /// rejected and renamed. If the older connection is silent, it is closed.
+    pub(super) fn admit_name(&mut self, conn: ConnId, dialler: ActorId, listener: ActorId) -> bool {
         if !self.has_shared_names {
             return true;
         }
         let name = self.actors[dialler.0].details.spec.peer.clone();
-        for older in self.connections_with_same_name(&name, dialler, dialled) {
+        for older in self.connections_with_same_name(&name, dialler, listener) {
             let endpoint = self.network.get(older);
             let is_alive = endpoint.is_some_and(|older| !older.endpoints[1].is_silent);
             if is_alive && !self.has_mutant(Mutant::PushOffNamesake) {
                 self.close_endpoint(conn, ConnectionSide::Listener, CloseMode::Notify);
                 // Truncate the name so that the suffix fits, as the real worker does.
-                let start: String = name.name.chars().take(NAME_BYTES_MAX - 5).collect();
-                let own = format!("{start}-{:04x}", self.rng.below(1 << 16));
-                self.rename(dialler, own);
+                let prefix: String = name.name.chars().take(NAME_BYTES_MAX - 5).collect();
+                let new_name = format!("{prefix}-{:04x}", self.rng.below(1 << 16));
+                self.rename(dialler, new_name);
                 return false;
             }
             self.close_endpoint(older, ConnectionSide::Listener, CloseMode::Notify);
@@ -98,9 +99,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         &mut self,
         name: &Peer,
         dialler: ActorId,
-        dialled: ActorId,
+        listener: ActorId,
     ) -> Vec<ConnId> {
-        let accepted = self.network.connections_of(dialled).into_iter();
+        let accepted = self.network.connections_of(listener).into_iter();
         let accepted = accepted.filter(|(_, side)| *side == ConnectionSide::Listener);
         let accepted: Vec<ConnId> = accepted.map(|(conn, _)| conn).collect();
         let (network, actors) = (&mut self.network, &self.actors);

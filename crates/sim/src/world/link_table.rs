@@ -1,4 +1,4 @@
-//! The links of one process.
+//! The table of open connections ("links") of one simulated process.
 
 use muster_proto::LinkId;
 use smallvec::SmallVec;
@@ -6,35 +6,36 @@ use smallvec::SmallVec;
 use crate::actor::ActorId;
 use crate::network::{ConnId, ConnectionSide};
 
-/// A link as its process knows it.
+/// One process's end of a connection.
 #[derive(Debug)]
 pub(super) struct Link {
     pub conn: ConnId,
     pub side: ConnectionSide,
     pub peer: ActorId,
-    /// Whether this end is a child that has not yet sent its whole inventory.
+    /// Whether this end is a child that is still sending its inventory, the list of its attempts
+    /// that it sends after connecting.
     pub is_sending_inventory: bool,
 }
 
-/// Links by number. Numbers are not reused, and closed links leave an empty place, so that a look-up takes the same
-/// time in a small and in a very large world.
+/// Links, indexed by ID for constant-time lookup. IDs are not reused, so a closed link leaves
+/// `None`.
 #[derive(Debug, Default)]
 pub(super) struct LinkTable {
-    /// Most processes have one link, and few workers have more than two in their lifetime.
+    /// Stores two links inline, because few workers open more than two in their lifetime.
     by_number: SmallVec<[Option<Link>; 2]>,
 }
 
 impl LinkTable {
-    /// Returns the number of the next link, the first being 1.
+    /// Reserves the next link ID. IDs start at 1.
     pub fn allocate(&mut self) -> LinkId {
         self.by_number.push(None);
         LinkId(self.by_number.len() as u32)
     }
 
-    /// Adds a link under its number.
+    /// Stores a link under an ID from `allocate`.
     pub fn insert(&mut self, id: LinkId, link: Link) {
-        if let Some(free) = self.by_number.get_mut(index_of(id)) {
-            *free = Some(link);
+        if let Some(slot) = self.by_number.get_mut(index_of(id)) {
+            *slot = Some(link);
         }
     }
 
@@ -52,7 +53,7 @@ impl LinkTable {
         }
     }
 
-    /// Returns the open links, in order of their numbers.
+    /// Returns the open links in ID order.
     pub fn iter(&self) -> impl Iterator<Item = &Link> {
         self.by_number.iter().flatten()
     }

@@ -1,4 +1,4 @@
-//! Dials, opens and closes connections, and delivers frames.
+//! Opens and closes connections between simulated processes, and delivers their frames.
 
 use muster_proto::machine::{FetchResult, Input, Relation};
 use muster_proto::peer::Role;
@@ -13,7 +13,7 @@ use crate::network::{
 use crate::world::link_table::Link;
 use crate::world::{Codec, Mutant, ScheduledEvent, World};
 
-/// A way in which an end closes its connection.
+/// How an endpoint closes its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CloseMode {
     /// Without notice: the other end times out.
@@ -32,7 +32,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let pause = process.dialers[dial].pause;
         process.dialers[dial].pause = (pause + pause).min(REDIAL_MAX);
-        // The dialer has its link after one round trip.
+        // Add jitter, and one round trip for the handshake.
         let handshake_time = Span(self.rng.below(pause.0 / 2 + 1) + 2 * latency_us);
         self.event_queue.schedule(
             self.now + pause + handshake_time,
@@ -81,13 +81,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
-        let held = Link {
+        let link_state = Link {
             conn,
             side,
             peer,
             is_sending_inventory: side == ConnectionSide::Dialer,
         };
-        process.links.insert(link, held);
+        process.links.insert(link, link_state);
         self.count_links(actor, 1.0);
         self.charge(actor, |costs| costs.handshake);
         let identity = self.actors[peer.0].details.spec.peer.clone();
@@ -121,15 +121,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (now, receiver) = (self.now, connection.endpoints[from.other() as usize].actor);
         self.charge(sender, |costs| costs.message);
         // A busy process sends a frame only when its CPU has caught up with the earlier work.
-        let busy = self.actors[sender.0]
+        let cpu_delay = self.actors[sender.0]
             .processor
             .as_ref()
             .map_or(Span::ZERO, |processor| processor.busy_until.since(now));
-        let travel = busy
+        let delay = cpu_delay
             + self.queue_delay(sender, receiver)
             + self.network.packet_delay(route, &mut self.rng);
         if let Some(connection) = self.network.get(conn) {
-            connection.directions[from as usize].send(packet, now, travel);
+            connection.directions[from as usize].send(packet, now, delay);
         }
         self.schedule_arrivals(conn);
     }
@@ -144,12 +144,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 connection.endpoints[from as usize].actor,
                 connection.endpoints[from.other() as usize].actor,
             );
-            let way = &mut connection.directions[from as usize];
-            let Some((at, _)) = way.packets.front() else {
+            let direction = &mut connection.directions[from as usize];
+            let Some((at, _)) = direction.packets.front() else {
                 continue;
             };
             let at = *at;
-            if way.is_arrival_scheduled || self.network.is_cut(sender, receiver) {
+            if direction.is_arrival_scheduled || self.network.is_cut(sender, receiver) {
                 continue;
             }
             if let Some(connection) = self.network.get(conn) {
@@ -171,8 +171,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             connection.endpoints[from as usize].actor,
             connection.endpoints[from.other() as usize].actor,
         );
-        let stage = connection.endpoints[from.other() as usize].state;
-        if stage == EndpointState::Closed {
+        let state = connection.endpoints[from.other() as usize].state;
+        if state == EndpointState::Closed {
             connection.directions[from as usize].packets.truncate(0);
             return;
         }
@@ -184,7 +184,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .get(conn)
             .and_then(|connection| connection.directions[from as usize].packets.pop_front());
         self.schedule_arrivals(conn);
-        match (packet, stage) {
+        match (packet, state) {
             (Some((_, Packet::Established)), EndpointState::Opening) => {
                 self.accept_connection(conn)
             }
@@ -205,21 +205,22 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Establishes the connection at the listener, after closing older ones of the same peer.
+    /// Establishes the connection at the listener, after closing older connections from the same
+    /// peer.
     fn accept_connection(&mut self, conn: ConnId) {
         let Some(connection) = self.network.get(conn) else {
             return;
         };
-        let (dialler, dialled) = (connection.endpoints[0].actor, connection.endpoints[1].actor);
-        if !self.admit_name(conn, dialler, dialled) {
+        let (dialler, listener) = (connection.endpoints[0].actor, connection.endpoints[1].actor);
+        if !self.admit_name(conn, dialler, listener) {
             return;
         }
-        for older in self.network.connections_between(dialler, dialled) {
+        for older in self.network.connections_between(dialler, listener) {
             if older < conn {
                 self.close_endpoint(older, ConnectionSide::Listener, CloseMode::Notify);
             }
         }
-        let Some(process) = &mut self.actors[dialled.0].process else {
+        let Some(process) = &mut self.actors[listener.0].process else {
             return;
         };
         let link = process.links.allocate();
@@ -236,7 +237,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.frame_buffer.len()
     }
 
-    /// Encodes a frame, if the configuration says so.
+    /// Wraps a frame in a packet, encoding it if the codec is enabled.
     pub(super) fn encode_packet(&self, frame: Frame, bytes: usize) -> Packet {
         match self.config.codec {
             Codec::Off => Packet::PlainFrame(Box::new(frame), bytes),
@@ -269,9 +270,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if !allowed(role, frame.kind()) {
             self.report_violation("roles", format!("a {role} sent {:?}", frame.kind()));
         }
-        let twice = self.config.duplicate_permille;
-        let is_twice = twice > 0 && self.rng.permille(twice);
-        if is_twice {
+        let duplicate_permille = self.config.duplicate_permille;
+        let is_duplicated = duplicate_permille > 0 && self.rng.permille(duplicate_permille);
+        if is_duplicated {
             self.receive_frame(from, to, link, frame.clone(), bytes);
         }
         self.receive_frame(from, to, link, frame, bytes);
@@ -304,7 +305,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Closes one end of a connection and tells its process, if that is up.
+    /// Closes one end of a connection, and notifies that end's process if it is up.
     pub(super) fn close_endpoint(&mut self, conn: ConnId, side: ConnectionSide, mode: CloseMode) {
         let Some(connection) = self.network.get(conn) else {
             return;
@@ -313,11 +314,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             connection.endpoints[side as usize].actor,
             connection.endpoints[side.other() as usize].actor,
         );
-        let stage = std::mem::replace(
+        let state = std::mem::replace(
             &mut connection.endpoints[side as usize].state,
             EndpointState::Closed,
         );
-        if stage == EndpointState::Closed {
+        if state == EndpointState::Closed {
             return;
         }
         self.network.endpoint_closed(actor, conn);
@@ -331,7 +332,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         self.update_endpoint_silence(conn, side.other());
         self.network.remove_closed(conn);
-        if let EndpointState::Open(link) = stage {
+        if let EndpointState::Open(link) = state {
             self.link_lost(actor, peer, link);
         }
     }
@@ -340,7 +341,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };
-        // Fetches fail before their link is reported lost: no input refers to a link after its end.
+        // Fail the link's fetches first, because no input may refer to a link after its `LinkDown`.
         let lost: Vec<u64> = process
             .fetches
             .iter()
@@ -365,7 +366,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Updates whether the connections of an actor are silent, at both ends.
+    /// Recomputes which ends of an actor's connections receive no packets, and starts their idle
+    /// timers.
     pub(super) fn update_silence(&mut self, actor: ActorId) {
         for (conn, side) in self.network.connections_of(actor) {
             self.update_endpoint_silence(conn, side);
@@ -384,7 +386,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if end.state == EndpointState::Closed {
             return;
         }
-        let (actor, peer, gone, was_silent) = (
+        let (actor, peer, peer_closed, was_silent) = (
             end.actor,
             other.actor,
             other.state == EndpointState::Closed,
@@ -393,7 +395,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let stopped =
             |host: ActorId| self.actors[host.0].process.is_none() || self.actors[host.0].is_paused;
         let is_now_silent =
-            gone || stopped(actor) || stopped(peer) || self.network.is_cut(peer, actor);
+            peer_closed || stopped(actor) || stopped(peer) || self.network.is_cut(peer, actor);
         if is_now_silent == was_silent {
             return;
         }
@@ -405,8 +407,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         end.silence_no += 1;
         let silence_no = end.silence_no;
         if is_now_silent {
-            let heard_before = Span(self.rng.below(KEEP_ALIVE_INTERVAL.0));
-            let at = self.now + (IDLE_TIMEOUT - heard_before);
+            let since_last_packet = Span(self.rng.below(KEEP_ALIVE_INTERVAL.0));
+            let at = self.now + (IDLE_TIMEOUT - since_last_packet);
             self.event_queue.schedule(
                 at,
                 ScheduledEvent::IdleTimeout {

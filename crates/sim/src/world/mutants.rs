@@ -1,5 +1,4 @@
-//! Mutants: deliberate defects between a state machine and the world, to test that the checkers
-//! find them.
+//! Mutants: bugs that are injected deliberately, to verify that the chaos checkers detect them.
 //!
 //! The production state machines contain no mutants, so each mutant changes an output before it is
 //! performed, or an input before it is delivered. All hooks are in this file, and do nothing unless
@@ -19,36 +18,37 @@ use crate::actor::{ActorId, Observer, RoleStateMachine};
 use crate::chaos_task::{EXIT_NOT_FOUND, LICENCE, STATE, path};
 use crate::world::World;
 
-/// A deliberate defect, to test that a checker finds it.
+/// A deliberately injected bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
-    /// Frames and deletions of masters do not wait for the journal.
+    /// A master sends frames and deletes files without waiting for its journal.
     AckBeforeDurable,
     /// A foreman acknowledges a worker's result before its spool is durable.
     AckBeforeSpooled,
-    /// Some records of masters are not written, so that a replay gives another state.
+    /// Some of a master's records are not written, so replaying its journal gives a different
+    /// state.
     DropRecord,
     /// Some records of masters are written twice.
     WriteTwice,
-    /// A start reads a record that a crash has torn as if it were whole.
+    /// A restarting process reads a torn record as if it were complete.
     KeepTorn,
-    /// Late frames of an old epoch carry the current one.
+    /// Stale frames from an old epoch are accepted as if they had the current epoch.
     IgnoreEpoch,
     /// Reports that a child repeats on a new link are lost.
     LoseInventoryReports,
     /// Some reports of workers are lost although the link is up.
     DropReport,
-    /// Outcomes that are repeated on a user's later link are lost.
+    /// Outcomes that a master resends after a user reconnects are lost.
     LoseRedelivery,
     /// A late result is attributed to the latest attempt.
     ConfuseAttempts,
-    /// A parent ignores the inventory of a returning child.
+    /// A parent ignores the attempts that a reconnecting child lists in its inventory.
     IgnoreInventory,
-    /// A parent gives a lost child no grace.
+    /// A parent skips the grace period for a disconnected child.
     SkipGrace,
     /// Workers do not receive cancellations.
     IgnoreCancel,
-    /// Workers offer twice what they have.
+    /// Workers advertise twice their real resources.
     OfferTooMuch,
     /// A store deletes some files that a task has just fetched.
     ForgetPinned,
@@ -62,7 +62,7 @@ pub enum Mutant {
     BlameForDisk,
     /// Of two processes with one name, the newer connection always closes the older one.
     PushOffNamesake,
-    /// Workers get different templates under one number.
+    /// Workers receive different templates under the same template ID.
     ReuseTemplateNumbers,
     /// A snapshot holds only the files that `--checkpoint` names, and no other output.
     SaveOnlyState,
@@ -70,27 +70,28 @@ pub enum Mutant {
     SaveNoStdout,
     /// Inputs that a task has deleted reappear when it resumes.
     SaveNoDeletions,
-    /// A program that was told to stop and has saved counts as done.
+    /// A program that saves a checkpoint and exits on request is reported as done.
     StoppedIsDone,
     /// A master drops the snapshots of runs that were stopped.
     DropSnapshots,
     /// A restart resets the counts of `--retries`.
     ForgetRetries,
-    /// A local file wins over the output of another task with its name.
+    /// A submitted input takes precedence over another task's output of the same name.
     LocalFileWins,
-    /// A second try is sized by workers that lack the task's feature.
+    /// The retry after an out-of-memory failure is sized for workers that lack a feature which the
+    /// task needs.
     SizeByAnyWorker,
     /// `--delay` spaces leases instead of starts.
     PaceLeases,
     /// A run whose worker reconnects is cancelled, regardless of its progress.
     CancelReturningRun,
-    /// Records are synced without the files that they name.
+    /// Journal records are synced without the files that they reference.
     SkipFileSync,
     /// A site reports that it has written an output which it never received.
     SkipRelay,
-    /// A foreman frees nothing when a result finds its disk full, so that inputs keep results out.
+    /// A foreman with a full disk does not evict inputs to make space for a result.
     PinInputs,
-    /// A master leaves site outputs at a site whose disk is full.
+    /// A master does not move retained outputs away from a site whose disk is full.
     PinSiteOutputs,
     /// A parent does not learn which tasks wait below a foreman, and recalls none of them.
     HideBacklog,
@@ -101,7 +102,7 @@ pub enum Mutant {
     BlameForProgram,
 }
 
-/// An occasional mutant acts once in this many cases.
+/// Mutants that act only sometimes do so once in this many opportunities.
 const MUTATED_ONE_IN: u64 = 8;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
@@ -115,13 +116,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Returns how often a record is written: once, unless a mutant is active.
     pub(super) fn record_copies(&mut self, actor: ActorId) -> usize {
-        let wrong = match self.config.mutant {
+        let mutated_copies = match self.config.mutant {
             Some(Mutant::DropRecord) => 0,
             Some(Mutant::WriteTwice) => 2,
             _others => return 1,
         };
         let is_mutated = self.role_of(actor) == Role::Master && self.rng.below(MUTATED_ONE_IN) == 0;
-        if is_mutated { wrong } else { 1 }
+        if is_mutated { mutated_copies } else { 1 }
     }
 
     /// Returns whether an actor's frames do not wait for its journal.
@@ -133,19 +134,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns whether a frame is lost although its link is up; `again` says whether its sender is still sending its
-    /// inventory.
-    pub(super) fn loses_frame(&mut self, actor: ActorId, frame: &Frame, again: bool) -> bool {
+    /// Returns whether the active mutant drops this frame.
+    pub(super) fn loses_frame(&mut self, actor: ActorId, frame: &Frame, is_sending_inventory: bool) -> bool {
         match (self.config.mutant, frame) {
-            (Some(Mutant::LoseInventoryReports), Frame::Reports(_)) => again,
+            (Some(Mutant::LoseInventoryReports), Frame::Reports(_)) => is_sending_inventory,
             (Some(Mutant::DropReport), Frame::Reports(_)) => {
-                !again && self.role_of(actor) == Role::Worker && self.rng.below(MUTATED_ONE_IN) == 0
+                !is_sending_inventory && self.role_of(actor) == Role::Worker && self.rng.below(MUTATED_ONE_IN) == 0
             }
             (_, _) => false,
         }
     }
 
-    /// Returns the frame that the receiver gets, if any.
+    /// Applies the active mutant to a frame before delivery. Returns `None` to drop the frame.
     pub(super) fn mutate_frame(
         &mut self,
         to: ActorId,
@@ -200,7 +200,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Changes a frame about checkpoints, made inputs, second tries, limits, site data or sites.
+    /// Applies the mutants that concern checkpoints, task inputs, retries, limits and sites.
     fn mutate_long_tasks(&self, mutant: Mutant, to: ActorId, frame: &mut Frame) {
         match (mutant, self.role_of(to), frame) {
             (Mutant::HideBacklog, _, Frame::Backlog(backlog)) => backlog.tasks.clear(),
@@ -273,7 +273,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns the result of a fetch that is reported to the state machine.
+    /// Applies the active mutant to a fetch result before the state machine sees it.
     pub(super) fn mutate_fetch_result(&self, end: FetchResult) -> FetchResult {
         if self.has_mutant(Mutant::UnverifiedFetch) {
             FetchResult::Stored
@@ -282,7 +282,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns whether an actor is not told that a file from `source` has found its disk full.
+    /// Returns whether the active mutant hides from `actor` that a file from `source` did not fit
+    /// on its disk.
     pub(super) fn hides_full_disk(&self, actor: ActorId, source: ActorId) -> bool {
         self.has_mutant(Mutant::PinInputs) && self.parents(source).contains(&actor)
     }
@@ -305,8 +306,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 }
 
-/// Removes part of an assigned task's progress. The files of a snapshot are still staged, under
-/// names that no program reads.
+/// Removes part of an assigned task's saved progress. The checkpoint's files are still staged, but
+/// under names that the program does not read.
 fn mutate_body(mutant: Mutant, body: &mut TaskBody) {
     let Some(progress) = &mut body.progress else {
         return;
@@ -337,5 +338,5 @@ fn blame_tasks(reports: &mut Reports, lost: Loss, blamed: &AttemptEnd) {
     }
 }
 
-/// Longer than every grace period.
+/// A clock jump that is long enough to expire every grace period.
 const BEYOND_EVERY_GRACE: Span = Span::secs(90);

@@ -29,33 +29,34 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return Vec::new();
         };
         let mut trees = std::mem::take(&mut source.broadcast_trees);
-        let is_here = |sibling: &SitePeer| {
+        let is_connected = |sibling: &SitePeer| {
             let sibling = self.actors[actor_at(sibling.address).0].process.iter();
             let mut links = sibling.flat_map(|process| process.links.iter());
             links.any(|link| link.peer == parent)
         };
-        let named = trees.join(digest, &worker, address_of(actor), is_here);
+        let upstream_peers = trees.join(digest, &worker, address_of(actor), is_connected);
         if let Some(source) = &mut self.actors[parent.0].process {
             source.broadcast_trees = trees;
         }
-        let siblings = named.iter().rev().map(|sibling| actor_at(sibling.address));
+        let siblings = upstream_peers.iter().rev().map(|sibling| actor_at(sibling.address));
         std::iter::once(parent).chain(siblings).collect()
     }
 
-    /// Returns the channels between a worker's host and others of its site; none if transfers use no channels.
+    /// Returns the channels for transfers between a worker and its peers, creating them on first
+    /// use. Returns `None` if the simulation does not model shared bandwidth.
     pub(super) fn peer_channel(&mut self, worker: ActorId) -> Option<LinkChannels> {
-        let home = &self.actors[worker.0].details;
-        if let Some(port) = home.peer_channel {
-            return Some(port);
+        let details = &self.actors[worker.0].details;
+        if let Some(channels) = details.peer_channel {
+            return Some(channels);
         }
-        home.spec.parent_links.first()?;
-        let port = self.add_channels(home.spec.peer_bytes_per_s);
-        self.actors[worker.0].details.peer_channel = Some(port);
-        Some(port)
+        details.spec.parent_links.first()?;
+        let channels = self.add_channels(details.spec.peer_bytes_per_s);
+        self.actors[worker.0].details.peer_channel = Some(channels);
+        Some(channels)
     }
 }
 
-/// Returns the address of an actor.
+/// Encodes an actor's ID as a fake socket address.
 fn address_of(actor: ActorId) -> SocketAddr {
     SocketAddr::new(
         Ipv6Addr::from_bits(ADDRESS_PREFIX | actor.0 as u128).into(),
@@ -63,7 +64,7 @@ fn address_of(actor: ActorId) -> SocketAddr {
     )
 }
 
-/// Returns the actor at an address.
+/// Decodes an address created by `address_of`.
 fn actor_at(address: SocketAddr) -> ActorId {
     match address.ip() {
         IpAddr::V6(ip) => ActorId((ip.to_bits() & !ADDRESS_PREFIX) as usize),

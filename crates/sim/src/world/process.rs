@@ -14,7 +14,7 @@ use crate::world::link_table::LinkTable;
 use crate::world::{Mutant, ParentDialer, Process, ScheduledEvent, World};
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Starts a process from its disk, unless it is up.
+    /// Starts a host's process from the state on its disk, unless it is already running.
     pub(super) fn start_process(&mut self, actor: ActorId) {
         let now = self.local_time(actor);
         self.mutate_journal(actor);
@@ -77,8 +77,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.schedule_wake(actor);
     }
 
-    /// Kills a process now; `back` is the time until its restart.
-    pub fn kill_process(&mut self, actor: ActorId, back: Option<Span>) {
+    /// Kills a process. If `restart_after` is set, the process restarts after that delay.
+    pub fn kill_process(&mut self, actor: ActorId, restart_after: Option<Span>) {
         let now = self.now;
         self.cancel_transfers(actor);
         let host = &mut self.actors[actor.0];
@@ -109,23 +109,23 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             self.close_endpoint(conn, side, super::links::CloseMode::Silent);
         }
         self.redirect_followers(process.followers.into_values().flatten());
-        if let Some(back) = back {
+        if let Some(restart_after) = restart_after {
             self.event_queue
-                .schedule(now + back, ScheduledEvent::Restart { actor });
+                .schedule(now + restart_after, ScheduledEvent::Restart { actor });
         }
     }
 
-    /// Tells a process to drain: it accepts no new work and returns what it has.
+    /// Asks a process to drain: to accept no new work and hand back its current work.
     pub fn drain_process(&mut self, actor: ActorId) {
         self.handle_input(actor, Input::Drain);
     }
 
-    /// Tells the observer what an operator does.
+    /// Reports an operator's action to the observer.
     pub fn announce(&mut self, actor: ActorId, action: &OperatorAction) {
         self.observe(&Observation::Operated { actor, action });
     }
 
-    /// Gives a process an input that only its role has.
+    /// Delivers a role-specific input to a process.
     pub fn tell(&mut self, actor: ActorId, input: LocalInput) {
         self.handle_input(actor, Input::Local(input));
     }
@@ -136,7 +136,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.actors[actor.0].journal.compact(records)
     }
 
-    /// Returns a copy of all that is durable on a host's disk.
+    /// Returns a backup of a host's durable journal records and its files.
     pub fn back_up(&self, actor: ActorId) -> Backup {
         Backup {
             records: self.journal(actor).durable_records().to_vec(),
@@ -144,7 +144,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Replaces the disk of a host whose process is down by a copy.
+    /// Restores a host's disk from a backup. The process must be down.
     pub fn restore(&mut self, actor: ActorId, backup: Backup) {
         let host = &mut self.actors[actor.0];
         (host.journal, host.details.contents) =
@@ -162,18 +162,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Corrupts a file in a host's store that one of its parents also has. `pick` receives the
-    /// number of candidates and returns an index.
+    /// Simulates corruption by removing a file from a host's store. Only files that a parent also
+    /// has are candidates. `pick` receives the number of candidates and returns an index.
     pub fn corrupt_content(&mut self, actor: ActorId, pick: impl FnOnce(u64) -> u64) {
-        let home = &self.actors[actor.0].details;
+        let details = &self.actors[actor.0].details;
         let above = |digest: &Digest| {
-            let mut parents = home.spec.parents.iter();
+            let mut parents = details.spec.parents.iter();
             parents.any(|above| self.actors[above.0].details.contents.contains_key(digest))
         };
-        let known: Vec<Digest> = home.contents.keys().copied().filter(above).collect();
-        if !known.is_empty() {
-            let at = pick(known.len() as u64) as usize;
-            self.actors[actor.0].details.contents.remove(&known[at]);
+        let candidates: Vec<Digest> = details.contents.keys().copied().filter(above).collect();
+        if !candidates.is_empty() {
+            let index = pick(candidates.len() as u64) as usize;
+            self.actors[actor.0].details.contents.remove(&candidates[index]);
         }
     }
 
@@ -215,16 +215,16 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .schedule(self.now, ScheduledEvent::Restart { actor });
     }
 
-    /// Cuts one direction until `heals`.
-    pub fn cut_direction(&mut self, from: ActorId, to: ActorId, heals: Time) {
+    /// Blocks packets from `from` to `to` until `heals_at`.
+    pub fn cut_direction(&mut self, from: ActorId, to: ActorId, heals_at: Time) {
         self.network.set_partition(from, to, PartitionState::Cut);
         self.event_queue
-            .schedule(heals, ScheduledEvent::Heal { from, to });
+            .schedule(heals_at, ScheduledEvent::Heal { from, to });
         self.update_silence(from);
         self.update_silence(to);
     }
 
-    /// Heals one direction.
+    /// Unblocks packets from `from` to `to`.
     pub fn heal_direction(&mut self, from: ActorId, to: ActorId) {
         self.network.set_partition(from, to, PartitionState::Healed);
         for conn in self.network.connections_between(from, to) {

@@ -1,9 +1,9 @@
 //! Simulates the CPUs of masters and foremen.
 //!
 //! A process has one event loop. Each input takes CPU time, and its effects are delayed until that
-//! time has passed. A busy process ends its turn later, so its batches grow with the load.
-//! Keep-alives also use CPU time. File contents pass through other threads and the disk, which are
-//! both modelled as channels on a transfer's path.
+//! time has passed. A busy process takes longer for each loop iteration (a "turn"), so its batches
+//! grow with the load. Keep-alives also use CPU time. File contents pass through other threads and
+//! the disk, which are both modelled as bandwidth-limited channels on a transfer's path.
 
 use muster_proto::wire::Frame;
 use muster_proto::{Span, Time};
@@ -13,7 +13,7 @@ use super::bandwidth::ChannelId;
 use crate::actor::{ActorId, Observer, RoleStateMachine};
 use crate::scenario::Costs;
 
-/// The limits on the transfers of a host, beside its links.
+/// The channels that limit a host's transfers in addition to its network links.
 #[derive(Clone, Copy, Debug)]
 pub struct HostChannels {
     /// Limits all bytes that the host sends or receives.
@@ -22,7 +22,7 @@ pub struct HostChannels {
     pub disk: ChannelId,
 }
 
-/// The event loop of a process.
+/// The CPU usage of one process's event loop.
 #[derive(Debug)]
 pub(super) struct Processor {
     speed: f64,
@@ -38,9 +38,9 @@ pub(super) struct Processor {
 
 impl Processor {
     fn work(&mut self, now: Time, us: f64) {
-        let left = 1.0 - self.keep_alive_share.min(KEEP_ALIVE_SHARE_MAX);
+        let available_share = 1.0 - self.keep_alive_share.min(KEEP_ALIVE_SHARE_MAX);
         self.used_us += us;
-        self.busy_until = self.busy_until.max(now) + Span((us / left).round() as u64);
+        self.busy_until = self.busy_until.max(now) + Span((us / available_share).round() as u64);
     }
 
     fn used_us(&self, now: Time) -> f64 {
@@ -105,12 +105,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .map_or(0.0, |processor| processor.used_us(self.now) / 1e6)
     }
 
-    /// Returns the seconds that a channel needs at its full rate for the bytes that have crossed it.
+    /// Returns a channel's busy time: the bytes that it has carried, divided by its bandwidth.
     pub fn channel_seconds(&self, channel: ChannelId) -> f64 {
         self.bandwidth.used_seconds(self.now, channel)
     }
 
-    /// Keeps a process busy for one of the world's costs.
+    /// Charges a process the CPU time that `cost` selects from the configured costs.
     pub(super) fn charge(&mut self, actor: ActorId, cost: impl FnOnce(&Costs) -> Span) {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
@@ -124,13 +124,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if let (Some(processor), Some(costs)) =
             (&mut self.actors[actor.0].processor, &self.config.costs)
         {
-            let each = costs.connection.as_secs_f64() / processor.speed;
-            processor.set_keep_alive_share(self.now, processor.keep_alive_share + change * each);
+            let share_per_link = costs.connection.as_secs_f64() / processor.speed;
+            processor.set_keep_alive_share(self.now, processor.keep_alive_share + change * share_per_link);
         }
     }
 
-    /// Keeps a process busy for a frame that it receives. Half of a task's cost is due when the task
-    /// comes, and half when it has ended.
+    /// Charges a process for a received frame. Half of a task's cost is charged when the task
+    /// arrives, and half when its result does.
     #[expect(clippy::wildcard_enum_match_arm, reason = "few frames bring tasks")]
     pub(super) fn charge_frame(&mut self, actor: ActorId, frame: &Frame) {
         let host = &mut self.actors[actor.0];
@@ -143,9 +143,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             Frame::Reports(reports) => reports.reports.len(),
             _ => 0,
         } as u64;
-        let (is_idle, own) = (processor.busy_until < self.now, host.details.spec.task_cost);
-        processor.work(self.now, (own.0 * tasks / 2) as f64);
-        let tasks = if own == Span::ZERO { tasks } else { 0 };
+        let (is_idle, task_cost_override) = (processor.busy_until < self.now, host.details.spec.task_cost);
+        processor.work(self.now, (task_cost_override.0 * tasks / 2) as f64);
+        let tasks = if task_cost_override == Span::ZERO { tasks } else { 0 };
         self.charge(actor, |costs| {
             costs.message
                 + Span(

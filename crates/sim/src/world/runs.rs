@@ -1,4 +1,4 @@
-//! Starts, queues, kills and finishes simulated attempts.
+//! Starts, queues, kills and finishes runs: the simulated executions of attempts on workers.
 
 use std::collections::VecDeque;
 
@@ -13,11 +13,11 @@ use crate::chaos_task;
 use crate::task_model::TaskModel;
 use crate::world::{ScheduledEvent, World};
 
-/// The maximum time to kill a run.
+/// Maximum delay of a kill, in microseconds.
 const KILL_US_MAX: u64 = 300_000;
-/// The maximum time to recall a run.
+/// Maximum delay of withdrawing a queued run, in microseconds.
 const RECALL_US_MAX: u64 = 1_000;
-/// The maximum time to read live output.
+/// Maximum delay of reading a run's live output, in microseconds.
 const READ_OUTPUT_US_MAX: u64 = 100_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
@@ -53,19 +53,19 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
         let host = &mut self.actors[actor.0];
         let (incarnation, attempt, run) = (host.incarnation, run_spec.attempt, run_spec.run);
-        let held = &host.details.contents;
-        let lacks = run_spec
+        let stored = &host.details.contents;
+        let missing_file = run_spec
             .files()
             .map(|input| input.file.digest)
-            .find(|digest| !held.contains_key(digest));
+            .find(|digest| !stored.contains_key(digest));
         let Some(process) = &mut host.process else {
             return;
         };
-        let again = process.runs.contains_key(run);
-        if let Some(digest) = lacks {
+        let is_duplicate_id = process.runs.contains_key(run);
+        if let Some(digest) = missing_file {
             self.report_violation("staging", format!("{attempt} starts without {digest:?}"));
         }
-        if again {
+        if is_duplicate_id {
             self.report_violation(
                 "ledger",
                 format!("actor {} uses the number of a run twice", actor.0),
@@ -90,14 +90,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Returns the run time; none if the run never ends.
+    /// Returns how long a run takes, or `None` if it never ends.
     fn run_time(&self, actor: ActorId, run_spec: &SimulatedRun) -> Option<Span> {
-        let program =
+        let model =
             TaskModel::index_from_argv(&run_spec.argv).and_then(|n| self.config.task_models.get(n));
-        match program {
-            Some(program) => {
+        match model {
+            Some(model) => {
                 let speed = self.actors[actor.0].speed;
-                program.run_time(run_spec, speed)
+                model.run_time(run_spec, speed)
             }
             None => Some(chaos_task::run_result(run_spec).measured.wall),
         }
@@ -142,7 +142,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let mut ran = match TaskModel::index_from_argv(&run_spec.argv)
             .and_then(|n| self.config.task_models.get(n))
         {
-            Some(program) => program.run_result(&run_spec, host.speed),
+            Some(model) => model.run_result(&run_spec, host.speed),
             None => chaos_task::run_result(&run_spec),
         };
         if !self.store_outputs(actor, &run_spec, &ran) {
@@ -186,8 +186,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Tells a run to exit. A queued run is reported as lost, and a scenario's task without
-    /// checkpoints is killed.
+    /// Asks a run to exit gracefully. A queued run is reported as lost instead, and a scenario task
+    /// without checkpoints is killed.
     pub(super) fn stop_run(&mut self, actor: ActorId, run: u64) {
         let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
         self.extended_ends.remove(&(actor, incarnation, run));
@@ -221,8 +221,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return self.kill_run(actor, run);
         }
         let elapsed = now.since(run_spec.started);
-        run_spec.stop_after = Some(run_spec.stop_after.map_or(elapsed, |own| own.min(elapsed)));
-        // The run ends no later than originally scheduled, so the original event will find no run.
+        run_spec.stop_after = Some(run_spec.stop_after.map_or(elapsed, |existing| existing.min(elapsed)));
+        // Schedule a new end event. It is no later than the original one, which will then find the
+        // run gone.
         let end = if is_modelled {
             now
         } else {
@@ -292,7 +293,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let Some(process) = self.process(actor, incarnation) else {
             return;
         };
-        // Once the run has ended, a read returns output that does not belong to its task.
+        // A run's output is its task ID. If the run has ended, return wrong output, which the
+        // worker must not pass on.
         let run_spec = process.runs.get(request.run.0);
         let written = run_spec.map(|run_spec| run_spec.attempt.key.task.to_string());
         let chunk = OutputChunk {
@@ -325,17 +327,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Removes a queued run; false if it was not queued.
+    /// Removes a queued run. Returns `false` if it was not queued.
     fn remove_queued_run(&mut self, actor: ActorId, incarnation: u32, run: u64) -> bool {
         let Some(process) = self.process(actor, incarnation) else {
             return false;
         };
-        let mut has_left = false;
+        let mut was_removed = false;
         for queue in process.queued_runs.values_mut() {
             let before = queue.len();
             queue.retain(|run_spec| run_spec.run != run);
-            has_left |= queue.len() < before;
+            was_removed |= queue.len() < before;
         }
-        has_left
+        was_removed
     }
 }

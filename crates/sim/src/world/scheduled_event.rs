@@ -1,4 +1,4 @@
-//! The events in the queue of a simulated world.
+//! The events in the simulator's queue.
 
 use muster_proto::AttemptId;
 use muster_proto::outcome::Loss;
@@ -7,7 +7,8 @@ use muster_worker::OutputRead;
 use crate::actor::ActorId;
 use crate::network::{ConnId, ConnectionSide};
 
-/// An event in the queue.
+/// A future event. `incarnation` counts the starts of the actor's process, so that an event for a
+/// process that has since been killed can be ignored.
 #[derive(Debug)]
 pub(super) enum ScheduledEvent {
     Wake {

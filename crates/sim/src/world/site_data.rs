@@ -1,4 +1,5 @@
-//! Reads files of a site's storage into its foreman's store, and writes outputs there.
+//! Simulates a site's shared storage. The foreman reads input files from it into its content store,
+//! and writes task outputs to it.
 
 use muster_foreman::{DataRequest, WriteRequest};
 use muster_proto::Digest;
@@ -11,7 +12,7 @@ use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine}
 use crate::chaos_task::{BUCKET, site_data, storage_key};
 use crate::world::{Mutant, ScheduledEvent, World};
 
-/// The maximum time to read and hash a file of a site's storage.
+/// Maximum time to read and hash a file from a site's storage, in microseconds.
 const READ_US_MAX: u64 = 500_000;
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
@@ -32,12 +33,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// after the write of a later attempt.
     pub(super) fn write_data(&mut self, actor: ActorId, request: Box<WriteRequest>) {
         let incarnation = self.actors[actor.0].incarnation;
-        let longest = if self.rng.permille(50) {
+        let delay_max_us = if self.rng.permille(50) {
             20 * READ_US_MAX
         } else {
             READ_US_MAX
         };
-        let at = self.now + Span(self.rng.between(50, longest));
+        let at = self.now + Span(self.rng.between(50, delay_max_us));
         self.event_queue.schedule(
             at,
             ScheduledEvent::DataWritten {

@@ -1,7 +1,8 @@
-//! Stale frames: leases of a master's earlier epoch that are delivered again after its successor
-//! has connected.
+//! Injects stale frames: `Assign` frames from before a master's restart, which are delivered again
+//! afterwards.
 //!
-//! Epochs exist to reject them. A mutant gives them the current epoch.
+//! Each start of a master has a higher epoch, so receivers must reject these frames. The
+//! `IgnoreEpoch` mutant (an injected bug) gives them the current epoch instead.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -49,12 +50,12 @@ impl StaleFrames {
             .filter(|((parent, _), _)| *parent == from);
         let tasks =
             sent.flat_map(|(_, history)| history.sent.iter().flat_map(|assign| &assign.tasks));
-        let rounds = tasks.filter(|assigned| assigned.task == task);
-        rounds.map(|assigned| assigned.attempt_no).max()
+        let attempts = tasks.filter(|assigned| assigned.task == task);
+        attempts.map(|assigned| assigned.attempt_no).max()
     }
 
-    /// Forgets what a restarted receiver has seen: it could not recognise a stale frame, and would get none on a new
-    /// link.
+    /// Resets the epochs that a restarted receiver has seen, so that it gets no stale frames for
+    /// now. It could not recognise them, and a real new link would never carry any.
     pub(super) fn receiver_started(&mut self, actor: ActorId) {
         for ((_, to), history) in &mut self.by_link {
             if *to == actor {
@@ -72,23 +73,23 @@ impl StaleFrames {
 }
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Delivers a frame of an earlier epoch on the current link of its master.
+    /// Resends a random frame from an earlier epoch over its master's current link.
     pub fn replay_stale_frame(&mut self, rng: &mut Rng) {
-        let mut stales = Vec::new();
+        let mut candidates = Vec::new();
         for ((from, to), history) in &self.stale_frames.by_link {
-            let master = self.actors[from.0].role == Role::Master;
+            let is_master = self.actors[from.0].role == Role::Master;
             let old = history
                 .sent
                 .iter()
-                .filter(|assign| master && assign.epoch < history.latest_epoch);
-            stales.extend(old.map(|assign| (*from, *to, history.latest_epoch, assign.clone())));
+                .filter(|assign| is_master && assign.epoch < history.latest_epoch);
+            candidates.extend(old.map(|assign| (*from, *to, history.latest_epoch, assign.clone())));
         }
-        if stales.is_empty() {
+        if candidates.is_empty() {
             return;
         }
-        let (from, to, heard, mut stale) = rng.pick(&stales).clone();
+        let (from, to, current_epoch, mut stale) = rng.pick(&candidates).clone();
         if self.config.mutant == Some(Mutant::IgnoreEpoch) {
-            stale.epoch = heard;
+            stale.epoch = current_epoch;
         }
         for (conn, side) in self.network.connections_of(from) {
             let open = self.network.get(conn).filter(|connection| {

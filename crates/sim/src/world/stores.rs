@@ -1,8 +1,8 @@
 //! Simulated content stores: their capacity, and which files survive a power cut.
 //!
-//! A small disk grows until it can hold the files of the largest task seen so far. Each task's own
-//! files therefore always fit, but little else does. This is the condition under which X11
-//! guarantees progress.
+//! A size-limited disk is enlarged until it can hold the files of the largest task seen so far.
+//! Each task's own files therefore always fit, but little else does. That is the minimum under
+//! which Muster promises progress (guarantee X11).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,14 +20,14 @@ use super::{HostDetails, Mutant, ScheduledEvent, World};
 use crate::actor::{ActorId, Observer, RoleStateMachine, SimulatedRun};
 use crate::chaos_task::digest_from_seed;
 
-/// What a host's store has besides its contents.
+/// The state of a host's content store, other than its list of files.
 #[derive(Debug, Default)]
 pub(super) struct StoreState {
-    /// The contents that a power cut drops.
+    /// The files that would be lost in a power cut.
     pub unsynced: BTreeSet<Digest>,
-    /// No transfer starts before this time, as in the driver.
+    /// No transfer starts before this time. The real driver also pauses after the disk was full.
     pub paused_until: Time,
-    /// The bytes of the files of the largest task so far.
+    /// The total file size of the largest task so far.
     task_bytes_max: u64,
     /// The files read from the site's data directories. They use no space in the store.
     pub site_data: BTreeSet<Digest>,
@@ -36,11 +36,12 @@ pub(super) struct StoreState {
     saved: BTreeMap<Digest, Vec<u8>>,
 }
 
-/// The pause of transfers after one has found the disk full.
+/// How long transfers pause after one fails because the disk is full.
 pub(super) const FULL_DISK_PAUSE: Span = Span::secs(1);
 
 impl<B: RoleStateMachine> HostDetails<B> {
-    /// Syncs the files that a record names, as the driver does before it writes the record.
+    /// Syncs the files that a journal record references, as the real driver does before writing the
+    /// record.
     pub(super) fn sync_files_of(&mut self, record: &[u8]) {
         if !self.store.unsynced.is_empty() {
             for digest in B::files_of(&self.spec.config, record) {
@@ -51,7 +52,7 @@ impl<B: RoleStateMachine> HostDetails<B> {
 }
 
 impl<B: RoleStateMachine, O: Observer> World<B, O> {
-    /// Puts contents into an actor's store, as a user does with inputs. New ones are not synced.
+    /// Adds a file to an actor's store. A new file is not yet synced.
     pub fn put_content(&mut self, actor: ActorId, digest: Digest, bytes: u64) {
         let host = &mut self.actors[actor.0].details;
         if host.contents.insert(digest, bytes).is_none() && self.config.has_power_cuts {
@@ -59,7 +60,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Drops the files that were not synced, in three of four crashes. The others kill only the process.
+    /// Treats three in four crashes as power cuts, which lose the unsynced files.
     pub(super) fn cut_power(&mut self, actor: ActorId) {
         if !self.config.has_power_cuts {
             return;
@@ -106,7 +107,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     ) -> bool {
         if self.config.cache_disk_bytes.is_some() {
             let host = &mut self.actors[actor.0].details;
-            // An input is fetched even if another input of the same name replaces it.
+            // Count the template's inputs too, because they are fetched even if a task's own input
+            // of the same name replaces them.
             let inputs = run
                 .template
                 .files()
@@ -114,11 +116,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 .map(|input| input.file);
             host.store
                 .grow_for(bytes_of(inputs.chain(ran.files())) + REPLACED_INPUT_BYTES);
-            let new = bytes_of(
+            let new_bytes = bytes_of(
                 ran.files()
                     .filter(|file| !host.contents.contains_key(&file.digest)),
             );
-            if !self.has_room(actor, new) {
+            if !self.has_room(actor, new_bytes) {
                 return false;
             }
         }
@@ -129,7 +131,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         true
     }
 
-    /// Lets a small disk grow for the tasks or results that a frame brings.
+    /// Enlarges a size-limited disk to fit the tasks or results in a received frame.
     pub(super) fn grow_disk(&mut self, actor: ActorId, frame: &Frame) {
         let store = &mut self.actors[actor.0].details.store;
         if let Frame::Assign(assign) = frame {
@@ -167,7 +169,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Saves or loads a file for a state machine, which gets the answer a moment later.
+    /// Saves or loads a file for a state machine, and schedules the reply.
     pub(super) fn request_of_store(&mut self, actor: ActorId, request: StoreRequest) {
         let event = match request {
             StoreRequest::Save(_) if self.rng.permille(self.config.disk_full_permille) => {
@@ -233,5 +235,5 @@ fn bytes_of(files: impl Iterator<Item = FileRef>) -> u64 {
         .sum()
 }
 
-/// The maximum size of a task's own inputs that are replaced by outputs of other tasks.
+/// Extra space for submitted inputs that are fetched but then replaced by outputs of other tasks.
 const REPLACED_INPUT_BYTES: u64 = 120_000;

@@ -108,9 +108,9 @@ fn gated_frame_is_sent_only_once_its_record_is_durable() {
     world.config.fsync_us = (400_000, 400_000);
     world.run_until(Time(3_100_000));
     let durable = world.observer.times("1 durable");
-    let left = world.observer.times("1 left");
+    let sent = world.observer.times("1 left");
     assert_eq!(
-        durable[0], left[0],
+        durable[0], sent[0],
         "the frame leaves at the instant its record is safe"
     );
     let mut lost = 0;
@@ -139,10 +139,10 @@ fn fetch_succeeds_only_if_the_peer_has_the_file() {
     let mut world = pair(8, TestMachine::FETCHING);
     world.put_content(MASTER, chaos_task::digest_from_seed(1), 10);
     world.run_until(secs(5));
-    let ends: Vec<&str> = world.observer.lines("1 fetched").collect();
+    let results: Vec<&str> = world.observer.lines("1 fetched").collect();
     assert!(
-        ends.contains(&"1 fetched Stored") && ends.contains(&"1 fetched Absent"),
-        "{ends:?}"
+        results.contains(&"1 fetched Stored") && results.contains(&"1 fetched Absent"),
+        "{results:?}"
     );
     assert!(
         world
@@ -215,7 +215,8 @@ fn populate<O: Observer>(world: &mut World<TestMachine, O>, child: TestMachine) 
     );
 }
 
-/// A state machine that sends a number every half second, optionally after recording it, or fetches contents.
+/// A minimal state machine. It either sends an increasing number every half second, optionally
+/// journalling it first, or fetches files when it connects.
 #[derive(Clone, Debug)]
 struct TestMachine {
     sends_numbers: bool,
@@ -254,13 +255,13 @@ impl RoleStateMachine for TestMachine {
 
     fn start(
         _: Time,
-        part: &TestMachine,
+        config: &TestMachine,
         records: &[Vec<u8>],
         _: &BTreeMap<Digest, u64>,
     ) -> TestMachine {
         TestMachine {
             last_number: records.len() as u64,
-            ..part.clone()
+            ..config.clone()
         }
     }
 }
@@ -296,11 +297,11 @@ impl Machine for TestMachine {
                 if self.records_numbers {
                     out.push(Output::Record(vec![0]));
                 }
-                let round = AttemptNo {
+                let attempt_no = AttemptNo {
                     epoch: Epoch(1),
                     n: 1,
                 };
-                let attempts = vec![(TaskId(self.last_number), round)];
+                let attempts = vec![(TaskId(self.last_number), attempt_no)];
                 let frame = Frame::Started(Started {
                     master: MasterId(1),
                     attempts,
@@ -326,26 +327,27 @@ impl Machine for TestMachine {
     fn check(&self) {}
 }
 
-/// Records the events that it observes.
+/// Records each observed event as a line of text. "left" means that a frame was sent, and "came"
+/// that one was received.
 #[derive(Debug, Default)]
 struct EventRecorder(Vec<(Time, String)>);
 
 impl EventRecorder {
-    fn lines<'a>(&'a self, part: &'a str) -> impl Iterator<Item = &'a str> {
+    fn lines<'a>(&'a self, pattern: &'a str) -> impl Iterator<Item = &'a str> {
         self.0
             .iter()
             .map(|(_, line)| line.as_str())
-            .filter(move |line| line.contains(part))
+            .filter(move |line| line.contains(pattern))
     }
 
-    fn count(&self, part: &str) -> usize {
-        self.lines(part).count()
+    fn count(&self, pattern: &str) -> usize {
+        self.lines(pattern).count()
     }
 
-    fn times(&self, part: &str) -> Vec<Time> {
+    fn times(&self, pattern: &str) -> Vec<Time> {
         self.0
             .iter()
-            .filter(|(_, line)| line.contains(part))
+            .filter(|(_, line)| line.contains(pattern))
             .map(|(at, _)| *at)
             .collect()
     }

@@ -1,4 +1,5 @@
-//! Simulates file transfers between stores.
+//! Simulates file transfers between content stores. A transfer either shares bandwidth-limited
+//! channels with other transfers, or runs at a fixed rate if the simulation has no channels.
 
 use muster_proto::limits::PUSHED_BYTES_MAX;
 use muster_proto::limits::{DISTANT_RTT_MIN, WINDOW_BYTES_MAX};
@@ -13,9 +14,11 @@ use crate::world::{Fetch, Host, LinkChannels, ScheduledEvent, World};
 
 /// The interval at which a fetch checks whether its source has the contents.
 const SOURCE_RETRY: Span = Span::millis(20);
-/// Round trips before another worker starts to send contents: list of sources, handshake, request.
+/// Round trips before a peer worker starts sending: one each for the list of sources, the handshake
+/// and the request.
 const PEER_ROUND_TRIPS: u64 = 3;
-/// The longest chain of workers that wait for each other: longer than any broadcast tree is deep.
+/// Maximum length of a chain of waiting workers to search for a cycle. It exceeds the depth of any
+/// broadcast tree.
 const CHAIN_MAX: usize = 32;
 /// The interval at which a stalled transfer is checked again.
 const STALL_RETRY: Span = Span::secs(1);
@@ -24,21 +27,21 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn start_fetch(&mut self, actor: ActorId, link: LinkId, digest: Digest, bytes: u64) {
         let host = &self.actors[actor.0];
         let latency_us = host.details.spec.latency_us;
-        let Some(held) = host
+        let Some(link_state) = host
             .process
             .as_ref()
             .and_then(|process| process.links.get(link))
         else {
             return;
         };
-        let parent = held.peer;
+        let parent = link_state.peer;
         let latency_us = self
             .latency_us(actor, parent)
             .unwrap_or_else(|| latency_us.max(self.actors[parent.0].details.spec.latency_us));
         let mut other_sources = self.choose_sources(actor, parent, digest, bytes);
         let source = other_sources.pop().unwrap_or(parent);
         let trips = if self.is_pushed(actor, source, bytes) {
-            // The file was sent together with the frame that names it.
+            // No request is needed, because the file was pushed with the frame that references it.
             0
         } else if source == parent {
             1
@@ -52,10 +55,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         process
             .gated_effects
             .retain(|(_, effect)| !effect.deletes(digest));
-        let mut under_way = process.fetches.values();
+        let mut in_progress = process.fetches.values();
         let is_checked = self.config.check_interval < u64::MAX;
-        let is_second =
-            is_checked && under_way.any(|fetch| (fetch.link, fetch.digest) == (link, digest));
+        let is_duplicate =
+            is_checked && in_progress.any(|fetch| (fetch.link, fetch.digest) == (link, digest));
         process.fetches_started += 1;
         let fetch = process.fetches_started;
         let pending = Fetch {
@@ -69,17 +72,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             transfer: None,
         };
         process.fetches.insert(fetch, pending);
-        if is_second {
-            let what = format!(
+        if is_duplicate {
+            let description = format!(
                 "actor {} fetches {digest:?} twice at once from one peer",
                 actor.0
             );
-            self.report_violation("cache", what);
+            self.report_violation("cache", description);
         }
         self.schedule_fetch(actor, fetch, 2 * trips * latency_us);
     }
 
-    /// Schedules the next event of a new fetch: its start where it needs a channel, else its end.
+    /// Schedules the first event of a fetch: `FetchStarted` if it uses channels or is streamed, and
+    /// otherwise `FetchDone`.
     fn schedule_fetch(&mut self, actor: ActorId, fetch: u64, latency_us: u64) {
         let incarnation = self.actors[actor.0].incarnation;
         let fetches = self.actors[actor.0].process.as_ref();
@@ -97,9 +101,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             .paused_until
             .since(self.now);
         let queues = self.queue_delay(actor, source) + self.queue_delay(source, actor);
-        let travel = pause + queues + self.network.packet_delay(route, &mut self.rng);
+        let delay = pause + queues + self.network.packet_delay(route, &mut self.rng);
         if self.actors[actor.0].details.contents.contains_key(&digest) {
-            // Contents that are in the store already are not requested.
+            // The file is already in the store, so finish immediately.
             let event = ScheduledEvent::FetchDone {
                 actor,
                 incarnation,
@@ -113,7 +117,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 incarnation,
                 fetch,
             };
-            let mut start = self.now + travel;
+            let mut start = self.now + delay;
             if self.are_schedulers(actor, source)
                 && let Some(path) = self.path_between(actor, source)
             {
@@ -126,7 +130,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             return self.event_queue.schedule(start, event);
         }
         self.event_queue.schedule(
-            self.now + travel + self.transfer_time(bytes),
+            self.now + delay + self.transfer_time(bytes),
             ScheduledEvent::FetchDone {
                 actor,
                 incarnation,
@@ -135,8 +139,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         );
     }
 
-    /// Returns whether a file is pushed with the frame that names it, after previously pushed
-    /// files.
+    /// Returns whether a file is sent without a request, as small files between masters and foremen
+    /// are.
     fn is_pushed(&self, actor: ActorId, source: ActorId, bytes: u64) -> bool {
         self.are_schedulers(actor, source) && bytes <= PUSHED_BYTES_MAX
     }
@@ -183,10 +187,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let mut channels: Vec<ChannelId> =
             self.links_between(lower, upper).map(direction).collect();
         channels.first()?;
-        let of_host = |host: ActorId| self.actors[host.0].processor.as_ref()?.channels;
-        channels.extend(of_host(peer).map(|host| host.transfers));
+        let host_channels = |host: ActorId| self.actors[host.0].processor.as_ref()?.channels;
+        channels.extend(host_channels(peer).map(|host| host.transfers));
         channels.extend(
-            of_host(actor)
+            host_channels(actor)
                 .iter()
                 .flat_map(|host| [host.transfers, host.disk]),
         );
@@ -209,16 +213,16 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let (lower, upper) = (&self.actors[lower.0], &self.actors[upper.0]);
         upper.processor.as_ref()?;
-        let has_least = upper.role == Role::Master && lower.role != Role::User;
-        Some(lower.details.spec.latency_us.max(if has_least {
+        let has_latency_floor = upper.role == Role::Master && lower.role != Role::User;
+        Some(lower.details.spec.latency_us.max(if has_latency_floor {
             upper.details.spec.latency_us
         } else {
             0
         }))
     }
 
-    /// Returns the time that a packet waits behind transfers. The queue of a full link grows until it
-    /// holds a round trip, which is the usual size of a router's buffer.
+    /// Returns how long a packet queues behind transfers. A saturated link's queue grows up to one
+    /// round-trip time, which is a typical router buffer.
     pub(super) fn queue_delay(&self, from: ActorId, to: ActorId) -> Span {
         if self.config.costs.is_none() || self.bandwidth.next_completion().is_none() {
             return Span::ZERO;
@@ -238,16 +242,17 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         })
     }
 
-    /// Returns the links between an actor and one of its parents: that of the parent, and its own if it has one.
+    /// Returns the network links between an actor and a parent: the parent's link, and the actor's
+    /// own link if it has one.
     fn links_between(
         &self,
         actor: ActorId,
         parent: ActorId,
     ) -> impl Iterator<Item = LinkChannels> + use<'_, B, O> {
         let spec = &self.actors[actor.0].details.spec;
-        let at = spec.parents.iter().position(|known| *known == parent);
-        let of_parent = at.and_then(|at| spec.parent_links.get(at));
-        of_parent.into_iter().chain(&spec.own_link).copied()
+        let at = spec.parents.iter().position(|candidate| *candidate == parent);
+        let parent_link = at.and_then(|at| spec.parent_links.get(at));
+        parent_link.into_iter().chain(&spec.own_link).copied()
     }
 
     /// Handles the arrival of a transfer's first bytes. From now on, the transfer shares the
@@ -262,7 +267,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             if self.has_wait_cycle(peer, actor, digest) {
                 return self.fetch_from_next_source(actor, fetch);
             }
-            // The source has not received any of the file yet.
+            // The source has not received any of the file yet, so wait for it.
             return self.follow_source(
                 peer,
                 digest,
@@ -294,7 +299,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Forwards large contents from now on, if the source has them or is receiving them.
+    /// Lets `actor` forward a large file while receiving it, provided that its source has the file
+    /// or is streaming it too.
     fn start_streaming(&mut self, actor: ActorId, fetch: u64) {
         let process = self.actors[actor.0].process.as_ref();
         let Some(pending) = process.and_then(|process| process.fetches.get(&fetch)) else {
@@ -302,12 +308,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let (digest, peer) = (pending.digest, pending.source);
         let host = &self.actors[peer.0];
-        let is_there = host.process.is_some()
+        let source_is_up = host.process.is_some()
             && host.incarnation == pending.source_incarnation
             && !host.is_paused;
-        let has = host.details.contents.contains_key(&digest) || host.is_streaming(digest);
+        let source_has_file = host.details.contents.contains_key(&digest) || host.is_streaming(digest);
         let cut = self.network.is_cut(actor, peer) || self.network.is_cut(peer, actor);
-        if !self.is_streamed(pending.bytes) || !is_there || !has || cut {
+        if !self.is_streamed(pending.bytes) || !source_is_up || !source_has_file || cut {
             return;
         }
         if let Some(process) = &mut self.actors[actor.0].process
@@ -319,14 +325,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.handle_input(actor, Input::Arriving { digest });
     }
 
-    /// Returns whether a process waits for the first bytes of contents.
+    /// Returns whether a process is fetching a file but has received none of it yet.
     fn awaits_content(&self, actor: ActorId, digest: Digest) -> bool {
         let host = &self.actors[actor.0];
         let has_some = host.details.contents.contains_key(&digest) || host.is_streaming(digest);
         !has_some && host.is_fetching(digest)
     }
 
-    /// Returns whether `peer` itself waits for `actor`, directly or by way of others.
+    /// Returns whether `peer` is directly or indirectly fetching the file from `actor`.
     fn has_wait_cycle(&self, mut peer: ActorId, actor: ActorId, digest: Digest) -> bool {
         for _ in 0..CHAIN_MAX {
             let process = self.actors[peer.0].process.iter();
@@ -347,8 +353,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Switches the fetches that followed a dead source to their next source. Fetches without
-    /// another source fail when their link is lost.
+    /// Switches the fetches that were waiting on a dead source to their next source. Fetches
+    /// without another source fail when their link is lost.
     pub(super) fn redirect_followers(&mut self, followers: impl Iterator<Item = ScheduledEvent>) {
         for event in followers {
             let (ScheduledEvent::FetchStarted {
@@ -374,7 +380,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Resumes the transfers that follow a source, after progress or failure.
+    /// Wakes the transfers that are waiting on `peer`, after its own fetch has progressed or
+    /// failed.
     fn resume_followers(&mut self, peer: ActorId, digest: Digest) {
         let process = self.actors[peer.0].process.as_mut();
         let followers = process.and_then(|process| process.followers.remove(&digest));
@@ -385,8 +392,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     /// Completes the transfers that are due.
     pub(super) fn transfers_done(&mut self) {
-        let gone = self.bandwidth.complete_transfers(self.now);
-        for transfer in gone {
+        let completed = self.bandwidth.complete_transfers(self.now);
+        for transfer in completed {
             let (actor, fetch) = (ActorId((transfer >> 32) as usize), transfer & FETCH_BITS);
             let incarnation = self.actors[actor.0].incarnation;
             if let Some(process) = &mut self.actors[actor.0].process
@@ -411,16 +418,16 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub(super) fn cancel_transfers(&mut self, actor: ActorId) {
         let process = self.actors[actor.0].process.as_ref();
         let fetches = process.into_iter().flat_map(|process| &process.fetches);
-        let crossings: Vec<_> = fetches
+        let transfers: Vec<_> = fetches
             .filter_map(|(fetch, pending)| Some((*fetch, pending.transfer?)))
             .collect();
-        for (fetch, transfer) in crossings {
+        for (fetch, transfer) in transfers {
             self.bandwidth
                 .cancel_transfer(self.now, transfer, transfer_id(actor, fetch));
         }
     }
 
-    /// Keeps contents whose deletion was pending when they were requested again.
+    /// Cancels the pending deletion of a file that is needed again.
     pub(super) fn cancel_deletion(&mut self, actor: ActorId, digest: Digest) {
         if let Some(process) = &mut self.actors[actor.0].process {
             process
@@ -429,12 +436,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Stores the inputs of a submit, as a user's client does before it submits. Site data stays
-    /// at its site.
+    /// Puts a submit's inputs into the master's store, as a real client's upload does. Skips files
+    /// that come from a site's data directories.
     pub(super) fn store_inputs(&mut self, master: ActorId, frame: &Frame) {
         if let Frame::Submit(submit) = frame {
-            let own = submit.tasks.iter().flat_map(|task| task.files());
-            let inputs = submit.template.files().chain(own);
+            let task_inputs = submit.tasks.iter().flat_map(|task| task.files());
+            let inputs = submit.template.files().chain(task_inputs);
             for input in inputs.filter(|input| input.name.as_str() != crate::chaos_task::SITE_DATA)
             {
                 self.put_content(master, input.file.digest, input.file.bytes);
@@ -452,8 +459,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let (peer, peer_incarnation) = (pending.source, pending.source_incarnation);
         let (digest, bytes) = (pending.digest, pending.bytes);
-        let is_last = pending.other_sources.is_empty();
-        let again = ScheduledEvent::FetchDone {
+        let is_last_source = pending.other_sources.is_empty();
+        let retry_event = ScheduledEvent::FetchDone {
             actor,
             incarnation,
             fetch,
@@ -464,38 +471,38 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let host = &self.actors[peer.0];
         let cut = self.network.is_cut(actor, peer) || self.network.is_cut(peer, actor);
         if cut || host.is_paused {
-            if !is_last {
+            if !is_last_source {
                 return self.fetch_from_next_source(actor, fetch);
             }
-            return self.event_queue.schedule(self.now + STALL_RETRY, again);
+            return self.event_queue.schedule(self.now + STALL_RETRY, retry_event);
         }
-        let is_coming = || host.is_streaming(digest) || (!is_last && host.is_fetching(digest));
+        let source_is_receiving = || host.is_streaming(digest) || (!is_last_source && host.is_fetching(digest));
         if host.incarnation == peer_incarnation
             && !host.details.contents.contains_key(&digest)
-            && is_coming()
+            && source_is_receiving()
         {
             if self.has_wait_cycle(peer, actor, digest) {
-                if is_last {
-                    // A real transfer without progress would time out.
+                if is_last_source {
+                    // Fail the fetch, because a real transfer without progress would time out.
                     return self.finish_fetch(actor, fetch, FetchResult::Failed);
                 }
                 return self.fetch_from_next_source(actor, fetch);
             }
             // This fetch has caught up with its source, and waits for the rest of the file.
-            return self.follow_source(peer, digest, again);
+            return self.follow_source(peer, digest, retry_event);
         }
         let end = self.fetch_result_from(peer, peer_incarnation, digest, bytes);
         if end == FetchResult::Absent {
             self.handle_input(peer, Input::Missed { digest });
             // A parent must not wait for a child that is fetching the same file from that parent.
-            let is_above = self.parents(peer).contains(&actor);
-            if !is_above && self.actors[peer.0].is_fetching(digest) {
-                // The source is now fetching the file itself.
-                return self.event_queue.schedule(self.now + SOURCE_RETRY, again);
+            let is_parent_of_source = self.parents(peer).contains(&actor);
+            if !is_parent_of_source && self.actors[peer.0].is_fetching(digest) {
+                // The source is now fetching the file itself, so try again shortly.
+                return self.event_queue.schedule(self.now + SOURCE_RETRY, retry_event);
             }
         }
         let is_refused = matches!(end, FetchResult::Absent | FetchResult::Failed);
-        if is_refused && !is_last {
+        if is_refused && !is_last_source {
             return self.fetch_from_next_source(actor, fetch);
         }
         if end == FetchResult::Stored && !self.has_room(actor, bytes) {
@@ -507,7 +514,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.finish_fetch(actor, fetch, end);
     }
 
-    /// Returns the result of a transfer from a source in this incarnation.
+    /// Returns the result of a transfer from `peer`. It fails if `peer` has restarted since
+    /// `incarnation`.
     fn fetch_result_from(
         &mut self,
         peer: ActorId,
@@ -519,7 +527,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         match host.details.contents.get(&digest) {
             _ if host.process.is_none() || host.incarnation != incarnation => FetchResult::Failed,
             None => FetchResult::Absent,
-            Some(held) if *held > bytes => FetchResult::Failed,
+            Some(stored_bytes) if *stored_bytes > bytes => FetchResult::Failed,
             Some(_) if self.rng.permille(self.config.fetch_failure_permille) => FetchResult::Failed,
             Some(_) if self.rng.permille(self.config.disk_full_permille) => FetchResult::DiskFull,
             Some(_) => FetchResult::Stored,
@@ -614,12 +622,12 @@ impl<B: RoleStateMachine> Host<B> {
     }
 }
 
-/// Returns the number of a transfer: its actor and the number of its fetch.
+/// Packs an actor ID and a fetch number into a transfer ID.
 fn transfer_id(actor: ActorId, fetch: u64) -> u64 {
     (actor.0 as u64) << 32 | (fetch & FETCH_BITS)
 }
 
-/// The bits of a transfer's number that hold the fetch.
+/// The bits of a transfer ID that hold the fetch number.
 const FETCH_BITS: u64 = 0xffff_ffff;
 
 /// Returns the maximum rate of a transfer over a short, lossy path, as measured with the real
@@ -634,7 +642,8 @@ fn lossy_bytes_per_s(round_trip_us: u64, loss_ppm: u64) -> Option<u64> {
     Some((CUBIC_BYTES / (round_trip_s * loss.sqrt())) as u64)
 }
 
-/// Returns the maximum rate that the largest window allows to a distant peer.
+/// Returns the rate limit that the transport's maximum window imposes on a transfer to a distant
+/// peer.
 fn window_bytes_per_s(round_trip_us: u64) -> Option<u64> {
     (round_trip_us >= LONG_ROUND_TRIP_US).then(|| WINDOW_BYTES_MAX * 1_000_000 / round_trip_us)
 }

@@ -1,22 +1,23 @@
-//! Chaos tests: the catalog keeps its guarantees under random faults, and every mutant is found.
+//! Checks that the catalog keeps its guarantees under random faults, and that the chaos tests
+//! detect every mutant (a deliberately injected bug).
 
 use super::{FaultMode, run_seed, run_seeds};
 use crate::catalog::conditions::CatalogMutant;
 
 #[test]
 fn c1_chaos_runs_are_linearizable_and_heal() {
-    let sum = run_seeds(0..20);
+    let totals = run_seeds(0..20);
     assert!(
-        sum.crashes > 50 && sum.cuts > 50 && sum.pauses > 25,
-        "there were faults: {sum:?}"
+        totals.crashes > 50 && totals.cuts > 50 && totals.pauses > 25,
+        "there were faults: {totals:?}"
     );
     assert!(
-        sum.wipes > 3 && sum.changes > 50,
-        "members came and went: {sum:?}"
+        totals.wipes > 3 && totals.changes > 50,
+        "members came and went: {totals:?}"
     );
     assert!(
-        sum.calls > 5_000 && sum.watched > 1_000 && sum.gaps > 5,
-        "there was work: {sum:?}"
+        totals.calls > 5_000 && totals.watched > 1_000 && totals.gaps > 5,
+        "there was work: {totals:?}"
     );
 }
 
@@ -31,12 +32,12 @@ fn t1_the_same_seed_gives_the_same_chaos_run() {
     }
 }
 
-/// Checks that a mutant is found, and that the same faults are harmless without it.
+/// Asserts that some seed detects the mutant, and that the same seed passes without it.
 fn assert_caught(mutant: CatalogMutant) {
-    let caught = (0..60).find(|seed| run_seed(*seed, mutant, FaultMode::Injected).is_err());
-    let seed = caught.unwrap_or_else(|| panic!("no seed finds {mutant:?}"));
+    let failing_seed = (0..60).find(|seed| run_seed(*seed, mutant, FaultMode::Injected).is_err());
+    let seed = failing_seed.unwrap_or_else(|| panic!("no seed finds {mutant:?}"));
     run_seed(seed, mutant, FaultMode::NotInjected)
-        .unwrap_or_else(|why| panic!("seed {seed}, nothing planted: {why}"));
+        .unwrap_or_else(|error| panic!("seed {seed}, nothing planted: {error}"));
 }
 
 #[test]

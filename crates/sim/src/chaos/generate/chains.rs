@@ -1,4 +1,5 @@
-//! Generates chains of tasks that sites can run without waiting for their master (F8).
+//! Generates chains of dependent tasks. A master leases a chain's later steps to a site ahead of
+//! time, so that the site can continue the chain without the master (guarantee F8).
 
 use std::sync::Arc;
 
@@ -16,26 +17,27 @@ use crate::checkers::Feature;
 use crate::user::UserAction;
 
 impl TopologyBuilder {
-    /// Draws the submits of some chains, one for each step. Some steps join two chains.
+    /// Generates several parallel chains, with one submit per step. Some tasks also depend on
+    /// another chain.
     pub(super) fn draw_chains(
         &mut self,
         rng: &mut Rng,
         context: &mut SubmitContext,
     ) -> Vec<UserAction> {
-        let slow = *rng.pick(&[20_000, 500_000, 4_000_000, 20_000_000, 60_000_000]);
+        let typical_run_us = *rng.pick(&[20_000, 500_000, 4_000_000, 20_000_000, 60_000_000]);
         let (chains, steps) = (rng.between(1, 4), *rng.pick(&[2, 3, 5, 8]));
-        let steps = if slow < 1_000_000 { 5 * steps } else { steps };
+        let steps = if typical_run_us < 1_000_000 { 5 * steps } else { steps };
         let failure_permille = *rng.pick(&[0, 0, 0, 50]);
-        let mut template = self.draw_steered_step(rng, context, slow);
+        let mut template = self.draw_steered_step(rng, context, typical_run_us);
         let mut submits = Vec::new();
         for step in 0..steps {
             if rng.permille(200) {
-                template = self.draw_steered_step(rng, context, slow);
+                template = self.draw_steered_step(rng, context, typical_run_us);
             }
             let mut tasks = Vec::new();
             for chain in 0..chains {
                 self.tasks_made += 1;
-                let run_time_us = rng.between(slow / 10, slow - slow / 10);
+                let run_time_us = rng.between(typical_run_us / 10, typical_run_us - typical_run_us / 10);
                 let mut task = self.draw_steered_program(rng, &template, run_time_us);
                 task.failure_permille = failure_permille;
                 if rng.permille(self.focus.prefer(&[Feature::LeaseAhead], 300, 900)) {
@@ -43,9 +45,9 @@ impl TopologyBuilder {
                 }
                 self.total_work += work_max(&template, &task);
                 self.longest_run = self.longest_run.max(Span(run_time_us));
-                let before = context.earlier.last().filter(|_| step > 0);
+                let previous_step = context.earlier.last().filter(|_| step > 0);
                 let dependencies =
-                    before.map(|previous| draw_links(rng, &template, previous, chain));
+                    previous_step.map(|previous| draw_links(rng, &template, previous, chain));
                 tasks.push(draw_body(
                     rng,
                     &template,
@@ -55,27 +57,28 @@ impl TopologyBuilder {
             }
             context.add_submit(&template, chains);
             submits.push(UserAction::Submit(Arc::new(template.clone()), tasks));
-            // The checkers count the limits of each submit by its category.
+            // Don't reuse a template with concurrency or rate limits. The checkers track these
+            // limits by category, so each such submit needs its own category.
             if template.running_max.is_some() || template.start_interval.is_some() {
-                template = self.draw_steered_step(rng, context, slow);
+                template = self.draw_steered_step(rng, context, typical_run_us);
             }
         }
         submits
     }
 
-    fn draw_steered_step(&self, rng: &mut Rng, context: &SubmitContext, slow: u64) -> Template {
+    fn draw_steered_step(&self, rng: &mut Rng, context: &SubmitContext, typical_run_us: u64) -> Template {
         self.focus.redraw(template_favours, || {
-            draw_step(rng, context, self.tasks_made, slow)
+            draw_step(rng, context, self.tasks_made, typical_run_us)
         })
     }
 }
 
 /// Draws the template of a step. Most templates avoid the settings that prevent leasing ahead.
-fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, slow: u64) -> Template {
-    let mut template = draw_template(rng, context, number, slow);
+fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, typical_run_us: u64) -> Template {
+    let mut template = draw_template(rng, context, number, typical_run_us);
     if rng.permille(900) {
         while template.in_place.is_some() {
-            template = draw_template(rng, context, number, slow);
+            template = draw_template(rng, context, number, typical_run_us);
         }
         (template.running_max, template.start_interval) = (None, None);
         (template.streams, template.side_effects) = (Vec::new(), false);
@@ -87,21 +90,22 @@ fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, slow: u64) -> 
     template
 }
 
-/// Draws the dependencies of a chain's step on the previous step, `before`.
+/// Generates a task's dependencies on `previous_step`: its own chain's task, and sometimes other
+/// tasks.
 fn draw_links(
     rng: &mut Rng,
     template: &Template,
-    before: &EarlierSubmit,
+    previous_step: &EarlierSubmit,
     chain: u64,
 ) -> Vec<Dependency> {
-    let own = before.first + chain;
-    let other = rng
+    let predecessor = previous_step.first + chain;
+    let extra_predecessor = rng
         .permille(150)
-        .then(|| rng.between(before.first, before.last));
-    let link = |(n, task)| {
-        let kind = draw_dependency_kind(rng, template, before, n);
+        .then(|| rng.between(previous_step.first, previous_step.last));
+    let to_dependency = |(n, task)| {
+        let kind = draw_dependency_kind(rng, template, previous_step, n);
         let last = if kind.is_none() && n > 0 {
-            before.last
+            previous_step.last
         } else {
             task
         };
@@ -112,7 +116,7 @@ fn draw_links(
         }
     };
     (0..)
-        .zip([own].into_iter().chain(other))
-        .map(link)
+        .zip([predecessor].into_iter().chain(extra_predecessor))
+        .map(to_dependency)
         .collect()
 }

@@ -1,4 +1,5 @@
-//! A topology of several masters that share one foreman, each with more work than its share.
+//! Generates the topology for fairness tests: several masters share one foreman, and each has more
+//! work than its fair share of the workers can run.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,17 +17,17 @@ use muster_proto::rng::Rng;
 
 impl TopologyBuilder {
     pub(super) fn add_shared_foreman_topology(&mut self, rng: &mut Rng, profile: &Profile) {
-        let two_at_least = Profile {
+        let all_but_one_master = Profile {
             masters_max: profile.masters_max - 1,
             ..profile.clone()
         };
-        self.masters(rng, &two_at_least);
-        let one_more = Profile {
+        self.masters(rng, &all_but_one_master);
+        let last_master = Profile {
             masters_max: 1,
             ..profile.clone()
         };
-        self.masters(rng, &one_more);
-        let part = RoleConfig::Foreman {
+        self.masters(rng, &last_master);
+        let config = RoleConfig::Foreman {
             site: None,
             rules: muster_foreman::SiteRules::default(),
             site_grace: muster_sched::SiteGrace::default(),
@@ -35,7 +36,7 @@ impl TopologyBuilder {
             cache_bytes_max: 1 << 30,
         };
         let latency_us = *rng.pick(&[300, 5_000, 40_000]);
-        let foreman = self.add_actor(Role::Foreman, part, self.masters.clone(), latency_us);
+        let foreman = self.add_actor(Role::Foreman, config, self.masters.clone(), latency_us);
         self.foremen.push(foreman);
         self.actors_by_role.foremen.push(foreman);
         let shape = Resources {
@@ -50,17 +51,17 @@ impl TopologyBuilder {
         }
         let slots = workers * u64::from(shape.cores_milli / 1_000);
         for (n, master) in self.masters.clone().into_iter().enumerate() {
-            let begins = if n == 0 {
+            let submit_time = if n == 0 {
                 0
             } else {
                 rng.below(CONTENTION_TIME.0 / 2)
             };
-            self.add_busy_user(rng, master, slots, Time(begins));
+            self.add_busy_user(rng, master, slots, Time(submit_time));
         }
     }
 
     /// Adds a user whose equally long tasks keep all slots busy for a long time.
-    fn add_busy_user(&mut self, rng: &mut Rng, master: ActorId, slots: u64, begins: Time) {
+    fn add_busy_user(&mut self, rng: &mut Rng, master: ActorId, slots: u64, submit_time: Time) {
         let run_time_us = *rng.pick(&[1_000_000, 4_000_000, 16_000_000]);
         let template = Template {
             command: Command::Exec(Argv::new(&["play"]).unwrap_or_default()),
@@ -77,10 +78,10 @@ impl TopologyBuilder {
         };
         let tasks = (0..(slots * CONTENTION_TIME.0 / run_time_us).max(1)).map(|_| {
             self.tasks_made += 1;
-            let play = ChaosTask::plain(self.tasks_made, run_time_us);
+            let task = ChaosTask::plain(self.tasks_made, run_time_us);
             self.total_work += Span(2 * run_time_us);
             TaskBody {
-                argv: play.to_argv().unwrap_or_default(),
+                argv: task.to_argv().unwrap_or_default(),
 
                 ..TaskBody::default()
             }
@@ -93,7 +94,7 @@ impl TopologyBuilder {
             |tasks: &[TaskBody]| UserAction::Submit(Arc::new(template.clone()), tasks.to_vec());
         let script = Script {
             session: rng.next(),
-            actions: submits.map(|tasks| (begins, submit(tasks))).collect(),
+            actions: submits.map(|tasks| (submit_time, submit(tasks))).collect(),
             status_interval: Span::secs(30),
             defers_deliveries: false,
             fetches_site_outputs: false,
@@ -108,6 +109,6 @@ impl TopologyBuilder {
     }
 }
 
-/// The time that one master's work takes if it has all workers for itself.
+/// How long one master's work would take if it had all workers to itself.
 const CONTENTION_TIME: Span = Span::secs(120);
 const TASKS_PER_SUBMIT: usize = 1_000;

@@ -1,4 +1,5 @@
-//! A topology of several sites that masters share, with long tasks and hosts that lack a program.
+//! Generates a chaos topology in which masters share several sites. It has long tasks, and hosts
+//! that lack a program that some tasks need.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,8 +73,8 @@ impl TopologyBuilder {
         );
     }
 
-    /// Draws a submit of single-core tasks. Short tasks get prefetched, and some tasks among them
-    /// turn out to be long.
+    /// Generates a batch of single-core tasks. A batch may mix in a few long tasks, so that tasks
+    /// that are prefetched as short turn out to be long.
     fn draw_plain_submit(
         &mut self,
         rng: &mut Rng,
@@ -95,18 +96,18 @@ impl TopologyBuilder {
             ..Template::default()
         };
         let quirk = *rng.pick(&[Quirk::None, Quirk::NeedsProgram]);
-        let usual_us = *rng.pick(&[100_000, 3_000_000, 60_000_000, 400_000_000]);
+        let typical_us = *rng.pick(&[100_000, 3_000_000, 60_000_000, 400_000_000]);
         let long_permille = *rng.pick(&[0, 0, 200]);
         let tasks = (0..rng.between(1, profile.tasks_max)).map(|_| {
             let is_long = rng.permille(long_permille);
-            let slow = if is_long { 500_000_000 } else { usual_us };
+            let run_max_us = if is_long { 500_000_000 } else { typical_us };
             self.tasks_made += 1;
             let task = ChaosTask {
                 quirk,
-                ..ChaosTask::plain(self.tasks_made, rng.between(slow / 2, slow))
+                ..ChaosTask::plain(self.tasks_made, rng.between(run_max_us / 2, run_max_us))
             };
             // Allow for stragglers, which take ten times as long.
-            self.total_work += Span(10 * slow);
+            self.total_work += Span(10 * run_max_us);
             TaskBody {
                 argv: task.to_argv().unwrap_or_default(),
                 ..TaskBody::default()
@@ -118,5 +119,5 @@ impl TopologyBuilder {
     }
 }
 
-/// The time by which all processes have started and connected.
+/// Time of the first submit, by which all processes have started and connected.
 const FIRST_SUBMIT: Span = Span::secs(30);

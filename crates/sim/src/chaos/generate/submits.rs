@@ -1,5 +1,8 @@
-//! Generates random submits. Templates and bodies list every field explicitly, so adding a field is
-//! a compile error until the generator covers it.
+//! Generates random submits (batches of tasks) for chaos tests.
+//!
+//! Some draws are "steered": repeated until they favour the pair of features that the test focuses
+//! on. An in-place task runs in a shared directory instead of a sandbox. Task bodies list every
+//! field explicitly, so adding a field is a compile error until the generator covers it.
 
 use std::sync::Arc;
 
@@ -27,10 +30,10 @@ use crate::user::UserAction;
 
 /// What a user's next submit may refer to.
 pub(super) struct SubmitContext {
-    /// The shape of a worker that has every feature.
+    /// The resources of a worker that can run every task.
     pub largest: Resources,
-    /// A site or host that a submit can exclude without excluding the worker that has every
-    /// feature.
+    /// A site or host that a submit can exclude without excluding the worker described by
+    /// `largest`.
     pub excludable: Option<String>,
     pub tasks_max: u64,
     /// A file that is available in a site's data directories.
@@ -74,26 +77,26 @@ impl SubmitContext {
 impl TopologyBuilder {
     pub(super) fn draw_submit(&mut self, rng: &mut Rng, context: &mut SubmitContext) -> UserAction {
         let focus = self.focus;
-        let slow = focus.redraw(run_time_favours, || {
+        let typical_run_us = focus.redraw(run_time_favours, || {
             *rng.pick(&[
                 4_000, 20_000, 500_000, 4_000_000, 4_000_000, 20_000_000, 90_000_000, 90_000_000,
             ])
         });
-        // Some pairs need an ordinary submit beside them. For example, a batch job is retried only
-        // as the successor of another task.
+        // Leave some submits unsteered, because some feature pairs need an ordinary submit as well.
+        // For example, a batch job is retried only as the successor of another task.
         let template_focus = if self.tasks_made % 4 == 3 {
             Focus::default()
         } else {
             focus
         };
         let mut template = template_focus.redraw(template_favours, || {
-            draw_template(rng, context, self.tasks_made, slow)
+            draw_template(rng, context, self.tasks_made, typical_run_us)
         });
-        let storage = draw_storage(self.tasks_made ^ slow, context, &template);
+        let storage = draw_storage(self.tasks_made ^ typical_run_us, context, &template);
         template.side_effects |= storage.is_some();
         let count = rng.between(
             1,
-            if slow > 20_000_000 {
+            if typical_run_us > 20_000_000 {
                 context.tasks_max.div_ceil(6)
             } else {
                 context.tasks_max
@@ -102,18 +105,18 @@ impl TopologyBuilder {
         let failure_permille = *rng.pick(&[0, 0, 0, 100, 500]);
         let failure_permille =
             focus.prefer(&[Feature::Retries, Feature::Retry], 500, failure_permille);
-        let waiting_permille =
+        let dependency_permille =
             focus.prefer(DEPENDENCY_FEATURES, 900, *rng.pick(&[0, 200, 900, 900]));
         let mut tasks = Vec::new();
         for _ in 0..count {
             self.tasks_made += 1;
-            let run_time_us = rng.between(slow / 10, slow + slow / 2);
+            let run_time_us = rng.between(typical_run_us / 10, typical_run_us + typical_run_us / 2);
             let mut task = self.draw_steered_program(rng, &template, run_time_us);
             task.failure_permille = failure_permille;
             self.total_work += work_max(&template, &task);
             self.longest_run = self.longest_run.max(Span(run_time_us));
-            let waits = !context.earlier.is_empty() && rng.permille(waiting_permille);
-            let dependencies = if waits {
+            let has_dependencies = !context.earlier.is_empty() && rng.permille(dependency_permille);
+            let dependencies = if has_dependencies {
                 draw_dependencies(rng, &template, &context.earlier)
             } else {
                 Vec::new()
@@ -151,18 +154,19 @@ impl TopologyBuilder {
     }
 }
 
-/// Draws the storage to which the site outputs of a submit go, as `SITE:NAME`.
+/// Randomly chooses a site storage, written `SITE:NAME`, as the destination of the `SITE_OUTPUT`
+/// file.
 fn draw_storage(seed: u64, context: &SubmitContext, template: &Template) -> Option<String> {
     let rng = &mut Rng::new(seed);
     let has_output = template
         .outputs
         .iter()
         .any(|output| output.name.as_str() == SITE_OUTPUT);
-    let is_drawn = has_output
+    let uses_storage = has_output
         && template.command != Command::Noop
         && !context.sites.is_empty()
         && rng.permille(300);
-    is_drawn.then(|| {
+    uses_storage.then(|| {
         format!(
             "{}:{}",
             rng.pick(&context.sites),
@@ -171,13 +175,13 @@ fn draw_storage(seed: u64, context: &SubmitContext, template: &Template) -> Opti
     })
 }
 
-/// Draws the template of a submit whose tasks take about `slow` microseconds. Avoids the settings
-/// that clients reject for tasks that run in place.
+/// Draws the template of a submit whose tasks take about `typical_run_us`. Avoids the settings that
+/// clients reject for in-place tasks.
 pub(super) fn draw_template(
     rng: &mut Rng,
     context: &SubmitContext,
     number: u64,
-    slow: u64,
+    typical_run_us: u64,
 ) -> Template {
     let is_in_place = rng.permille(200);
     let is_batch_job = is_in_place && rng.permille(500);
@@ -209,8 +213,9 @@ pub(super) fn draw_template(
         } else {
             0
         },
-        policy: draw_policy(rng, slow),
-        // In a shared category, tasks much slower than the rest would be aborted each time.
+        policy: draw_policy(rng, typical_run_us),
+        // Give each submit its own category. In a shared category, tasks much slower than the rest
+        // would always be aborted as stragglers.
         category: format!("c{number}"),
         grace: rng
             .permille(500)
@@ -224,7 +229,7 @@ pub(super) fn draw_template(
         checkpoint,
         excluded_paths: Vec::new(),
         checkpoint_interval: (checkpoint && !is_batch_job && rng.permille(400))
-            .then(|| Span(slow / rng.between(2, 5))),
+            .then(|| Span(typical_run_us / rng.between(2, 5))),
         software: in_sandbox(rng, 250).then(|| draw_software(rng)),
         features: Vec::from_iter(rng.permille(250).then(|| LICENCE.to_owned())),
         allocation: if in_sandbox(rng, 400) {
@@ -238,9 +243,9 @@ pub(super) fn draw_template(
         side_effects: rng.permille(100),
         prefers_bash: number.is_multiple_of(2),
         excluded: Vec::from_iter((context.excludable.clone()).filter(|_| number % 7 == 3)),
-        // Set only when a batch job ends.
+        // Users never set this. It is only set when a batch job ends.
         time_need: None,
-        // The master sets `submitter` and `body_needs`, whatever a user sends.
+        // Send arbitrary values for `submitter` and `body_needs`, which the master must overwrite.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
         direct_dir: None,
         body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
@@ -274,11 +279,11 @@ fn shared_directory(inode: u64) -> InPlace {
     }
 }
 
-fn draw_policy(rng: &mut Rng, slow: u64) -> Policy {
+fn draw_policy(rng: &mut Rng, typical_run_us: u64) -> Policy {
     Policy {
         priority: rng.between(0, 4) as i32 - 2,
         retries: rng.between(0, 3) as u16,
-        wall_max: rng.permille(250).then_some(Span(slow)),
+        wall_max: rng.permille(250).then_some(Span(typical_run_us)),
         fast_abort_percent: rng.permille(450).then(|| *rng.pick(&[150, 400])),
         algorithm: rng.pick(&Algorithm::ALL).0,
         preferred: vec![format!("site{}", rng.below(3))],
@@ -339,8 +344,8 @@ pub(super) fn draw_program(
         _ if template.category.ends_with(['1', '6']) => Quirk::NeedsProgram,
         _ => Quirk::None,
     };
-    // A master does not know which of a site's workers are on an excluded host, so it sizes a
-    // second try by all of them. Tasks with exclusions therefore stay small.
+    // Keep memory use low for tasks that exclude hosts. A master sizes the retry after an
+    // out-of-memory failure by all workers of a site, because it does not know which are excluded.
     let is_excluding = !template.excluded.is_empty();
     ChaosTask {
         task_uid,
@@ -369,7 +374,8 @@ pub(super) fn draw_program(
     }
 }
 
-/// Returns an upper bound of the time that a task takes without faults, with two calls of `retry`.
+/// Returns an upper bound on a task's total run time without faults, allowing for two `retry`
+/// requests by the user.
 pub(super) fn work_max(template: &Template, task: &ChaosTask) -> Span {
     let tries = 3 * (2 + u64::from(template.policy.retries));
     let pause = template.start_interval.unwrap_or_default() + Span::secs(2);
@@ -384,7 +390,7 @@ fn draw_dependencies(
     let mut dependencies: Vec<Dependency> = Vec::new();
     for n in 0..rng.between(1, 2) {
         let submit = rng.pick(earlier);
-        // Several tasks read the same outputs.
+        // Pick among the first eight tasks, so that several tasks read the same outputs.
         let first = rng.between(submit.first, submit.last.min(submit.first + 7));
         let mut last = first;
         let kind = if let Some(kind) = draw_dependency_kind(rng, template, submit, n) {
@@ -435,7 +441,7 @@ pub(super) fn draw_dependency_kind(
     Some(DependencyKind::of_output(output, name))
 }
 
-/// Draws a request that fits `largest`.
+/// Draws a resource request that fits in `largest`.
 fn draw_request(rng: &mut Rng, largest: Resources) -> Resources {
     Resources {
         cores_milli: *rng.pick(&[500, 1_000, largest.cores_milli]),
@@ -445,7 +451,7 @@ fn draw_request(rng: &mut Rng, largest: Resources) -> Resources {
     }
 }
 
-/// Draws counted resources of workers and of the project.
+/// Draws requests for a per-worker and a project-wide counted resource.
 fn draw_counted(rng: &mut Rng) -> Counted {
     let mut draw = |name| {
         (
@@ -462,9 +468,9 @@ fn draw_counted(rng: &mut Rng) -> Counted {
 
 fn draw_common_inputs(rng: &mut Rng, data: Option<&RelPath>) -> Vec<InputFile> {
     let mut inputs = draw_inputs(rng, "t");
-    inputs.extend(data.map(|at| InputFile {
+    inputs.extend(data.map(|data_path| InputFile {
         name: path(SITE_DATA),
-        file: site_data(at),
+        file: site_data(data_path),
         kind: InputKind::Data,
     }));
     inputs
@@ -488,7 +494,8 @@ fn draw_inputs(rng: &mut Rng, prefix: &str) -> Vec<InputFile> {
         file: draw_file(rng),
         kind: *rng.pick(&kinds),
     }));
-    // A tree has several archives, and large files that are transferred separately.
+    // Sometimes make both inputs part of one directory tree, which consists of several archives and
+    // of large files that are transferred separately.
     if let [first, second] = &mut inputs[..]
         && first.kind == InputKind::Archive
     {
@@ -562,5 +569,5 @@ fn draw_output_dir(rng: &mut Rng) -> Option<Arc<OutputDir>> {
     })
 }
 
-/// The output that stays at its site.
+/// The name of the output that stays at the site that produced it.
 const SITE_OUTPUT: &str = "o1";

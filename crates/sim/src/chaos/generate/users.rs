@@ -1,4 +1,4 @@
-//! Generates the users of a world and their scripts.
+//! Generates the simulated users of a chaos test and their scripts of timed actions.
 
 use muster_proto::certificates::PEOPLE;
 use muster_proto::rng::Rng;
@@ -89,11 +89,11 @@ impl TopologyBuilder {
         let worker = children().find(|child| child.peer.role == Role::Worker);
         let foremen = children().filter(|child| child.peer.role == Role::Foreman);
         let sites: Vec<String> = foremen.map(|foreman| foreman.peer.site.clone()).collect();
-        let others = self.actors_by_role.workers.iter().rev();
-        let other = others.map(|(actor, _)| &self.actors[actor.0].peer).next();
-        let excludable = other.zip(worker).and_then(|(other, worker)| {
-            let site = (other.site != worker.peer.site).then_some(&other.site);
-            let host = (other.name != worker.peer.name).then_some(&other.name);
+        let workers_newest_first = self.actors_by_role.workers.iter().rev();
+        let last_worker = workers_newest_first.map(|(actor, _)| &self.actors[actor.0].peer).next();
+        let excludable = last_worker.zip(worker).and_then(|(last_worker, worker)| {
+            let site = (last_worker.site != worker.peer.site).then_some(&last_worker.site);
+            let host = (last_worker.name != worker.peer.name).then_some(&last_worker.name);
             site.or(host).cloned()
         });
         let mut context = SubmitContext {
@@ -105,7 +105,7 @@ impl TopologyBuilder {
             earlier: Vec::new(),
         };
         let (mut actions, mut at) = (Vec::new(), Time(0));
-        for ask in 0..rng.between(1, profile.submits_max) {
+        for request_id in 0..rng.between(1, profile.submits_max) {
             at = at + Span(rng.below(50_000_000));
             let data_permille = self.focus.prefer(&[Feature::SiteData], 1_000, 300);
             context.site_data = (!sites.is_empty() && rng.permille(data_permille))
@@ -114,7 +114,7 @@ impl TopologyBuilder {
                 actions.push((
                     at,
                     UserAction::FindData(FindData {
-                        ask,
+                        ask: request_id,
                         master: None,
                         site: rng.pick(&sites).clone(),
                         path,

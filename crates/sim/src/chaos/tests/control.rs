@@ -1,4 +1,5 @@
-//! Updates, holds, the ledger and budgets, compared with the simulator's own record of all runs.
+//! Tests task updates, holds, core time accounting (the ledger), budgets and failure limits against
+//! the simulator's independent record of all attempts.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
         let mut generated = campaign(seed, |template| {
             template.policy.wall_max = Some(Span::secs(100))
         });
-        let (held, released) = (50 + seed, 90 + 9 * seed);
+        let (hold_s, release_s) = (50 + seed, 90 + 9 * seed);
         let changes = TaskChanges {
             time_limit: Some(Some(Span::secs(100_000))),
             memory_bytes: Some(1 << 30),
@@ -40,9 +41,9 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
             ..TaskChanges::default()
         };
         for (seconds, hold, changes) in [
-            (held, Some(true), TaskChanges::default()),
+            (hold_s, Some(true), TaskChanges::default()),
             (85, None, changes),
-            (released, Some(false), TaskChanges::default()),
+            (release_s, Some(false), TaskChanges::default()),
         ] {
             let request = UpdateTasks {
                 ranges: vec![(TaskId(1), TaskId(TASKS))],
@@ -64,12 +65,12 @@ fn updates_apply_to_all_later_starts_and_start_nothing_twice() {
             runs.iter().all(|run| run.is_done),
             "seed {seed}: a run kept its old time limit"
         );
-        for run in runs.iter().filter(|run| run.spec.started > at(held + 1)) {
+        for run in runs.iter().filter(|run| run.spec.started > at(hold_s + 1)) {
             let running = runs.iter().filter(|other| {
                 other.spec.started <= run.spec.started && Some(run.spec.started) < other.end
             });
             assert!(
-                running.count() <= 2 && run.spec.started >= at(released),
+                running.count() <= 2 && run.spec.started >= at(release_s),
                 "seed {seed}: {}",
                 run.spec.attempt
             );
@@ -112,10 +113,10 @@ fn ledger_is_within_one_percent_despite_evictions_and_restarts() {
             .since(0)
             .map(|(_, usage)| usage.core_time.as_secs_f64())
             .sum();
-        let real = core_seconds(world.observer.0.iter(), world.now());
+        let actual = core_seconds(world.observer.0.iter(), world.now());
         assert!(
-            (recorded / real - 1.0).abs() < 0.01,
-            "seed {seed}: {recorded} s recorded, {real} s used"
+            (recorded / actual - 1.0).abs() < 0.01,
+            "seed {seed}: {recorded} s recorded, {actual} s used"
         );
         lost_runs += world.observer.0.iter().filter(|run| !run.is_done).count();
     }
@@ -240,8 +241,9 @@ impl Observer for Runs {
     }
 }
 
-/// Draws sites with reserves. At 30 s, one user submits tasks of one core that take minutes.
-fn campaign(seed: u64, change: impl Fn(&mut Template)) -> GeneratedWorld {
+/// Generates a world in which one user submits `TASKS` single-core tasks of a few minutes each, at
+/// 30 s. Each site keeps a reserve of tasks that it may start without the master.
+fn campaign(seed: u64, edit_template: impl Fn(&mut Template)) -> GeneratedWorld {
     let mut generated = generate_world(
         seed,
         &Profile {
@@ -262,7 +264,7 @@ fn campaign(seed: u64, change: impl Fn(&mut Template)) -> GeneratedWorld {
     };
     let (template, mut rng) = (Arc::make_mut(template), Rng::new(seed));
     (template.excluded, template.policy.retries) = (Vec::new(), 0);
-    change(template);
+    edit_template(template);
     tasks.resize(TASKS as usize, Default::default());
     for (number, task) in (1..).zip(tasks) {
         task.argv = ChaosTask::plain(number, rng.between(40_000_000, 200_000_000))

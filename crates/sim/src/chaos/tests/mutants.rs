@@ -1,4 +1,5 @@
-//! Each mutant is caught by the expected checker within a given number of seeds.
+//! Mutation tests for the chaos checkers. Each test injects one deliberate bug (a mutant), and
+//! asserts that an expected checker detects it within a given number of seeds.
 
 use super::*;
 use crate::world::Mutant;
@@ -108,8 +109,8 @@ fn charging_tasks_for_a_full_disk_is_caught() {
 
 #[test]
 fn two_processes_of_one_name_that_push_each_other_off_are_caught() {
-    let by = ["failures", "liveness", "nothing_left", "leases"];
-    caught(Mutant::PushOffNamesake, 200, &by);
+    let checkers = ["failures", "liveness", "nothing_left", "leases"];
+    caught(Mutant::PushOffNamesake, 200, &checkers);
 }
 
 #[test]
@@ -190,12 +191,12 @@ fn x11_site_outputs_that_fill_a_site_are_caught() {
         foremen_max: 1,
         ..Profile::default()
     };
-    let has_least_room =
+    let has_smallest_disks =
         |seed: &u64| crate::chaos::describe_seed(*seed, &profile).starts_with("disks of 0 ");
     caught_in(
         &profile,
         Mutant::PinSiteOutputs,
-        (0..1_000).filter(has_least_room),
+        (0..1_000).filter(has_smallest_disks),
         &["liveness"],
     );
 }
@@ -217,19 +218,19 @@ fn beginning_work_on_a_stalled_disk_is_caught() {
     caught(Mutant::IgnoreStall, 40, &["stalls"]);
 }
 
-/// Runs seeds with `mutant` until the expected checker catches it; the same seed without the mutant passes.
-fn caught(mutant: Mutant, seeds_max: u64, by: &[&str]) {
-    caught_in(&Profile::default(), mutant, 0..seeds_max, by);
+/// Asserts that one of `checkers` detects `mutant`, and that the same seed passes without it.
+fn caught(mutant: Mutant, seeds_max: u64, checkers: &[&str]) {
+    caught_in(&Profile::default(), mutant, 0..seeds_max, checkers);
 }
 
-fn caught_in(profile: &Profile, mutant: Mutant, seeds: impl Iterator<Item = u64>, by: &[&str]) {
+fn caught_in(profile: &Profile, mutant: Mutant, seeds: impl Iterator<Item = u64>, checkers: &[&str]) {
     let mutated = Profile {
         mutant: Some(mutant),
         ..*profile
     };
     let failures = seeds.filter_map(|seed| run_seeds(seed..seed + 1, &mutated).failures.pop());
     let failure = { failures }
-        .find(|failure| by.contains(&failure.checker.as_str()))
+        .find(|failure| checkers.contains(&failure.checker.as_str()))
         .expect("every mutant must be found");
     let healthy = run_seeds(failure.seed..failure.seed + 1, profile);
     assert!(

@@ -34,7 +34,7 @@ pub(in crate::run) enum LossCause {
     Cancelled,
     /// The child returned the attempt before starting it, because other children had free slots.
     Returned,
-    /// Reported by a child.
+    /// A worker or foreman reported this cause.
     Reported(Loss),
     /// No observed event explains the loss, so it is attributed to a lost link.
     LinkLost,
@@ -73,7 +73,7 @@ struct OpenAttempt {
     attempt_no: AttemptNo,
     leased_at: Time,
     reached_worker_at: Time,
-    /// The attempt's worker, and how often that worker had died before.
+    /// The attempt's worker, and that worker's death count when it received the attempt.
     worker: Option<(u32, u32)>,
     ended_at: Option<Time>,
     cores_milli: u32,
@@ -98,7 +98,7 @@ pub(super) struct RunUnderWay {
     pub groups: RunGroups,
 }
 
-/// Open attempts, and counts of the others.
+/// Tracks unfinished attempts and accumulates statistics about finished ones.
 #[derive(Debug)]
 pub(super) struct AttemptMetrics {
     open: BTreeMap<MasterId, SeqMap<TaskId, OpenAttempt>>,
@@ -106,11 +106,12 @@ pub(super) struct AttemptMetrics {
     running: BTreeMap<(AttemptId, ActorId), RunUnderWay>,
     /// The tasks that failed because a dependency was not met.
     prevented: BTreeSet<TaskKey>,
-    /// The unfinished tasks that have been in a reserve, which a site may start without a lease.
+    /// Unfinished tasks that were sent to a site's reserve, from which the site may start them
+    /// without a lease.
     pub reserved: BTreeSet<TaskKey>,
     pub groups: Groups,
     pub submit_times: SubmitTimes,
-    /// When outcomes reached their users, since the first submit.
+    /// The distribution of the time from the first submit until an outcome reached its user.
     pub done: Quantiles,
     /// A row for each task with an outcome, if per-task rows are enabled.
     pub tasks: Option<TaskRows>,
@@ -218,14 +219,15 @@ impl AttemptMetrics {
     }
 
     fn cause_of(&self, open: &OpenAttempt) -> LossCause {
-        let died = open.worker.and_then(|(worker, deaths)| {
-            let (now, cause) = *self.worker_deaths.get(worker as usize)?;
-            (now > deaths).then_some(cause)
+        let death_cause = open.worker.and_then(|(worker, deaths)| {
+            let (current_deaths, cause) = *self.worker_deaths.get(worker as usize)?;
+            (current_deaths > deaths).then_some(cause)
         });
         match open.cause {
-            // A foreman only knows that the link to its worker was lost.
-            Some(LossCause::Reported(Loss::LinkLost | Loss::Forgotten)) => died.or(open.cause),
-            known => known.or(died),
+            // Prefer the observed cause of the worker's death, because a foreman only sees a lost
+            // link.
+            Some(LossCause::Reported(Loss::LinkLost | Loss::Forgotten)) => death_cause.or(open.cause),
+            observed => observed.or(death_cause),
         }
         .unwrap_or(LossCause::LinkLost)
     }
@@ -280,8 +282,8 @@ impl AttemptMetrics {
             waited = submitted
                 .filter(|_| !open.has_run)
                 .map(|submitted| now.since(submitted));
-            let reached = now.since(open.reached_worker_at);
-            self.hop_latencies[1].1.add(reached);
+            let start_delay = now.since(open.reached_worker_at);
+            self.hop_latencies[1].1.add(start_delay);
         }
         self.groups.add_start(groups, waited);
     }
@@ -298,9 +300,9 @@ impl AttemptMetrics {
         }
     }
 
-    /// Records the causes of the losses that a child reports. `leaves` is why the child is leaving,
-    /// if it is.
-    pub fn attempts_reported(&mut self, reports: &Reports, leaves: Option<LossCause>) {
+    /// Records the causes of the losses that a child reports. `leave_cause` is set if the child is
+    /// shutting down.
+    pub fn attempts_reported(&mut self, reports: &Reports, leave_cause: Option<LossCause>) {
         for report in &reports.reports {
             let attempt = AttemptId {
                 key: TaskKey {
@@ -319,13 +321,13 @@ impl AttemptMetrics {
                 } else {
                     LossCause::Reported(*loss)
                 };
-                open.cause = open.cause.or(leaves).or(Some(cause));
+                open.cause = open.cause.or(leave_cause).or(Some(cause));
             }
         }
     }
 
-    /// Records that a parent cancelled attempts. The next attempt may have been leased just before,
-    /// at the same instant.
+    /// Records that a parent cancelled attempts. If the replacement was leased at the same instant,
+    /// corrects the loss cause that was counted then.
     pub fn attempts_cancelled(&mut self, now: Time, cancel: &Cancel) {
         for (task, attempt_no) in &cancel.attempts {
             let key = TaskKey {
@@ -360,7 +362,7 @@ impl AttemptMetrics {
             let tasks = self.open.get_mut(&master);
             let is_prevented = matches!(outcome.kind, OutcomeKind::GivenUp(Failure::Dependency(_)))
                 && self.prevented.insert(key);
-            // A repeated outcome finds no open attempt.
+            // Count each outcome once. A redelivered outcome has no open attempt.
             if let Some(open) = tasks.and_then(|tasks| tasks.remove(&outcome.task)) {
                 self.latest_outcome = now;
                 let began = self.first_submit.unwrap_or_default();
@@ -418,10 +420,11 @@ impl AttemptMetrics {
             return;
         };
         if *attempt_no != open.attempt_no {
-            // The outcome is that of an earlier attempt; this one is superseded.
+            // An earlier attempt produced the outcome, so count the latest attempt as lost instead
+            // of the earlier one.
             *self.losses.entry(LossCause::Cancelled).or_default() += 1;
-            let before = open.previous.map(|(_, cause)| cause);
-            if let Some(count) = before.and_then(|cause| self.losses.get_mut(&cause)) {
+            let previous_cause = open.previous.map(|(_, cause)| cause);
+            if let Some(count) = previous_cause.and_then(|cause| self.losses.get_mut(&cause)) {
                 *count -= 1;
             }
         }

@@ -1,4 +1,4 @@
-//! Traffic by file.
+//! Attributes the network traffic of a simulation to the files that caused it.
 
 use std::collections::BTreeMap;
 
@@ -39,22 +39,22 @@ impl FileTraffic {
                     });
             }
         }
-        let together = |name: &str| FileReport {
+        let aggregate = |name: &str| FileReport {
             name: name.to_owned(),
             ..FileReport::default()
         };
         FileTraffic {
             shared,
-            single_task_inputs: together("inputs of single tasks"),
-            results: together("results"),
+            single_task_inputs: aggregate("inputs of single tasks"),
+            results: aggregate("results"),
         }
     }
 
     /// Adds the shared inputs of a template.
     pub fn add_shared_inputs(&mut self, template: &Template) {
         for input in &template.inputs {
-            let known = self.shared.entry(input.file.digest);
-            known.or_insert_with(|| FileReport {
+            let entry = self.shared.entry(input.file.digest);
+            entry.or_insert_with(|| FileReport {
                 name: format!("{}, {}", template.category, input.name),
                 bytes: input.file.bytes,
                 ..FileReport::default()
@@ -68,19 +68,19 @@ impl FileTraffic {
         digest: Digest,
         bytes: u64,
         level: ActorLevel,
-        from_above: bool,
+        from_parent: bool,
     ) {
-        let together = if from_above {
+        let aggregate = if from_parent {
             &mut self.single_task_inputs
         } else {
             &mut self.results
         };
-        let report = self.shared.get_mut(&digest).unwrap_or(together);
+        let report = self.shared.get_mut(&digest).unwrap_or(aggregate);
         match level {
             ActorLevel::Worker { .. } => report.to_workers += 1,
             ActorLevel::Foreman => report.to_foremen += 1,
             ActorLevel::Master => report.to_masters += 1,
-            // Links to users are not reported.
+            // Ignore downloads by users, whose links are not reported.
             ActorLevel::User => return,
         }
         report.crossed_bytes += bytes;
@@ -92,14 +92,14 @@ impl FileTraffic {
             .shared
             .values()
             .chain([&self.single_task_inputs, &self.results]);
-        let crossed = all.filter(|file| file.crossed_bytes > 0);
-        let mut crossed: Vec<FileReport> = crossed.cloned().collect();
-        crossed.sort_by_key(|file| std::cmp::Reverse(file.crossed_bytes));
-        crossed.truncate(REPORTED_MAX);
-        crossed
+        let transferred = all.filter(|file| file.crossed_bytes > 0);
+        let mut transferred: Vec<FileReport> = transferred.cloned().collect();
+        transferred.sort_by_key(|file| std::cmp::Reverse(file.crossed_bytes));
+        transferred.truncate(REPORTED_MAX);
+        transferred
     }
 }
 
-/// The maximum number of files in a report. Further files cause either little traffic or all the
+/// Maximum number of files in a report. The remaining files cause either little traffic or all the
 /// same amount.
 const REPORTED_MAX: usize = 20;

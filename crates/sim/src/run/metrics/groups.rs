@@ -1,4 +1,5 @@
-//! Results, losses and waiting times by master, category, pool and site.
+//! Aggregates a simulation's results, losses and waiting times by master, category, pool and site.
+//! Here, a "run" is one execution of a task on a worker.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,7 @@ impl GroupKind {
     }
 }
 
-/// The groups of a run, by their numbers: one of each kind.
+/// The indices of the four groups that a run belongs to: master, category, pool and site.
 pub(super) type RunGroups = [u16; 4];
 
 /// All groups of a scenario.
@@ -36,7 +37,7 @@ pub(super) type RunGroups = [u16; 4];
 pub(super) struct Groups {
     groups: Vec<Group>,
     numbers: BTreeMap<(GroupKind, String), u16>,
-    /// The pool and the site of each pool's workers.
+    /// The pool group and the site group of each scenario pool.
     of_pool: Vec<[u16; 2]>,
 }
 
@@ -62,28 +63,28 @@ impl Groups {
         };
         for pool in &scenario.pools {
             let site = pool.site.as_ref().unwrap_or(&pool.name);
-            let of_pool = [
+            let pool_and_site = [
                 groups.number(GroupKind::Pool, &pool.name),
                 groups.number(GroupKind::Site, site),
             ];
-            groups.of_pool.push(of_pool);
+            groups.of_pool.push(pool_and_site);
         }
         groups
     }
 
-    /// Returns the number of a group, adding the group if it is new. Beyond [`GROUPS_MAX`], all new
+    /// Returns the index of a group, adding the group if it is new. Beyond [`GROUPS_MAX`], all new
     /// groups of a kind are merged into one named `others`.
     pub fn number(&mut self, kind: GroupKind, name: &str) -> u16 {
         let key = (kind, name.to_owned());
-        if let Some(number) = self.numbers.get(&key) {
-            return *number;
+        if let Some(index) = self.numbers.get(&key) {
+            return *index;
         }
-        let is_last = self.groups.len() >= GROUPS_MAX;
-        let name = if is_last { "others" } else { name };
-        if is_last && let Some(number) = self.numbers.get(&(kind, name.to_owned())) {
-            return *number;
+        let is_full = self.groups.len() >= GROUPS_MAX;
+        let name = if is_full { "others" } else { name };
+        if is_full && let Some(index) = self.numbers.get(&(kind, name.to_owned())) {
+            return *index;
         }
-        let number = self.groups.len() as u16;
+        let index = self.groups.len() as u16;
         self.groups.push(Group {
             kind,
             name: name.to_owned(),
@@ -95,23 +96,23 @@ impl Groups {
             run_time_us: 0,
             waits: Quantiles::new(),
         });
-        self.numbers.insert((kind, name.to_owned()), number);
-        number
+        self.numbers.insert((kind, name.to_owned()), index);
+        index
     }
 
-    /// Returns the groups of a run of `category` for a master, in a pool.
+    /// Returns the groups of a run, given its master group, category group and pool index.
     pub fn of_run(&self, master: u16, category: u16, pool: usize) -> RunGroups {
         let [pool, site] = self.of_pool[pool];
         [master, category, pool, site]
     }
 
-    pub fn name(&self, number: u16) -> &str {
-        &self.groups[usize::from(number)].name
+    pub fn name(&self, index: u16) -> &str {
+        &self.groups[usize::from(index)].name
     }
 
-    fn each(&mut self, groups: RunGroups, mut change: impl FnMut(&mut Group)) {
-        for number in groups {
-            change(&mut self.groups[usize::from(number)]);
+    fn each(&mut self, groups: RunGroups, mut update: impl FnMut(&mut Group)) {
+        for index in groups {
+            update(&mut self.groups[usize::from(index)]);
         }
     }
 
@@ -146,14 +147,14 @@ impl Groups {
 
     /// Returns the mean run time of a category's results in seconds, if it has any.
     pub fn mean_run_time_s(&self, category: &str) -> Option<f64> {
-        let number = self
+        let index = self
             .numbers
             .get(&(GroupKind::Category, category.to_owned()))?;
-        let group = &self.groups[usize::from(*number)];
+        let group = &self.groups[usize::from(*index)];
         (group.received > 0).then(|| group.run_time_us as f64 / 1e6 / group.received as f64)
     }
 
-    /// Returns a report for each group with runs, by kind.
+    /// Returns a report for each group that had runs, sorted by kind.
     pub fn reports(&self) -> Vec<GroupReport> {
         let mut groups: Vec<&Group> = self.groups.iter().filter(|group| group.runs > 0).collect();
         groups.sort_by_key(|group| group.kind);

@@ -26,7 +26,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         .since(attempts.first_submit.unwrap_or_default())
         .max(Span(1))
         .as_secs_f64();
-    let present_us = (metrics.present_core_us(world.now()) - metrics.early_core_us).max(1) as f64;
+    let available_core_us = (metrics.present_core_us(world.now()) - metrics.early_core_us).max(1) as f64;
     let share = |busy_s: f64| (busy_s / seconds).clamp(0.0, 1.0);
     let load_of = |role: Role| {
         let hosts = metrics
@@ -38,7 +38,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
             .map(|processor| share(world.processor_seconds(processor.1)))
             .fold(0.0, f64::max)
     };
-    let worker_load = (attempts.slot_core_us as f64 / present_us).min(1.0);
+    let worker_load = (attempts.slot_core_us as f64 / available_core_us).min(1.0);
     let mut by_name = BTreeMap::from([(SLOTS, worker_load)]);
     let processors = metrics
         .watched
@@ -64,7 +64,7 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
     }));
     loads.sort_by(|a, b| b.load.total_cmp(&a.load));
     loads.truncate(LOADS_MAX);
-    let greatest = loads
+    let most_loaded = loads
         .first()
         .filter(|resource| is_limiting(resource))
         .map_or(WAITS, |resource| &resource.name);
@@ -72,15 +72,16 @@ pub(super) fn measure(scenario: &Scenario, world: &World<RoleMachine, RunMetrics
         has_costs: scenario.costs.is_some(),
         throughput_per_s: attempts.received as f64 / seconds,
         speedup: attempts.busy_core_us as f64 / 1e6 / seconds,
-        efficiency: attempts.busy_core_us as f64 / present_us,
+        efficiency: attempts.busy_core_us as f64 / available_core_us,
         master_load: load_of(Role::Master),
         foreman_load: load_of(Role::Foreman),
         worker_load,
-        // A parent that keeps its workers busy limits nothing, however busy it is.
-        bottleneck: if worker_load >= FULL_LOAD && greatest != CHAIN {
+        // If the workers are nearly always busy, they are the bottleneck, even if a master or
+        // foreman has a higher load.
+        bottleneck: if worker_load >= FULL_LOAD && most_loaded != CHAIN {
             SLOTS
         } else {
-            greatest
+            most_loaded
         }
         .to_owned(),
         loads,
@@ -123,7 +124,7 @@ fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, 
         }
         limited_s = limited_s.max(
             work.running_max
-                .map_or(0.0, |most| total_s / f64::from(most)),
+                .map_or(0.0, |limit| total_s / f64::from(limit)),
         );
     }
     linked.sort_by_key(|(_, links, _)| links.order);
@@ -156,7 +157,7 @@ fn bounds_of_work(scenario: &Scenario, metrics: &RunMetrics) -> [(&'static str, 
 const SLOTS: &str = "slots of the workers";
 const CHAIN: &str = "longest task or chain";
 const WAITS: &str = "none: slots wait for round trips, syncs or other tasks";
-/// The load from which the workers count as the bottleneck.
+/// The utilization above which the workers count as the bottleneck.
 const FULL_LOAD: f64 = 0.9;
 /// The minimum load at which a resource can be the bottleneck.
 const LIMITING_LOAD: f64 = 0.5;

@@ -1,4 +1,4 @@
-//! Turns the measurements into a report.
+//! Builds the `RunReport` from the measurements of a finished simulation.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::run::report::{
 use crate::scenario::Scenario;
 use crate::world::World;
 
-/// Bars of the histogram of run times.
+/// Number of bars in the run time histogram.
 const HISTOGRAM_BARS: u64 = 40;
 
 /// Returns the report of a finished run.
@@ -37,10 +37,10 @@ pub(in crate::run) fn make_report(
     let attempts = &metrics.attempts;
     let (links, (messages, bytes)) = metrics.traffic.reports();
     let core_days = core_days(&metrics, now);
-    let run = core_days.busy + core_days.lost;
+    let running_days = core_days.busy + core_days.lost;
     let (sum, squares) = attempts.run_time_sums;
     let spread = mean_and_sd(sum, squares, attempts.received);
-    let began = attempts.first_submit.unwrap_or_default();
+    let first_submit = attempts.first_submit.unwrap_or_default();
     let is_complete = attempts.tasks_ended() == submitted;
     let pool_names = scenario.pools.iter().map(|pool| pool.name.clone());
     let tasks = attempts.tasks.as_ref().map(|rows| rows.complete(scenario));
@@ -60,8 +60,8 @@ pub(in crate::run) fn make_report(
         losses: losses(&metrics),
         core_days,
         busy_cpu_days: core_days.busy,
-        goodput: if run > 0.0 { core_days.busy / run } else { 0.0 },
-        makespan_s: attempts.latest_outcome.since(began).as_secs_f64(),
+        goodput: if running_days > 0.0 { core_days.busy / running_days } else { 0.0 },
+        makespan_s: attempts.latest_outcome.since(first_submit).as_secs_f64(),
         scaling,
         done: done_times(&metrics),
         groups: attempts.groups.reports(),
@@ -175,7 +175,8 @@ fn caches(metrics: &RunMetrics) -> Vec<CacheReport> {
 
 fn done_times(metrics: &RunMetrics) -> DoneTimes {
     let attempts = &metrics.attempts;
-    // A quantile is rounded up to the end of its bucket, which may be later than the last outcome.
+    // Clamp to the last outcome, because a quantile is rounded up to the end of its histogram
+    // bucket.
     let last_s = attempts
         .latest_outcome
         .since(attempts.first_submit.unwrap_or_default())
@@ -202,24 +203,24 @@ fn latency(metrics: &RunMetrics) -> Vec<Latency> {
 }
 
 fn run_times(metrics: &RunMetrics) -> Vec<Bar> {
-    let walls = &metrics.attempts.run_times;
-    if walls.count() == 0 {
+    let run_times = &metrics.attempts.run_times;
+    if run_times.count() == 0 {
         return Vec::new();
     }
-    let bars = walls.histogram(HISTOGRAM_BARS).into_iter();
+    let bars = run_times.histogram(HISTOGRAM_BARS).into_iter();
     bars.map(|(to_s, count)| Bar { to_s, count }).collect()
 }
 
-/// Returns the run time from which a task is a straggler, by category.
+/// Returns the run time above which a task counts as a straggler, by category.
 fn abort_lines(scenario: &Scenario, groups: &Groups) -> AbortThresholds {
-    let mut lines = AbortThresholds::new();
+    let mut thresholds = AbortThresholds::new();
     for work in &scenario.work {
-        lines.extend(work.kinds().iter().filter_map(|kind| {
-            let line = work.fast_abort? * groups.mean_run_time_s(&kind.category)?;
-            Some((kind.category.clone(), line))
+        thresholds.extend(work.kinds().iter().filter_map(|kind| {
+            let threshold = work.fast_abort? * groups.mean_run_time_s(&kind.category)?;
+            Some((kind.category.clone(), threshold))
         }));
     }
-    lines
+    thresholds
 }
 
 fn claims(scenario: &Scenario, report: &RunReport) -> Vec<PublishedFigure> {
@@ -242,7 +243,7 @@ impl RunMetrics {
 
     /// Returns the core time for which workers were up, including workers that are still up.
     pub(super) fn present_core_us(&self, now: Time) -> u128 {
-        let still: u128 = self
+        let still_up: u128 = self
             .actors
             .iter()
             .filter_map(|actor| {
@@ -252,6 +253,6 @@ impl RunMetrics {
                 ))
             })
             .sum();
-        self.present_core_us + still
+        self.present_core_us + still_up
     }
 }

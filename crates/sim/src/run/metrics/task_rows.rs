@@ -1,4 +1,5 @@
-//! Adds what was submitted to the rows of `tasks.csv`: identifier, person and resources.
+//! Collects the rows of `tasks.csv`. Joins each task's outcome with what was submitted: its
+//! identifier, submitter and requested resources.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::task_model::TaskModel;
 #[derive(Debug, Default)]
 pub(super) struct TaskRows {
     rows: Vec<(TaskKey, TaskRow)>,
-    /// The submits that have no task numbers yet, by user and sequence number.
+    /// Submits that the master has not yet assigned task IDs to, by user and sequence number.
     unanswered: BTreeMap<(ActorId, u64), SubmittedRows>,
     by_first_task: BTreeMap<TaskKey, SubmittedRows>,
 }
@@ -26,7 +27,7 @@ pub(super) struct TaskRows {
 #[derive(Debug)]
 struct SubmittedRows {
     template: Arc<Template>,
-    /// The position of each task in its list. Generated tasks have none.
+    /// The position of each task in the scenario's job list. Empty for generated tasks.
     positions: Vec<usize>,
     master_name: String,
 }
@@ -45,9 +46,9 @@ impl TaskRows {
         self.unanswered.insert((user, submit.sequence), rows);
     }
 
-    pub fn add_answer(&mut self, user: ActorId, master: MasterId, answer: &Submitted) {
-        if let Ok((task, _)) = answer.result
-            && let Some(rows) = self.unanswered.remove(&(user, answer.sequence))
+    pub fn add_answer(&mut self, user: ActorId, master: MasterId, reply: &Submitted) {
+        if let Ok((task, _)) = reply.result
+            && let Some(rows) = self.unanswered.remove(&(user, reply.sequence))
         {
             self.by_first_task.insert(TaskKey { master, task }, rows);
         }

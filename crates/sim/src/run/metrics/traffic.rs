@@ -1,8 +1,9 @@
-//! Traffic between kinds of actors.
+//! Counts the messages and bytes between kinds of simulated processes. A kind is one `[[master]]`,
+//! `[[site]]` or `[[pool]]` table of the scenario, or the users.
 
 use crate::run::report::LinkReport;
 
-/// The level of a kind of actors in the hierarchy.
+/// The position of a kind in the hierarchy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::run) enum ActorLevel {
     Master,
@@ -14,15 +15,16 @@ pub(in crate::run) enum ActorLevel {
     User,
 }
 
-/// Kinds by number, and the traffic of each pair.
+/// The registered kinds, and the traffic between each pair of them.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     kinds: Vec<(String, ActorLevel)>,
-    /// Traffic by the numbers of the upper and the lower kind; kinds are added from the top down.
+    /// A flattened matrix, indexed by `(upper kind, lower kind)`. Parents are registered before
+    /// their children, so the upper kind has the smaller index.
     pairs: Vec<LinkReport>,
 }
 
-/// The maximum number of actor kinds in a scenario. Further kinds share the last number.
+/// The maximum number of kinds in a scenario. Additional kinds share the last index.
 const KINDS_MAX: usize = 64;
 
 impl Traffic {
@@ -49,21 +51,21 @@ impl Traffic {
     }
 
     pub fn count_message(&mut self, from: u16, to: u16, bytes: usize) {
-        let down = from <= to;
+        let is_downward = from <= to;
         let pair = self.link_report(from, to);
-        let (messages, sum) = if down {
+        let (messages, byte_count) = if is_downward {
             (&mut pair.messages_down, &mut pair.bytes_down)
         } else {
             (&mut pair.messages_up, &mut pair.bytes_up)
         };
         *messages += 1;
-        *sum += bytes as u64;
+        *byte_count += bytes as u64;
     }
 
     pub fn count_file(&mut self, from: u16, to: u16, bytes: u64) {
-        let down = from <= to;
+        let is_downward = from <= to;
         let pair = self.link_report(from, to);
-        if down {
+        if is_downward {
             pair.files_down += bytes;
         } else {
             pair.files_up += bytes;
@@ -74,20 +76,21 @@ impl Traffic {
         &mut self.pairs[usize::from(a.min(b)) * KINDS_MAX + usize::from(a.max(b))]
     }
 
-    /// Returns the traffic of each pair of kinds without users, and the messages and bytes of masters.
+    /// Returns the traffic between each pair of kinds, and the masters' total `(messages, bytes)`.
+    /// Traffic with users is excluded.
     pub fn reports(&self) -> (Vec<LinkReport>, (u64, u64)) {
-        let (mut links, mut top) = (Vec::new(), (0, 0));
+        let (mut links, mut master_totals) = (Vec::new(), (0, 0));
         for (upper, (upper_name, level)) in self.kinds.iter().enumerate() {
-            for (lower, (lower_name, below)) in self.kinds.iter().enumerate().skip(upper) {
+            for (lower, (lower_name, lower_level)) in self.kinds.iter().enumerate().skip(upper) {
                 let pair = &self.pairs[upper * KINDS_MAX + lower];
                 let messages = pair.messages_down + pair.messages_up;
                 let bytes = pair.bytes_down + pair.bytes_up + pair.files_down + pair.files_up;
                 let is_silent = messages == 0 && bytes == 0;
-                if is_silent || *below == ActorLevel::User || *level == ActorLevel::User {
+                if is_silent || *lower_level == ActorLevel::User || *level == ActorLevel::User {
                     continue;
                 }
                 if *level == ActorLevel::Master {
-                    top = (top.0 + messages, top.1 + bytes);
+                    master_totals = (master_totals.0 + messages, master_totals.1 + bytes);
                 }
                 links.push(LinkReport {
                     upper: upper_name.clone(),
@@ -96,6 +99,6 @@ impl Traffic {
                 });
             }
         }
-        (links, top)
+        (links, master_totals)
     }
 }

@@ -1,7 +1,8 @@
-//! Campaigns in which the master sleeps or crashes, or one site is cut off, for hours (F8).
+//! Tests that sites keep working while their master is suspended, crashed or unreachable for hours
+//! (guarantee F8). They do so from a reserve: waiting tasks that they may start without the master.
 //!
-//! The reference is the same campaign without the absence. Each campaign also runs without reserves,
-//! which must fail the comparison.
+//! Each campaign is compared with the same campaign without the outage. As a control, it also runs
+//! without reserves, which must fail the comparison.
 
 use std::fmt::Write;
 
@@ -61,7 +62,7 @@ fn f8_a_site_whose_jobs_are_still_queued_gets_a_reserve_and_releases_its_jobs_af
     assert!(idle_hours < 1.0, "{idle_hours}");
 }
 
-/// Sites with pools of 4-hour jobs, and about 24 hours of tasks.
+/// A scenario with about 24 hours of tasks, and sites whose pools submit 4-hour batch jobs.
 #[derive(Debug, Default)]
 struct Campaign {
     seed: u64,
@@ -70,25 +71,26 @@ struct Campaign {
     run_minutes: u64,
     spread_percent: u64,
     has_colleague: bool,
-    /// Whether the master crashes instead of sleeping, and a foreman restarts in its absence.
+    /// Whether the master crashes instead of being suspended. A foreman then also restarts during
+    /// the outage.
     crashes: bool,
     work_keys: &'static str,
 }
 
 impl Campaign {
     fn check(&self) {
-        let away = if self.crashes {
+        let outage = if self.crashes {
             "[[event]],at = '3h',do = 'crash',name = 'm',lasts = '8h',[[event]],at = '5h',do = 'crash',name = 's0',lasts = '1min'"
         } else {
             "[[event]],at = '3h',do = 'suspend',name = 'm',lasts = '8h'"
         };
         let reference = self.play(0, "");
         let finished = |report: &RunReport| report.received as f64 / reference.received as f64;
-        assert!(finished(&self.play(0, away)) < 0.8, "{self:?}");
+        assert!(finished(&self.play(0, outage)) < 0.8, "{self:?}");
 
-        for (events, least) in [
+        for (events, min_finished) in [
             ("", 0.98),
-            (away, 0.95),
+            (outage, 0.95),
             (
                 "[[event]],at = '3h',do = 'cut',site = 's0',lasts = '8h'",
                 0.95,
@@ -99,14 +101,14 @@ impl Campaign {
             let wasted = (days.lost - reference.core_days.lost) / days.busy;
             let idle = (days.idle - reference.core_days.idle) / days.busy;
             let bytes = sent_bytes(&report) / sent_bytes(&reference);
-            let figures = format!(
+            let summary = format!(
                 "finished {:.3}, wasted {wasted:.3}, idle {idle:.3}, bytes {bytes:.3}",
                 finished(&report)
             );
-            println!("{figures} with {events:?}");
+            println!("{summary} with {events:?}");
             assert!(
-                finished(&report) >= least && wasted <= 0.05 && idle <= 0.05 && bytes <= 1.2,
-                "{figures} with {events:?} in {self:?}"
+                finished(&report) >= min_finished && wasted <= 0.05 && idle <= 0.05 && bytes <= 1.2,
+                "{summary} with {events:?} in {self:?}"
             );
             assert_eq!(report.failed, 0);
         }

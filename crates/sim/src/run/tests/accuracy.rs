@@ -50,10 +50,10 @@ fn the_comparison_rejects_a_wrong_model() {
 }
 
 /// Simulates a run, and describes each time that differs from the real time by more than 10 %.
-fn errors_of(name: &str, changes: &str) -> Vec<String> {
+fn errors_of(name: &str, overrides: &str) -> Vec<String> {
     let (_, scenario, results) = RUNS.iter().find(|run| run.0 == name).unwrap();
     let real: Value = serde_json::from_str(results).unwrap();
-    let report = play_changed(scenario, changes);
+    let report = play_changed(scenario, overrides);
     assert_eq!(real["results"], report.received, "{name}");
     let ends = mean_ends_s(
         report
@@ -65,10 +65,10 @@ fn errors_of(name: &str, changes: &str) -> Vec<String> {
     means
         .map(|(category, real)| (&**category, ends[category], real))
         .chain([("makespan", report.makespan_s, &real["makespan_s"])])
-        .map(|(what, simulated, real)| (what, simulated, real.as_f64().unwrap()))
+        .map(|(metric, simulated, real)| (metric, simulated, real.as_f64().unwrap()))
         .filter(|(_, simulated, real)| (simulated / real - 1.0).abs() > 0.1)
-        .map(|(what, simulated, real)| {
-            format!("{name}, {what}: {simulated:.1} s instead of {real:.1} s")
+        .map(|(metric, simulated, real)| {
+            format!("{name}, {metric}: {simulated:.1} s instead of {real:.1} s")
         })
         .collect()
 }

@@ -1,5 +1,5 @@
-//! Each simulated cost limits throughput at the calculated point, and the report names the
-//! bottleneck.
+//! Tests the simulator's cost model: each cost limits throughput at the rate calculated by hand,
+//! and the report names it as the bottleneck.
 
 use super::*;
 
@@ -25,7 +25,7 @@ run = { uniform = { low = "1s", high = "3s" } }
 
 #[test]
 fn the_scarcest_resource_gives_the_throughput_and_is_named() {
-    for (changes, per_s, named) in [
+    for (overrides, expected_per_s, bottleneck) in [
         ("", 24.0, "slots"),
         ("costs.task=400ms", 2.5, "processor"),
         ("costs.task=100ms processor_speed=0.25", 2.5, "processor"),
@@ -44,32 +44,32 @@ fn the_scarcest_resource_gives_the_throughput_and_is_named() {
         ),
         ("jobs=6", 3.0, "jobs"),
     ] {
-        let report = play_changed(CAMPUS, changes).scaling;
+        let report = play_changed(CAMPUS, overrides).scaling;
         assert!(
-            report.bottleneck.contains(named)
-                && (report.throughput_per_s / per_s - 1.0).abs() < 0.1,
-            "{changes}: {report:?}"
+            report.bottleneck.contains(bottleneck)
+                && (report.throughput_per_s / expected_per_s - 1.0).abs() < 0.1,
+            "{overrides}: {report:?}"
         );
     }
 }
 
 #[test]
 fn foremen_relieve_the_master_and_keep_the_slots_busy() {
-    let [flat, below] =
+    let [flat, with_foreman] =
         [0, 1].map(|count| play_changed(CAMPUS, &format!("costs=measured site.s.count={count}")));
     assert!(
-        below.top.messages * 2 < flat.top.messages,
+        with_foreman.top.messages * 2 < flat.top.messages,
         "{:?} {:?}",
-        below.top,
+        with_foreman.top,
         flat.top
     );
     assert!(
-        below.scaling.master_load * 3.0 < flat.scaling.master_load,
+        with_foreman.scaling.master_load * 3.0 < flat.scaling.master_load,
         "{:?} {:?}",
-        below.scaling,
+        with_foreman.scaling,
         flat.scaling
     );
-    assert_near(below.makespan_s, flat.makespan_s, 0.03);
+    assert_near(with_foreman.makespan_s, flat.makespan_s, 0.03);
 }
 
 #[test]
@@ -99,9 +99,9 @@ fn the_latency_of_a_master_counts_above_a_foreman() {
 
 #[test]
 fn inputs_come_in_order_so_that_outputs_leave_meanwhile() {
-    let changes = "site.s.count=1 site.s.link.bandwidth=100kB/s tasks_per_worker=2 own_input=190kB output=190kB";
+    let overrides = "site.s.count=1 site.s.link.bandwidth=100kB/s tasks_per_worker=2 own_input=190kB output=190kB";
     assert_near(
-        play_changed(CAMPUS, changes).scaling.throughput_per_s,
+        play_changed(CAMPUS, overrides).scaling.throughput_per_s,
         0.5,
         0.05,
     );

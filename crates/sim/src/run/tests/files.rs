@@ -37,35 +37,36 @@ fn link(report: &RunReport, upper: &str, lower: &str) -> LinkReport {
 fn a_shared_file_crosses_to_each_site_once() {
     let report = play(SITES, 3);
     assert!(report.is_complete);
-    let up = 80 * 2_000_000;
+    let output_bytes = 80 * 2_000_000;
     let campus = link(&report, "m", "campus");
-    // A few of the last tasks are recalled for the other site, which needs their inputs too.
+    // Allow a few extra inputs, because some of the last tasks move to the other site, which must
+    // fetch them too.
     let inputs = (campus.files_down - 2 * 100_000_000) / 1_000_000;
     assert!((80..=84).contains(&inputs), "{inputs}");
-    assert_eq!(campus.files_up, up);
+    assert_eq!(campus.files_up, output_bytes);
     let workers = link(&report, "campus", "p");
     // Two workers of each site fetch the shared file from the foreman, and the others from their
     // peers.
     assert_eq!(workers.files_down, 4 * 100_000_000 + 80 * 1_000_000);
-    assert_eq!(workers.files_up, up);
+    assert_eq!(workers.files_up, output_bytes);
     assert_eq!(link(&report, "p", "p").files_down, 4 * 100_000_000);
-    let crossed = |file: &FileReport| (file.to_masters, file.to_foremen, file.to_workers);
-    let files: Vec<_> = report.files.iter().map(crossed).collect();
+    let copy_counts = |file: &FileReport| (file.to_masters, file.to_foremen, file.to_workers);
+    let files: Vec<_> = report.files.iter().map(copy_counts).collect();
     assert_eq!(
         files,
         [(0, 2, 8), (80, 80, 0), (0, inputs, 80)],
         "shared, results, own inputs"
     );
-    let of_files = report
+    let bytes_by_file = report
         .files
         .iter()
         .map(|file| file.crossed_bytes)
         .sum::<u64>();
-    let of_links = report
+    let bytes_by_link = report
         .links
         .iter()
         .map(|link| link.files_down + link.files_up);
-    assert_eq!(of_files, of_links.sum::<u64>());
+    assert_eq!(bytes_by_file, bytes_by_link.sum::<u64>());
     let foreman = report.caches.iter().find(|cache| cache.level == "foreman");
     let foreman = foreman.expect("foremen have caches");
     assert_eq!(foreman.misses, 2 + inputs);
@@ -78,7 +79,8 @@ fn a_shared_file_crosses_to_each_site_once() {
     assert_attempts_add_up(&report);
 }
 
-/// Cut-through forwarding (X6): two 10 MB/s links in series take little longer than one.
+/// With cut-through forwarding, two 10 MB/s links in series take little longer than one (guarantee
+/// X6).
 #[test]
 fn foreman_forwards_a_file_while_it_arrives() {
     let lan = "link = { latency = \"10ms\", bandwidth = \"10MB/s\" }\nlan = { latency = \"1ms\", bandwidth = \"10MB/s\" }";
@@ -89,7 +91,7 @@ fn foreman_forwards_a_file_while_it_arrives() {
         .replace("own_input = \"1MB\"\n", "");
     let report = play(&text, 3);
     assert!(report.is_complete);
-    // 10 s for the input on its way through the foreman, 30 s of work.
+    // Expect 10 s to transfer the input through the foreman, plus 30 s of work.
     assert!(
         (40.0..42.0).contains(&report.makespan_s),
         "{}",
@@ -170,7 +172,7 @@ fn a_lossy_link_of_a_campus_without_a_foreman_is_slower_and_its_workers_share_fi
     assert!((25.0..26.0).contains(&lossy), "{lossy}");
 }
 
-/// Twenty groups of fifty tasks, each group with a file of its own, on twenty workers.
+/// Runs twenty groups of fifty tasks on twenty workers. Each group shares a different input.
 #[test]
 fn workers_stay_with_the_files_that_they_have() {
     let copies = |site: &str, workers: u32| {
@@ -189,7 +191,8 @@ fn workers_stay_with_the_files_that_they_have() {
         assert!(report.is_complete);
         report.files.iter().map(|file| file.to_workers).sum::<u64>()
     };
-    // One copy per group, and a few more once the first groups are done.
+    // Expect one copy per group, plus a few more when workers help other groups after finishing
+    // their own.
     for (site, workers) in [("", 20), ("[[site]]\nname = \"s\"\ncount = 2\n", 10)] {
         let copies = copies(site, workers);
         assert!((20..=40).contains(&copies), "{copies}");

@@ -1,4 +1,6 @@
-//! Checks that schedules are good (S3, S4), by comparison with an independent list scheduler.
+//! Compares Muster's schedules with those of an independent list scheduler. Checks that tasks are
+//! served in the documented order (guarantee S3), and that a slow site does not hold up work that
+//! others could do (guarantee S4).
 
 mod list_scheduler;
 mod workload;
@@ -16,11 +18,11 @@ use crate::scenario::Scenario;
 fn delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
     let reference = schedule(workload, Order::Shared);
     let mut delays = Vec::new();
-    let mut compare = |what: String, percent: u64, measure: &dyn Fn(&[Vec<u64>]) -> u64| {
-        let (found, wanted) = (measure(ends), measure(&reference));
-        // Which task happens to end next can cost any scheduler one run.
-        if found > wanted * percent / 100 + RUN_MAX_S {
-            delays.push(format!("{what}: {found} s instead of {wanted} s"));
+    let mut compare = |metric: String, percent: u64, measure: &dyn Fn(&[Vec<u64>]) -> u64| {
+        let (actual, expected) = (measure(ends), measure(&reference));
+        // Allow one extra task duration, which any scheduler can lose through unlucky timing.
+        if actual > expected * percent / 100 + RUN_MAX_S {
+            delays.push(format!("{metric}: {actual} s instead of {expected} s"));
         }
     };
     compare("the last task".to_owned(), 115, &|ends| {
@@ -37,8 +39,8 @@ fn delays(workload: &Workload, ends: &[Vec<u64>]) -> Vec<String> {
 
 /// Describes each way in which a run has needlessly moved tasks or files, or started batch jobs.
 fn waste(workload: &Workload, report: &RunReport) -> Vec<String> {
-    // A site holds later steps in advance. It returns them if it has no slot for them, and whenever
-    // a task of a higher priority waits.
+    // Allow extra assignments for dependent tasks. They are leased to a site in advance, and
+    // returned if it has no slot for them or a higher-priority task is waiting.
     let submits = workload.submits.iter();
     let dependent: usize = submits
         .clone()
@@ -74,8 +76,8 @@ fn waste(workload: &Workload, report: &RunReport) -> Vec<String> {
         ),
     ]
     .iter()
-    .filter(|(_, found, most)| found > most)
-    .map(|(what, found, most)| format!("{found} {what} instead of at most {most}"))
+    .filter(|(_, actual, limit)| actual > limit)
+    .map(|(metric, actual, limit)| format!("{actual} {metric} instead of at most {limit}"))
     .collect()
 }
 
@@ -197,7 +199,7 @@ fn a_dependency_between_two_people_is_refused() {
     assert!(error.to_string().contains("another `submitter`"), "{error}");
 }
 
-/// Runs pools and work at one site. Each is given by its keys, separated by commas.
+/// Simulates one site. Each pool and each work table is given as comma-separated TOML keys.
 fn play_at_site(pools: &[&str], work: &[&str]) -> RunReport {
     let mut text = "[[master]]\nname = 'm'\n[[site]]\nname = 's'\n".to_owned();
     for (number, keys) in pools.iter().enumerate() {
@@ -279,7 +281,7 @@ fn a_task_that_needs_a_fresh_worker_gets_it_and_the_replacement_fails_no_other_t
         ],
     );
     assert_eq!(report.received, 212);
-    // Six rounds, of at most one job each.
+    // The wide tasks need six rounds, each lasting at most one batch job and its queue wait.
     assert!(last_minute(&report, "c1") < 30 + 6 * 65);
 }
 

@@ -1,4 +1,4 @@
-//! Each built-in scenario behaves as its description says.
+//! Checks that each built-in scenario produces the results that its description states.
 
 use super::*;
 use crate::scenario::shipped;
@@ -54,11 +54,11 @@ fn flat_vs_hierarchy() {
         (sent - report.received * 4_096) >> 26
     };
     let flat = "site.foreman.count=0 pool.node.site=none machines=512 at_once=512";
-    for (changes, wanted) in [(flat, 1..=4), ("", 8..=8)] {
-        let report = play_changed(text, changes);
+    for (overrides, expected) in [(flat, 1..=4), ("", 8..=8)] {
+        let report = play_changed(text, overrides);
         assert_near(report.makespan_s, stated(text, "minutes") * 60.0, 0.02);
         assert!(report.scaling.bottleneck.contains("slots"));
-        assert!(wanted.contains(&copies(&report)), "{}", copies(&report));
+        assert!(expected.contains(&copies(&report)), "{}", copies(&report));
     }
     let report = play_changed(text, &format!("{flat} tasks=8000 peer_transfers=false"));
     assert_eq!(copies(&report) as f64, stated(text, "copies"));
@@ -91,7 +91,7 @@ fn replica_exchange() {
     let report = play_changed(text, "");
     assert_near(report.makespan_s, stated(text, "hours") * HOUR, 0.1);
     assert!(report.goodput > 1.0 - stated(text, "%") / 100.0);
-    for (hours, wanted) in [
+    for (hours, expected) in [
         (0.9, 100.0),
         (1.9, 250.0),
         (3.4, 400.0),
@@ -103,7 +103,7 @@ fn replica_exchange() {
             .iter()
             .find(|point| point.at_s as f64 >= hours * HOUR)
             .unwrap();
-        assert_near(point.workers.iter().sum::<u32>().into(), wanted, 0.05);
+        assert_near(point.workers.iter().sum::<u32>().into(), expected, 0.05);
     }
 }
 

@@ -1,10 +1,10 @@
-//! Scenarios whose jobs and hosts come from files.
+//! Tests scenarios that read their jobs and host availability from trace files.
 
 use super::*;
 
 pub(super) fn play_with(text: &str, files: &[(&str, &str)]) -> RunReport {
     let mut read = |name: &str| {
-        let found = files.iter().find(|(known, _)| *known == name);
+        let found = files.iter().find(|(file_name, _)| *file_name == name);
         let text = found.map(|(_, text)| (*text).to_owned());
         text.ok_or_else(|| "there is none".to_owned())
     };
@@ -84,23 +84,23 @@ fn invalid_job_list_error_names_the_file_and_the_problem() {
     let text = format!("{LISTED}machines = 1\nat_once = 1\n");
     let mut read = |_: &str| Ok("id\n1\n".to_owned());
     let error = Scenario::load(&text, &[], &mut read).expect_err("no run times");
-    let said = error.to_string();
+    let message = error.to_string();
     assert!(
-        said.contains("jobs.csv") && said.contains("no column with run times"),
-        "{said}"
+        message.contains("jobs.csv") && message.contains("no column with run times"),
+        "{message}"
     );
 }
 
 #[test]
 fn a_pool_sizes_its_jobs_only_if_the_scenario_asks_for_it() {
     let jobs = format!("run_time,cores,memory\n{}", "3600,2,3GB\n".repeat(8));
-    let play = |size_jobs: bool| {
+    let run_pool = |size_jobs: bool| {
         let keys =
             format!("machines = 2\nmax_workers = 2\nmemory = '16GB'\nsize_jobs = {size_jobs}");
         play_with(&format!("{LISTED}{keys}"), &[("jobs.csv", &jobs)])
     };
 
-    let (whole, sized) = (play(false), play(true));
+    let (whole, sized) = (run_pool(false), run_pool(true));
 
     assert_near(whole.makespan_s, 2.0 * 3_600.0, 0.01);
     assert_near(sized.makespan_s, 4.0 * 3_600.0, 0.01);

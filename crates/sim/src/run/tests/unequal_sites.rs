@@ -1,4 +1,5 @@
-//! Single situations with slow sites, many task sizes and contested resources (S3, S4).
+//! Scheduling tests with slow sites, mixed task sizes and contested resources. They check fair
+//! service order (guarantee S3), and that a slow site does not hold up other work (guarantee S4).
 
 use super::play_changed;
 use crate::run::RunReport;
@@ -12,7 +13,7 @@ fn s4_a_slow_site_delays_neither_a_later_batch_nor_a_speculative_batch() {
         let batch = format!("tasks = 64,run = '10min',{keys}");
         let sites = site("near", "1Gbit/s", "at_once = 2") + &slow;
         let report = play(&sites, &[&batch, &format!("{batch},at = '10h'")]);
-        // The near site alone needs four rounds.
+        // The near site alone would need four rounds of 10 minutes per batch.
         assert!(
             minutes(&report, "c0") > 90,
             "the first batch meets the slow site"
@@ -111,7 +112,8 @@ fn site(name: &str, bandwidth: &str, pool_keys: &str) -> String {
     )
 }
 
-/// Runs submits of the categories `c0`, `c1` and so on. Commas separate keys, and semicolons cells.
+/// Simulates the submits, with categories `c0`, `c1` and so on. In the arguments, a comma stands
+/// for a newline and a semicolon for a CSV comma.
 fn play(sites: &str, submits: &[&str]) -> RunReport {
     let mut text = format!("[[master]],name = 'm',{sites}");
     for (number, keys) in submits.iter().enumerate() {
@@ -122,7 +124,7 @@ fn play(sites: &str, submits: &[&str]) -> RunReport {
     report
 }
 
-/// Returns the time from a submit to its last result.
+/// Returns the minutes from a category's submit to its last result.
 fn minutes(report: &RunReport, category: &str) -> u64 {
     let tasks = report.tasks.iter().filter(|task| task.category == category);
     let minutes = tasks.map(|task| (task.ended_s - task.submitted_s) as u64 / 60);

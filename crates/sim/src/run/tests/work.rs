@@ -1,5 +1,5 @@
-//! Graphs, checkpoints, speculation and placement, against results that are computed without the
-//! simulator.
+//! Tests task graphs, checkpoints, speculation and placement against independently computed
+//! results.
 
 use std::sync::Arc;
 
@@ -29,19 +29,19 @@ at = "10s"
 type Step = (u64, Vec<u64>);
 
 fn as_table(steps: &[Step], column: &str) -> String {
-    let rows = steps.iter().enumerate().map(|(n, (seconds, before))| {
-        let before = Vec::from_iter(before.iter().map(|task| format!("n{task}"))).join(" ");
-        format!("n{n},{seconds},{before},n{n}=1kB\n")
+    let rows = steps.iter().enumerate().map(|(n, (seconds, predecessors))| {
+        let predecessors = Vec::from_iter(predecessors.iter().map(|task| format!("n{task}"))).join(" ");
+        format!("n{n},{seconds},{predecessors},n{n}=1kB\n")
     });
     format!("id,run_time,{column},outputs\n") + &rows.rev().collect::<String>()
 }
 
 fn as_wfformat(steps: &[Step]) -> String {
     let (mut tasks, mut runs) = (Vec::new(), Vec::new());
-    for (n, (seconds, before)) in steps.iter().enumerate() {
+    for (n, (seconds, predecessors)) in steps.iter().enumerate() {
         let (id, parents) = (
             n.to_string(),
-            Vec::from_iter(before.iter().map(u64::to_string)),
+            Vec::from_iter(predecessors.iter().map(u64::to_string)),
         );
         tasks.push(json!({"id": id, "name": "step", "parents": parents}));
         runs.push(json!({"id": id, "runtimeInSeconds": seconds}));
@@ -55,17 +55,17 @@ fn a_graph_takes_its_longest_chain_on_many_workers_and_its_sum_on_one() {
     for seed in 0..12 {
         let (mut rng, mut steps, mut ends) = (Rng::new(seed), Vec::new(), Vec::<u64>::new());
         for n in 0..20 {
-            let before = Vec::from_iter((0..n).filter(|_| rng.below(6) == 0));
+            let predecessors = Vec::from_iter((0..n).filter(|_| rng.below(6) == 0));
             let seconds = rng.between(300, 3_000);
             ends.push(
                 seconds
-                    + before
+                    + predecessors
                         .iter()
                         .map(|task| ends[*task as usize])
                         .max()
                         .unwrap_or(0),
             );
-            steps.push((seconds, before));
+            steps.push((seconds, predecessors));
         }
         let (chain, sum) = (
             ends.into_iter().max().unwrap(),
@@ -77,10 +77,10 @@ fn a_graph_takes_its_longest_chain_on_many_workers_and_its_sum_on_one() {
             as_table(&steps, "inputs"),
             as_wfformat(&steps),
         ] {
-            for (workers, wanted) in [("40", chain), ("1", sum)] {
+            for (workers, expected_s) in [("40", chain), ("1", sum)] {
                 let report = traces::play_with(&text.replace("40", workers), &[("graph", &list)]);
                 assert_eq!(report.received, 20, "{list}");
-                assert_near(report.makespan_s, wanted as f64, 0.01);
+                assert_near(report.makespan_s, expected_s as f64, 0.01);
             }
         }
     }
@@ -88,27 +88,27 @@ fn a_graph_takes_its_longest_chain_on_many_workers_and_its_sum_on_one() {
 
 #[test]
 fn a_graph_with_a_cycle_or_an_unknown_task_is_refused() {
-    for (rows, named) in [
+    for (rows, expected_text) in [
         ("a,1,b\nb,1,a", "wait for each other"),
         ("a,1,gone", "gone"),
     ] {
         let error = Scenario::parse(&format!("{SITES}list = '''\nid,run_time,after\n{rows}'''"))
             .unwrap_err();
-        assert!(error.to_string().contains(named), "{error}");
+        assert!(error.to_string().contains(expected_text), "{error}");
     }
 }
 
 #[test]
 fn a_task_reads_a_file_whose_writer_has_ended_before_its_submit() {
-    let play = |rows: &str| {
+    let run_rows = |rows: &str| {
         traces::play_with(
             &format!("{SITES}list = '''\nsubmit,run_time,inputs,outputs\n{rows}'''"),
             &[],
         )
     };
-    assert_near(play("0,100,,f=10\n500,100,f,").makespan_s, 600.0, 0.01);
+    assert_near(run_rows("0,100,,f=10\n500,100,f,").makespan_s, 600.0, 0.01);
     let chain = String::from_iter((0..300).map(|n| format!("0,0.001,f0 f{n},f{}=10\n", n + 1)));
-    assert_eq!(play(&format!("0,0.001,,f0=10\n{chain}")).received, 301);
+    assert_eq!(run_rows(&format!("0,0.001,,f0=10\n{chain}")).received, 301);
 }
 
 #[test]
@@ -125,9 +125,9 @@ fn work_waits_for_the_work_that_it_names() {
 fn only_checkpoints_finish_tasks_that_outlast_their_workers() {
     let long = "tasks=4 run=5h total_workers=4 walltime=2h stays=9d span=1d";
     assert_eq!(play_changed(SITES, long).received, 0);
-    for saves in ["checkpoint_every=7min", "checkpoint=1MB notice=5min"] {
-        let report = play_changed(SITES, &format!("{long} {saves}"));
-        assert_eq!(report.received, 4, "{saves}");
+    for checkpoint_keys in ["checkpoint_every=7min", "checkpoint=1MB notice=5min"] {
+        let report = play_changed(SITES, &format!("{long} {checkpoint_keys}"));
+        assert_eq!(report.received, 4, "{checkpoint_keys}");
         assert_near(report.done.p99_s, 5.2 * 3_600.0, 0.05);
         assert_attempts_add_up(&report);
     }

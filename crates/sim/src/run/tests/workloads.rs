@@ -1,4 +1,5 @@
-//! A property test: the simulator runs exactly the jobs of a table, in the order of its rows.
+//! Property tests for job lists: the simulator must run exactly the jobs in the table, in row
+//! order.
 
 use muster_proto::rng::Rng;
 
@@ -17,28 +18,28 @@ fn tasks_core_time_bytes_and_order_equal_those_of_the_table() {
             (count, count),
             "seed {seed}"
         );
-        let sum = |of: fn(&Row) -> u64| rows.iter().map(of).sum::<u64>();
+        let sum = |field: fn(&Row) -> u64| rows.iter().map(field).sum::<u64>();
         let core_s = sum(|row| row.cores * row.run_s);
         assert_near(report.core_days.busy * 86_400.0, core_s as f64, 1e-9);
         let link = report.links.iter().find(|link| link.lower == "s").unwrap();
         assert_eq!(link.files_down, sum(|row| row.input), "seed {seed}");
         assert_eq!(link.files_up, sum(|row| row.output), "seed {seed}");
         for person in PEOPLE {
-            let mut wanted = Vec::from_iter(rows.iter().filter(|row| row.person == person));
-            wanted.sort_by_key(|row| row.submit_s);
-            let mut found =
+            let mut expected = Vec::from_iter(rows.iter().filter(|row| row.person == person));
+            expected.sort_by_key(|row| row.submit_s);
+            let mut actual =
                 Vec::from_iter(report.tasks.iter().filter(|task| task.submitter == person));
-            found.sort_unstable_by_key(|task| task.task);
+            actual.sort_unstable_by_key(|task| task.task);
             assert_eq!(
-                Vec::from_iter(found.iter().map(|task| (
+                Vec::from_iter(actual.iter().map(|task| (
                     &task.id,
                     task.cores as u64,
                     task.memory_bytes
                 ))),
-                Vec::from_iter(wanted.iter().map(|row| (&row.id, row.cores, row.memory))),
+                Vec::from_iter(expected.iter().map(|row| (&row.id, row.cores, row.memory))),
                 "seed {seed}"
             );
-            for (task, row) in found.iter().zip(wanted) {
+            for (task, row) in actual.iter().zip(expected) {
                 assert_eq!(task.submitted_s as u64, row.submit_s, "seed {seed}");
                 assert!(task.worker.starts_with("s-p-"), "{task:?}");
             }
@@ -141,7 +142,7 @@ fn to_table(rows: &[Row]) -> String {
 }
 
 const PEOPLE: [&str; 3] = ["owner", "第二", "第三"];
-/// The sizes of the work apply only to rows without their own sizes.
+/// The `own_input` and `output` sizes are defaults, which rows with their own sizes must override.
 const SCENARIO: &str = "master = [{ name = 'm' }]\nsite = [{ name = 's' }]\n\
     pool = [{ name = 'p', site = 's', total_workers = 4, cores = 16, memory = '64GB' }]\n\
     work = [{ from = 'jobs.csv', own_input = '1MB', output = '1MB' }]";

@@ -1,4 +1,4 @@
-//! Parses the times, dates and sizes in the cells of a table.
+//! Parses the durations, dates and sizes in the cells of a job list.
 
 use muster_proto::Span;
 use muster_proto::text::quantity::{self, BYTES_MAX, InvalidValue, SPAN_MAX};
@@ -35,8 +35,8 @@ pub(super) fn span_of(seconds: f64) -> Option<Span> {
     is_valid.then(|| Span((seconds * 1e6).round() as u64))
 }
 
-/// Returns the time zero of a list whose earliest time is `first`. A time of more than a year is a
-/// date, and the list then starts at that date.
+/// Returns the offset to subtract from all times in a list whose earliest time is `first`. A value
+/// above one year is taken to be an absolute date, and becomes time zero.
 pub(in crate::scenario) fn offset_of(first: Span) -> Span {
     if first > Span::secs(365 * 86_400) {
         first
@@ -50,7 +50,7 @@ pub(in crate::scenario) fn offset_of(first: Span) -> Span {
 fn parse_date(text: &str) -> Option<Span> {
     let Datetime { date, time, offset } = text.parse().ok()?;
     let date = date?;
-    // In years that begin in March, the leap day is the last day.
+    // Count years from March, so that the leap day comes last and needs no special case.
     let year = i64::from(date.year) - i64::from(date.month < 3);
     let day_of_year = (153 * ((i64::from(date.month) + 9) % 12) + 2) / 5 + i64::from(date.day);
     let days = year * 365 + year / 4 - year / 100 + year / 400 + day_of_year - DAYS_BEFORE_1970;
@@ -66,5 +66,5 @@ fn parse_date(text: &str) -> Option<Span> {
     span_of(seconds)
 }
 
-/// The number of 1 January 1970, if 1 March of the year 0 is day 1.
+/// The day number of 1 January 1970, counting 1 March of year 0 as day 1.
 const DAYS_BEFORE_1970: i64 = 719_469;

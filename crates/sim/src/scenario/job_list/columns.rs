@@ -1,10 +1,11 @@
-//! Finds the columns of a table by name, and keeps track of the columns that are not used.
+//! Finds the columns of a job list by name, and tracks which columns are used and which are
+//! ignored.
 
 use csv::StringRecord;
 
 use super::InvalidJobs;
 
-/// The names of a table's columns, each with the meaning that a reader has given it.
+/// The column names, each with a description of its use once a parser has claimed it.
 pub(super) struct Header(Vec<(String, Option<&'static str>)>);
 
 /// The position of a column, if the table has that column.
@@ -49,7 +50,7 @@ impl Header {
 
 /// A row of a table.
 pub(super) struct Row {
-    /// The header is row 1.
+    /// The row number, counting the header as row 1.
     pub number: usize,
     pub cells: StringRecord,
 }
@@ -62,46 +63,46 @@ impl Row {
             .unwrap_or_default()
     }
 
-    /// Parses a cell, unless it is empty. `wanted` describes a valid value for the error message.
+    /// Parses a cell, unless it is empty. `expected` describes a valid value for the error message.
     pub fn value<T>(
         &self,
         column: Column,
-        wanted: &'static str,
+        expected: &'static str,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, InvalidJobs> {
         match self.text(column) {
             "" => Ok(None),
             cell => parse(cell)
                 .map(Some)
-                .ok_or_else(|| self.invalid(wanted, cell)),
+                .ok_or_else(|| self.invalid(expected, cell)),
         }
     }
 
-    pub fn invalid(&self, wanted: &'static str, found: &str) -> InvalidJobs {
+    pub fn invalid(&self, expected: &'static str, found: &str) -> InvalidJobs {
         InvalidJobs::InvalidRow {
             row: self.number,
-            wanted,
+            wanted: expected,
             found: found.to_owned(),
         }
     }
 }
 
-/// Splits the output of a program that does not quote its cells. The column `free_text` may contain
-/// the separator, so it gets the surplus cells of a row.
+/// Splits lines whose cells are not quoted. The column named `free_text` may contain the separator,
+/// so any surplus cells are joined back into it.
 pub(super) fn split_unquoted<'a>(
     text: &'a str,
     separator: &'a str,
     free_text: &str,
 ) -> impl Iterator<Item = StringRecord> + use<'a> {
     let names = Vec::from_iter(text.lines().next().unwrap_or_default().split(separator));
-    let (width, free) = (
+    let (width, free_text_column) = (
         names.len(),
         names.iter().position(|name| *name == free_text),
     );
     text.lines().map(move |line| {
         let joined;
         let mut cells = Vec::from_iter(line.split(separator));
-        if let (Some(first), surplus @ 1..) = (free, cells.len().saturating_sub(width)) {
+        if let (Some(first), surplus @ 1..) = (free_text_column, cells.len().saturating_sub(width)) {
             joined = cells[first..=first + surplus].join(separator);
             cells.splice(first..=first + surplus, [joined.as_str()]);
         }

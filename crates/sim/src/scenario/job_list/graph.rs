@@ -1,5 +1,5 @@
-//! Turns the names of predecessors and files into a graph. The reader of a file waits for its
-//! writer.
+//! Resolves the predecessor and file names in a job list to a dependency graph. A task that reads a
+//! file depends on the task that writes it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,15 +21,15 @@ pub struct TaskNames {
     pub site_outputs: Vec<NamedFile>,
 }
 
-/// A file as a list names it.
+/// A reference to a file by name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedFile {
     pub name: String,
-    /// The size, if this mention of the file states one.
+    /// The size, if this reference states one.
     pub bytes: Option<u64>,
 }
 
-/// The place of a task in the graph of its list.
+/// A task's resolved dependencies and files.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TaskLinks {
     /// The task's position in the list.
@@ -43,7 +43,7 @@ pub struct TaskLinks {
     pub outputs: Vec<LinkedFile>,
 }
 
-/// A file of a graph.
+/// A file with its resolved writer and readers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LinkedFile {
     /// The file's number, unique within its list.
@@ -56,7 +56,8 @@ pub struct LinkedFile {
     pub writer: Option<usize>,
     /// The number of tasks that read the file.
     pub readers: usize,
-    /// Whether the file stays at its site.
+    /// Whether the file stays at the site that produced it, instead of being returned to the
+    /// master.
     pub stays: bool,
 }
 
@@ -76,19 +77,19 @@ pub(super) fn link(jobs: &mut [FoundJob]) -> Result<(), InvalidJobs> {
             .iter()
             .for_each(|predecessor| successors[*predecessor].push(task.number));
     }
-    let mut awaited = Vec::from_iter(links.iter().map(|task| task.after.len()));
-    let mut ready = BTreeSet::from_iter((0..jobs.len()).filter(|task| awaited[*task] == 0));
+    let mut unmet_counts = Vec::from_iter(links.iter().map(|task| task.after.len()));
+    let mut ready = BTreeSet::from_iter((0..jobs.len()).filter(|task| unmet_counts[*task] == 0));
     let mut order = 0;
     while let Some(task) = ready.pop_first() {
         links[task].order = order;
         order += 1;
         for &next in &successors[task] {
             jobs[next].job.at = jobs[next].job.at.max(jobs[task].job.at);
-            awaited[next] -= 1;
-            ready.extend((awaited[next] == 0).then_some(next));
+            unmet_counts[next] -= 1;
+            ready.extend((unmet_counts[next] == 0).then_some(next));
         }
     }
-    if let Some(stuck) = awaited.iter().position(|count| *count > 0) {
+    if let Some(stuck) = unmet_counts.iter().position(|count| *count > 0) {
         let id = &names[stuck].id;
         return Err(InvalidJobs::Cycle(if id.is_empty() {
             (stuck + 1).to_string()
@@ -108,7 +109,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
     for (number, task) in tasks.iter().enumerate() {
         numbers
             .entry(&task.id)
-            .and_modify(|known| *known = None)
+            .and_modify(|duplicate| *duplicate = None)
             .or_insert(Some(number));
     }
     let number_of = |id: &String| {
@@ -118,11 +119,12 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
             .flatten()
             .ok_or_else(|| InvalidJobs::Predecessor(id.clone()))
     };
-    let linked = |named: &[NamedFile]| {
+    let resolve_files = |named: &[NamedFile]| {
         let named = BTreeMap::from_iter(named.iter().map(|file| (&*file.name, file.bytes)));
         Vec::from_iter(named.into_iter().map(|(name, bytes)| {
             let file = files[name].clone();
-            // Several tasks may use the same name for outputs that no task reads.
+            // If no task reads the file, prefer this task's own size, because several tasks may
+            // then use the same output name.
             LinkedFile {
                 bytes: bytes.filter(|_| file.readers == 0).or(file.bytes),
                 ..file
@@ -130,7 +132,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
         }))
     };
     let link = |(number, task): (usize, &TaskNames)| {
-        let mut inputs = linked(&task.inputs);
+        let mut inputs = resolve_files(&task.inputs);
         for input in &mut inputs {
             // A task that modifies its own input does not wait for itself.
             input.writer.take_if(|writer| *writer == number);
@@ -146,7 +148,7 @@ fn resolve(tasks: &[TaskNames]) -> Result<Vec<TaskLinks>, InvalidJobs> {
                 .chain(writers)
                 .collect::<Result<_, _>>()?,
             inputs,
-            outputs: linked(&[&*task.outputs, &task.site_outputs].concat()),
+            outputs: resolve_files(&[&*task.outputs, &task.site_outputs].concat()),
         })
     };
     tasks.iter().enumerate().map(link).collect()
@@ -158,9 +160,9 @@ fn collect_files(tasks: &[TaskNames]) -> Result<BTreeMap<&str, LinkedFile>, Inva
         mention(&mut files, input).readers += 1;
     }
     for (number, task) in tasks.iter().enumerate() {
-        for (at, output) in task.outputs.iter().chain(&task.site_outputs).enumerate() {
+        for (index, output) in task.outputs.iter().chain(&task.site_outputs).enumerate() {
             let file = mention(&mut files, output);
-            file.stays = at >= task.outputs.len();
+            file.stays = index >= task.outputs.len();
             if file
                 .writer
                 .replace(number)

@@ -1,7 +1,8 @@
-//! Reads the log that `--joblog` writes, in Muster or in GNU parallel.
+//! Parses the log that the `--joblog` option of Muster or GNU parallel writes.
 //!
-//! The log has a line for each task that has ended. The tasks were submitted together, in the order
-//! of the column `Seq`. Their start times are a result of the recorded run, and are ignored.
+//! The log has one line per ended task. The tasks are simulated as submitted together, in the order
+//! of the `Seq` column. The logged start times are ignored, because they resulted from the original
+//! run's scheduling.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use super::columns::{Header, Row};
 use super::table::{BYTES_IN, BYTES_OUT, Columns, SECONDS};
 use super::{FoundJobs, InvalidJobs, JobKind};
 
-/// Whether a text is a job log as it was written, with tabs and without quotes.
+/// Returns whether `text` is an unmodified job log: tab-separated and unquoted.
 pub(super) fn is_unquoted(text: &str) -> bool {
     text.starts_with("Seq\tHost\tStarttime\tJobRuntime\t")
 }
@@ -25,7 +26,7 @@ pub(super) fn read(
     header: &mut Header,
     mut columns: Columns,
     rows: impl Iterator<Item = Row>,
-    usual: &JobKind,
+    defaults: &JobKind,
 ) -> Result<FoundJobs, InvalidJobs> {
     columns.id = header.take(&["Seq"], "identifier and order");
     columns.run_time = header.take(&["JobRuntime"], SECONDS);
@@ -35,33 +36,34 @@ pub(super) fn read(
         .or_else(|| header.take(&["Receive"], BYTES_OUT));
     let command = header.take(&["Command"], "recognises repeated tasks");
     let exit_status = header.find(&["Exitval"]);
-    let (mut found, mut latest) = (FoundJobs::default(), BTreeMap::new());
+    let (mut parsed, mut latest) = (FoundJobs::default(), BTreeMap::new());
     for row in rows {
         if command.is_some_and(|column| row.cells.len() <= column) {
-            found.count("incomplete lines skipped");
+            parsed.count("incomplete lines skipped");
             continue;
         }
         let number = row.value(columns.id, "a task number", |text| text.parse::<u64>().ok())?;
-        let mut listed = columns.job(&row, usual)?;
+        let mut entry = columns.job(&row, defaults)?;
         let has_failed = !matches!(row.text(exit_status), "" | "0");
-        // The log has 0 for files that it does not count, so the sizes of the scenario apply.
-        listed.job.input_bytes.take_if(|bytes| *bytes == 0);
-        listed.job.output_bytes.take_if(|bytes| *bytes == 0);
+        // The log writes 0 for sizes that it did not measure. Treat 0 as unknown, so that the
+        // scenario's sizes apply.
+        entry.job.input_bytes.take_if(|bytes| *bytes == 0);
+        entry.job.output_bytes.take_if(|bytes| *bytes == 0);
         if latest
-            .insert((number, row.text(command).to_owned()), (listed, has_failed))
+            .insert((number, row.text(command).to_owned()), (entry, has_failed))
             .is_some()
         {
-            found.count("earlier runs of repeated tasks skipped");
+            parsed.count("earlier runs of repeated tasks skipped");
         }
     }
-    for (listed, has_failed) in latest.into_values() {
+    for (entry, has_failed) in latest.into_values() {
         if has_failed {
-            found.count("failed tasks that are simulated as successes with the same run time");
+            parsed.count("failed tasks that are simulated as successes with the same run time");
         }
-        if listed.job.input_bytes.or(listed.job.output_bytes).is_none() {
-            found.count("tasks without file sizes in the log (`muster sim from` has sizes, cores and memory)");
+        if entry.job.input_bytes.or(entry.job.output_bytes).is_none() {
+            parsed.count("tasks without file sizes in the log (`muster sim from` has sizes, cores and memory)");
         }
-        found.jobs.push(listed);
+        parsed.jobs.push(entry);
     }
-    Ok(found)
+    Ok(parsed)
 }

@@ -1,10 +1,11 @@
-//! Divides recorded jobs that span several nodes, because a task runs on one worker.
+//! Splits recorded multi-node jobs into one task per node, because a Muster task runs on a single
+//! worker.
 
 use super::{JobKind, JobList, ListedTask};
 
 impl JobList {
-    /// Replaces each job that ran on several nodes, and that `fits` rejects, with a task for each
-    /// node. The tasks keep the job's identifier and its place in the list, and share its resources.
+    /// Replaces each multi-node job that `fits` rejects with one task per node. The tasks keep the
+    /// job's ID and list position, and divide its resources.
     pub(in crate::scenario) fn split_by_node(&mut self, fits: &dyn Fn(&JobKind) -> bool) {
         let is_too_wide = |job: &ListedTask, kind: &JobKind| job.nodes > 1 && !fits(kind);
         let count = self

@@ -1,7 +1,7 @@
 //! Reads Slurm's accounting records, as `sacct -P` prints them.
 //!
-//! The columns of an ordinary table keep their meaning, and Slurm's columns supply the rest. Job
-//! steps are skipped, because their time is part of their job's time.
+//! Columns that plain job tables also have are read as usual, and Slurm's own columns fill in the
+//! missing values. Job steps are skipped, because their time is included in their job's time.
 
 use muster_proto::Span;
 use muster_proto::text::quantity::parse_memory;
@@ -36,25 +36,25 @@ pub(super) fn read(
     header: &mut Header,
     columns: Columns,
     rows: impl Iterator<Item = Row>,
-    usual: &JobKind,
+    defaults: &JobKind,
 ) -> Result<FoundJobs, InvalidJobs> {
-    let slurm = SlurmColumns::of(header, columns, usual)?;
-    let mut found = FoundJobs::default();
+    let slurm = SlurmColumns::of(header, columns, defaults)?;
+    let mut parsed = FoundJobs::default();
     for row in rows {
         if slurm.is_step(&row)? {
-            found.count("job steps skipped");
+            parsed.count("job steps skipped");
         } else if slurm.has_not_started(&row) {
-            found.count(FoundJobs::NEVER_RAN);
-        } else if let Some(job) = slurm.job(&row, usual)? {
+            parsed.count(FoundJobs::NEVER_RAN);
+        } else if let Some(job) = slurm.job(&row, defaults)? {
             if slurm.job_id.or(slurm.empty_for_steps).is_none() {
-                found.count("rows that may be job steps, unless they come from `sacct -X`");
+                parsed.count("rows that may be job steps, unless they come from `sacct -X`");
             }
-            found.push_recorded(job, slurm.time_limit(&row)?);
+            parsed.push_recorded(job, slurm.time_limit(&row)?);
         } else {
-            found.count("jobs without an end skipped");
+            parsed.count("jobs without an end skipped");
         }
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 struct SlurmColumns {
@@ -64,7 +64,7 @@ struct SlurmColumns {
     empty_for_steps: Column,
     state: Column,
     start: Column,
-    /// Set if the run time is the difference between two dates.
+    /// Set if there is no run time column, so that the run time is `End` minus `Start`.
     end: Column,
     memory: Column,
     nodes: Column,
@@ -75,8 +75,8 @@ struct SlurmColumns {
 }
 
 impl SlurmColumns {
-    fn of(header: &mut Header, mut plain: Columns, usual: &JobKind) -> Result<Self, InvalidJobs> {
-        // Takes the best of several columns, unless the value is already known.
+    fn of(header: &mut Header, mut plain: Columns, defaults: &JobKind) -> Result<Self, InvalidJobs> {
+        // Claims the first of `names` that exists, but only if `is_needed`.
         let mut take = |is_needed: bool, names: &[&str], meaning| {
             let names = if is_needed { names } else { &[] };
             names.iter().find_map(|name| header.take(&[name], meaning))
@@ -94,7 +94,7 @@ impl SlurmColumns {
             .or_else(|| take(true, &["JobName"], "category"));
         plain.submitter = plain
             .submitter
-            .or_else(|| take(usual.submitter.is_none(), &["User", "UID"], "person"));
+            .or_else(|| take(defaults.submitter.is_none(), &["User", "UID"], "person"));
         let end = take(
             plain.run_time.is_none(),
             &["End"],
@@ -108,7 +108,7 @@ impl SlurmColumns {
         if plain.run_time.or(start.and(end)).is_none() {
             return Err(InvalidJobs::NoElapsed);
         }
-        let needs_limit = plain.time_limit.is_none() && usual.time_limit.is_none();
+        let needs_limit = plain.time_limit.is_none() && defaults.time_limit.is_none();
         let time_limit = take(needs_limit, &["Timelimit"], "time limit, [D-]HH:MM:SS");
         let memory = take(
             plain.memory.is_none(),
@@ -163,40 +163,40 @@ impl SlurmColumns {
     }
 
     /// Returns the job of a row, unless its run time is unknown.
-    fn job(&self, row: &Row, usual: &JobKind) -> Result<Option<FoundJob>, InvalidJobs> {
+    fn job(&self, row: &Row, defaults: &JobKind) -> Result<Option<FoundJob>, InvalidJobs> {
         if NO_DATE.contains(&row.text(self.end)) {
             return Ok(None);
         }
         let granted = row.value(self.resources, "a list such as cpu=4,mem=8G", |text| {
-            with_resources(text, usual)
+            with_resources(text, defaults)
         })?;
-        let mut found = self.plain.job(row, granted.as_ref().unwrap_or(usual))?;
+        let mut parsed = self.plain.job(row, granted.as_ref().unwrap_or(defaults))?;
         if self.end.is_some() {
             let [start, end] = [self.start, self.end].map(|column| {
                 let text = row.text(column);
                 parse_instant(text).ok_or_else(|| row.invalid("a date", text))
             });
-            found.job.run_time = end? - start?;
+            parsed.job.run_time = end? - start?;
         }
         let nodes = row.text(self.nodes).parse().ok();
         let mut resources = row.text(self.resources).split(',');
         let nodes =
             nodes.or_else(|| resources.find_map(|entry| entry.strip_prefix("node=")?.parse().ok()));
-        found.job.nodes = nodes.unwrap_or(0);
+        parsed.job.nodes = nodes.unwrap_or(0);
         let memory = row.value(self.memory, "a size such as 4G", |text| {
-            // Before Slurm 21.08, a suffix says whether the size is per CPU or per node.
-            let times = match text.chars().next_back() {
-                Some('c') => found.kind.cores,
+            // Before Slurm 21.08, the suffix `c` or `n` marks the size as per CPU or per node.
+            let multiplier = match text.chars().next_back() {
+                Some('c') => parsed.kind.cores,
                 Some('n') => nodes.or(row.text(self.nodes).is_empty().then_some(1))?,
                 _ => 1,
             };
-            let each = parse_memory(text.trim_end_matches(['c', 'n', '?'])).ok()?;
-            each.checked_mul(times.into())
+            let unit_bytes = parse_memory(text.trim_end_matches(['c', 'n', '?'])).ok()?;
+            unit_bytes.checked_mul(multiplier.into())
         })?;
         if let Some(bytes @ 1..) = memory {
-            found.kind.memory_bytes = bytes;
+            parsed.kind.memory_bytes = bytes;
         }
-        Ok(Some(found))
+        Ok(Some(parsed))
     }
 
     fn time_limit(&self, row: &Row) -> Result<Option<Span>, InvalidJobs> {
@@ -214,9 +214,9 @@ impl SlurmColumns {
     }
 }
 
-/// Applies a list of trackable resources to `usual`.
-fn with_resources(list: &str, usual: &JobKind) -> Option<JobKind> {
-    let (mut kind, mut gpus, mut typed_gpus) = (usual.clone(), None, None);
+/// Applies a list of trackable resources to `defaults`.
+fn with_resources(list: &str, defaults: &JobKind) -> Option<JobKind> {
+    let (mut kind, mut gpus, mut typed_gpus) = (defaults.clone(), None, None);
     for entry in list.split(',') {
         match entry.split_once('=')? {
             ("cpu", count) => kind.cores = parse_cores(count)?,
@@ -228,11 +228,11 @@ fn with_resources(list: &str, usual: &JobKind) -> Option<JobKind> {
             _ => {}
         }
     }
-    kind.gpus = gpus.or(typed_gpus).unwrap_or(usual.gpus);
+    kind.gpus = gpus.or(typed_gpus).unwrap_or(defaults.gpus);
     Some(kind)
 }
 
-/// Columns by which the output of `sacct` is recognised, in its spelling.
+/// Column names, with their exact capitalisation, that identify the output of `sacct`.
 const SACCT_COLUMNS: [&str; 10] = [
     "JobID",
     "JobIDRaw",

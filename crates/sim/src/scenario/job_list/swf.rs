@@ -1,12 +1,12 @@
-//! The Standard Workload Format of the Parallel Workloads Archive: 18 numbers a line, -1 for
-//! unknown ones, and comments after semicolons.
+//! Parses the Standard Workload Format (SWF) of the Parallel Workloads Archive. Each line has 18
+//! numbers, with -1 for unknown values. A semicolon starts a comment.
 
 use muster_proto::Span;
 
 use super::columns::Header;
 use super::{FoundJob, FoundJobs, InvalidJobs, JobKind, ListedTask, span_of};
 
-/// Whether a text has this format.
+/// Returns whether `text` looks like SWF.
 pub(super) fn is_swf(text: &str) -> bool {
     let mut lines = text.lines().map(str::trim);
     let first = lines.find(|line| !line.is_empty() && !line.starts_with(';'));
@@ -17,9 +17,9 @@ pub(super) fn is_swf(text: &str) -> bool {
 }
 
 /// Reads the jobs that ran.
-pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs> {
-    let mut found = FoundJobs {
-        columns: describe_fields(usual),
+pub(super) fn read(text: &str, defaults: &JobKind) -> Result<FoundJobs, InvalidJobs> {
+    let mut parsed = FoundJobs {
+        columns: describe_fields(defaults),
         ..FoundJobs::default()
     };
     for (row, line) in (1..).zip(text.lines()) {
@@ -36,18 +36,18 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs
         };
         let fields = fields.map_err(|_| invalid())?;
         let fields: [f64; FIELDS] = fields.try_into().map_err(|_| invalid())?;
-        match job(&fields, usual) {
-            Some(job) if usual.time_limit.is_some() => found.jobs.push(job),
-            Some(job) => found.push_recorded(job, span_of(fields[8])),
-            None => found.count(FoundJobs::NEVER_RAN),
+        match job(&fields, defaults) {
+            Some(job) if defaults.time_limit.is_some() => parsed.jobs.push(job),
+            Some(job) => parsed.push_recorded(job, span_of(fields[8])),
+            None => parsed.count(FoundJobs::NEVER_RAN),
         }
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 /// Lists the used and the ignored fields. The time limit and the submitter of the scenario take
 /// precedence over the log.
-fn describe_fields(usual: &JobKind) -> Vec<String> {
+fn describe_fields(defaults: &JobKind) -> Vec<String> {
     let mut header = Header::new(&FIELD_NAMES.split(' ').collect());
     for (name, meaning) in [
         ("job_number", "identifier"),
@@ -61,33 +61,34 @@ fn describe_fields(usual: &JobKind) -> Vec<String> {
     ] {
         header.take(&[name], meaning);
     }
-    if usual.time_limit.is_none() {
+    if defaults.time_limit.is_none() {
         header.take(&["requested_time"], "time limit, seconds");
     }
-    if usual.submitter.is_none() {
+    if defaults.submitter.is_none() {
         header.take(&["user"], "person");
     }
     header.describe()
 }
 
-/// Returns the job of a line, or `None` if the job did not run.
-fn job(fields: &[f64; FIELDS], usual: &JobKind) -> Option<FoundJob> {
-    let known = |field: usize| Some(fields[field - 1]).filter(|value| *value > 0.0);
-    let run_time = span_of(known(4)?)?;
-    let cores = known(8).or(known(5));
-    let cores = cores.map_or(usual.cores, |cores| cores as u32);
-    // In kilobytes per CPU.
-    let memory = known(10).or(known(7));
+/// Parses the job on one line, or returns `None` if it did not run. `positive_field` takes 1-based
+/// field numbers, in the order of `FIELD_NAMES`.
+fn job(fields: &[f64; FIELDS], defaults: &JobKind) -> Option<FoundJob> {
+    let positive_field = |field: usize| Some(fields[field - 1]).filter(|value| *value > 0.0);
+    let run_time = span_of(positive_field(4)?)?;
+    let cores = positive_field(8).or(positive_field(5));
+    let cores = cores.map_or(defaults.cores, |cores| cores as u32);
+    // Requested or else used memory, in KiB per core.
+    let memory = positive_field(10).or(positive_field(7));
     let memory = memory.map(|memory| (memory * 1_024.0 * f64::from(cores)) as u64);
-    let category = known(14).map(|program| format!("program{program}"));
+    let category = positive_field(14).map(|program| format!("program{program}"));
     let user = (fields[11] >= 0.0).then(|| format!("user{}", fields[11]));
     Some(FoundJob {
         kind: JobKind {
-            submitter: usual.submitter.clone().or(user),
-            category: category.unwrap_or_else(|| usual.category.clone()),
+            submitter: defaults.submitter.clone().or(user),
+            category: category.unwrap_or_else(|| defaults.category.clone()),
             cores,
-            memory_bytes: memory.unwrap_or(usual.memory_bytes),
-            ..usual.clone()
+            memory_bytes: memory.unwrap_or(defaults.memory_bytes),
+            ..defaults.clone()
         },
         job: ListedTask {
             id: fields[0].to_string(),

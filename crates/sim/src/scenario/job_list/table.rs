@@ -47,9 +47,9 @@ const WRITTEN_HEADER: &str = "category,cores,memory,task_priority,submit,run_tim
     inputs,outputs,site_outputs,task_gpus,task_time_limit,task_submitter\n";
 const PREFIX_ADVICE: &str = "to simulate GPUs, people or time limits, name their columns \
     task_gpus, task_submitter and task_time_limit";
-/// The longest name of a person.
+/// Maximum length of a submitter's name.
 const PERSON_BYTES_MAX: usize = 64;
-/// Stands for a run time that is not known.
+/// The cell value for an unknown run time.
 const UNTIMED: &str = "?";
 
 /// Writes jobs as a table. Names must have no spaces, commas or quotes.
@@ -61,7 +61,7 @@ pub fn write_table(jobs: &[FoundJob]) -> String {
             |bytes| format!("{}={bytes}", file.name),
         )
     };
-    let files = |all: &[NamedFile]| Vec::from_iter(all.iter().map(file)).join(" ");
+    let files = |named_files: &[NamedFile]| Vec::from_iter(named_files.iter().map(file)).join(" ");
     for FoundJob { kind, job, names } in jobs {
         let names = names.clone().unwrap_or_default();
         let cells = [
@@ -92,8 +92,9 @@ pub fn write_table(jobs: &[FoundJob]) -> String {
     text
 }
 
-/// Reads a job from each row. The header shows whether the table comes from `sacct` or `--joblog`.
-pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs> {
+/// Parses one job per row. Delegates to the `sacct` or `--joblog` parser if the header matches that
+/// format.
+pub(super) fn read(text: &str, defaults: &JobKind) -> Result<FoundJobs, InvalidJobs> {
     let mut records: Box<dyn Iterator<Item = StringRecord>> = if sacct::is_unquoted(text) {
         Box::new(split_unquoted(text, "|", "JobName"))
     } else if job_log::is_unquoted(text) {
@@ -102,66 +103,66 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<FoundJobs, InvalidJobs
         Box::new(csv_reader(text).into_records().flatten())
     };
     let names = records.next().ok_or(InvalidJobs::Empty)?;
-    // Exports that were concatenated repeat the header.
+    // Skip empty rows, and the repeated headers of concatenated exports.
     let rows = (2..)
         .zip(records)
         .filter(|(_, cells)| *cells != names && cells.iter().any(|cell| !cell.is_empty()))
         .map(|(number, cells)| Row { number, cells });
     let mut header = Header::new(&names);
     let columns = Columns::of(&mut header);
-    let mut found = if columns.run_time.is_none() && job_log::has_columns(&header) {
-        job_log::read(&mut header, columns, rows, usual)?
+    let mut parsed = if columns.run_time.is_none() && job_log::has_columns(&header) {
+        job_log::read(&mut header, columns, rows, defaults)?
     } else if sacct::has_columns(&names, &header, &columns) {
-        sacct::read(&mut header, columns, rows, usual)?
+        sacct::read(&mut header, columns, rows, defaults)?
     } else {
-        read_plain(&header, &columns, rows, usual)?
+        read_plain(&header, &columns, rows, defaults)?
     };
     // Do not describe the columns of a table that Muster generated from a workflow or a log,
     // because the user did not choose them.
     if !text.starts_with(WRITTEN_HEADER) {
-        found.columns.splice(..0, header.describe());
+        parsed.columns.splice(..0, header.describe());
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 fn read_plain(
     header: &Header,
     columns: &Columns,
     rows: impl Iterator<Item = Row>,
-    usual: &JobKind,
+    defaults: &JobKind,
 ) -> Result<FoundJobs, InvalidJobs> {
     columns.run_time.ok_or(InvalidJobs::NoColumn {
         wanted: "run times",
         example: RUN_TIME[0],
     })?;
-    let (mut found, mut undated, mut dates) = (FoundJobs::default(), Vec::new(), Vec::new());
+    let (mut parsed, mut undated, mut dates) = (FoundJobs::default(), Vec::new(), Vec::new());
     for row in rows {
-        let listed = columns.job(&row, usual)?;
-        if (usual.cores > 1 && listed.kind.cores != usual.cores)
-            || (usual.memory_bytes > 0 && listed.kind.memory_bytes != usual.memory_bytes)
+        let entry = columns.job(&row, defaults)?;
+        if (defaults.cores > 1 && entry.kind.cores != defaults.cores)
+            || (defaults.memory_bytes > 0 && entry.kind.memory_bytes != defaults.memory_bytes)
         {
-            found.count("rows that override the `cores` or `memory` of the scenario");
+            parsed.count("rows that override the `cores` or `memory` of the scenario");
         }
-        if (1..1_000_000).contains(&listed.kind.memory_bytes) {
-            found.count(
+        if (1..1_000_000).contains(&entry.kind.memory_bytes) {
+            parsed.count(
                 "rows that request less than 1 MB of memory (a number without a unit is bytes)",
             );
         }
         match row.text(columns.submit) {
-            "" => undated.push(found.jobs.len()),
-            _ => dates.push(listed.job.at),
+            "" => undated.push(parsed.jobs.len()),
+            _ => dates.push(entry.job.at),
         }
-        found.jobs.push(listed);
+        parsed.jobs.push(entry);
     }
     if header.find(&["gpus", "user", "time_limit"]).is_some() {
-        found.columns.push(PREFIX_ADVICE.to_owned());
+        parsed.columns.push(PREFIX_ADVICE.to_owned());
     }
-    // A row without a submission time is submitted at the start, which may be a date.
+    // Submit rows without a time at the start of the list, which may be an absolute date.
     let start = offset_of(dates.into_iter().min().unwrap_or_default());
     for position in undated {
-        found.jobs[position].job.at = start;
+        parsed.jobs[position].job.at = start;
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 /// The columns of a table, by their meaning.
@@ -197,7 +198,8 @@ impl Columns {
             output: header.take(&OUTPUT, BYTES_OUT),
             priority: header.take(&["task_priority"], "priority"),
             fails: header.take(&["fails"], "1 if the task fails"),
-            // Exports of other systems use these names without the prefix, in units that we do not know.
+            // Require the `task_` prefix, because other systems export columns with the bare names,
+            // in unknown units.
             gpus: header.take(&["task_gpus"], "GPUs"),
             time_limit: header.take(&["task_time_limit"], "time limit, seconds or with a unit"),
             submitter: header.take(&["task_submitter"], "person"),
@@ -207,8 +209,8 @@ impl Columns {
         }
     }
 
-    /// Reads the job of a row. `usual` has the values for empty cells.
-    pub fn job(&self, row: &Row, usual: &JobKind) -> Result<FoundJob, InvalidJobs> {
+    /// Parses the job in one row. `defaults` supplies the values for empty cells.
+    pub fn job(&self, row: &Row, defaults: &JobKind) -> Result<FoundJob, InvalidJobs> {
         let is_untimed = row.text(self.run_time) == UNTIMED;
         let run_time = row.value(
             self.run_time,
@@ -224,7 +226,7 @@ impl Columns {
             parse_instant,
         )?;
         Ok(FoundJob {
-            kind: self.kind(row, usual)?,
+            kind: self.kind(row, defaults)?,
             job: ListedTask {
                 id: row.text(self.id).to_owned(),
                 at: at.unwrap_or_default(),
@@ -239,7 +241,7 @@ impl Columns {
         })
     }
 
-    fn kind(&self, row: &Row, usual: &JobKind) -> Result<JobKind, InvalidJobs> {
+    fn kind(&self, row: &Row, defaults: &JobKind) -> Result<JobKind, InvalidJobs> {
         let cores = row.value(self.cores, "a number of cores", parse_cores)?;
         let gpus = row.value(self.gpus, "a number of GPUs", parse_gpus)?;
         let memory = row.value(self.memory, SIZE, parse_bytes)?;
@@ -254,16 +256,16 @@ impl Columns {
         })?;
         Ok(JobKind {
             category: match row.text(self.category) {
-                "" => usual.category.clone(),
+                "" => defaults.category.clone(),
                 name => category_name(name),
             },
-            cores: cores.unwrap_or(usual.cores),
-            gpus: gpus.unwrap_or(usual.gpus),
-            memory_bytes: memory.unwrap_or(usual.memory_bytes),
-            time_limit: time_limit.or(usual.time_limit).filter(|limit| limit.0 > 0),
+            cores: cores.unwrap_or(defaults.cores),
+            gpus: gpus.unwrap_or(defaults.gpus),
+            memory_bytes: memory.unwrap_or(defaults.memory_bytes),
+            time_limit: time_limit.or(defaults.time_limit).filter(|limit| limit.0 > 0),
             priority: priority.unwrap_or(0),
             submitter: submitter
-                .or_else(|| usual.submitter.clone())
+                .or_else(|| defaults.submitter.clone())
                 .filter(|name| name != OWNER),
         })
     }
@@ -276,12 +278,12 @@ impl Columns {
         if !self.has_graph() {
             return Ok(None);
         }
-        let file = |word: &str| {
-            let (name, size) = word
+        let file = |token: &str| {
+            let (name, size) = token
                 .rsplit_once('=')
-                .map_or((word, None), |(name, size)| (name, Some(size)));
+                .map_or((token, None), |(name, size)| (name, Some(size)));
             let bytes =
-                size.map(|size| parse_bytes(size).ok_or_else(|| row.invalid("NAME=SIZE", word)));
+                size.map(|size| parse_bytes(size).ok_or_else(|| row.invalid("NAME=SIZE", token)));
             Ok(NamedFile {
                 name: name.to_owned(),
                 bytes: bytes.transpose()?,

@@ -9,7 +9,8 @@ fn usual() -> JobKind {
     }
 }
 
-/// Returns each job as `ID CATEGORY CORES MEMORY: SUBMIT+RUN`, followed by its other settings.
+/// Parses a job list and formats each job as `ID CATEGORY CORES MEMORY: SUBMIT+RUN`, followed by
+/// its other settings.
 fn list(text: &str) -> Vec<String> {
     let list = read("t", text, &usual()).expect("a list");
     let describe = |job: &ListedTask| {
@@ -58,19 +59,19 @@ c, 40, 30, 8, 2000000000, dock it, ,
 
 #[test]
 fn errors_name_the_column_or_the_row() {
-    let said = |text: &str| read("t", text, &usual()).unwrap_err().to_string();
-    assert_eq!(said(""), "has no jobs with a run time");
-    assert_eq!(said("run\n"), "has no jobs with a run time");
+    let error_for = |text: &str| read("t", text, &usual()).unwrap_err().to_string();
+    assert_eq!(error_for(""), "has no jobs with a run time");
+    assert_eq!(error_for("run\n"), "has no jobs with a run time");
     assert_eq!(
-        said("id,cores\n1,2\n"),
+        error_for("id,cores\n1,2\n"),
         "has no column with run times: its first row must have a heading such as run_time"
     );
     assert_eq!(
-        said("run,cores\n60,1\nlong,1\n"),
+        error_for("run,cores\n60,1\nlong,1\n"),
         "has \"long\" in row 3 where a run time, in seconds or with a unit, should be"
     );
     assert_eq!(
-        said("run,cores\n60,0\n"),
+        error_for("run,cores\n60,0\n"),
         "has \"0\" in row 2 where a number of cores should be"
     );
 }
@@ -124,15 +125,15 @@ JobID|JobName|User|Submit|Start|Elapsed|AllocCPUS|ReqMem|Timelimit|AllocTRES|Sta
 3|wrap|second|2024-03-01T00:00:00|None|00:00:00|0|0?|Partition_Limit||CANCELLED by 0|
 4|wrap|second|2024-03-01T00:00:00|2024-03-01T00:00:00|00:00:00|1|0?|UNLIMITED|cpu=1,mem=3K|FAILED|
 ";
-    let wanted = [
+    let expected = [
         "1 _a_b 4 1024: 0+86403 gpus=2 limit=172800 by first",
         "2_1 wrap 2 2048: 86460+71 limit=71 by second",
         "4 wrap 1 3072: 86460+0 by second",
     ];
-    assert_eq!(list(text), wanted);
+    assert_eq!(list(text), expected);
     assert_eq!(
         list(&format!("\u{feff}{}", text.replace('\n', "|\r\n"))),
-        wanted
+        expected
     );
     let description = read("t", text, &usual()).unwrap().description;
     assert!(

@@ -1,5 +1,5 @@
-//! The transactions log of a Work Queue master: a line for each change of a task, with the time in
-//! microseconds.
+//! Parses the transaction log of a Work Queue master. It has one line per task state change, with a
+//! timestamp in microseconds.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,21 @@ use serde_json::Value;
 
 use super::{FoundJob, JobKind, ListedTask, category_name};
 
-/// Whether a text has this format.
+/// Returns whether `text` looks like a transaction log.
 pub(super) fn is_log(text: &str) -> bool {
     let mut lines = text.lines().filter(|line| !line.starts_with('#'));
     let first = lines.next().unwrap_or_default();
-    let mut words = first.split_ascii_whitespace();
-    let is_number = |word: Option<&str>| word.is_some_and(|word| word.parse::<u64>().is_ok());
-    is_number(words.next())
-        && is_number(words.next())
+    let mut fields = first.split_ascii_whitespace();
+    let is_number = |field: Option<&str>| field.is_some_and(|field| field.parse::<u64>().is_ok());
+    is_number(fields.next())
+        && is_number(fields.next())
         && matches!(
-            words.next(),
+            fields.next(),
             Some("MANAGER" | "MASTER" | "TASK" | "WORKER" | "CATEGORY" | "TRANSFER")
         )
 }
 
-/// What is known of a task so far.
+/// The state of one task, accumulated from its log lines.
 #[derive(Debug, Default)]
 struct Progress {
     submitted: Option<u64>,
@@ -35,23 +35,23 @@ struct Progress {
     is_done: bool,
 }
 
-/// Reads the tasks that were done, each with its last run.
-pub(super) fn read(text: &str, usual: &JobKind) -> Vec<FoundJob> {
+/// Returns the finished tasks, each with the run time of its last attempt.
+pub(super) fn read(text: &str, defaults: &JobKind) -> Vec<FoundJob> {
     let mut tasks: BTreeMap<u64, Progress> = BTreeMap::new();
     for line in text.lines() {
-        let mut words = line.splitn(7, ' ');
-        let time = words.next().and_then(|word| word.parse().ok());
-        let (Some(time), Some("TASK")) = (time, words.nth(1)) else {
+        let mut fields = line.splitn(7, ' ');
+        let time = fields.next().and_then(|field| field.parse().ok());
+        let (Some(time), Some("TASK")) = (time, fields.nth(1)) else {
             continue;
         };
-        let (Some(Ok(task)), Some(state)) = (words.next().map(str::parse), words.next()) else {
+        let (Some(Ok(task)), Some(state)) = (fields.next().map(str::parse), fields.next()) else {
             continue;
         };
         let rest = line.split_once(state).map_or("", |(_, rest)| rest.trim());
         tasks.entry(task).or_default().advance(time, state, rest);
     }
     let jobs = tasks.into_iter().filter(|(_, task)| task.is_done);
-    jobs.filter_map(|(number, task)| task.job(number, usual))
+    jobs.filter_map(|(number, task)| task.job(number, defaults))
         .collect()
 }
 
@@ -99,16 +99,16 @@ impl Progress {
         }
     }
 
-    fn job(self, number: u64, usual: &JobKind) -> Option<FoundJob> {
+    fn job(self, number: u64, defaults: &JobKind) -> Option<FoundJob> {
         let (submitted, started) = (self.submitted?, self.started?);
         let [input_bytes, output_bytes] = self.files.map(|bytes| (bytes > 0).then_some(bytes));
         Some(FoundJob {
             kind: JobKind {
                 priority: 0,
                 category: self.category,
-                cores: self.cores.unwrap_or(usual.cores),
-                memory_bytes: self.memory_bytes.unwrap_or(usual.memory_bytes),
-                ..usual.clone()
+                cores: self.cores.unwrap_or(defaults.cores),
+                memory_bytes: self.memory_bytes.unwrap_or(defaults.memory_bytes),
+                ..defaults.clone()
             },
             job: ListedTask {
                 id: number.to_string(),
@@ -123,14 +123,14 @@ impl Progress {
     }
 }
 
-/// The JSON objects at the end of a line.
+/// Parses the JSON objects at the end of a line.
 fn objects(rest: &str) -> impl Iterator<Item = Value> {
     let json = rest.find('{').map_or("", |at| &rest[at..]);
     let values = serde_json::Deserializer::from_str(json).into_iter::<Value>();
     values.map_while(Result::ok)
 }
 
-/// Returns an amount, which is a number or a list of a number and its unit.
+/// Returns the value of `key`, which is either a number or a `[number, unit]` pair.
 fn amount(object: &Value, key: &str) -> Option<f64> {
     let value = object.get(key)?;
     value.as_f64().or_else(|| value.get(0)?.as_f64())

@@ -1,4 +1,4 @@
-//! Workflows in WfFormat, the JSON of WfCommons.
+//! Parses workflows in WfFormat, the JSON format of the WfCommons project.
 //!
 //! Since version 1.5, the graph and the measurements are in separate sections. In version 1.4, each
 //! task contains both.
@@ -61,7 +61,7 @@ pub(super) fn is_json(text: &str) -> bool {
     text.trim_start().starts_with('{')
 }
 
-pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, InvalidJobs> {
+pub(super) fn read(text: &str, defaults: &JobKind) -> Result<Vec<FoundJob>, InvalidJobs> {
     let document = serde_json::from_str(text);
     let Document { workflow } =
         document.map_err(|error| InvalidJobs::Workflow(error.to_string()))?;
@@ -77,13 +77,13 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
         let run = runs.get(id).copied().unwrap_or(task);
         let files = |ids: &[String], link: &str| {
             let listed = ids.iter().map(|id| (id, sizes.get(id).copied()));
-            let own = task
+            let inline = task
                 .files
                 .iter()
                 .filter(|file| file.link == link)
                 .map(|file| (&file.id, Some(file.size_in_bytes)));
             listed
-                .chain(own)
+                .chain(inline)
                 .map(|(name, bytes)| NamedFile {
                     name: name.clone(),
                     bytes,
@@ -93,14 +93,14 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
         let run_time = run.runtime_in_seconds.and_then(span_of);
         FoundJob {
             kind: JobKind {
-                category: category_of(task).unwrap_or_else(|| usual.category.clone()),
-                cores: run.core_count.map_or(usual.cores, |cores| {
+                category: category_of(task).unwrap_or_else(|| defaults.category.clone()),
+                cores: run.core_count.map_or(defaults.cores, |cores| {
                     cores.ceil().clamp(1.0, 10_000.0) as u32
                 }),
                 memory_bytes: run
                     .memory_in_bytes
-                    .map_or(usual.memory_bytes, |bytes| bytes as u64),
-                ..usual.clone()
+                    .map_or(defaults.memory_bytes, |bytes| bytes as u64),
+                ..defaults.clone()
             },
             job: ListedTask {
                 id: id.clone(),
@@ -117,13 +117,13 @@ pub(super) fn read(text: &str, usual: &JobKind) -> Result<Vec<FoundJob>, Invalid
             })),
         }
     };
-    let earlier = workflow.tasks.iter().map(|task| job(task, &task.name));
+    let v1_4_jobs = workflow.tasks.iter().map(|task| job(task, &task.name));
     Ok(workflow
         .specification
         .tasks
         .iter()
         .map(|task| job(task, &task.id))
-        .chain(earlier)
+        .chain(v1_4_jobs)
         .collect())
 }
 

@@ -1,4 +1,5 @@
-//! Reads distributions of times.
+//! Reads a scenario key whose value is a distribution of durations, such as `{ exponential = { mean
+//! = "1h" } }`.
 
 use toml::de::DeValue;
 
@@ -11,7 +12,7 @@ use crate::scenario::suggestions::suggest;
 use crate::scenario::{Dist, MeasuredTimes, SHAPE_MAX, SHAPE_MIN, SPREAD_MAX};
 
 impl<'d> TableReader<'_, 'd> {
-    /// Reads a distribution.
+    /// Reads a distribution. A plain duration gives a constant one.
     pub fn dist(&mut self, key: &'static str) -> Result<Option<Dist>, InvalidScenario> {
         let Some(found) = self.find_value(key, self.reach) else {
             return Ok(None);
@@ -19,28 +20,28 @@ impl<'d> TableReader<'_, 'd> {
         let DeValue::Table(table) = found.value else {
             let fixed = parse_quantity(found.value, "a duration such as \"90s\" or a distribution");
             return fixed
-                .map(|always| Some(Dist::Fixed(always)))
-                .map_err(|complaint| self.error(found.location, key, &complaint));
+                .map(|duration| Some(Dist::Fixed(duration)))
+                .map_err(|problem| self.error(found.location, key, &problem));
         };
         let mut entries = table.iter();
         let (Some((kind, parameters)), None) = (entries.next(), entries.next()) else {
-            let complaint = format!(
+            let problem = format!(
                 "must name one distribution, of {}",
                 DISTRIBUTIONS.join(", ")
             );
-            return Err(self.error(found.location, key, &complaint));
+            return Err(self.error(found.location, key, &problem));
         };
         let location = self.reader.locate(found.location, kind.span());
         let Some(kind) = DISTRIBUTIONS
             .into_iter()
-            .find(|known| known == kind.get_ref())
+            .find(|name| name == kind.get_ref())
         else {
-            let advice = suggest(kind.get_ref(), DISTRIBUTIONS.into_iter());
-            let complaint = format!(
-                "names the unknown distribution `{}`; {advice}",
+            let suggestion = suggest(kind.get_ref(), DISTRIBUTIONS.into_iter());
+            let problem = format!(
+                "names the unknown distribution `{}`; {suggestion}",
                 kind.get_ref()
             );
-            return Err(self.error(location, key, &complaint));
+            return Err(self.error(location, key, &problem));
         };
         let inner = FoundValue {
             value: parameters.get_ref(),
@@ -63,11 +64,11 @@ impl<'d> TableReader<'_, 'd> {
         found: FoundValue<'d>,
     ) -> Result<TableReader<'_, 'd>, InvalidScenario> {
         let DeValue::Table(table) = found.value else {
-            let complaint = format!(
+            let problem = format!(
                 "must have the parameters of `{kind}` in braces, not {}",
                 describe_value(found.value)
             );
-            return Err(self.error(found.location, key, &complaint));
+            return Err(self.error(found.location, key, &problem));
         };
         Ok(TableReader {
             title: format!("the {kind} `{key}` of {}", self.title),
@@ -103,8 +104,8 @@ impl<'d> TableReader<'_, 'd> {
                 let mean = self.require("mean", Self::nonzero_duration)?;
                 let sd = self.require("sd", Self::duration)?;
                 if sd.0.as_secs_f64() > SPREAD_MAX * mean.0.as_secs_f64() {
-                    let complaint = format!("must be at most {SPREAD_MAX} times `mean`");
-                    return Err(self.error(self.location, "sd", &complaint));
+                    let problem = format!("must be at most {SPREAD_MAX} times `mean`");
+                    return Err(self.error(self.location, "sd", &problem));
                 }
                 match kind {
                     "gamma" => Dist::Gamma { mean, sd },
@@ -114,31 +115,31 @@ impl<'d> TableReader<'_, 'd> {
             _ => {
                 let file = self.require("file", Self::text)?;
                 let column = self.require("column", Self::text)?;
-                let place = self.location;
-                self.measured_dist("file", place, &file, Some(column))?
+                let location = self.location;
+                self.measured_dist("file", location, &file, Some(column))?
             }
         };
         self.finish().map(|()| dist)
     }
 
-    /// Reads a distribution from a file.
+    /// Reads an empirical distribution from a trace file.
     fn measured_dist(
         &mut self,
         key: &'static str,
-        place: SourceLocation<'d>,
+        location: SourceLocation<'d>,
         file: &str,
         column: Option<String>,
     ) -> Result<Dist, InvalidScenario> {
-        let read = self.reader.read_file(file);
-        let trace = match &read {
-            Ok(text) => MeasuredTimes::read(text, column.as_deref()).map_err(|why| why.to_string()),
-            Err(why) => Err(format!("cannot be read: {why}")),
+        let contents = self.reader.read_file(file);
+        let trace = match &contents {
+            Ok(text) => MeasuredTimes::read(text, column.as_deref()).map_err(|cause| cause.to_string()),
+            Err(cause) => Err(format!("cannot be read: {cause}")),
         };
-        trace.map(Dist::Measured).map_err(|why| {
+        trace.map(Dist::Measured).map_err(|cause| {
             self.error(
-                place,
+                location,
                 key,
-                &format!("needs the trace `{file}`, which {why}"),
+                &format!("needs the trace `{file}`, which {cause}"),
             )
         })
     }

@@ -1,4 +1,5 @@
-//! Errors in scenarios: each is one sentence, with the line. `errors.txt` lists them.
+//! Tests the error messages for invalid scenarios. Each block of `errors.txt` has an edit or an
+//! override to apply to `SMALL`, followed by the expected message.
 
 use super::*;
 

@@ -1,5 +1,6 @@
-//! A plain event model of the Folding@Work month, which was used to calibrate the scenario. It has
-//! the scenario's workers and tasks, but no state machines and no network.
+//! An independent discrete-event model of the month-long Folding@Work run, which was used to
+//! calibrate the `folding-at-work` scenario. It has the scenario's workers and tasks, but no state
+//! machines and no network. A pilot is a batch job that runs one worker.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -14,12 +15,12 @@ fn model_reproduces_the_published_figures() {
     let scenario = Scenario::parse(shipped("folding-at-work").unwrap()).unwrap();
     for seed in 1..=2 {
         let month = Month::run(&scenario, seed);
-        for (name, emerged) in month.figures() {
+        for (name, simulated) in month.figures() {
             let published = scenario.claims[name];
-            let off = emerged / published - 1.0;
+            let relative_error = simulated / published - 1.0;
             assert!(
-                off.abs() < 0.02,
-                "seed {seed}: {name} is {emerged}, not {published}"
+                relative_error.abs() < 0.02,
+                "seed {seed}: {name} is {simulated}, not {published}"
             );
         }
     }
@@ -81,12 +82,12 @@ impl<'s> Month<'s> {
         (0..pool.initial_workers).for_each(|_| month.request());
         month.later(Span::ZERO, Due::Request);
         let end = Time(0) + scenario.span.unwrap().0;
-        while let Some(Reverse((at, due))) = month.agenda.pop() {
+        while let Some(Reverse((at, event))) = month.agenda.pop() {
             if at > end {
                 break;
             }
             month.now = at;
-            month.happen(due);
+            month.happen(event);
         }
         month
     }
@@ -106,24 +107,24 @@ impl<'s> Month<'s> {
         ]
     }
 
-    fn happen(&mut self, due: Due) {
-        match due {
+    fn happen(&mut self, event: Due) {
+        match event {
             Due::Request => {
                 if self.now > Time(0) {
                     self.request();
                 }
-                let every = self
+                let interval = self
                     .pool
                     .request_interval
                     .as_ref()
                     .unwrap()
                     .draw(&mut self.rng);
-                self.later(every, Due::Request);
+                self.later(interval, Due::Request);
             }
             Due::Begin { pilot } => {
                 self.used.insert(self.rng.below(self.machines));
-                let lasts = self.pool.eviction.as_ref().unwrap().draw(&mut self.rng);
-                self.later(lasts, Due::Evict { pilot });
+                let time_to_eviction = self.pool.eviction.as_ref().unwrap().draw(&mut self.rng);
+                self.later(time_to_eviction, Due::Evict { pilot });
                 self.assign(pilot);
             }
             Due::Evict { pilot } => {
@@ -154,9 +155,9 @@ impl<'s> Month<'s> {
     }
 
     fn request(&mut self) {
-        let stays = self.pool.returns_for.as_ref().unwrap().draw(&mut self.rng);
+        let lifetime = self.pool.returns_for.as_ref().unwrap().draw(&mut self.rng);
         self.pilots.push(Pilot {
-            until: self.now + stays,
+            until: self.now + lifetime,
             runs: 0,
             task: None,
         });
@@ -182,8 +183,8 @@ impl<'s> Month<'s> {
         self.later(self.work.run_time.draw(&mut rng), Due::Done { pilot, run });
     }
 
-    fn later(&mut self, after: Span, due: Due) {
-        self.agenda.push(Reverse((self.now + after, due)));
+    fn later(&mut self, after: Span, event: Due) {
+        self.agenda.push(Reverse((self.now + after, event)));
     }
 }
 

@@ -2,7 +2,7 @@ use muster_proto::rng::Rng;
 
 use super::*;
 
-/// A transfer: its start in microseconds, its bytes and its path.
+/// A planned transfer: its start time in microseconds, its size in bytes and its path.
 type Planned = (u64, u64, Path);
 
 fn path(channels: &[ChannelId]) -> Path {
@@ -12,12 +12,12 @@ fn path(channels: &[ChannelId]) -> Path {
     }
 }
 
-/// Returns when each transfer ends, in microseconds.
+/// Runs the transfers to completion and returns their end times in microseconds.
 fn ends(bandwidth: &mut Bandwidth, planned: &[Planned]) -> Vec<u64> {
     let mut ends = vec![0; planned.len()];
-    let (mut started, mut left) = (0, planned.len());
+    let (mut started, mut remaining) = (0, planned.len());
     let mut now = Time(0);
-    while left > 0 {
+    while remaining > 0 {
         while let Some((at, bytes, path)) = planned.get(started)
             && *at <= now.0
         {
@@ -30,7 +30,7 @@ fn ends(bandwidth: &mut Bandwidth, planned: &[Planned]) -> Vec<u64> {
         now = next.expect("something is left to do");
         for transfer in bandwidth.complete_transfers(now) {
             ends[transfer as usize] = now.0;
-            left -= 1;
+            remaining -= 1;
         }
     }
     ends
@@ -66,8 +66,8 @@ fn ten_fast_sites_share_the_link_of_their_master() {
     let mut bandwidth = Bandwidth::default();
     let master = bandwidth.add_channel(125_000_000);
     let sites: Vec<ChannelId> = (0..10).map(|_| bandwidth.add_channel(62_500_000)).collect();
-    let to = |site: &ChannelId| (0, 1_000_000_000, path(&[master, *site]));
-    let planned: Vec<Planned> = sites.iter().map(to).collect();
+    let transfer_to = |site: &ChannelId| (0, 1_000_000_000, path(&[master, *site]));
+    let planned: Vec<Planned> = sites.iter().map(transfer_to).collect();
     assert_eq!(ends(&mut bandwidth, &planned), [80_000_000; 10]);
 }
 
@@ -116,13 +116,13 @@ fn rates_are_max_min_fair() {
             .collect();
         let mut started = Vec::new();
         for transfer in 0..rng.below(40) {
-            let mut across = channels.clone();
-            across.retain(|_| rng.below(3) == 0);
-            if across.is_empty() {
-                across.push(channels[0]);
+            let mut crossed = channels.clone();
+            crossed.retain(|_| rng.below(3) == 0);
+            if crossed.is_empty() {
+                crossed.push(channels[0]);
             }
             let path = Path {
-                channels: across,
+                channels: crossed,
                 transfer_bytes_per_s_max: (rng.below(4) == 0).then(|| 1 + rng.below(200_000)),
             };
             let bytes = 1_000_000_000;
@@ -135,8 +135,8 @@ fn rates_are_max_min_fair() {
                 bandwidth.share(Time(0));
             }
             if rng.below(4) == 0 {
-                let gone = started.swap_remove(rng.below(started.len() as u64) as usize);
-                bandwidth.cancel_transfer(Time(0), gone.1, gone.0);
+                let cancelled = started.swap_remove(rng.below(started.len() as u64) as usize);
+                bandwidth.cancel_transfer(Time(0), cancelled.1, cancelled.0);
             }
         }
         bandwidth.share(Time(0));
@@ -152,7 +152,7 @@ fn check_fairness(bandwidth: &Bandwidth) {
     };
     let crossing =
         |channel: ChannelId| active().filter(move |path| path.path.channels.contains(&channel));
-    let is_used_up = |channel: ChannelId| {
+    let is_saturated = |channel: ChannelId| {
         let used: f64 = crossing(channel)
             .map(|path| rate(path) * path.transfers.len() as f64)
             .sum();
@@ -161,14 +161,14 @@ fn check_fairness(bandwidth: &Bandwidth) {
         used >= bytes_per_s * 0.999_999
     };
     for path in active() {
-        let own = rate(path);
+        let path_rate = rate(path);
         let max = path.path.transfer_bytes_per_s_max;
-        let is_at_limit = max.is_some_and(|max| own >= max as f64 * 0.999_999);
+        let is_at_limit = max.is_some_and(|max| path_rate >= max as f64 * 0.999_999);
         let mut channels = path.path.channels.iter();
-        let is_held_back = channels.any(|channel| {
-            let most = crossing(*channel).map(rate).fold(0.0, f64::max);
-            is_used_up(*channel) && own >= most * 0.999_999
+        let is_bottlenecked = channels.any(|channel| {
+            let fastest = crossing(*channel).map(rate).fold(0.0, f64::max);
+            is_saturated(*channel) && path_rate >= fastest * 0.999_999
         });
-        assert!(is_at_limit || is_held_back, "{path:?}");
+        assert!(is_at_limit || is_bottlenecked, "{path:?}");
     }
 }

@@ -1,4 +1,5 @@
-//! A list scheduler that shares no code with Muster.
+//! A simple list scheduler that serves as the reference in scheduling tests. It shares no code with
+//! Muster.
 //!
 //! The scheduler sees all workers at once, knows no run times in advance, and transfers no files.
 //! After each event, it goes through the waiting tasks in order. A task starts on the smallest
@@ -13,9 +14,9 @@ use super::workload::{PEOPLE, Size, Submit, Workload};
 /// The order in which tasks are served.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Order {
-    /// The order of service, as the manual describes it.
+    /// Muster's documented order, with fair sharing between projects and people.
     Shared,
-    /// The order of the submits.
+    /// Submission order.
     FirstCome,
 }
 
@@ -52,16 +53,16 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                 .zip(&ends)
                 .map(|(submit, ends)| ready_tasks(now, submit, ends)),
         );
-        let mut open = Vec::from_iter(0..workers.len());
-        while let Some(number) = (0..submits.len())
-            .filter(|number| !ready[*number].is_empty())
-            .min_by_key(|number| {
-                (order == Order::Shared).then(|| turn(workload, &submits[*number], &cores))
+        let mut unreserved = Vec::from_iter(0..workers.len());
+        while let Some(submit_index) = (0..submits.len())
+            .filter(|submit_index| !ready[*submit_index].is_empty())
+            .min_by_key(|submit_index| {
+                (order == Order::Shared).then(|| turn(workload, &submits[*submit_index], &cores))
             })
         {
-            let (submit, task) = (&submits[number], ready[number].pop_front().unwrap());
+            let (submit, task) = (&submits[submit_index], ready[submit_index].pop_front().unwrap());
             let size = submit.size_of(task);
-            let suitable = open
+            let suitable = unreserved
                 .iter()
                 .copied()
                 .filter(|worker| fits(size, workers[*worker]));
@@ -69,17 +70,17 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
                 let end_s = now + submit.run_s[task];
                 occupy(&mut free[worker], size);
                 runs.push(Run {
-                    submit: number,
+                    submit: submit_index,
                     size,
                     worker,
                     end_s,
                 });
                 events.insert(end_s);
-                ends[number][task] = end_s;
-            } else if let Some(closed) = suitable.max_by_key(|worker| free[*worker][0]) {
-                open.retain(|worker| *worker != closed);
+                ends[submit_index][task] = end_s;
+            } else if let Some(reserved) = suitable.max_by_key(|worker| free[*worker][0]) {
+                unreserved.retain(|worker| *worker != reserved);
             } else {
-                ready[number].clear();
+                ready[submit_index].clear();
                 continue;
             }
             cores[submit.project][submit.person] += submit.size[0];
@@ -88,13 +89,13 @@ pub(super) fn schedule(workload: &Workload, order: Order) -> Vec<Vec<u64>> {
     ends
 }
 
-/// Returns the place of a submit in the order of service, given the cores that each person uses.
+/// Returns a submit's sort key for `Order::Shared`, given the cores that each person is using.
 fn turn(workload: &Workload, submit: &Submit, cores: &[[u64; PEOPLE]]) -> impl Ord + use<> {
-    let fits_usual_worker = fits(submit.size, workload.clusters[0].size);
+    let fits_standard_worker = fits(submit.size, workload.clusters[0].size);
     let people = cores[submit.project];
     let weighted = 6 * people.iter().sum::<u64>() / workload.weights[submit.project];
     (
-        fits_usual_worker,
+        fits_standard_worker,
         weighted,
         submit.project,
         Reverse(submit.priority),
@@ -112,15 +113,15 @@ fn ready_tasks(now: u64, submit: &Submit, ends: &[u64]) -> VecDeque<usize> {
         .collect()
 }
 
-fn fits(task: Size, room: Size) -> bool {
-    task.iter().zip(room).all(|(needed, free)| *needed <= free)
+fn fits(task: Size, available: Size) -> bool {
+    task.iter().zip(available).all(|(needed, free)| *needed <= free)
 }
 
-fn occupy(room: &mut Size, task: Size) {
-    room.iter_mut()
+fn occupy(available: &mut Size, task: Size) {
+    available.iter_mut()
         .zip(task)
         .for_each(|(free, needed)| *free -= needed);
 }
 
-/// The end of a task that has not started.
+/// Placeholder end time for a task that has not started.
 const NEVER: u64 = u64::MAX;

@@ -14,7 +14,7 @@ pub(super) struct Submit {
     pub size: Size,
     pub at_s: u64,
     pub run_s: Vec<u64>,
-    /// Each task waits for the task that is this many places before it.
+    /// Task `i` depends on task `i - step_width`, if that exists.
     pub step_width: usize,
     has_time_limit: bool,
     /// The memory in megabytes and the time limit in seconds of each task, if the tasks differ.
@@ -22,7 +22,7 @@ pub(super) struct Submit {
     output_mb: u64,
 }
 
-/// Equal workers at one site.
+/// A set of identical workers at one site.
 #[derive(Debug)]
 pub(super) struct Cluster {
     pub workers: usize,
@@ -36,10 +36,10 @@ pub(super) struct Cluster {
 pub(super) struct Workload {
     /// The weight of each project.
     pub weights: Vec<u64>,
-    /// The submits, in the order of their times.
+    /// The submits, in chronological order.
     pub submits: Vec<Submit>,
     pub clusters: Vec<Cluster>,
-    /// The TOML of further sites that are of no use, which the list scheduler leaves out.
+    /// TOML for extra sites that contribute little, and that the reference scheduler ignores.
     useless_sites: String,
     has_foremen: bool,
     has_wall_times: bool,
@@ -86,16 +86,16 @@ impl Workload {
     /// Generates a workload in which each task has its own requests, for sites that are unequal.
     pub fn generate_unequal(seed: u64) -> Workload {
         let (mut workload, mut rng) = (Workload::generate(seed), Rng::new(!seed));
-        let added =
+        let extra_site =
             [SLOW_SITE, SLOW_WORKER, SLOW_UPLOADS, SLOW_CPUS, SIZED_POOL][seed as usize % 5];
-        // A worker without a foreman serves only one project.
-        let is_possible = added != SLOW_WORKER || workload.weights.len() == 1;
-        workload.useless_sites = if is_possible { added } else { SLOW_SITE }.to_owned();
+        // `SLOW_WORKER` needs a single project, because a worker without a foreman serves only one.
+        let is_possible = extra_site != SLOW_WORKER || workload.weights.len() == 1;
+        workload.useless_sites = if is_possible { extra_site } else { SLOW_SITE }.to_owned();
         workload.has_wall_times = rng.below(2) == 0;
         for submit in &mut workload.submits {
             submit.run_s.truncate(400);
-            submit.has_time_limit &= added != SLOW_CPUS;
-            submit.output_mb = if added == SLOW_UPLOADS { 500 } else { 0 };
+            submit.has_time_limit &= extra_site != SLOW_CPUS;
+            submit.output_mb = if extra_site == SLOW_UPLOADS { 500 } else { 0 };
             for run_s in &submit.run_s {
                 let memory = submit.size[1] + rng.below(12_000);
                 submit
@@ -113,7 +113,7 @@ impl Workload {
         workload
     }
 
-    /// Returns the scenario. The category of each task is `submit` and the number of its submit.
+    /// Returns the scenario as TOML. Tasks of the `N`-th submit have the category `submitN`.
     pub fn to_toml(&self) -> String {
         let mut text = String::new();
         for (project, weight) in self.weights.iter().enumerate() {
@@ -220,9 +220,9 @@ impl Submit {
         for (task, run_s) in self.run_s.iter().enumerate() {
             let after = task
                 .checked_sub(self.step_width)
-                .map(|before| before.to_string());
-            let own = self.own_requests.get(task).copied();
-            let (memory, limit) = own.unwrap_or((*memory, RUN_MAX_S + 60));
+                .map(|predecessor| predecessor.to_string());
+            let task_request = self.own_requests.get(task).copied();
+            let (memory, limit) = task_request.unwrap_or((*memory, RUN_MAX_S + 60));
             let limit = limit * u64::from(self.has_time_limit);
             text += &format!(
                 "{task},{run_s},{},{memory}MB,{limit}\n",
