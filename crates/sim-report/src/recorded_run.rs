@@ -1,4 +1,4 @@
-//! Reports a real run from its master's journal, beside simulations of the same tasks.
+//! Summarizes a real run from its master's journal, and compares simulations of the same tasks.
 
 use std::collections::BTreeMap;
 
@@ -24,10 +24,10 @@ pub struct RunStatistics {
     pub cancelled: u64,
     /// Tasks without an outcome.
     pub open: u64,
-    /// Attempts of the tasks with an outcome. For each task, only attempts since the master's
-    /// preceding restart are counted.
+    /// Total attempts of the ended tasks. The master does not count attempts that a task made
+    /// before the master's last restart.
     pub attempts: u64,
-    /// The number of starts of the master.
+    /// How many times the master started.
     pub starts: u32,
     /// Run times by category.
     pub categories: BTreeMap<String, Category>,
@@ -73,10 +73,10 @@ impl RunStatistics {
             let seconds = ran.measured.wall.as_secs_f64();
             let sum = sums.entry(&template.category).or_default();
             (sum.0, sum.1) = (sum.0 + seconds, sum.1 + seconds * seconds);
-            let known = statistics.categories.entry(template.category.clone());
-            let known = known.or_default();
-            known.runs += 1;
-            known.longest_s = known.longest_s.max(seconds);
+            let category = statistics.categories.entry(template.category.clone());
+            let category = category.or_default();
+            category.runs += 1;
+            category.longest_s = category.longest_s.max(seconds);
             let site = statistics
                 .sites
                 .entry(outcome.site.to_string())
@@ -85,12 +85,12 @@ impl RunStatistics {
             share.runs += 1;
             share.core_s += seconds * f64::from(template.resources.cores_milli) / 1e3;
         }
-        for (name, known) in &mut statistics.categories {
+        for (name, category) in &mut statistics.categories {
             let (sum, squares) = sums.get(name.as_str()).copied().unwrap_or_default();
-            let count = known.runs as f64;
-            known.mean_s = sum / count;
-            let variance = squares / count - known.mean_s * known.mean_s;
-            known.sd_s = variance.max(0.0).sqrt();
+            let count = category.runs as f64;
+            category.mean_s = sum / count;
+            let variance = squares / count - category.mean_s * category.mean_s;
+            category.sd_s = variance.max(0.0).sqrt();
         }
         statistics
     }
@@ -101,24 +101,24 @@ impl RunStatistics {
             self.cancelled += 1;
             return;
         }
-        let why = match &outcome.kind {
+        let failure = match &outcome.kind {
             OutcomeKind::Cancelled => return,
-            OutcomeKind::GivenUp(why) => {
+            OutcomeKind::GivenUp(failure) => {
                 self.given_up += 1;
-                why
+                failure
             }
             OutcomeKind::Ran { ran, .. } => match &ran.result {
                 Ok(()) => {
                     self.done += 1;
                     return;
                 }
-                Err(why) => {
+                Err(failure) => {
                     self.failed += 1;
-                    why
+                    failure
                 }
             },
         };
-        *self.failures.entry(describe_failure(why)).or_default() += 1;
+        *self.failures.entry(describe_failure(failure)).or_default() += 1;
     }
 
     /// Returns the statistics as tables for a terminal.
@@ -153,9 +153,9 @@ impl RunStatistics {
     fn by_category(&self) -> Table {
         let columns = ["category", "attempts", "mean", "s.d.", "longest"];
         let mut table = Table::new("Accepted attempts, by category", columns);
-        for (name, known) in &self.categories {
-            let times = [known.mean_s, known.sd_s, known.longest_s].map(amounts::seconds);
-            let cells = [name.clone(), amounts::count(known.runs)];
+        for (name, category) in &self.categories {
+            let times = [category.mean_s, category.sd_s, category.longest_s].map(amounts::seconds);
+            let cells = [name.clone(), amounts::count(category.runs)];
             table.push(cells.into_iter().chain(times));
         }
         table
@@ -177,9 +177,9 @@ impl RunStatistics {
                 push(format!("  {worker}"), *share);
             }
             if workers.len() > WORKERS_SHOWN {
-                let left = workers.len() - WORKERS_SHOWN;
+                let omitted = workers.len() - WORKERS_SHOWN;
                 let rest = sum(workers.values().skip(WORKERS_SHOWN));
-                push(format!("  {left} others"), rest);
+                push(format!("  {omitted} others"), rest);
             }
         }
         table
@@ -187,8 +187,8 @@ impl RunStatistics {
 
     fn by_failure(&self) -> Table {
         let mut table = Table::new("Failures", ["cause", "tasks"]);
-        for (why, count) in &self.failures {
-            table.push([why.clone(), amounts::count(*count)]);
+        for (failure, count) in &self.failures {
+            table.push([failure.clone(), amounts::count(*count)]);
         }
         table
     }
@@ -232,5 +232,5 @@ fn sum<'a>(shares: impl Iterator<Item = &'a WorkerShare>) -> WorkerShare {
     })
 }
 
-/// Workers of a site with a row of their own.
+/// Maximum number of workers per site that are listed individually.
 const WORKERS_SHOWN: usize = 12;

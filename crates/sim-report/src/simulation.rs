@@ -1,8 +1,7 @@
-//! Reports of simulated runs: of one run, of a sweep over settings, and of several runs side by
-//! side.
+//! Reports for a single simulated run, a parameter sweep, and a comparison of several runs.
 //!
-//! All of them are read from a [`RunReport`](muster_sim::run::RunReport) alone, so text, page and
-//! files agree.
+//! Every report is derived only from a [`RunReport`](muster_sim::run::RunReport), so the text, HTML
+//! and CSV outputs agree.
 
 mod comparison;
 mod csv;

@@ -25,12 +25,12 @@ pub struct RunSummary {
     pub losses: u64,
     /// Traffic between the master and each foreman, by site.
     pub links: Vec<LinkTraffic>,
-    /// The mean seconds from the first submit to an outcome, by category, if they were measured.
+    /// Mean seconds from the first submit to a task's outcome, by category. Empty if not measured.
     pub mean_ends_s: BTreeMap<String, f64>,
 }
 
-/// Traffic between the master and a foreman. For a real run it is the payload of all datagrams, QUIC's overhead
-/// included; for a simulated one it is messages and files.
+/// Traffic between the master and a foreman. A real run counts the payload of all datagrams,
+/// including QUIC overhead. A simulated run counts messages and files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct LinkTraffic {
     /// The foreman's site.
@@ -95,7 +95,7 @@ pub struct ValidationResult {
     pub description: String,
     pub real: RunSummary,
     pub simulated: RunSummary,
-    /// The duration of the simulation in seconds.
+    /// Wall-clock seconds that the simulation took.
     pub simulating_s: f64,
     /// Whether a CPU is at or near saturation.
     pub is_saturated: bool,
@@ -107,24 +107,24 @@ impl ValidationResult {
         self.simulated.makespan_s / self.real.makespan_s
     }
 
-    /// Tells whether the simulated makespan is within [`Self::error_max`] of the real one.
+    /// Returns whether the simulated makespan is within [`Self::error_max`] of the real one.
     pub fn is_near(&self) -> bool {
         (self.ratio() - 1.0).abs() <= self.error_max()
     }
 
-    /// Returns the largest relative error of the makespan that passes.
+    /// Returns the tolerated relative error of the simulated makespan.
     pub fn error_max(&self) -> f64 {
         if self.is_saturated { 0.25 } else { 0.10 }
     }
 
-    /// Returns both runs as a table, and the check.
+    /// Renders both runs as a table, followed by whether the makespan is within tolerance.
     pub fn text(&self) -> String {
         let caption = format!("{}: {}", self.workload, self.description);
         let mut table = Table::new(caption, ["", "real", "simulated", "simulated / real"]);
         let (real, simulated) = (&self.real, &self.simulated);
-        let mut row = |name: &str, show: &dyn Fn(f64) -> String, real: f64, simulated: f64| {
+        let mut row = |name: &str, format_value: &dyn Fn(f64) -> String, real: f64, simulated: f64| {
             let ratio = amounts::ratio(simulated, real);
-            table.push([name.to_owned(), show(real), show(simulated), ratio]);
+            table.push([name.to_owned(), format_value(real), format_value(simulated), ratio]);
         };
         let time = |seconds: f64| format!("{seconds:.2} s");
         row("makespan", &time, real.makespan_s, simulated.makespan_s);
@@ -134,8 +134,8 @@ impl ValidationResult {
             row(&format!("mean end of {category}"), &time, *real, *simulated);
         }
         let count = |count: f64| format!("{count:.0}");
-        for (name, of) in COUNTS {
-            row(name, &count, of(real) as f64, of(simulated) as f64);
+        for (name, count_of) in COUNTS {
+            row(name, &count, count_of(real) as f64, count_of(simulated) as f64);
         }
         for (real, simulated) in real.links.iter().zip(&simulated.links) {
             let (down, up) = (
@@ -155,10 +155,10 @@ impl ValidationResult {
     }
 
     fn check(&self) -> String {
-        let (off, most) = ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
+        let (error_percent, tolerance_percent) = ((self.ratio() - 1.0) * 100.0, self.error_max() * 100.0);
         let check = if self.is_near() { "within" } else { "beyond" };
         format!(
-            "  the simulated makespan is off by {off:+.1} %, {check} {most:.0} %; simulating took {:.2} s\n",
+            "  the simulated makespan is off by {error_percent:+.1} %, {check} {tolerance_percent:.0} %; simulating took {:.2} s\n",
             self.simulating_s
         )
     }
@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     fn result(simulated_s: f64) -> ValidationResult {
-        let side = |makespan_s| RunSummary {
+        let run = |makespan_s| RunSummary {
             mean_ends_s: BTreeMap::new(),
             makespan_s,
             tasks: 10,
@@ -196,8 +196,8 @@ mod tests {
         ValidationResult {
             workload: "churn".to_owned(),
             description: "ten tasks".to_owned(),
-            real: side(10.0),
-            simulated: side(simulated_s),
+            real: run(10.0),
+            simulated: run(simulated_s),
             simulating_s: 0.25,
             is_saturated: false,
         }
@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn a_result_reads_like_this() {
-        let wanted = "\
+        let expected = "\
 churn: ten tasks
                         real  simulated  simulated / real
   makespan           10.00 s    11.20 s             1.120
@@ -226,6 +226,6 @@ churn: ten tasks
   the simulated makespan is off by +12.0 %, beyond 10 %; simulating took 0.25 s
 ";
         let text = result(11.2).text();
-        assert_eq!(text, wanted, "it is:\n{text}");
+        assert_eq!(text, expected, "it is:\n{text}");
     }
 }

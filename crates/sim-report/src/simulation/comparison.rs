@@ -11,19 +11,21 @@ use muster_report::page::{page, section};
 use muster_report::table::Table;
 use muster_report::{amounts, csv};
 
-/// Runs side by side. Ratios are relative to the first.
+/// A comparison of several scenarios or configurations ("sides"). Ratios are relative to the first
+/// side.
 #[derive(Clone, Debug)]
 pub struct Comparison {
     sides: Vec<Side>,
     metrics: Vec<Metric>,
 }
 
-/// A scenario with its settings, simulated now or read from saved reports.
+/// One column of a comparison: a scenario with its settings, either just simulated or read from
+/// saved reports.
 #[derive(Clone, Debug)]
 pub struct Side {
     /// The name in this comparison.
     pub name: String,
-    /// The report of each seed as JSON; at least one.
+    /// One JSON report per seed. Never empty.
     pub runs: Vec<Value>,
 }
 
@@ -51,18 +53,18 @@ impl Comparison {
         escape_lines(&(self.table().plain() + &self.bottlenecks().plain()))
     }
 
-    /// Returns one line of JSON with the schema `muster.sim.compare/1`: each figure's value for each side and its ratio
-    /// to the first, null where there is none.
+    /// Returns one line of JSON with the schema `muster.sim.compare/1`. For each metric, it has
+    /// every side's value and its ratio to the first side. Missing values are null.
     pub fn json(&self) -> String {
-        let part = |side: &Side, key: &str| side.report().get(key).cloned().unwrap_or_default();
+        let field = |side: &Side, key: &str| side.report().get(key).cloned().unwrap_or_default();
         let sides = self.sides.iter().map(|side| {
             json!({
                 "name": side.name,
-                "scenario": part(side, "scenario"),
-                "seed": part(side, "seed"),
+                "scenario": field(side, "scenario"),
+                "seed": field(side, "seed"),
                 "seeds": side.runs.iter().map(|run| run.get("seed")).collect::<Vec<_>>(),
-                "set": part(side, "set"),
-                "trace_hash": part(side, "trace_hash"),
+                "set": field(side, "set"),
+                "trace_hash": field(side, "trace_hash"),
             })
         });
         let figures = self.metrics.iter().map(|metric| {
@@ -94,22 +96,22 @@ impl Comparison {
 
     /// Returns the table as CSV, with plain numbers.
     pub fn csv(&self) -> String {
-        let mut head = vec!["figure".to_owned()];
+        let mut header = vec!["figure".to_owned()];
         for side in &self.sides {
-            head.extend([side.name.clone(), format!("{} half width", side.name)]);
+            header.extend([side.name.clone(), format!("{} half width", side.name)]);
         }
-        let written = |number: Option<f64>| number.map_or(String::new(), |n| n.to_string());
+        let to_cell = |number: Option<f64>| number.map_or(String::new(), |n| n.to_string());
         let rows = self.metrics.iter().map(|metric| {
             let mut row = vec![metric.name()];
             for side in &self.sides {
                 let estimate = metric.estimate(&side.runs);
                 let mean = estimate.as_ref().map(|figure| figure.mean);
                 let half_width = estimate.and_then(|figure| figure.half_width);
-                row.extend([written(mean), written(half_width)]);
+                row.extend([to_cell(mean), to_cell(half_width)]);
             }
             row
         });
-        csv::file([head].into_iter().chain(rows))
+        csv::file([header].into_iter().chain(rows))
     }
 
     /// Returns the comparison as a page.
@@ -124,7 +126,7 @@ impl Comparison {
         let makespan = self.bars(&metrics::makespan(), unit_s, unit);
         let messages = self.bars(&metrics::top_messages(), 1e3, "thousands of messages");
         let bytes = self.bars(&metrics::top_bytes(), 1e6, "MB");
-        let processor_time = self.bars(&metrics::master_load(), 0.01, "% of a CPU core");
+        let cpu_load = self.bars(&metrics::master_load(), 0.01, "% of a CPU core");
         page(
             &title,
             if self.has_seeds() {
@@ -145,7 +147,7 @@ impl Comparison {
                     [
                         messages.draw("messages").html(),
                         bytes.draw("bytes").html(),
-                        processor_time.draw("processor-time").html(),
+                        cpu_load.draw("processor-time").html(),
                     ],
                 ),
             ],
@@ -231,14 +233,14 @@ impl Comparison {
         means.fold(0.0, f64::max)
     }
 
-    fn bars(&self, metric: &Metric, size: f64, unit: &str) -> StackedBarChart {
+    fn bars(&self, metric: &Metric, unit_size: f64, unit: &str) -> StackedBarChart {
         let rows = self.sides.iter().map(|side| StackedBar {
             name: side.name.clone(),
             lengths: vec![
                 metric
                     .estimate(&side.runs)
                     .map_or(0.0, |figure| figure.mean)
-                    / size,
+                    / unit_size,
             ],
             note: metric.format(&side.runs),
         });
@@ -274,12 +276,12 @@ impl Comparison {
     }
 
     fn progress(&self) -> Panels {
-        let of = |point: &Value, key: &str| point.get(key).and_then(Value::as_f64).unwrap_or(0.0);
+        let number_field = |point: &Value, key: &str| point.get(key).and_then(Value::as_f64).unwrap_or(0.0);
         let points = |side: &Side| -> Vec<(f64, f64)> {
             let timeline = side.report().get("timeline").and_then(Value::as_array);
             let points = timeline.into_iter().flatten();
             points
-                .map(|point| (of(point, "at_s"), of(point, "received")))
+                .map(|point| (number_field(point, "at_s"), number_field(point, "received")))
                 .collect()
         };
         let mut series: Vec<Series> = self
@@ -319,7 +321,7 @@ impl Comparison {
     }
 }
 
-/// Points of a series, two pixels each.
+/// Maximum number of points in a plotted series, which gives each point two pixels.
 const POINTS_MAX: usize = 460;
 
 #[cfg(test)]

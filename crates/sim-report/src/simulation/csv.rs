@@ -1,4 +1,5 @@
-//! The tables of a run as CSV files. Numbers are plain, without units; the header names them.
+//! Exports the tables of a simulated run as CSV files. Units appear in the column names, so the
+//! cells hold plain numbers.
 
 use muster_sim::run::{RunReport, TaskRow};
 
@@ -37,8 +38,8 @@ impl SweepTasks {
         let mut text = String::new();
         if !std::mem::replace(&mut self.has_header, true) {
             let example = records(&[TaskRow::default()]);
-            let own = example.lines().take(1).flat_map(|line| line.split(','));
-            let mut names = Vec::from_iter(own.chain(["seed"]).map(str::to_owned));
+            let task_columns = example.lines().take(1).flat_map(|line| line.split(','));
+            let mut names = Vec::from_iter(task_columns.chain(["seed"]).map(str::to_owned));
             for (key, _) in settings.clone() {
                 let is_taken = names.iter().any(|name| name == key);
                 names.push(if is_taken {
@@ -62,8 +63,8 @@ fn header(names: &[&str]) -> Vec<String> {
 }
 
 fn timeline(report: &RunReport) -> String {
-    let mut head = header(&["at_s", "running", "received", "assigned"]);
-    head.extend(report.pools.iter().map(|pool| format!("workers {pool}")));
+    let mut columns = header(&["at_s", "running", "received", "assigned"]);
+    columns.extend(report.pools.iter().map(|pool| format!("workers {pool}")));
     let rows = report.timeline.iter().map(|point| {
         let counts = [point.at_s, point.running, point.received, point.assigned];
         let mut row: Vec<String> = counts.map(|count| count.to_string()).to_vec();
@@ -71,18 +72,18 @@ fn timeline(report: &RunReport) -> String {
         row.extend(workers.map(|count| count.to_string()));
         row
     });
-    file([head].into_iter().chain(rows))
+    file([columns].into_iter().chain(rows))
 }
 
 /// Attempts by outcome; the counts add up to the attempts assigned.
 fn losses(report: &RunReport) -> String {
     let parts = tables::ledger(report).parts.into_iter();
-    let rows = parts.map(|(what, count)| vec![what, count.to_string()]);
+    let rows = parts.map(|(label, count)| vec![label, count.to_string()]);
     file([header(&["what", "attempts"])].into_iter().chain(rows))
 }
 
 fn files_on_links(report: &RunReport) -> String {
-    let head = header(&[
+    let columns = header(&[
         "files",
         "bytes",
         "to_masters",
@@ -101,7 +102,7 @@ fn files_on_links(report: &RunReport) -> String {
         let counts = counts.map(|count| count.to_string());
         std::iter::once(row.name.clone()).chain(counts).collect()
     });
-    file([head].into_iter().chain(rows))
+    file([columns].into_iter().chain(rows))
 }
 
 fn latency(report: &RunReport) -> String {
@@ -114,8 +115,8 @@ fn latency(report: &RunReport) -> String {
             hop.p99_s.to_string(),
         ]
     });
-    let head = header(&["hop", "count", "p50_s", "p90_s", "p99_s"]);
-    file([head].into_iter().chain(rows))
+    let columns = header(&["hop", "count", "p50_s", "p90_s", "p99_s"]);
+    file([columns].into_iter().chain(rows))
 }
 
 fn run_times(report: &RunReport) -> String {
@@ -124,7 +125,7 @@ fn run_times(report: &RunReport) -> String {
     file([header(&["to_s", "count"])].into_iter().chain(rows))
 }
 
-/// The key figures, and further figures with published values.
+/// Exports the key results and every other result for which the scenario has a published value.
 fn table(report: &RunReport) -> String {
     let mut names: Vec<&str> = tables::KEY_FIGURES.iter().map(|(name, _)| *name).collect();
     for claim in &report.claims {
@@ -134,22 +135,22 @@ fn table(report: &RunReport) -> String {
     }
     let rows = names.into_iter().map(|name| {
         let claim = report.claims.iter().find(|claim| claim.name == name);
-        let emerged = report.figure(name).or(claim.map(|claim| claim.emerged));
+        let simulated = report.figure(name).or(claim.map(|claim| claim.emerged));
         let published = claim.map(|claim| claim.published);
-        let ratio = emerged
+        let ratio = simulated
             .zip(published)
-            .map(|(emerged, published)| emerged / published)
+            .map(|(simulated, published)| simulated / published)
             .filter(|ratio| ratio.is_finite());
-        let written = |number: Option<f64>| number.map_or(String::new(), |n| n.to_string());
+        let to_cell = |number: Option<f64>| number.map_or(String::new(), |n| n.to_string());
         vec![
             name.to_owned(),
-            written(emerged),
-            written(published),
-            written(ratio),
+            to_cell(simulated),
+            to_cell(published),
+            to_cell(ratio),
         ]
     });
-    let head = header(&["figure", "emerged", "published", "ratio"]);
-    file([head].into_iter().chain(rows))
+    let columns = header(&["figure", "emerged", "published", "ratio"]);
+    file([columns].into_iter().chain(rows))
 }
 
 #[cfg(test)]
@@ -162,7 +163,7 @@ mod tests {
         let report = fixture::report();
         let files = files(&report);
         let file = |name: &str| {
-            let found = files.iter().find(|(known, _)| *known == name);
+            let found = files.iter().find(|(file_name, _)| *file_name == name);
             found.expect("a file of that name").1.as_str()
         };
         assert!(file("timeline.csv").starts_with(

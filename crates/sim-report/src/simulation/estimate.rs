@@ -1,17 +1,17 @@
-//! Means of several seeds, with confidence intervals.
+//! Means and confidence intervals over simulation runs with different seeds.
 
-/// A mean and half the width of its 95 % confidence interval, by Student's distribution.
+/// A mean with its 95 % confidence interval, based on Student's t-distribution.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Estimate {
     pub mean: f64,
-    /// Half the width of the interval; none for a single value.
+    /// Half the width of the interval, or `None` for a single value.
     pub half_width: Option<f64>,
     /// The square of the mean's standard error, and its degrees of freedom.
     error: Option<(f64, f64)>,
 }
 
 impl Estimate {
-    /// Returns the estimate from these values; none without any.
+    /// Estimates the mean of `values`. Returns `None` if there are none or the mean is not finite.
     pub fn of(values: &[f64]) -> Option<Estimate> {
         let count = values.len() as f64;
         let mean = values.iter().sum::<f64>() / count;
@@ -25,7 +25,7 @@ impl Estimate {
         });
         Some(Estimate {
             mean,
-            half_width: error.map(|(square, freedom)| quantile(freedom) * square.sqrt()),
+            half_width: error.map(|(squared_error, degrees_of_freedom)| quantile(degrees_of_freedom) * squared_error.sqrt()),
             error,
         })
     }
@@ -34,19 +34,19 @@ impl Estimate {
     /// if either has a single value.
     pub fn differs_from(&self, other: &Estimate) -> Option<bool> {
         let ((a, a_freedom), (b, b_freedom)) = (self.error?, other.error?);
-        let both = a + b;
+        let combined_variance = a + b;
         let distance = (self.mean - other.mean).abs();
-        if both == 0.0 {
+        if combined_variance == 0.0 {
             return Some(distance > 0.0);
         }
-        let freedom = both.powi(2) / (a.powi(2) / a_freedom + b.powi(2) / b_freedom);
-        Some(distance > quantile(freedom) * both.sqrt())
+        let degrees_of_freedom = combined_variance.powi(2) / (a.powi(2) / a_freedom + b.powi(2) / b_freedom);
+        Some(distance > quantile(degrees_of_freedom) * combined_variance.sqrt())
     }
 }
 
 /// Returns the 97.5 % quantile of Student's distribution.
-fn quantile(freedom: f64) -> f64 {
-    let row = QUANTILES.iter().rev().find(|(from, _)| *from <= freedom);
+fn quantile(degrees_of_freedom: f64) -> f64 {
+    let row = QUANTILES.iter().rev().find(|(from, _)| *from <= degrees_of_freedom);
     // Rounding the degrees of freedom down gives a larger, conservative quantile.
     row.map_or(QUANTILES[0].1, |(_, quantile)| *quantile)
 }
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_difference_counts_if_it_is_more_than_chance() {
-        let of = |values: &[f64]| Estimate::of(values).expect("values");
+        let estimate = |values: &[f64]| Estimate::of(values).expect("values");
         let base = of(&[10.0, 11.0, 12.0]);
         assert_eq!(base.differs_from(&of(&[11.0, 12.0, 13.0])), Some(false));
         assert_eq!(base.differs_from(&of(&[20.0, 21.0, 22.0])), Some(true));

@@ -1,4 +1,4 @@
-//! The charts of one run.
+//! The charts of one simulated run.
 
 use muster_sim::run::{RunReport, TimelinePoint};
 
@@ -15,8 +15,8 @@ pub fn workers(report: &RunReport) -> Panels {
     let (unit_s, unit) = amounts::time_unit(span_s(report));
     let at = |point: &TimelinePoint| point.at_s as f64 / unit_s;
     let points = thinned(&report.timeline);
-    let named = report.pools.len().min(POOLS_MAX);
-    let mut series: Vec<Series> = (0..named)
+    let individual_pools = report.pools.len().min(POOLS_MAX);
+    let mut series: Vec<Series> = (0..individual_pools)
         .map(|pool| Series {
             name: report.pools[pool].clone(),
             points: points
@@ -25,11 +25,11 @@ pub fn workers(report: &RunReport) -> Panels {
                 .collect(),
         })
         .collect();
-    if report.pools.len() > named {
+    if report.pools.len() > individual_pools {
         let others =
-            |point: &TimelinePoint| (named..report.pools.len()).map(|n| in_pool(point, n)).sum();
+            |point: &TimelinePoint| (individual_pools..report.pools.len()).map(|n| in_pool(point, n)).sum();
         series.push(Series {
-            name: format!("{} other pools", report.pools.len() - named),
+            name: format!("{} other pools", report.pools.len() - individual_pools),
             points: points
                 .iter()
                 .map(|point| (at(point), others(point)))
@@ -39,7 +39,7 @@ pub fn workers(report: &RunReport) -> Panels {
     let sums = points
         .iter()
         .map(|point| point.workers.iter().map(|n| u64::from(*n)).sum());
-    let most: u64 = sums.max().unwrap_or(0);
+    let peak_workers: u64 = sums.max().unwrap_or(0);
     Panels {
         title: "Workers by pool over time.".to_owned(),
         description: format!(
@@ -49,7 +49,7 @@ pub fn workers(report: &RunReport) -> Panels {
                 .map(|series| series.name.as_str())
                 .collect::<Vec<_>>()
                 .join(", "),
-            amounts::count(most),
+            amounts::count(peak_workers),
             letters_note(report),
         ),
         x_title: format!("{unit} since the start"),
@@ -66,11 +66,11 @@ pub fn workers(report: &RunReport) -> Panels {
 pub fn tasks(report: &RunReport) -> Panels {
     let (unit_s, unit) = amounts::time_unit(span_s(report));
     let points = thinned(&report.timeline);
-    let series = |name: &str, of: fn(&TimelinePoint) -> u64| Series {
+    let series = |name: &str, value_of: fn(&TimelinePoint) -> u64| Series {
         name: name.to_owned(),
         points: points
             .iter()
-            .map(|point| (point.at_s as f64 / unit_s, of(point) as f64))
+            .map(|point| (point.at_s as f64 / unit_s, value_of(point) as f64))
             .collect(),
     };
     let panel = |title: &str, series: Vec<Series>| {
@@ -106,7 +106,8 @@ pub fn tasks(report: &RunReport) -> Panels {
     }
 }
 
-/// Charts the distribution of run times, with the limits of fast abort.
+/// Charts the distribution of run times. Marks each category's fast-abort threshold, beyond which
+/// an attempt is aborted as a straggler.
 pub fn run_times(report: &RunReport) -> Panels {
     let longest_s = report.run_times.last().map_or(0, |bar| bar.to_s) as f64;
     let (unit_s, unit) = amounts::time_unit(longest_s);
@@ -118,21 +119,21 @@ pub fn run_times(report: &RunReport) -> Panels {
     }
     points.push((from as f64 / unit_s, 0.0));
     let lines = report.abort_lines.iter();
-    let (near, far): (Vec<_>, Vec<_>) =
-        lines.partition(|(_, line_s)| **line_s <= DRAWN_LIMIT_MAX * longest_s);
-    let marks = near
+    let (drawn, off_chart): (Vec<_>, Vec<_>) =
+        lines.partition(|(_, threshold_s)| **threshold_s <= DRAWN_LIMIT_MAX * longest_s);
+    let marks = drawn
         .iter()
         .enumerate()
-        .map(|(n, (category, line_s))| EventMark {
-            at: **line_s / unit_s,
+        .map(|(n, (category, threshold_s))| EventMark {
+            at: **threshold_s / unit_s,
             label: letter(n),
-            description: abort_line(category, **line_s),
+            description: abort_line(category, **threshold_s),
         });
-    let far: String = far
+    let off_chart: String = off_chart
         .iter()
-        .map(|(category, line_s)| format!(" Off the figure: {}.", abort_line(category, **line_s)))
+        .map(|(category, threshold_s)| format!(" Off the figure: {}.", abort_line(category, **threshold_s)))
         .collect();
-    let letters = match (near.is_empty(), far.is_empty()) {
+    let letters = match (drawn.is_empty(), off_chart.is_empty()) {
         (false, _) => " A letter marks where an attempt is aborted as a straggler.",
         (true, false) => "",
         (true, true) => " No attempt is aborted as a straggler, because fast abort is off.",
@@ -140,7 +141,7 @@ pub fn run_times(report: &RunReport) -> Panels {
     Panels {
         title: "Run times of received results.".to_owned(),
         description: format!(
-            "Number of attempts by run time; average {} min, standard deviation {} min.{letters}{far}",
+            "Number of attempts by run time; average {} min, standard deviation {} min.{letters}{off_chart}",
             amounts::number(report.execution_minutes.mean),
             amounts::number(report.execution_minutes.sd),
         ),
@@ -157,14 +158,15 @@ pub fn run_times(report: &RunReport) -> Panels {
     }
 }
 
-fn abort_line(category: &str, line_s: f64) -> String {
+fn abort_line(category: &str, threshold_s: f64) -> String {
     format!(
         "fast abort of {category} beyond {}",
-        amounts::seconds(line_s)
+        amounts::seconds(threshold_s)
     )
 }
 
-/// Limits beyond this multiple of the longest run are named in the text instead of drawn.
+/// A fast-abort threshold beyond this multiple of the longest run time is mentioned in the caption
+/// instead of drawn.
 const DRAWN_LIMIT_MAX: f64 = 2.0;
 
 /// Charts core time as busy, lost and idle.
@@ -175,12 +177,12 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
         ("lost", days.lost),
         ("idle", days.idle),
     ];
-    let whole: f64 = parts.iter().map(|part| part.1).sum();
+    let total: f64 = parts.iter().map(|part| part.1).sum();
     let segments = parts.map(|(name, amount)| {
         format!(
             "{name} {} ({})",
             amounts::number(amount),
-            amounts::percent(amounts::share(amount, whole))
+            amounts::percent(amounts::share(amount, total))
         )
     });
     StackedBarChart {
@@ -201,7 +203,7 @@ pub fn core_time(report: &RunReport) -> StackedBarChart {
 
 /// Charts the bytes that crossed each kind of link.
 pub fn links(report: &RunReport) -> StackedBarChart {
-    let most = report.links.iter().flat_map(|link| {
+    let byte_counts = report.links.iter().flat_map(|link| {
         [
             link.bytes_down,
             link.bytes_up,
@@ -209,7 +211,7 @@ pub fn links(report: &RunReport) -> StackedBarChart {
             link.files_up,
         ]
     });
-    let (size, unit) = byte_unit(most.max().unwrap_or(0));
+    let (size, unit) = byte_unit(byte_counts.max().unwrap_or(0));
     let rows = report.links.iter().map(|link| {
         let parts = [
             link.files_down,
@@ -217,11 +219,11 @@ pub fn links(report: &RunReport) -> StackedBarChart {
             link.bytes_down,
             link.bytes_up,
         ];
-        let whole: f64 = parts.iter().map(|part| *part as f64).sum();
+        let total: f64 = parts.iter().map(|part| *part as f64).sum();
         StackedBar {
             name: tables::link_name(link),
             lengths: parts.map(|part| part as f64 / size).to_vec(),
-            note: amounts::bytes(whole),
+            note: amounts::bytes(total),
         }
     });
     let names = ["files down", "files up", "messages down", "messages up"];
@@ -296,8 +298,8 @@ pub fn files(report: &RunReport) -> Vec<(&'static str, Figure)> {
     files
 }
 
-/// Returns the events in the unit of the time axis. Events without a letter get the next one; events with the same time
-/// and letter are merged.
+/// Returns the scenario's events as chart marks. An unlabelled event gets the next letter, and
+/// events with the same time and label are merged.
 pub fn event_marks(report: &RunReport) -> Vec<EventMark> {
     let (unit_s, _) = amounts::time_unit(span_s(report));
     let mut marks: Vec<EventMark> = Vec::new();
@@ -369,9 +371,9 @@ fn in_thousands(mut panel: Panel) -> Panel {
     panel
 }
 
-/// Returns the unit for an axis up to `most` bytes.
-fn byte_unit(most: u64) -> (f64, &'static str) {
-    match most {
+/// Returns the unit for an axis up to `max_bytes` bytes.
+fn byte_unit(max_bytes: u64) -> (f64, &'static str) {
+    match max_bytes {
         0..10_000 => (1.0, "bytes"),
         10_000..10_000_000 => (1e3, "kB"),
         10_000_000..10_000_000_000 => (1e6, "MB"),
@@ -380,10 +382,10 @@ fn byte_unit(most: u64) -> (f64, &'static str) {
     }
 }
 
-/// Pools with a series of their own; a legend is readable up to about eight.
+/// Maximum number of pools drawn individually. A legend is readable up to about eight entries.
 const POOLS_MAX: usize = 8;
 
-/// Points of a series, two pixels each.
+/// Maximum number of points in a plotted series, which gives each point two pixels.
 const POINTS_MAX: usize = 460;
 
 #[cfg(test)]

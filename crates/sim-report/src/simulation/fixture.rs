@@ -1,4 +1,4 @@
-//! A small report for tests, with names that contain markup.
+//! A small simulation report for tests. Its names contain markup, to exercise escaping.
 
 use std::collections::BTreeMap;
 

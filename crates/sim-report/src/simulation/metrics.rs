@@ -1,6 +1,6 @@
 //! The metrics by which runs are compared, read from the JSON of their reports.
 //!
-//! Saved reports of earlier releases may lack some; these are shown as unknown.
+//! Reports saved by older releases may lack some metrics, which are then shown as unknown.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::estimate::Estimate;
 use muster_report::amounts;
 
-/// A number in a report.
+/// Describes where to find a number in a report and how to format it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Metric {
     /// The JSON pointer to the number.
@@ -45,18 +45,18 @@ impl Metric {
     /// Returns the number in a report; a boolean is 1 or 0.
     pub fn value(&self, report: &Value) -> Option<f64> {
         let Some(value) = look_up(report, &self.pointer) else {
-            // A report has only the causes of loss that occurred.
+            // A report lists only the loss causes that occurred, so treat a missing cause as zero.
             let is_loss = self.pointer.starts_with("/losses/");
             return (is_loss && report.get("losses").is_some()).then_some(0.0);
         };
         match value {
-            Value::Bool(truth) => Some(f64::from(u8::from(*truth))),
+            Value::Bool(flag) => Some(f64::from(u8::from(*flag))),
             Value::Number(_) => value.as_f64(),
             Value::Null | Value::String(_) | Value::Array(_) | Value::Object(_) => None,
         }
     }
 
-    /// Returns the mean over runs that differ in their seed; none if a report lacks the number.
+    /// Returns the mean over runs with different seeds, or `None` if any report lacks the metric.
     pub fn estimate(&self, runs: &[Value]) -> Option<Estimate> {
         let values: Option<Vec<f64>> = runs.iter().map(|report| self.value(report)).collect();
         Estimate::of(&values?)
@@ -81,7 +81,7 @@ impl Metric {
             mean, half_width, ..
         } = estimate;
         match half_width {
-            // The same in all runs, as a number of tasks often is.
+            // Omit the interval if all runs agree, as they often do for task counts.
             None | Some(0.0) => self.format_one(mean),
             Some(_) if self.unit == Unit::Boolean => amounts::percent(mean),
             Some(half_width) if self.unit == Unit::Seconds => {
@@ -122,18 +122,19 @@ impl Metric {
         }
     }
 
-    /// Returns whether the means of `runs` and `base` differ by more than chance, if there are several of each.
+    /// Returns whether the means of `runs` and `base` differ significantly, or `None` if there are
+    /// too few runs to tell.
     ///
-    /// Runs of one seed share their random numbers, so they are compared in pairs.
+    /// Runs with the same seed share their random numbers, so a paired test is used where possible.
     pub fn differs(&self, runs: &[Value], base: &[Value]) -> Option<bool> {
         if self.is_lower_bound(runs) || self.is_lower_bound(base) {
             return None;
         }
         let difference = |run: &Value| {
-            let twin = base
+            let same_seed = base
                 .iter()
                 .find(|other| other["seed"] == run["seed"] && other["seed"].is_u64())?;
-            Some(self.value(run)? - self.value(twin)?)
+            Some(self.value(run)? - self.value(same_seed)?)
         };
         match Estimate::of(&Vec::from_iter(runs.iter().filter_map(difference))) {
             Some(Estimate {
@@ -187,19 +188,19 @@ pub fn scaling_metrics() -> [Metric; 6] {
     ]
 }
 
-/// The share of the time in which the busiest master has worked.
+/// The utilisation of the busiest master.
 pub fn master_load() -> Metric {
     Metric::new("/master_load", "Master load", Unit::Share)
 }
 
-/// Returns the bottleneck that most of these runs have.
+/// Returns the most common bottleneck among the runs.
 pub fn usual_bottleneck(runs: &[Value]) -> String {
     let names = || runs.iter().filter_map(|run| run["bottleneck"].as_str());
-    let usual = names().max_by_key(|name| names().filter(|other| other == name).count());
-    usual.unwrap_or(amounts::UNKNOWN).to_owned()
+    let most_common = names().max_by_key(|name| names().filter(|other| other == name).count());
+    most_common.unwrap_or(amounts::UNKNOWN).to_owned()
 }
 
-/// Returns the columns of a sweep's table, with all causes of loss last.
+/// Returns the columns of a sweep's table, ending with one column per loss cause.
 pub fn sweep_metrics(reports: &[Value]) -> Vec<Metric> {
     let mut metrics = vec![
         Metric::new("/makespan_s", "makespan", Unit::Seconds),
@@ -261,27 +262,28 @@ pub fn comparison_metrics(reports: &[Value]) -> Vec<Metric> {
 }
 
 /// Returns a metric for each cause of loss in any of the reports.
-fn losses(reports: &[Value], before: &str) -> Vec<Metric> {
+fn losses(reports: &[Value], label_prefix: &str) -> Vec<Metric> {
     let causes: BTreeSet<&String> = reports
         .iter()
         .filter_map(|report| report.get("losses")?.as_object())
         .flat_map(|losses| losses.keys())
         .collect();
     let metrics = causes.into_iter().map(|cause| {
-        let words = match cause.as_str() {
+        let label = match cause.as_str() {
             "open" => "open at the end".to_owned(),
-            cause => format!("{before}{}", super::tables::loss_label(cause)),
+            cause => format!("{label_prefix}{}", super::tables::loss_label(cause)),
         };
         Metric::new(
             &format!("/losses/{}", escape_key(cause)),
-            &words,
+            &label,
             Unit::Count,
         )
     });
     metrics.collect()
 }
 
-/// Returns a metric for each hop in any of the reports.
+/// Returns a median latency metric for each hop (a step such as "lease to start") in any of the
+/// reports.
 fn hops(reports: &[Value]) -> Vec<Metric> {
     let mut hops: Vec<&str> = Vec::new();
     for report in reports {
@@ -298,15 +300,15 @@ fn hops(reports: &[Value]) -> Vec<Metric> {
     metrics.collect()
 }
 
-/// Looks up a pointer. Elements of an array are found by their `hop`.
+/// Resolves a JSON pointer. Array elements are selected by their `hop` field instead of by index.
 fn look_up<'a>(report: &'a Value, pointer: &str) -> Option<&'a Value> {
     let mut steps = pointer.split('/').skip(1).map(unescape_key);
-    steps.try_fold(report, |at, step| match at {
+    steps.try_fold(report, |node, step| match node {
         Value::Array(hops) => hops
             .iter()
             .find(|hop| hop.get("hop").and_then(Value::as_str) == Some(&step)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Object(_) => {
-            at.get(step)
+            node.get(step)
         }
     })
 }
@@ -345,10 +347,10 @@ mod tests {
             .find(|metric| metric.name() == "latency.a to b.p50_s");
         let hop = hop.expect("a hop that one report has");
         assert_eq!([hop.value(&old), hop.value(&hops)], [None, Some(2.0)]);
-        let odd = metrics.iter().find(|metric| metric.name() == "losses.a/b");
-        let odd = odd.expect("a loss with an odd name");
+        let with_slash = metrics.iter().find(|metric| metric.name() == "losses.a/b");
+        let with_slash = with_slash.expect("a loss with an odd name");
         assert_eq!(
-            [odd.value(&new), odd.value(&old), odd.value(&hops)],
+            [with_slash.value(&new), with_slash.value(&old), with_slash.value(&hops)],
             [Some(1.0), Some(0.0), None]
         );
     }
@@ -369,12 +371,12 @@ mod tests {
             makespan().differs(&runs(0, [95.0, 204.0, 299.0]), &base),
             Some(false)
         );
-        let mut cut = runs(0, better);
-        cut[1]["is_complete"] = json!(false);
+        let mut incomplete = runs(0, better);
+        incomplete[1]["is_complete"] = json!(false);
         assert_eq!(
             (
-                makespan().differs(&cut, &base),
-                makespan().ratio(&cut, &base)
+                makespan().differs(&incomplete, &base),
+                makespan().ratio(&incomplete, &base)
             ),
             (None, None)
         );

@@ -1,4 +1,4 @@
-//! The report of one run as a page.
+//! Renders the report of one simulated run as an HTML page.
 
 use muster_sim::run::RunReport;
 
@@ -10,7 +10,6 @@ use muster_report::markup::{Markup, all, tag};
 use muster_report::page::{self, CheckResult, Headline, beside, headlines, section};
 use muster_report::table::Table;
 
-/// Returns the page as text.
 pub fn page(report: &RunReport) -> String {
     let ledger = tables::ledger(report);
     let checks = checks(report, &ledger);
@@ -97,9 +96,9 @@ fn checks(report: &RunReport, ledger: &Ledger) -> Vec<(CheckResult, String)> {
 }
 
 /// Splits a text into paragraphs at blank lines.
-fn paragraphs(about: &str) -> Vec<Markup> {
+fn paragraphs(description: &str) -> Vec<Markup> {
     let mut paragraphs = vec![String::new()];
-    for line in about.lines() {
+    for line in description.lines() {
         match paragraphs.last_mut() {
             Some(last) if !line.trim().is_empty() => {
                 last.push_str(line.trim());
@@ -108,9 +107,9 @@ fn paragraphs(about: &str) -> Vec<Markup> {
             _ => paragraphs.push(String::new()),
         }
     }
-    let written = paragraphs.iter().filter(|words| !words.is_empty());
-    written
-        .map(|words| tag("p").text(words.trim_end()))
+    let non_empty = paragraphs.iter().filter(|paragraph| !paragraph.is_empty());
+    non_empty
+        .map(|paragraph| tag("p").text(paragraph.trim_end()))
         .collect()
 }
 
@@ -130,7 +129,7 @@ fn groups(report: &RunReport) -> Markup {
 
 fn workers(report: &RunReport) -> Markup {
     let figure = figures::workers(report);
-    let key = match figure.events.as_slice() {
+    let event_key = match figure.events.as_slice() {
         [] => Markup::default(),
         events => list_events(events),
     };
@@ -142,17 +141,17 @@ fn workers(report: &RunReport) -> Markup {
     };
     section(
         "Workers over time",
-        [figure.draw("workers").html(), key, hours],
+        [figure.draw("workers").html(), event_key, hours],
     )
 }
 
 fn run_times(report: &RunReport) -> Markup {
     let figure = figures::run_times(report);
-    let key = match figure.events.as_slice() {
+    let event_key = match figure.events.as_slice() {
         [] => Markup::default(),
         events => list_events(events),
     };
-    section("Run times", [figure.draw("run-times").html(), key])
+    section("Run times", [figure.draw("run-times").html(), event_key])
 }
 
 fn links(report: &RunReport) -> Markup {
@@ -174,7 +173,7 @@ fn latency(report: &RunReport) -> Markup {
     chart_and_table("Latency", &tables::latency(report), figure)
 }
 
-/// Makes a section of a chart and a table, or of a note if the table is empty.
+/// Renders a section with a chart and a table, or with "None." if the table is empty.
 fn chart_and_table(heading: &str, table: &Table, figure: impl Fn() -> Markup) -> Markup {
     let parts = if table.rows.is_empty() {
         tag("p").text("None.")
@@ -226,10 +225,10 @@ mod tests {
 
     #[test]
     fn blank_lines_part_paragraphs() {
-        let words: String = paragraphs("a\nb\n\n \nc")
+        let html: String = paragraphs("a\nb\n\n \nc")
             .iter()
             .map(Markup::as_str)
             .collect();
-        assert_eq!(words, "<p>a\nb</p>\n<p>c</p>\n");
+        assert_eq!(html, "<p>a\nb</p>\n<p>c</p>\n");
     }
 }

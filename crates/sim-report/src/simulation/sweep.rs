@@ -1,4 +1,5 @@
-//! Reports a sweep: one scenario under several settings.
+//! Reports a parameter sweep: one scenario simulated under several settings. A setting is one
+//! combination of `--set` overrides.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +30,7 @@ pub struct Sweep {
     keys: Vec<String>,
 }
 
-/// The bottom axis of plots.
+/// The swept parameter that plots use as their x axis.
 struct SweepAxis {
     /// An index into `Sweep::keys`.
     key: usize,
@@ -39,7 +40,7 @@ struct SweepAxis {
 }
 
 impl Sweep {
-    /// Pairs `settings` with their reports, one for each seed; at least one.
+    /// Pairs each setting with its reports, one per seed. Every setting needs at least one report.
     ///
     /// # Errors
     /// Fails if a report cannot be written as JSON.
@@ -76,11 +77,11 @@ impl Sweep {
     /// Returns the table as CSV, with plain numbers.
     pub fn csv(&self) -> String {
         let metrics = metrics::sweep_metrics(&self.values.concat());
-        let mut head = self.keys.clone();
-        head.extend(metrics.iter().map(Metric::name));
-        head.extend(["seed", "trace_hash", "bottleneck"].map(str::to_owned));
+        let mut header = self.keys.clone();
+        header.extend(metrics.iter().map(Metric::name));
+        header.extend(["seed", "trace_hash", "bottleneck"].map(str::to_owned));
         let scaling = metrics::scaling_metrics();
-        head.extend(scaling.iter().map(Metric::name));
+        header.extend(scaling.iter().map(Metric::name));
         let runs = self.rows().flat_map(|(setting, values, reports)| {
             let runs = values.iter().zip(reports);
             runs.map(move |(value, report)| (setting, value, report))
@@ -91,18 +92,18 @@ impl Sweep {
                     .value(value)
                     .map_or(String::new(), |number| number.to_string())
             };
-            let made = [
+            let provenance = [
                 report.seed.to_string(),
                 report.trace_hash.clone(),
                 report.scaling.bottleneck.clone(),
             ];
             self.cells(setting)
                 .chain(metrics.iter().map(figure))
-                .chain(made)
+                .chain(provenance)
                 .chain(scaling.iter().map(figure))
                 .collect()
         });
-        csv::file([head].into_iter().chain(rows))
+        csv::file([header].into_iter().chain(rows))
     }
 
     /// Returns the sweep as a page.
@@ -118,13 +119,13 @@ impl Sweep {
         let mut reports = self.reports.iter().flatten();
         let about = reports.next().map_or("", |report| &report.about);
         let runs = self.reports.iter().flatten().map(|report| {
-            let made = format!(
+            let provenance = format!(
                 "{}: trace hash {}, {} events",
                 text::name(report),
                 report.trace_hash,
                 amounts::count(report.events)
             );
-            tag("li").text(made)
+            tag("li").text(provenance)
         });
         page(
             &self.title(),
@@ -138,7 +139,8 @@ impl Sweep {
         )
     }
 
-    /// Returns the figures with their names: lines over a swept number, or else a bar for each setting.
+    /// Returns the figures with their names: line plots if a swept parameter is numeric, and
+    /// otherwise a bar chart with one bar per setting.
     pub fn figures(&self) -> Vec<(&'static str, Figure)> {
         let Some(axis) = self.axis() else {
             return vec![("sweep", self.bars().draw("sweep"))];
@@ -171,18 +173,18 @@ impl Sweep {
             ("goodput", metrics::goodput(), "Goodput (%)", 0.01),
         ];
         plots
-            .map(|(id, metric, title, size)| (id, self.plot(&axis, &metric, title, size).draw(id)))
+            .map(|(id, metric, title, unit_size)| (id, self.plot(&axis, &metric, title, unit_size).draw(id)))
             .into()
     }
 
     fn rows(&self) -> impl Iterator<Item = (&[Override], &[Value], &[RunReport])> {
-        let both = self.settings.iter().zip(&self.values).zip(&self.reports);
-        both.map(|((setting, values), reports)| (&**setting, &**values, &**reports))
+        let zipped = self.settings.iter().zip(&self.values).zip(&self.reports);
+        zipped.map(|((setting, values), reports)| (&**setting, &**values, &**reports))
     }
 
     fn cells(&self, setting: &[Override]) -> impl Iterator<Item = String> {
         let cells = self.keys.iter().map(|key| {
-            let found = setting.iter().rfind(|(known, _)| known == key);
+            let found = setting.iter().rfind(|(name, _)| name == key);
             found.map_or(String::new(), |(_, value)| value.clone())
         });
         cells.collect::<Vec<_>>().into_iter()
@@ -190,8 +192,8 @@ impl Sweep {
 
     fn table(&self) -> Table {
         let metrics = metrics::sweep_metrics(&self.values.concat());
-        let words = metrics.iter().map(|metric| metric.label.clone());
-        let columns = self.keys.iter().cloned().chain(words);
+        let labels = metrics.iter().map(|metric| metric.label.clone());
+        let columns = self.keys.iter().cloned().chain(labels);
         let caption = format!("{}; after the bytes, losses by cause", self.title());
         let mut table = Table::new(caption, columns);
         for (setting, value, _) in self.rows() {
@@ -246,8 +248,8 @@ impl Sweep {
             .map(|candidate| candidate.1)
     }
 
-    /// Plots a metric in units of `size`, with a line for each combination of the other keys.
-    fn plot(&self, axis: &SweepAxis, metric: &Metric, y_title: &str, size: f64) -> LinePlot {
+    /// Plots a metric in units of `unit_size`, with a line for each combination of the other keys.
+    fn plot(&self, axis: &SweepAxis, metric: &Metric, y_title: &str, unit_size: f64) -> LinePlot {
         let mut lines: Vec<(String, Vec<IntervalPoint>)> = Vec::new();
         for ((setting, runs, _), &x) in self.rows().zip(&axis.places) {
             let others = self
@@ -262,8 +264,8 @@ impl Sweep {
                 .filter(|_| !metric.is_lower_bound(runs));
             let point = estimate.map(|estimate| IntervalPoint {
                 x,
-                mean: estimate.mean / size,
-                half_width: estimate.half_width.unwrap_or(0.0) / size,
+                mean: estimate.mean / unit_size,
+                half_width: estimate.half_width.unwrap_or(0.0) / unit_size,
             });
             match lines.iter_mut().find(|line| line.0 == name) {
                 Some((_, points)) => points.extend(point),
@@ -298,7 +300,7 @@ impl Sweep {
         table
     }
 
-    /// Returns the notes of all runs, each once.
+    /// Returns the deduplicated notes of all runs.
     fn notes(&self) -> BTreeSet<&str> {
         self.reports
             .iter()
@@ -362,10 +364,10 @@ fn parse_axis(values: &[String]) -> Option<(String, Vec<f64>)> {
             .map(|text| parse(text.trim_matches(['"', '\''])));
         Some((unit.to_owned(), numbers.collect::<Option<_>>()?))
     };
-    let (_, own) = parse_quantity(values.first()?)?;
-    in_unit(&own, &|text| {
+    let (_, first_unit) = parse_quantity(values.first()?)?;
+    in_unit(&first_unit, &|text| {
         parse_quantity(text)
-            .filter(|quantity| quantity.1 == own)
+            .filter(|quantity| quantity.1 == first_unit)
             .map(|quantity| quantity.0)
     })
     .or_else(|| {
@@ -419,14 +421,14 @@ mod tests {
     #[test]
     fn a_row_for_each_setting_with_losses_by_cause() {
         let sweep = sweep(&[("1.5", "20ms"), ("2", "20ms")]);
-        let wanted = "\
+        let expected = "\
 sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
   fast_abort  makespan  complete  received  goodput  lost core days  top messages  top bytes  evicted  failed  fast abort  open at the end
   1.5         > 30.0 d        no   122 141   83.5 %            2100       900 000    40.0 GB  161 000      86         600                3
   2             60.0 d       yes   122 141   83.5 %            2100       900 000    40.0 GB  161 000      86         600                3
 1 of 2 are not complete
 ";
-        assert_eq!(sweep.text().split("Scaling").next(), Some(wanted));
+        assert_eq!(sweep.text().split("Scaling").next(), Some(expected));
         let csv = sweep.csv();
         assert!(
             csv.starts_with("fast_abort,makespan_s,is_complete,received,goodput,core_days.lost,"),
@@ -471,8 +473,8 @@ sample by fast_abort, seed 7, latency=20ms; after the bytes, losses by cause
     fn values_are_numbers_with_a_unit_or_none() {
         assert_eq!(parse_quantity("1.5"), Some((1.5, String::new())));
         assert_eq!(parse_quantity("'64 MiB'"), Some((64.0, "MiB".to_owned())));
-        for wrong in ["", "files", "1h30m", "1e5", "{ fixed = 1 }"] {
-            assert_eq!(parse_quantity(wrong), None, "{wrong}");
+        for invalid in ["", "files", "1h30m", "1e5", "{ fixed = 1 }"] {
+            assert_eq!(parse_quantity(invalid), None, "{invalid}");
         }
     }
 

@@ -1,39 +1,41 @@
-//! The tables of one run, for the terminal, the page and files.
+//! The tables of one simulated run, shared by the text, HTML and CSV reports.
+//!
+//! A "claim" is a value published for a real system, with which the simulated value is compared.
 
 use muster_sim::run::{LinkReport, RunReport};
 
 use muster_report::amounts;
 use muster_report::table::Table;
 
-/// Returns the words for a cause of loss. Scenarios have no directories, so a site only returns a
-/// task under that name if no worker has enough time left for it.
+/// Returns the display label for a loss cause. Simulated tasks need no directories, so
+/// `no_directory` can only mean that no worker had enough time left for the task.
 pub(super) fn loss_label(cause: &str) -> String {
     cause
         .replace("no_directory", "no_time_left")
         .replace('_', " ")
 }
 
-/// The key figures, beside published ones if the scenario has any.
+/// Tabulates the key results, next to the published values if the scenario has any.
 pub fn key_figures(report: &RunReport) -> Table {
     let caption = "Key results";
     let mut rows: Vec<(String, &str)> = KEY_FIGURES
         .iter()
-        .map(|(name, words)| ((*words).to_owned(), *name))
+        .map(|(name, label)| ((*label).to_owned(), *name))
         .collect();
     if report.claims.is_empty() {
         let mut table = Table::new(caption, ["what", "simulated"]);
-        for (words, name) in rows {
-            table.push([words, emerged(report, name)]);
+        for (label, name) in rows {
+            table.push([label, emerged(report, name)]);
         }
         return table;
     }
-    let further = report
+    let other_claims = report
         .claims
         .iter()
         .filter(|claim| KEY_FIGURES.iter().all(|(name, _)| claim.name != *name));
-    rows.extend(further.map(|claim| (words(&claim.name), claim.name.as_str())));
+    rows.extend(other_claims.map(|claim| (words(&claim.name), claim.name.as_str())));
     let mut table = Table::new(caption, ["what", "simulated", "published", "ratio"]);
-    for (words, name) in rows {
+    for (label, name) in rows {
         let claim = report.claims.iter().find(|claim| claim.name == name);
         let [published, ratio] = claim.map_or([amounts::UNKNOWN; 2].map(str::to_owned), |claim| {
             [
@@ -41,7 +43,7 @@ pub fn key_figures(report: &RunReport) -> Table {
                 amounts::ratio(claim.emerged, claim.published),
             ]
         });
-        table.push([words, emerged(report, name), published, ratio]);
+        table.push([label, emerged(report, name), published, ratio]);
     }
     table
 }
@@ -60,7 +62,7 @@ fn emerged(report: &RunReport, name: &str) -> String {
     figure.map_or(amounts::UNKNOWN.to_owned(), shown)
 }
 
-/// Formats whole numbers as counts.
+/// Formats a value, without decimals if it is a non-negative integer.
 fn shown(figure: f64) -> String {
     if figure.fract() == 0.0 && figure >= 0.0 {
         amounts::count(figure as u64)
@@ -69,7 +71,7 @@ fn shown(figure: f64) -> String {
     }
 }
 
-/// The key figures: names of claims, and labels.
+/// The name and display label of each key result.
 pub const KEY_FIGURES: [(&str, &str); 7] = [
     ("assigned", "Tasks assigned"),
     ("received", "Results received"),
@@ -85,7 +87,8 @@ pub const KEY_FIGURES: [(&str, &str); 7] = [
 pub struct Ledger {
     /// Results, losses by cause, and attempts without an outcome: label and count.
     pub parts: Vec<(String, u64)>,
-    /// The sum of the parts minus the attempts assigned. Anything but zero is an error of the simulator.
+    /// The sum of the parts minus the attempts assigned. A non-zero value indicates a simulator
+    /// bug.
     pub excess: i128,
 }
 
@@ -111,22 +114,22 @@ impl Ledger {
     pub fn table(&self, assigned: u64) -> Table {
         let caption = "Attempts by result";
         let mut table = Table::new(caption, ["what", "attempts", "share"]);
-        for (n, (words, count)) in self.parts.iter().enumerate() {
+        for (n, (label, count)) in self.parts.iter().enumerate() {
             let sign = if n == 0 { ' ' } else { '+' };
             let share = amounts::share(*count as f64, assigned as f64);
             table.push([
-                format!("{sign} {words}"),
+                format!("{sign} {label}"),
                 amounts::count(*count),
                 amounts::percent(share),
             ]);
         }
         if self.excess != 0 {
-            let words = match self.excess {
+            let label = match self.excess {
                 ..0 => "! does not sum; missing",
                 _ => "! does not sum; too many",
             };
-            let off = self.excess.unsigned_abs().to_string();
-            table.push([words.to_owned(), off, String::new()]);
+            let difference = self.excess.unsigned_abs().to_string();
+            table.push([label.to_owned(), difference, String::new()]);
         }
         table.push([
             "= assigned".to_owned(),
@@ -140,20 +143,20 @@ impl Ledger {
 /// Core time: busy, lost and idle.
 pub fn core_days(report: &RunReport) -> Table {
     let days = report.core_days;
-    let whole = days.busy + days.lost + days.idle;
+    let total = days.busy + days.lost + days.idle;
     let mut table = Table::new("Core time of workers", ["what", "core days", "share"]);
-    for (what, amount) in [
+    for (label, amount) in [
         ("busy: accepted attempts", days.busy),
         ("lost: other attempts", days.lost),
         ("idle: no task", days.idle),
     ] {
-        let share = amounts::percent(amounts::share(amount, whole));
-        table.push([what.to_owned(), amounts::number(amount), share]);
+        let share = amounts::percent(amounts::share(amount, total));
+        table.push([label.to_owned(), amounts::number(amount), share]);
     }
     table
 }
 
-/// What the time of jobs was used for in pools that start workers for waiting tasks.
+/// Tabulates how batch jobs spent their time, for pools that start workers on demand.
 pub fn pool_times(report: &RunReport) -> Table {
     let columns = ["pool", "queued", "with tasks", "idle", "without a worker"];
     let mut table = Table::new("Hours of jobs", columns);
@@ -236,12 +239,12 @@ pub fn caches(report: &RunReport) -> Table {
     ];
     let mut table = Table::new("Files that attempts needed", columns);
     for cache in &report.caches {
-        let asked = cache.hits.saturating_add(cache.misses);
+        let requests = cache.hits.saturating_add(cache.misses);
         table.push([
             cache.level.clone(),
             amounts::count(cache.hits),
             amounts::count(cache.misses),
-            amounts::percent(amounts::share(cache.hits as f64, asked as f64)),
+            amounts::percent(amounts::share(cache.hits as f64, requests as f64)),
             amounts::bytes(cache.hit_bytes as f64),
             amounts::bytes(cache.fetched_bytes as f64),
         ]);
@@ -312,7 +315,7 @@ pub fn top(report: &RunReport) -> Table {
     table
 }
 
-/// Returns the table of the greatest loads.
+/// Tabulates the most heavily loaded components.
 pub fn loads(report: &RunReport) -> Table {
     let mut table = Table::new(
         "Share of the run's time that each would need alone",
@@ -331,7 +334,7 @@ pub fn provenance(report: &RunReport) -> Table {
         [] => "nothing".to_owned(),
         set => set.join(", "),
     };
-    for (what, value) in [
+    for (label, value) in [
         ("scenario", report.scenario.clone()),
         ("seed", report.seed.to_string()),
         ("set", set),
@@ -342,7 +345,7 @@ pub fn provenance(report: &RunReport) -> Table {
         ("events per second", events_per_s(report)),
         ("trace hash", report.trace_hash.clone()),
     ] {
-        table.push([what.to_owned(), value]);
+        table.push([label.to_owned(), value]);
     }
     table
 }
@@ -390,7 +393,7 @@ mod tests {
     #[test]
     fn published_figures_stand_beside_simulated_ones() {
         let mut report = fixture::report();
-        let wanted = "\
+        let expected = "\
 Key results
   what                             simulated  published  ratio
   Tasks assigned                     283 830    283 830  1.000
@@ -402,7 +405,7 @@ Key results
   CPU days                            10 603       3000  3.534
   makespan (s)                     2 592 000  2 592 000  1.000
 ";
-        assert_eq!(key_figures(&report).plain(), wanted);
+        assert_eq!(key_figures(&report).plain(), expected);
         report.claims.clear();
         assert_eq!(key_figures(&report).columns.len(), 2);
     }

@@ -1,4 +1,4 @@
-//! The report of one run as text for a terminal.
+//! Renders the report of one simulated run as text for a terminal.
 
 use muster_sim::run::{DoneTimes, RunReport};
 
@@ -31,7 +31,7 @@ pub fn text(report: &RunReport) -> String {
     escape_lines(&parts.join("\n"))
 }
 
-/// Names a run by scenario, seed and changes.
+/// Returns a run's title: its scenario, seed and overrides.
 pub fn name(report: &RunReport) -> String {
     let mut name = format!("{}, seed {}", report.scenario, report.seed);
     if !report.set.is_empty() {
@@ -40,25 +40,25 @@ pub fn name(report: &RunReport) -> String {
     name
 }
 
-/// Says whether all tasks have an outcome, how long it took, and how many failed.
+/// Returns a summary line: whether all tasks ended, the makespan, and how many tasks failed.
 pub fn completion(report: &RunReport) -> String {
     let makespan = amounts::seconds(report.makespan_s);
     if report.is_complete {
         let mut text = format!("complete: every task had its outcome after {makespan}");
         if report.failed > 0 {
-            let (failed, all) = (report.failed, report.submitted);
+            let (failed, submitted) = (report.failed, report.submitted);
             text += &format!(
                 "; {} of {} failed",
                 amounts::count(failed),
-                amounts::count(all)
+                amounts::count(submitted)
             );
         }
         return text;
     }
     let done = report.received.saturating_add(report.failed);
     let open = amounts::count(report.submitted.saturating_sub(done));
-    let all = amounts::count(report.submitted);
-    let mut text = format!("not complete: after {makespan} {open} of {all} tasks had no outcome");
+    let submitted = amounts::count(report.submitted);
+    let mut text = format!("not complete: after {makespan} {open} of {submitted} tasks had no outcome");
     if report.failed > 0 {
         text += &format!(", and {} had failed", amounts::count(report.failed));
     }
@@ -83,12 +83,12 @@ pub fn first_sentence(about: &str) -> String {
 
 /// Returns caveats about the model behind a run.
 pub(super) fn notes(report: &RunReport) -> impl Iterator<Item = &str> {
-    let free = "without `costs = \"measured\"`, masters and foremen take no time but their `task_cost`, and links have no queues";
-    let own = report.scaling.notes.iter().map(String::as_str);
-    own.chain((!report.scaling.has_costs).then_some(free))
+    let no_costs_note = "without `costs = \"measured\"`, masters and foremen take no time but their `task_cost`, and links have no queues";
+    let run_notes = report.scaling.notes.iter().map(String::as_str);
+    run_notes.chain((!report.scaling.has_costs).then_some(no_costs_note))
 }
 
-/// Names the speed and the bottleneck of a run, and its notes.
+/// Formats a run's throughput, bottleneck and caveats.
 pub(super) fn scaling_lines(report: &RunReport) -> Vec<String> {
     let scaling = &report.scaling;
     let [rate, speedup] = [scaling.throughput_per_s, scaling.speedup].map(amounts::number);
@@ -150,9 +150,9 @@ mod tests {
 
     #[test]
     fn a_run_reads_like_this() {
-        let wanted = include_str!("sample.txt");
+        let expected = include_str!("sample.txt");
         let text = text(&fixture::report());
-        assert_eq!(text, wanted, "the text is:\n{text}");
+        assert_eq!(text, expected, "the text is:\n{text}");
     }
 
     #[test]
