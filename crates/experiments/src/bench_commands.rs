@@ -11,14 +11,14 @@ use std::time::Duration;
 use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
-/// The directories of a benchmark's commands.
+/// Builds `muster` commands that run with a private home directory and working directory.
 pub struct BenchCommands {
     program: PathBuf,
     home: PathBuf,
     work: PathBuf,
 }
 
-/// A daemon that is told to exit when this is dropped.
+/// A daemon process. Dropping it sends `SIGTERM` and waits for the process to exit.
 pub struct BenchDaemon(Child);
 
 impl BenchCommands {
@@ -39,11 +39,11 @@ impl BenchCommands {
         &self.work
     }
 
-    /// Returns the command whose arguments are the words of `line`.
-    pub fn command(&self, line: &str) -> Command {
+    /// Builds a `muster` command by splitting `arguments` at whitespace.
+    pub fn command(&self, arguments: &str) -> Command {
         let mut command = Command::new(&self.program);
         command
-            .args(line.split_whitespace())
+            .args(arguments.split_whitespace())
             .current_dir(&self.work);
         command.env_clear().env("HOME", &self.home);
         command.envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
@@ -52,8 +52,8 @@ impl BenchCommands {
     }
 
     /// Starts a daemon.
-    pub fn start(&self, line: &str) -> io::Result<BenchDaemon> {
-        let mut command = self.command(line);
+    pub fn start(&self, arguments: &str) -> io::Result<BenchDaemon> {
+        let mut command = self.command(arguments);
         command.stdout(Stdio::null()).stderr(Stdio::null());
         // SAFETY: the closure makes one system call. A daemon must not outlive a killed benchmark.
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
@@ -67,10 +67,10 @@ impl BenchCommands {
         Ok((master, address.to_string()))
     }
 
-    /// Starts a daemon at an address, whose port may be 0. Returns when it listens.
-    pub fn listen(&self, line: &str, address: SocketAddr) -> io::Result<(BenchDaemon, SocketAddr)> {
+    /// Starts a daemon on `address`, whose port may be 0, and waits until it is listening.
+    pub fn listen(&self, arguments: &str, address: SocketAddr) -> io::Result<(BenchDaemon, SocketAddr)> {
         fs::remove_file(self.work.join("port")).ok();
-        let daemon = self.start(&format!("{line} --listen {address} --port-file port"))?;
+        let daemon = self.start(&format!("{arguments} --listen {address} --port-file port"))?;
         for _ in 0..START_POLLS_MAX {
             let text = fs::read_to_string(self.work.join("port")).unwrap_or_default();
             if let Ok(port) = text.trim().parse::<u16>() {
@@ -91,7 +91,7 @@ impl BenchDaemon {
 
     /// Kills the daemon with `SIGKILL`, to simulate a crash.
     pub fn kill(&mut self) {
-        // Both calls fail only if the process was already reaped.
+        // Ignore errors, because both calls fail only if the process was already reaped.
         self.0.kill().ok();
         self.0.wait().ok();
     }
@@ -113,14 +113,14 @@ impl Drop for BenchDaemon {
 /// Runs a command with standard output discarded, and returns the elapsed seconds.
 pub fn timed(command: &mut Command) -> io::Result<f64> {
     let clock = Clock::start();
-    let begun = clock.now();
+    let start = clock.now();
     let status = command.stdout(Stdio::null()).status()?;
     if !status.success() {
         return Err(io::Error::other(format!(
             "a command of the benchmark has ended with {status}"
         )));
     }
-    Ok(clock.now().since(begun).as_secs_f64())
+    Ok(clock.now().since(start).as_secs_f64())
 }
 
 /// Maximum number of polls, 10 ms apart, for a new daemon's port file.

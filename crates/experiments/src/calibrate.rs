@@ -23,7 +23,7 @@ use super::workload_files::{self, StagedWorkload};
 /// `has_losses` is set, and is zero otherwise.
 ///
 /// # Errors
-/// The federation does not start, or its master is gone for good.
+/// Fails if the federation does not start or the connection to its master is permanently lost.
 pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, CommandError> {
     let dir = dir.join("calibration");
     let plan = FederationPlan {
@@ -56,7 +56,7 @@ pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, Com
 
 /// Measures the mean time of small appends with fsync.
 fn fsync_us(path: &Path) -> Result<u64, FileError> {
-    let measured = || -> std::io::Result<u64> {
+    let time_appends = || -> std::io::Result<u64> {
         let mut file = File::create(path)?;
         let clock = Clock::start();
         for _ in 0..FSYNCS {
@@ -65,7 +65,7 @@ fn fsync_us(path: &Path) -> Result<u64, FileError> {
         }
         Ok(clock.now().0 / FSYNCS)
     };
-    measured().map_err(|error| FileError::new(path, error))
+    time_appends().map_err(|error| FileError::new(path, error))
 }
 
 /// Measures half of the median round trip of a request.
@@ -73,9 +73,9 @@ async fn latency_us(client: &Client) -> Result<u64, CommandError> {
     let clock = Clock::start();
     let mut trips = Vec::new();
     for _ in 0..TRIPS {
-        let begun = clock.now();
+        let start = clock.now();
         client.status().await?;
-        trips.push(clock.now().since(begun).0);
+        trips.push(clock.now().since(start).0);
     }
     Ok(median(trips) / 2)
 }
@@ -85,7 +85,7 @@ async fn latency_us(client: &Client) -> Result<u64, CommandError> {
 /// A task with a new input is compared to one without: the difference is the time of two transfers, to the foreman and
 /// to the worker.
 async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
-    let mut us = Vec::new();
+    let mut transfer_times_us = Vec::new();
     for round in 0..TRANSFERS {
         let mut workload = Workload::new(WorkloadKind::Files, Some(1), round);
         workload.files = Some(WorkloadFiles {
@@ -96,12 +96,12 @@ async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
         client.put_files(&staged.files).await?;
         staged.tasks.template.outputs.clear();
         staged.tasks.bodies = vec![TaskBody::default()];
-        let (with, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
+        let (time_with_input, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
         staged.tasks.template.inputs.clear();
-        let (without, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
-        us.push(with.0.saturating_sub(without.0));
+        let (time_without_input, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
+        transfer_times_us.push(time_with_input.0.saturating_sub(time_without_input.0));
     }
-    Ok(2 * TRANSFER_BYTES * 1_000_000 / median(us).max(1))
+    Ok(2 * TRANSFER_BYTES * 1_000_000 / median(transfer_times_us).max(1))
 }
 
 /// Prepares short tasks that run one after the other in one slot.
@@ -111,27 +111,28 @@ fn chain(kind: WorkloadKind, dir: &Path) -> Result<StagedWorkload, FileError> {
     workload_files::stage(&workload, dir)
 }
 
-/// Measures the time of a task beyond its sleep, with its files already at the master.
+/// Measures the mean overhead per task: its duration minus the time it sleeps. The inputs are
+/// uploaded to the master beforehand.
 async fn overhead_us(client: &Client, staged: &StagedWorkload) -> Result<u64, CommandError> {
     client.put_files(&staged.files).await?;
-    let (took, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
-    let slept: u64 = staged.tasks.lengths.iter().map(|length| length.0).sum();
-    Ok(took.0.saturating_sub(slept) / staged.tasks.lengths.len().max(1) as u64)
+    let (elapsed, _) = run_tasks(client, &staged.tasks, Clock::start()).await?;
+    let sleep_us: u64 = staged.tasks.lengths.iter().map(|length| length.0).sum();
+    Ok(elapsed.0.saturating_sub(sleep_us) / staged.tasks.lengths.len().max(1) as u64)
 }
 
 /// Measures by how much killing the only worker delays a task.
 async fn back_us(federation: &EmbeddedFederation) -> Result<u64, CommandError> {
     let client = federation.client();
-    let nothing = WorkloadTasks {
+    let empty_task = WorkloadTasks {
         template: template("nothing".to_owned()),
         bodies: vec![TaskBody::default()],
         lengths: vec![Span::ZERO],
     };
-    let (idle, _) = run_tasks(client, &nothing, Clock::start()).await?;
+    let (normal_time, _) = run_tasks(client, &empty_task, Clock::start()).await?;
     federation.kill_worker(0);
-    let (back, _) = run_tasks(client, &nothing, Clock::start()).await?;
+    let (time_after_kill, _) = run_tasks(client, &empty_task, Clock::start()).await?;
     let pause_us = u64::try_from(RESTART_DELAY.as_micros()).unwrap_or(u64::MAX);
-    Ok(back.0.saturating_sub(idle.0).max(pause_us))
+    Ok(time_after_kill.0.saturating_sub(normal_time.0).max(pause_us))
 }
 
 fn median(mut values: Vec<u64>) -> u64 {
@@ -139,15 +140,16 @@ fn median(mut values: Vec<u64>) -> u64 {
     values.get(values.len() / 2).copied().unwrap_or_default()
 }
 
-/// Number of appends; they take about a tenth of a second.
+/// Number of appends in the fsync measurement. Together they take about 0.1 s.
 const FSYNCS: u64 = 200;
-/// Number of round trips.
+/// Number of round trips in the latency measurement.
 const TRIPS: usize = 51;
-/// Number of transfers; odd, for the median.
+/// Number of transfers in the throughput measurement. Odd, so that the median is one of the
+/// samples.
 const TRANSFERS: u64 = 5;
 /// Size of each transfer, which takes some tens of milliseconds.
 const TRANSFER_BYTES: u64 = 8 << 20;
-/// Number of tasks in a chain, which takes two seconds.
+/// Number of sequential tasks in the overhead measurement. Together they take two seconds.
 const CHAIN: u32 = 20;
-/// Sleep of each task, longer than the transfer of the next task's files.
+/// How long each sequential task sleeps. This exceeds the time to transfer the next task's files.
 const CHAIN_SLEEP: Span = Span::millis(100);

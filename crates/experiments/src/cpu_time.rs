@@ -3,42 +3,44 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-/// The seconds that each role's processes have used so far, by its name: `master`, `foreman`, `worker`.
+/// Returns the CPU seconds that this process's children have used, summed by role: `master`,
+/// `foreman` or `worker`.
 pub fn by_role() -> BTreeMap<String, f64> {
     let mut times = BTreeMap::new();
-    for process in children() {
-        let Ok(command) = fs::read_to_string(format!("/proc/{process}/cmdline")) else {
+    for pid in children() {
+        let Ok(command) = fs::read_to_string(format!("/proc/{pid}/cmdline")) else {
             continue;
         };
         let role = command.split('\0').nth(1).unwrap_or_default();
-        *times.entry(role.to_owned()).or_insert(0.0) += seconds_of(process);
+        *times.entry(role.to_owned()).or_insert(0.0) += seconds_of(pid);
     }
     times
 }
 
-/// The seconds that a process has used so far.
-pub fn seconds_of(process: u32) -> f64 {
+/// Returns the CPU seconds that a process has used.
+pub fn seconds_of(pid: u32) -> f64 {
     let read =
-        |file: &str| fs::read_to_string(format!("/proc/{process}/{file}")).unwrap_or_default();
+        |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let stat = read("stat");
-    // The name of the program, in parentheses, may have spaces.
+    // Skip the parenthesised program name before splitting, because it may contain spaces.
     let fields = stat.rsplit_once(") ").map_or("", |(_, fields)| fields);
     let ticks = fields.split(' ').skip(USER_TICKS_FIELD).take(2);
     let ticks: f64 = ticks.filter_map(|ticks| ticks.parse::<f64>().ok()).sum();
-    // `schedstat` is more precise than ticks, but omits threads that have exited.
-    let of_thread = |thread| {
+    // `schedstat` is more precise than ticks, but omits threads that have exited, so use the larger
+    // of the two values.
+    let thread_cpu_ns = |thread| {
         read(&format!("task/{thread}/schedstat"))
             .split(' ')
             .next()?
             .parse::<f64>()
             .ok()
     };
-    (ticks / TICKS_PER_S).max(threads_of(process).filter_map(of_thread).sum::<f64>() / 1e9)
+    (ticks / TICKS_PER_S).max(threads_of(pid).filter_map(thread_cpu_ns).sum::<f64>() / 1e9)
 }
 
 /// The resident memory of a process.
-pub fn resident_bytes_of(process: u32) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+pub fn resident_bytes_of(pid: u32) -> f64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     let kib = status
         .split_whitespace()
         .skip_while(|word| *word != "VmRSS:")
@@ -47,8 +49,8 @@ pub fn resident_bytes_of(process: u32) -> f64 {
 }
 
 /// The IDs of a process's threads.
-pub fn threads_of(process: u32) -> impl Iterator<Item = i32> {
-    let entries = fs::read_dir(format!("/proc/{process}/task"))
+pub fn threads_of(pid: u32) -> impl Iterator<Item = i32> {
+    let entries = fs::read_dir(format!("/proc/{pid}/task"))
         .into_iter()
         .flatten();
     entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
@@ -67,5 +69,5 @@ fn children() -> Vec<u32> {
 
 /// Index of `utime` among the `/proc/PID/stat` fields after the program name. `stime` follows it.
 const USER_TICKS_FIELD: usize = 11;
-/// Ticks of a second in `/proc`, on every common system.
+/// Clock ticks per second in `/proc`. The value is the same on every common system.
 const TICKS_PER_S: f64 = 100.0;

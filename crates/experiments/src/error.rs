@@ -7,17 +7,17 @@ use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_sim::replay::NotReplayable;
 use muster_sim::scenario::InvalidScenario;
 
-/// The reason why a scenario, a change or a saved report cannot be used.
+/// Why a scenario, a `--set` override or a saved report cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SimError {
-    /// No scenario of this name ships with Muster, and there is no such file.
+    /// The name matches neither a built-in scenario nor a file.
     #[error(
         "no scenario is called {name:?} and there is no such file; {}, and `muster sim list` shows all",
         nearest(near)
     )]
     Unknown {
         name: String,
-        /// Similar names.
+        /// Similar scenario names to suggest.
         near: Vec<String>,
     },
     /// The scenario's file cannot be read.
@@ -38,10 +38,10 @@ pub enum SimError {
     #[error("{path}: line {line} holds no report of `muster sim run --json`")]
     Saved {
         path: String,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: usize,
     },
-    /// A comparison has fewer than two sides.
+    /// A comparison was given fewer than two scenarios or reports.
     #[error(
         "there is nothing to compare {name} with: name another scenario or a saved report, or \
          give a --set with several values"
@@ -70,8 +70,8 @@ impl Diagnostic for SimError {
     }
 }
 
-fn nearest(near: &[String]) -> String {
-    match near {
+fn nearest(similar_names: &[String]) -> String {
+    match similar_names {
         [] => "no scenario has a similar name".to_owned(),
         [one] => format!("the nearest is {one}"),
         several => format!("the nearest are {}", several.join(", ")),

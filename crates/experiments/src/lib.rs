@@ -1,5 +1,5 @@
-//! Benchmarks of real processes, and the drivers that run scenarios in the simulator. The commands
-//! `bench`, `sim` and `report --predicted` use this crate.
+//! Benchmarks that run real Muster processes, and drivers that run scenarios in the simulator. The
+//! commands `bench`, `sim` and `report --predicted` use this crate.
 
 pub mod bench;
 pub mod bench_commands;
@@ -26,7 +26,7 @@ pub use simulate::{Repeats, Simulation, simulate_all, simulate_scenario};
 /// Simulates a scenario, given by its name or path, with the seed 0.
 ///
 /// # Errors
-/// There is no such scenario, or it is invalid.
+/// Fails if the scenario does not exist or is invalid.
 pub fn predict(scenario: &str) -> Result<Prediction, CommandError> {
     let source = ScenarioSource::find(scenario)?;
     let scenario = source.scenario(&[])?;

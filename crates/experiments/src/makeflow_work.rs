@@ -1,4 +1,4 @@
-//! Converts Makeflow rules to a scenario's task list.
+//! Converts the rules of a Makeflow workflow to the task list of a simulator scenario.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,8 @@ use serde::de::IgnoredAny;
 
 use super::scenario_source::warn_once;
 
-/// Whether a file is a Makeflow: by the end of its name, or as JSON with `rules`.
+/// Returns whether a file is a Makeflow workflow: it has a known suffix, or is JSON with a `rules`
+/// key.
 pub fn is_makeflow(path: &Path, contents: &[u8]) -> bool {
     let name = path.to_string_lossy().to_lowercase();
     let has_rules = |keys: BTreeMap<String, IgnoredAny>| keys.contains_key("rules");
@@ -26,20 +27,20 @@ pub fn is_makeflow(path: &Path, contents: &[u8]) -> bool {
         || serde_json::from_slice(contents).is_ok_and(has_rules)
 }
 
-/// Reads a Makeflow as a table, with the run times of its log.
+/// Reads a Makeflow workflow and returns it as a task table, with run times taken from its log.
 ///
 /// # Errors
-/// The workflow cannot be read or is invalid.
+/// Fails if the workflow cannot be read or is invalid.
 pub fn read_as_table(path: &Path) -> Result<String, CommandError> {
     let log = default_log(path);
     let (makeflow, graph) = read_workflow(path, &Language::default(), &log)?;
-    let logged = run_times(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
-    let is_special = |rule: &Rule| rule.is_local || matches!(rule.action, Action::Workflow { .. });
-    warn_once(makeflow.rules.iter().any(is_special).then(|| {
+    let logged_run_times = run_times(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()));
+    let is_local_or_nested = |rule: &Rule| rule.is_local || matches!(rule.action, Action::Workflow { .. });
+    warn_once(makeflow.rules.iter().any(is_local_or_nested).then(|| {
         "LOCAL rules and nested workflows are simulated as single tasks at workers".to_owned()
     }));
     Ok(write_table(&jobs_of(path, &makeflow, &graph, |rule| {
-        logged.get(&rule).copied()
+        logged_run_times.get(&rule).copied()
     })))
 }
 
@@ -53,8 +54,8 @@ pub fn jobs_of(
 ) -> Vec<FoundJob> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let files = Vec::from_iter((0..).zip(makeflow.files.iter()).map(|(number, name)| {
-        let found = walkdir::WalkDir::new(dir.join(name)).into_iter().flatten();
-        let sizes = found
+        let entries = walkdir::WalkDir::new(dir.join(name)).into_iter().flatten();
+        let sizes = entries
             .filter_map(|entry| entry.path().metadata().ok())
             .filter(|metadata| metadata.is_file())
             .map(|metadata| metadata.len());
@@ -68,23 +69,23 @@ pub fn jobs_of(
             bytes,
         }
     }));
-    let named = |all: &[RuleFile]| {
-        all.iter()
+    let to_named_files = |rule_files: &[RuleFile]| {
+        rule_files.iter()
             .map(|rule_file| files[rule_file.file as usize].clone())
             .collect()
     };
     let job = |(number, rule): (u32, &Rule)| {
-        let (needs, us) = (makeflow.resources(rule), run_us(number));
+        let (resources, run_time_us) = (makeflow.resources(rule), run_us(number));
         FoundJob {
             kind: JobKind {
                 category: rule.category.to_string(),
-                cores: needs.cores.unwrap_or(1).clamp(1, 10_000) as u32,
-                memory_bytes: needs.memory.unwrap_or(0).saturating_mul(1_000_000),
+                cores: resources.cores.unwrap_or(1).clamp(1, 10_000) as u32,
+                memory_bytes: resources.memory.unwrap_or(0).saturating_mul(1_000_000),
                 ..JobKind::default()
             },
             job: ListedTask {
-                run_time: Span(us.unwrap_or(0)),
-                is_untimed: us.is_none(),
+                run_time: Span(run_time_us.unwrap_or(0)),
+                is_untimed: run_time_us.is_none(),
                 ..ListedTask::default()
             },
             names: Some(Box::new(TaskNames {
@@ -93,8 +94,8 @@ pub fn jobs_of(
                     .iter()
                     .map(u32::to_string)
                     .collect(),
-                inputs: named(&rule.inputs),
-                outputs: named(&rule.outputs),
+                inputs: to_named_files(&rule.inputs),
+                outputs: to_named_files(&rule.outputs),
                 site_outputs: Vec::new(),
             })),
         }

@@ -1,4 +1,5 @@
-//! A real master and real foremen with thousands of workers, which share a few processes.
+//! Runs a real master and real foremen with thousands of workers, for scaling benchmarks. To fit on
+//! one host, the workers share a few processes.
 
 use std::io;
 use std::net::SocketAddr;
@@ -35,7 +36,7 @@ pub struct ManyWorkers {
     worker_processes: Vec<BenchDaemon>,
     /// The connection to the master.
     pub client: Client,
-    /// Keeps alive the busy thread that competes with the master for its core.
+    /// The busy thread started by `slow_master_down` runs until this is dropped.
     competition: Arc<()>,
     _dir: TempDir,
 }
@@ -48,7 +49,7 @@ struct ParentProcess {
     workers: u32,
 }
 
-/// A number for the master, for all foremen, and for all workers.
+/// One value per role: the master, all foremen together, and all workers together.
 pub type ByRole = [f64; 3];
 
 impl ManyWorkers {
@@ -56,8 +57,8 @@ impl ManyWorkers {
     pub async fn start(dir: &Path, foremen: u32) -> Result<ManyWorkers, CommandError> {
         let dir = tempfile::tempdir_in(dir).map_err(SystemError)?;
         let commands = BenchCommands::new(dir.path()).map_err(SystemError)?;
-        let start = |words: &str| {
-            let line = format!("{words} --keys {KEYS} --share none");
+        let start = |arguments: &str| {
+            let line = format!("{arguments} --keys {KEYS} --share none");
             let (daemon, address) = commands
                 .listen(&line, (SIMULATED_HOST, 0).into())
                 .map_err(SystemError)?;
@@ -86,55 +87,58 @@ impl ManyWorkers {
         })
     }
 
-    /// Returns a directory for files.
+    /// Returns the working directory of the processes.
     pub fn dir(&self) -> &Path {
         self.commands.work()
     }
 
-    /// Starts the workers, evenly below the foremen. Returns the seconds until all are connected.
+    /// Starts the workers, spread evenly over the foremen. Returns the seconds until all are
+    /// connected.
     pub async fn start_workers(&mut self, count: u32) -> Result<f64, CommandError> {
         let (clock, foremen) = (Clock::start(), self.parents.len() as u32 - 1);
-        // Each worker has two sockets, and one more while it tries TCP.
-        let each_max = (getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX) / 4)
+        // Keep each process within the file descriptor limit. A worker needs two sockets, and a
+        // third while it tries TCP.
+        let workers_per_process = (getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX) / 4)
             .clamp(1, WORKERS_PER_PROCESS_MAX) as u32;
         for site in foremen.min(1)..=foremen {
             let parent = &mut self.parents[site as usize];
             parent.workers = (count + foremen - site) / foremen.max(1);
-            for first in (0..parent.workers).step_by(each_max as usize) {
+            for first in (0..parent.workers).step_by(workers_per_process as usize) {
                 let line = format!(
                     "bench workers {} site{site} {first} {}",
                     parent.address,
-                    each_max.min(parent.workers - first)
+                    workers_per_process.min(parent.workers - first)
                 );
                 self.worker_processes
                     .push(self.commands.start(&line).map_err(SystemError)?);
-                sleep(START_INTERVAL * each_max.min(parent.workers - first)).await;
+                sleep(START_INTERVAL * workers_per_process.min(parent.workers - first)).await;
             }
         }
         self.parents[0].workers = count;
         self.await_workers(0, clock).await
     }
 
-    /// Kills and starts the master (0) or a foreman. Returns the seconds until all its workers are back.
-    pub async fn restart(&mut self, number: usize) -> Result<f64, CommandError> {
-        let parent = &mut self.parents[number];
+    /// Kills and restarts the master (index 0) or a foreman. Returns the seconds until all its
+    /// workers have reconnected.
+    pub async fn restart(&mut self, parent_index: usize) -> Result<f64, CommandError> {
+        let parent = &mut self.parents[parent_index];
         parent.daemon.kill();
         let clock = Clock::start();
         (parent.daemon, _) = self
             .commands
             .listen(&parent.line, parent.address)
             .map_err(SystemError)?;
-        self.await_workers(number, clock).await
+        self.await_workers(parent_index, clock).await
     }
 
-    async fn await_workers(&mut self, number: usize, clock: Clock) -> Result<f64, CommandError> {
+    async fn await_workers(&mut self, parent_index: usize, clock: Clock) -> Result<f64, CommandError> {
         let ParentProcess {
             address, workers, ..
-        } = self.parents[number];
+        } = self.parents[parent_index];
         let client = connect(
             &self.commands,
             address,
-            if number == 0 {
+            if parent_index == 0 {
                 Role::Master
             } else {
                 Role::Foreman
@@ -143,13 +147,13 @@ impl ManyWorkers {
         .await?;
         loop {
             let activity = client.status().await?.activity.unwrap_or_default();
-            let present = activity
+            let connected_workers = activity
                 .sites
                 .iter()
                 .map(|site| site.cores_milli / 1_000)
                 .sum::<u64>();
             let waited = Span(clock.now().0);
-            if present >= workers.into() {
+            if connected_workers >= workers.into() {
                 client.close().await;
                 return Ok(waited.as_secs_f64());
             }
@@ -157,7 +161,7 @@ impl ManyWorkers {
                 || self.worker_processes.iter_mut().any(BenchDaemon::has_ended)
             {
                 let text = format!(
-                    "only {present} of {workers} workers have connected after {waited}; this host needs fewer workers"
+                    "only {connected_workers} of {workers} workers have connected after {waited}; this host needs fewer workers"
                 );
                 return Err(SystemError(io::Error::other(text)).into());
             }
@@ -168,13 +172,13 @@ impl ManyWorkers {
     /// Returns the CPU seconds used so far.
     pub fn processor_seconds(&self) -> ByRole {
         self.process_ids()
-            .map(|all| all.into_iter().map(seconds_of).sum())
+            .map(|pids| pids.into_iter().map(seconds_of).sum())
     }
 
     /// Returns the resident memory.
     pub fn resident_bytes(&self) -> ByRole {
         self.process_ids()
-            .map(|all| all.into_iter().map(resident_bytes_of).sum())
+            .map(|pids| pids.into_iter().map(resident_bytes_of).sum())
     }
 
     fn process_ids(&self) -> [Vec<u32>; 3] {
@@ -187,21 +191,21 @@ impl ManyWorkers {
         ]
     }
 
-    /// Leaves the master a small share of one core, as on a busy head node. It then saturates long
-    /// before the workers' processes do, which get the other cores.
+    /// Limits the master to a small share of one core, as on a busy head node. The master then
+    /// saturates long before the worker processes, which get the other cores.
     pub fn slow_master_down(&self) -> io::Result<()> {
-        let (mut others, mut one) = (sched_getaffinity(None)?, CpuSet::new());
+        let (mut other_cores, mut master_core) = (sched_getaffinity(None)?, CpuSet::new());
         let core = (0..CpuSet::MAX_CPU)
-            .find(|cpu| others.is_set(*cpu))
+            .find(|cpu| other_cores.is_set(*cpu))
             .unwrap_or(0);
-        one.set(core);
-        if others.count() > 1 {
-            others.unset(core);
+        master_core.set(core);
+        if other_cores.count() > 1 {
+            other_cores.unset(core);
         }
-        for (role, all) in self.process_ids().into_iter().enumerate() {
-            for thread in all.into_iter().flat_map(threads_of).map(Pid::from_raw) {
-                // The thread may have ended.
-                sched_setaffinity(thread, if role == 0 { &one } else { &others }).ok();
+        for (role, pids) in self.process_ids().into_iter().enumerate() {
+            for thread in pids.into_iter().flat_map(threads_of).map(Pid::from_raw) {
+                // Ignore errors, because the thread may have exited.
+                sched_setaffinity(thread, if role == 0 { &master_core } else { &other_cores }).ok();
                 if role == 0 {
                     setpriority_process(
                         thread,
@@ -213,7 +217,7 @@ impl ManyWorkers {
         }
         let competition = Arc::downgrade(&self.competition);
         let compete = move || {
-            sched_setaffinity(None, &one).ok();
+            sched_setaffinity(None, &master_core).ok();
             while competition.strong_count() > 0 {
                 std::hint::spin_loop();
             }
@@ -257,14 +261,14 @@ async fn connect(
     Ok(Client::connect(options).await?)
 }
 
-/// The workers of one process.
+/// Options of `bench workers`, which runs many workers in one process.
 #[derive(Args, Debug)]
 pub struct WorkersArgs {
-    /// Address of their parent
+    /// Address of the workers' parent
     parent: SocketAddr,
-    /// Their site
+    /// Site of the workers
     site: String,
-    /// Number of the first
+    /// Number of the first worker
     first: u32,
     /// Number of workers
     count: u32,
@@ -305,12 +309,14 @@ pub fn run_workers(args: &WorkersArgs) -> Result<(), CommandError> {
 
 /// The key directory, relative to the commands' working directory.
 const KEYS: &str = "keys";
-/// Thousands of workers in one thread would time out when they all connect at once.
+/// Workers are split over processes, because thousands in one thread would time out when they all
+/// connect at once.
 const WORKERS_PER_PROCESS_MAX: u64 = 500;
 /// Lowers the workers' priority, because real workers do not compete for their parent's CPU.
 const WORKER_NICENESS: i32 = 10;
-/// The time between the starts of two workers. No batch system is faster.
+/// Delay between worker starts. No real batch system starts workers faster.
 const START_INTERVAL: Duration = Duration::from_millis(4);
 const CONNECT_TIME_MAX: Span = Span::secs(300);
-/// Beside one busy thread, this leaves each thread of a process a twentieth of a core.
+/// Niceness added to the master. Competing with one busy thread, each master thread then gets a
+/// twentieth of a core.
 const SLOW_NICENESS: i32 = 13;

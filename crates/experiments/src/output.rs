@@ -6,7 +6,8 @@ use muster_node::runtime::SystemError;
 use muster_proto::os_text;
 use muster_report::escape::escape_control;
 
-/// Writes to standard output. A reader that has exited, such as `head`, is no error.
+/// Writes to standard output. Ignores a broken pipe, for example when the output is piped to
+/// `head`.
 pub fn print(text: &str) -> Result<(), SystemError> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(SystemError(error)),

@@ -21,10 +21,10 @@ use tokio::time::sleep;
 
 use super::workload_files::StagedWorkload;
 
-/// Runs a workload below `dir`.
+/// Runs a workload on a new federation that keeps its state in `dir`.
 ///
 /// # Errors
-/// The federation does not start, or its master is gone for good.
+/// Fails if the federation does not start or the connection to its master is permanently lost.
 pub async fn run(
     workload: &Workload,
     staged: &StagedWorkload,
@@ -43,9 +43,9 @@ pub async fn run(
     let client = federation.client();
     wait_for_slots(client, WORKERS * workload.cores).await?;
     client.put_files(&staged.files).await?;
-    let before = traffic(&client.status().await?);
+    let traffic_before = traffic(&client.status().await?);
     let clock = Clock::start();
-    let killing = async {
+    let kill_workers = async {
         for (worker, at) in &workload.kills {
             sleep(Duration::from_micros(at.0.saturating_sub(clock.now().0))).await;
             federation.kill_worker(*worker);
@@ -54,21 +54,22 @@ pub async fn run(
     };
     let (makespan, results) = tokio::select! {
         ended = run_tasks(client, &staged.tasks, clock) => ended?,
-        never = killing => never,
+        never = kill_workers => never,
     };
     let status = client.status().await?;
     federation.stop().await;
-    Ok(summarize_run(&status, &before, makespan, results))
+    Ok(summarize_run(&status, &traffic_before, makespan, results))
 }
 
-/// The event log of [`at_site`], below its directory.
+/// Path of the event log that [`at_site`] writes, relative to its `dir` argument.
 pub const SITE_EVENT_LOG: &str = "home/master/events.jsonl";
 
-/// Runs layers of tasks at a new site below `dir`, with `inputs` at its master. The site is behind
-/// `link`; without one, the master keeps an event log.
+/// Starts a master and one site in `dir`, uploads `inputs` to the master and runs the layers of a
+/// task graph. If `link` is given, the site connects through that emulated link. Otherwise it
+/// connects directly, and the master writes an event log.
 ///
 /// # Errors
-/// The federation does not start, or a task fails.
+/// Fails if the federation does not start or a task fails.
 pub async fn at_site(
     dir: &Path,
     link: Option<WideAreaLink>,
@@ -107,16 +108,17 @@ pub async fn at_site(
     summary
 }
 
-/// Submits layers of tasks to a new master, and waits for all.
+/// Submits the layers of a task graph to a fresh master, one batch per layer, and waits for all
+/// tasks.
 ///
 /// # Errors
-/// The master is gone for good, or a task fails.
+/// Fails if a task fails or the connection to the master is permanently lost.
 pub async fn run_layers(
     client: &Client,
     category: &str,
     layers: &[Vec<TaskBody>],
 ) -> Result<RunSummary, CommandError> {
-    let before = traffic(&client.status().await?);
+    let traffic_before = traffic(&client.status().await?);
     let (clock, mut submitted) = (Clock::start(), Vec::new());
     for bodies in layers {
         submitted.extend(
@@ -129,21 +131,21 @@ pub async fn run_layers(
     let makespan = Span(clock.now().0);
     Ok(summarize_run(
         &client.status().await?,
-        &before,
+        &traffic_before,
         makespan,
         results,
     ))
 }
 
-/// Takes the outcomes of tasks.
+/// Waits for the tasks to succeed and returns their outcomes.
 ///
 /// # Errors
-/// The master is gone for good, or a task fails.
+/// Fails if a task fails or the connection to the master is permanently lost.
 pub async fn await_successes(
     client: &Client,
     tasks: Vec<TaskRange>,
 ) -> Result<Vec<Outcome>, CommandError> {
-    let (mut watch, mut all) = (OutcomeWatch::of(client, tasks), Vec::new());
+    let (mut watch, mut all_outcomes) = (OutcomeWatch::of(client, tasks), Vec::new());
     while let Some(outcomes) = watch.next_outcomes().await? {
         if let Some(failed) = outcomes.iter().find(|outcome| !outcome.is_done()) {
             let text = format!(
@@ -155,15 +157,15 @@ pub async fn await_successes(
         client
             .mark_delivered(&Vec::from_iter(outcomes.iter().map(|outcome| outcome.task)))
             .await?;
-        all.extend(outcomes);
+        all_outcomes.extend(outcomes);
     }
-    Ok(all)
+    Ok(all_outcomes)
 }
 
 /// Waits until the connected workers offer at least `slots` slots.
 ///
 /// # Errors
-/// The master is gone for good.
+/// Fails if the connection to the master is permanently lost.
 pub async fn wait_for_slots(client: &Client, slots: u32) -> Result<(), CommandError> {
     loop {
         let status = client.status().await?;
@@ -178,22 +180,22 @@ pub async fn wait_for_slots(client: &Client, slots: u32) -> Result<(), CommandEr
 /// Submits the tasks and waits for them. Returns the makespan and the number of successes.
 ///
 /// # Errors
-/// The master is gone for good.
+/// Fails if the connection to the master is permanently lost.
 pub async fn run_tasks(
     client: &Client,
     tasks: &WorkloadTasks,
     clock: Clock,
 ) -> Result<(Span, u64), CommandError> {
-    let begun = clock.now();
+    let start = clock.now();
     let submitted = client.submit(&tasks.template, tasks.bodies.clone()).await?;
     let mut watch = OutcomeWatch::of(client, submitted);
     let mut done = 0;
     while let Some(outcomes) = watch.next_outcomes().await? {
         done += outcomes.iter().filter(|outcome| outcome.is_done()).count() as u64;
-        let ended: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
-        client.mark_delivered(&ended).await?;
+        let task_ids: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
+        client.mark_delivered(&task_ids).await?;
     }
-    Ok((clock.now().since(begun), done))
+    Ok((clock.now().since(start), done))
 }
 
 /// Returns the traffic of the master's links with its foremen.
@@ -213,16 +215,16 @@ fn traffic(status: &StatusReply) -> Vec<LinkTraffic> {
 
 fn summarize_run(
     status: &StatusReply,
-    before: &[LinkTraffic],
+    traffic_before: &[LinkTraffic],
     makespan: Span,
     results: u64,
 ) -> RunSummary {
     let tasks = &status.tasks;
     // Subtract the traffic from before the workload, such as path MTU probes.
     let mut links = traffic(status);
-    for (link, before) in links.iter_mut().zip(before) {
-        link.down_bytes = link.down_bytes.saturating_sub(before.down_bytes);
-        link.up_bytes = link.up_bytes.saturating_sub(before.up_bytes);
+    for (link, traffic_before) in links.iter_mut().zip(traffic_before) {
+        link.down_bytes = link.down_bytes.saturating_sub(traffic_before.down_bytes);
+        link.up_bytes = link.up_bytes.saturating_sub(traffic_before.up_bytes);
     }
     RunSummary {
         makespan_s: makespan.as_secs_f64(),

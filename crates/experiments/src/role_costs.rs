@@ -44,7 +44,7 @@ pub struct RoleCosts {
     pub byte_ns: f64,
 }
 
-/// A federation whose workers are connected, and its measurements so far.
+/// A running federation and the costs that have been measured on it so far.
 pub struct CostMeter {
     pub federation: ManyWorkers,
     /// The costs of the master, of all foremen, and of all workers.
@@ -60,7 +60,8 @@ pub struct CostMeter {
 struct Phase(Clock, ByRole);
 
 impl CostMeter {
-    /// Measures batches and bytes with one worker. Then starts all workers, and measures their connections.
+    /// Measures the costs of large batches and large files with one worker. Then starts all workers
+    /// and measures the cost of their connections.
     pub async fn start(dir: &Path, foremen: u32, workers: u32) -> Result<CostMeter, CommandError> {
         let federation = ManyWorkers::start(dir, foremen.min(1)).await?;
         let mut meter = CostMeter {
@@ -72,21 +73,22 @@ impl CostMeter {
             submits: 0,
         };
         meter.measure_batches().await?;
-        // New processes have no freed memory that connections could use.
+        // Start fresh processes. The old ones could reuse freed memory, which would hide the memory
+        // cost of connections.
         meter.federation = ManyWorkers::start(dir, foremen).await?;
         meter.bare_bytes = meter.federation.resident_bytes();
-        let connecting = meter.begin();
+        let connect_phase = meter.begin();
         meter.connect_s = meter.federation.start_workers(workers).await?;
-        // A worker makes its bulk connection last.
+        // Wait for the bulk transfer connections, which workers open last.
         sleep(Duration::from_millis(1_000 + u64::from(workers))).await;
-        let idle = meter.begin();
+        let idle_phase = meter.begin();
         sleep(IDLE_TIME).await;
         meter.end(
-            &idle,
+            &idle_phase,
             f64::from(workers) * IDLE_TIME.as_secs_f64(),
             |role, us| role.connection_us = us,
         );
-        meter.end(&connecting, workers.into(), |role, us| {
+        meter.end(&connect_phase, workers.into(), |role, us| {
             role.handshake_us = us
         });
         meter.note_memory(workers, |role, bytes| role.idle_worker_bytes = bytes);
@@ -118,7 +120,7 @@ impl CostMeter {
     /// Runs one round of tasks with staggered end times, then several rounds of tasks of this
     /// length. Returns the slot utilisation from the submit until the last task started.
     pub async fn measure_tasks(&mut self, length: Span) -> Result<f64, CommandError> {
-        let (phase, began_ms, workers) = (self.begin(), wall_ms(), u64::from(self.workers));
+        let (phase, start_ms, workers) = (self.begin(), wall_ms(), u64::from(self.workers));
         let rounds = (TASK_PHASE_MIN.0 / length.0)
             .min(TASKS_MAX / workers)
             .max(2);
@@ -134,11 +136,11 @@ impl CostMeter {
                 .await?,
         );
         let mut runs = Vec::new();
-        let mut most = [0.0_f64; 3];
+        let mut peak_bytes = [0.0_f64; 3];
         let watch_memory = async {
             loop {
                 let now = self.federation.resident_bytes();
-                most = std::array::from_fn(|role| most[role].max(now[role]));
+                peak_bytes = std::array::from_fn(|role| peak_bytes[role].max(now[role]));
                 sleep(Duration::from_secs(1)).await;
             }
         };
@@ -160,17 +162,17 @@ impl CostMeter {
         for (role, seconds) in self.federation.processor_seconds().into_iter().enumerate() {
             self.roles[role].seconds = seconds - phase.1[role];
             self.roles[role].busy_worker_bytes =
-                (most[role] - self.bare_bytes[role]) / workers as f64;
+                (peak_bytes[role] - self.bare_bytes[role]) / workers as f64;
         }
         let last_start = runs.iter().map(|run| run.start).max().unwrap_or(0);
         let busy_ms: u64 = runs
             .iter()
             .map(|run| run.end.min(last_start) - run.start)
             .sum();
-        Ok(busy_ms as f64 / (workers * last_start.saturating_sub(began_ms).max(1)) as f64)
+        Ok(busy_ms as f64 / (workers * last_start.saturating_sub(start_ms).max(1)) as f64)
     }
 
-    /// Gives each worker one task that ends at once, several times.
+    /// Measures the cost per task in bursts. Each burst has one zero-length task per worker.
     pub async fn measure_bursts(&mut self) -> Result<(), CommandError> {
         let (phase, rounds) = (self.begin(), BURST_TASKS_MIN.div_ceil(self.workers).min(10));
         for _ in 0..rounds {
@@ -183,7 +185,7 @@ impl CostMeter {
         Ok(())
     }
 
-    /// Runs a burst whose tasks have a small input each.
+    /// Measures the cost per file with a burst in which each task has one small input.
     pub async fn measure_files(&mut self) -> Result<(), CommandError> {
         let bodies = self.with_inputs(self.workers, 1_000).await?;
         let phase = self.begin();
@@ -202,7 +204,8 @@ impl CostMeter {
         Ok(())
     }
 
-    /// Returns the costs of a scenario, from the measurements of a master without foremen.
+    /// Derives the simulator's cost parameters. The federation must have been measured without
+    /// foremen.
     ///
     /// A task in a burst needs three frames: lease, report and acknowledgement. A task that
     /// finishes alone needs two more frames for its client, and wakes the master twice.
@@ -246,7 +249,7 @@ impl CostMeter {
             .map(drop)
     }
 
-    /// Returns tasks that each have an input of their own at the master.
+    /// Uploads `count` distinct files to the master and returns one task per file.
     async fn with_inputs(&self, count: u32, bytes: u64) -> Result<Vec<TaskBody>, CommandError> {
         let (mut bodies, mut files, mut contents) =
             (Vec::new(), Vec::new(), vec![7; bytes as usize]);
@@ -276,8 +279,8 @@ impl CostMeter {
         Phase(Clock::start(), self.federation.processor_seconds())
     }
 
-    /// Calls `note` with each role's microseconds for one of the phase's items.
-    fn end(&mut self, phase: &Phase, items: f64, note: fn(&mut RoleCosts, f64)) {
+    /// Ends a phase and calls `record` with each role's CPU microseconds per item.
+    fn end(&mut self, phase: &Phase, items: f64, record: fn(&mut RoleCosts, f64)) {
         let connection_s = Span(phase.0.now().0).as_secs_f64() * f64::from(self.workers);
         for ((role, now), before) in self
             .roles
@@ -285,29 +288,31 @@ impl CostMeter {
             .zip(self.federation.processor_seconds())
             .zip(phase.1)
         {
-            note(
+            record(
                 role,
                 (1e6 * (now - before) - connection_s * role.connection_us).max(0.0) / items,
             );
         }
     }
 
-    fn note_memory(&mut self, items: u32, note: fn(&mut RoleCosts, f64)) {
+    fn note_memory(&mut self, items: u32, record: fn(&mut RoleCosts, f64)) {
         for ((role, now), before) in self
             .roles
             .iter_mut()
             .zip(self.federation.resident_bytes())
             .zip(self.bare_bytes)
         {
-            note(role, (now - before).max(0.0) / f64::from(items));
+            record(role, (now - before).max(0.0) / f64::from(items));
         }
     }
 }
 
-/// Measures a master with few workers, and the share of a core that it gets when it is slowed down.
+/// Measures the costs of a deliberately slowed master with few workers, and the share of a core
+/// that it gets.
 ///
-/// The cost of a message is measured while the master is saturated. A task then takes two frames, its report
-/// and the next lease. Their cost includes the keep-alives: an idle master pays far more for these.
+/// The cost of a message is measured while the master is saturated. Each task then needs two
+/// frames: its report and the next lease. Keep-alives are included in this cost, because they are
+/// far more expensive when measured on an idle master.
 pub async fn measure_slow_master(dir: &Path) -> Result<SlowMaster, CommandError> {
     let mut meter = CostMeter::start(dir, 0, 200).await?;
     meter.measure_tasks(Span::secs(3)).await?;
@@ -344,7 +349,7 @@ fn disk_bytes_per_s(dir: &Path) -> io::Result<u64> {
     Ok(contents.len() as u64 * 1_000_000 / clock.now().0.max(1))
 }
 
-/// Two intervals of keep-alives.
+/// Length of the idle phase: two keep-alive intervals.
 const IDLE_TIME: Duration = Duration::from_secs(4);
 /// Short tasks get extra rounds until the phase lasts this long or reaches `TASKS_MAX` tasks.
 const TASK_PHASE_MIN: Span = Span::secs(8);

@@ -1,4 +1,4 @@
-//! Finds scenarios by name among those that ship with Muster, or by path.
+//! Locates a simulator scenario, either a built-in one by name or a TOML file by path.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,9 +17,9 @@ use super::makeflow_work::{is_makeflow, read_as_table};
 /// The text of a scenario, and where it comes from.
 #[derive(Clone, Debug)]
 pub struct ScenarioSource {
-    /// The name in reports.
+    /// The name shown in reports.
     pub name: String,
-    /// The TOML.
+    /// The scenario in TOML format.
     pub text: String,
     /// The path as given, or the name, for error messages.
     shown: String,
@@ -41,15 +41,15 @@ impl ScenarioSource {
     /// Finds a scenario by name or path.
     ///
     /// # Errors
-    /// There is no such scenario, or its file cannot be read.
-    pub fn find(wanted: &str) -> Result<ScenarioSource, SimError> {
-        if let Some(text) = scenario::shipped(wanted) {
-            return Ok(ScenarioSource::of_text(wanted, text.to_owned()));
+    /// Fails if the scenario does not exist or its file cannot be read.
+    pub fn find(name_or_path: &str) -> Result<ScenarioSource, SimError> {
+        if let Some(text) = scenario::shipped(name_or_path) {
+            return Ok(ScenarioSource::of_text(name_or_path, text.to_owned()));
         }
-        let path = Path::new(wanted);
-        let is_path = wanted.contains('/') || path.extension().is_some() || path.exists();
+        let path = Path::new(name_or_path);
+        let is_path = name_or_path.contains('/') || path.extension().is_some() || path.exists();
         if !is_path {
-            return Err(unknown(wanted));
+            return Err(unknown(name_or_path));
         }
         let text = fs::read_to_string(path).map_err(|source| SimError::File {
             path: path.to_owned(),
@@ -59,16 +59,17 @@ impl ScenarioSource {
         Ok(ScenarioSource {
             name: name.into_owned(),
             text,
-            shown: wanted.to_owned(),
+            shown: name_or_path.to_owned(),
             dir: path.parent().unwrap_or(Path::new(".")).to_owned(),
         })
     }
 
-    /// Parses the scenario with the overrides of `set`. Traces are read from the scenario's directory.
+    /// Parses the scenario and applies `overrides`. Trace files are resolved relative to the
+    /// scenario's directory.
     ///
     /// # Errors
-    /// The scenario or an override is invalid.
-    pub fn scenario(&self, set: &[Override]) -> Result<Scenario, SimError> {
+    /// Fails if the scenario or an override is invalid.
+    pub fn scenario(&self, overrides: &[Override]) -> Result<Scenario, SimError> {
         let mut read = |trace: &str| {
             let path = self.dir.join(trace);
             let bytes = fs::read(&path).map_err(|error| error.to_string())?;
@@ -77,7 +78,7 @@ impl ScenarioSource {
             }
             trace_text(trace, bytes)
         };
-        Scenario::load(&self.text, set, &mut read)
+        Scenario::load(&self.text, overrides, &mut read)
             .inspect(|scenario| {
                 for line in scenario.describe_lists().iter().filter(|line| is_new(line)) {
                     eprintln!("muster: {}", escape_control(line));
@@ -93,7 +94,7 @@ impl ScenarioSource {
     /// Returns the scenario's variants, each with its overrides.
     ///
     /// # Errors
-    /// A variant is invalid.
+    /// Fails if a variant is invalid.
     pub fn variants(&self) -> Result<Vec<(String, Vec<Override>)>, SimError> {
         Scenario::variants(&self.text).map_err(|bad| SimError::Scenario {
             path: self.shown.clone(),
@@ -112,17 +113,18 @@ fn trace_text(name: &str, bytes: Vec<u8>) -> Result<String, String> {
     if scenario::has_fixed_format(&text) || text.trim().is_empty() {
         return Ok(text.into_owned());
     }
-    let (plain, warnings) = read_measurements(name, &text).map_err(|error| error.to_string())?;
+    let (csv, warnings) = read_measurements(name, &text).map_err(|error| error.to_string())?;
     warn_once(warnings);
-    Ok(plain)
+    Ok(csv)
 }
 
-/// Prints the warnings that are new.
+/// Prints each warning unless it has been printed before.
 pub(super) fn warn_once(warnings: impl IntoIterator<Item = String>) {
     print_warnings(warnings.into_iter().filter(|warning| is_new(warning)));
 }
 
-/// Whether a message occurs for the first time. A sweep reads its scenario once for each setting.
+/// Records a message and returns whether it is new. This suppresses duplicates in a parameter
+/// sweep, which reads its scenario once per setting.
 fn is_new(message: &str) -> bool {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
@@ -132,21 +134,21 @@ fn is_new(message: &str) -> bool {
 /// Returns the text of a scenario that ships with Muster.
 ///
 /// # Errors
-/// No scenario has this name.
+/// Fails if no built-in scenario has this name.
 pub fn shipped_scenario(name: &str) -> Result<&'static str, SimError> {
     scenario::shipped(name).ok_or_else(|| unknown(name))
 }
 
 fn unknown(name: &str) -> SimError {
-    let mut near: Vec<(f64, &str)> = scenario::SHIPPED
+    let mut candidates: Vec<(f64, &str)> = scenario::SHIPPED
         .iter()
         .map(|(known, _)| (similarity(name, known), *known))
         .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)
         .collect();
-    near.sort_by(|a, b| b.0.total_cmp(&a.0));
+    candidates.sort_by(|a, b| b.0.total_cmp(&a.0));
     SimError::Unknown {
         name: name.to_owned(),
-        near: near
+        near: candidates
             .into_iter()
             .take(3)
             .map(|(_, known)| known.to_owned())
@@ -160,19 +162,19 @@ fn similarity(a: &str, b: &str) -> f64 {
         let letters: Vec<char> = word.to_lowercase().chars().collect();
         letters.windows(2).map(|pair| [pair[0], pair[1]]).collect()
     };
-    let (a, mut left) = (pairs(a), pairs(b));
-    let count = a.len() + left.len();
+    let (a, mut unmatched) = (pairs(a), pairs(b));
+    let count = a.len() + unmatched.len();
     let mut common = 0;
     for pair in a {
-        if let Some(at) = left.iter().position(|other| *other == pair) {
-            left.swap_remove(at);
+        if let Some(index) = unmatched.iter().position(|other| *other == pair) {
+            unmatched.swap_remove(index);
             common += 2;
         }
     }
     f64::from(common) / count.max(1) as f64
 }
 
-/// Less similar names are not suggested.
+/// Minimum similarity for a name to be suggested.
 const SIMILARITY_MIN: f64 = 0.35;
 
 #[cfg(test)]
@@ -183,18 +185,18 @@ mod tests {
 
     #[test]
     fn traces_are_read_as_spreadsheets_save_them() {
-        let plain = "run,seconds\n1,2.5\n2,3.5\n";
+        let csv = "run,seconds\n1,2.5\n2,3.5\n";
         let utf_16 = "run\tseconds\r\n1\t2.5\r\n2\t3.5\r\n".encode_utf16();
         let utf_16 = [0xfeff]
             .into_iter()
             .chain(utf_16)
             .flat_map(u16::to_le_bytes);
         for bytes in [
-            plain.as_bytes().to_vec(),
+            csv.as_bytes().to_vec(),
             b"run;seconds\r\n1;2,5\r\n2;3,5\r\n".to_vec(),
             utf_16.collect(),
         ] {
-            assert_eq!(trace_text("runs.csv", bytes).as_deref(), Ok(plain));
+            assert_eq!(trace_text("runs.csv", bytes).as_deref(), Ok(csv));
         }
     }
 
@@ -210,8 +212,8 @@ mod tests {
     #[test]
     fn an_unknown_scenario_is_one_sentence() {
         let error = ScenarioSource::find("folding-at-wrok").expect_err("no such scenario");
-        let sentence = error.to_string();
-        assert!(sentence.contains("folding-at-work"), "{sentence}");
+        let message = error.to_string();
+        assert!(message.contains("folding-at-work"), "{message}");
         assert_eq!(error.code(), "MU0601");
         let error = ScenarioSource::find("nowhere/x.toml").expect_err("no such file");
         assert!(

@@ -20,7 +20,7 @@ pub struct Simulation {
     pub set: Vec<Override>,
 }
 
-/// How each of several simulations is run.
+/// The seeds to run each simulation with, and whether reports include a row per task.
 #[derive(Clone, Copy, Debug)]
 pub struct Repeats {
     pub first_seed: u64,
@@ -29,7 +29,7 @@ pub struct Repeats {
 }
 
 impl Repeats {
-    /// Returns the settings for reports without a row for each task.
+    /// Creates settings for reports without per-task rows.
     pub fn new(first_seed: u64, seeds: u64) -> Repeats {
         Repeats {
             first_seed,
@@ -39,18 +39,20 @@ impl Repeats {
     }
 }
 
-/// Returns the reports of each simulation under each seed. `ended` gets each report in that order, as
-/// soon as possible. Only `ended` sees the rows of the tasks, because a sweep has too many to keep.
+/// Runs each simulation with each seed, and returns the reports grouped by simulation.
+///
+/// `on_report` is called with each report in the same order, as soon as possible. Per-task rows are
+/// dropped after that call, because a parameter sweep has too many to keep.
 ///
 /// # Errors
-/// Returns the errors of `ended`.
+/// Returns the first error from `on_report`.
 pub fn simulate_all(
-    all: &[Simulation],
+    simulations: &[Simulation],
     repeats: Repeats,
-    mut ended: impl FnMut(&RunReport) -> Result<(), CommandError>,
+    mut on_report: impl FnMut(&RunReport) -> Result<(), CommandError>,
 ) -> Result<Vec<Vec<RunReport>>, CommandError> {
     let (seeds, next) = (repeats.seeds as usize, &AtomicUsize::new(0));
-    let bytes_max = all
+    let bytes_max = simulations
         .iter()
         .map(|simulation| expected_bytes(&simulation.scenario, repeats))
         .max()
@@ -62,14 +64,14 @@ pub fn simulate_all(
         for sender in vec![sender; threads as usize] {
             scope.spawn(move || {
                 loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(simulation) = all.get(number / seeds) else {
+                    let run_index = next.fetch_add(1, Ordering::Relaxed);
+                    let Some(simulation) = simulations.get(run_index / seeds) else {
                         return;
                     };
-                    let seed = repeats.first_seed.wrapping_add((number % seeds) as u64);
+                    let seed = repeats.first_seed.wrapping_add((run_index % seeds) as u64);
                     if sender
                         .send((
-                            number,
+                            run_index,
                             simulate_scenario(
                                 &simulation.name,
                                 &simulation.scenario,
@@ -85,14 +87,14 @@ pub fn simulate_all(
                 }
             });
         }
-        let (mut reports, mut early, mut count) = (vec![Vec::new(); all.len()], BTreeMap::new(), 0);
-        for (number, report) in receiver {
-            early.insert(number, report);
-            while let Some(mut report) = early.remove(&count) {
-                ended(&report)?;
+        let (mut reports, mut out_of_order, mut next_to_report) = (vec![Vec::new(); simulations.len()], BTreeMap::new(), 0);
+        for (run_index, report) in receiver {
+            out_of_order.insert(run_index, report);
+            while let Some(mut report) = out_of_order.remove(&next_to_report) {
+                on_report(&report)?;
                 report.tasks = Vec::new();
-                reports[count / seeds].push(report);
-                count += 1;
+                reports[next_to_report / seeds].push(report);
+                next_to_report += 1;
             }
         }
         Ok(reports)
@@ -111,13 +113,13 @@ pub fn simulate_scenario(
     name: &str,
     scenario: &Scenario,
     seed: u64,
-    set: &[Override],
+    overrides: &[Override],
     lists_tasks: bool,
 ) -> RunReport {
-    let asked = RunOptions {
+    let options = RunOptions {
         name: name.to_owned(),
         seed,
-        set: set
+        set: overrides
             .iter()
             .map(|(key, value)| format!("{key}={value}"))
             .collect(),
@@ -125,21 +127,22 @@ pub fn simulate_scenario(
         lists_tasks,
         placement: None,
     };
-    let with: String = asked.set.iter().map(|set| format!(" {set}")).collect();
+    let overrides_text: String = options.set.iter().map(|overrides| format!(" {overrides}")).collect();
     eprintln!(
-        "muster: simulating {}, seed {}{with}",
-        asked.name, asked.seed
+        "muster: simulating {}, seed {}{overrides_text}",
+        options.name, options.seed
     );
     let clock = Clock::start();
     let started = clock.now();
-    let mut report = run(scenario, &asked);
+    let mut report = run(scenario, &options);
     report.wall_s = clock.now().since(started).as_secs_f64();
     report.event_us = report.wall_s * 1e6 / report.events.max(1) as f64;
     eprintln!("muster: {}", simulation::completion(&report));
     report
 }
 
-/// Returns the clock's time in nanoseconds. The clock counts microseconds; the rounding errors of many inputs cancel out.
+/// Returns monotonic time in nanoseconds. The resolution is one microsecond, but rounding errors
+/// cancel out over many measurements.
 fn stopwatch_ns() -> u64 {
     static CLOCK: OnceLock<Clock> = OnceLock::new();
     CLOCK.get_or_init(Clock::start).now().0.saturating_mul(1000)

@@ -1,4 +1,5 @@
-//! Runs the scenario of a `SiteCase` with real processes, using the commands that a user would type.
+//! Runs a validation scenario (`SiteCase`) with real processes, using the commands that a user
+//! would type, so that the result can be compared with the simulator's.
 //!
 //! The times come from the master's event log.
 
@@ -44,10 +45,10 @@ pub async fn run(scenario: &Scenario, dir: &Path) -> io::Result<RunSummary> {
             .filter_map(|work| work.submitter.as_ref()),
     );
     for person in people {
-        let line = format!("key invite --role submitter --name {person} --address {address}");
+        let arguments = format!("key invite --role submitter --name {person} --address {address}");
         fs::write(
             commands.work().join("token"),
-            output_of(&mut commands.command(&line))?,
+            output_of(&mut commands.command(&arguments))?,
         )?;
         output_of(&mut command_as(
             &commands,
@@ -72,15 +73,15 @@ pub async fn run(scenario: &Scenario, dir: &Path) -> io::Result<RunSummary> {
     .await?;
     let clock = Clock::start();
     for (work, mut submit) in scenario.work.iter().zip(submits) {
-        let at = work.at.0 - scenario.work[0].at.0;
-        sleep(Duration::from_micros(at.0.saturating_sub(clock.now().0))).await;
+        let delay = work.at.0 - scenario.work[0].at.0;
+        sleep(Duration::from_micros(delay.0.saturating_sub(clock.now().0))).await;
         output_of(&mut submit)?;
     }
     for work in &scenario.work {
-        let line = format!("wait all --master {address}");
-        output_of(&mut command_as(&commands, work.submitter.as_ref(), &line)?)?;
+        let arguments = format!("wait all --master {address}");
+        output_of(&mut command_as(&commands, work.submitter.as_ref(), &arguments)?)?;
     }
-    // The log is complete once the master has exited.
+    // Stop the daemons before reading the log, which is complete only after the master has exited.
     drop((sites, master));
     Ok(summarise(&read_events(&log)?))
 }
@@ -97,10 +98,10 @@ impl Sites<'_> {
         let mut parents = vec![(None, master)];
         for site in &scenario.sites {
             let (name, rate) = (&site.name, site.link.bandwidth.0);
-            let line = format!(
+            let arguments = format!(
                 "foreman --site {name} --name {name} --parent {master} --share none --link-rate {rate}"
             );
-            let (foreman, address) = self.commands.listen(&line, LOOPBACK)?;
+            let (foreman, address) = self.commands.listen(&arguments, LOOPBACK)?;
             self.daemons.push(foreman);
             parents.push((Some(name), address));
         }
@@ -125,7 +126,7 @@ impl Sites<'_> {
                 "worker {parent} --site {site} --name {name} --state-dir {name} --share none --listen {LOOPBACK} {size}"
             ))?);
         }
-        let Some(kept) = &pool.kept else {
+        let Some(managed_pool) = &pool.kept else {
             return Ok(());
         };
         let script = self
@@ -142,8 +143,8 @@ impl Sites<'_> {
             .map_or(0.0, |wait| wait.mean().as_secs_f64());
         let mut add = self.commands.command(&format!(
             "pool add command --site {site} --address {parent} --max-workers {} {}",
-            kept.max_workers,
-            if kept.sizes_jobs { "" } else { &size }
+            managed_pool.max_workers,
+            if managed_pool.sizes_jobs { "" } else { &size }
         ));
         add.args([
             format!("--submit={queue} submit {wait_s} {{script}}"),
@@ -156,10 +157,11 @@ impl Sites<'_> {
 
 impl Drop for Sites<'_> {
     fn drop(&mut self) {
-        // Workers exit at once while their foremen still answer.
+        // Stop the daemons in reverse order, because workers exit promptly while their foremen are
+        // still up.
         while self.daemons.pop().is_some() {}
         if let Some(script) = &self.queue_script {
-            // If this fails, the workers exit after their idle timeout.
+            // Ignore errors, because any remaining workers exit after their idle timeout.
             output_of(Command::new("sh").arg(script).arg("clear")).ok();
         }
     }
@@ -182,15 +184,15 @@ fn submit_command(
             kind.memory_bytes
         );
         if input_bytes > 0 {
-            let noise = blake3::Hasher::new().update(file.as_bytes()).finalize_xof();
+            let random_bytes = blake3::Hasher::new().update(file.as_bytes()).finalize_xof();
             io::copy(
-                &mut io::Read::take(noise, input_bytes),
+                &mut io::Read::take(random_bytes, input_bytes),
                 &mut File::create(commands.work().join(file))?,
             )?;
         }
     }
     fs::write(commands.work().join(format!("{name}.csv")), table)?;
-    let line = format!(
+    let arguments = format!(
         "submit --master {master} --from-csv {name}.csv --category {name} --priority {} \
          --cores {{cores}} --memory {{memory}} {} -- sleep {{seconds}}",
         work.priority,
@@ -200,16 +202,17 @@ fn submit_command(
             ""
         }
     );
-    command_as(commands, work.submitter.as_ref(), &line)
+    command_as(commands, work.submitter.as_ref(), &arguments)
 }
 
-/// Returns a command of the owner, or of a person with a separate home directory.
+/// Builds a command that runs as `person`, with a separate home directory. With `None`, it runs as
+/// the project's owner.
 fn command_as(
     commands: &BenchCommands,
     person: Option<&String>,
-    line: &str,
+    arguments: &str,
 ) -> io::Result<Command> {
-    let mut command = commands.command(line);
+    let mut command = commands.command(arguments);
     if let Some(person) = person {
         let home = commands.work().with_file_name(person);
         fs::create_dir_all(&home)?;
@@ -230,7 +233,7 @@ fn output_of(command: &mut Command) -> io::Result<Vec<u8>> {
     }
 }
 
-async fn await_slots(log: &Path, wanted: u32) -> io::Result<()> {
+async fn await_slots(log: &Path, min_slots: u32) -> io::Result<()> {
     for _ in 0..START_POLLS_MAX {
         let mut by_child = std::collections::BTreeMap::new();
         for event in read_events(log)? {
@@ -238,7 +241,7 @@ async fn await_slots(log: &Path, wanted: u32) -> io::Result<()> {
                 by_child.insert(name, slots);
             }
         }
-        if by_child.values().sum::<u32>() >= wanted {
+        if by_child.values().sum::<u32>() >= min_slots {
             return Ok(());
         }
         sleep(Duration::from_millis(100)).await;
@@ -252,23 +255,23 @@ fn read_events(log: &Path) -> io::Result<Vec<Event>> {
     let text = fs::read_to_string(log)?;
     Ok(text
         .lines()
-        .filter_map(|line| serde_json::from_str(line).ok())
+        .filter_map(|arguments| serde_json::from_str(arguments).ok())
         .collect())
 }
 
 fn summarise(events: &[Event]) -> RunSummary {
-    let (mut summary, mut began_s, mut ends) = (RunSummary::default(), None, Vec::new());
+    let (mut summary, mut first_submit_s, mut ends) = (RunSummary::default(), None, Vec::new());
     for event in events {
         let at_s = event.at_ms().unwrap_or(0) as f64 / 1e3;
         if let Event::TasksSubmitted { count, .. } = event {
             summary.tasks += count;
-            began_s.get_or_insert(at_s);
+            first_submit_s.get_or_insert(at_s);
         } else if let Event::TasksStarted { ids, .. } = event {
             summary.attempts += ids.len() as u64;
-        } else if let (Event::TaskEnded(record), Some(began_s)) = (event, began_s) {
+        } else if let (Event::TaskEnded(record), Some(first_submit_s)) = (event, first_submit_s) {
             summary.results += u64::from(record.state == TaskState::Done);
-            summary.makespan_s = at_s - began_s;
-            ends.push((&*record.category, began_s..at_s));
+            summary.makespan_s = at_s - first_submit_s;
+            ends.push((&*record.category, first_submit_s..at_s));
         }
     }
     summary.failed = summary.tasks - summary.results;
@@ -279,5 +282,5 @@ fn summarise(events: &[Event]) -> RunSummary {
 
 const LOOPBACK: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
-/// One minute, at ten polls a second.
+/// Maximum number of polls for the workers to connect: one minute at ten polls per second.
 const START_POLLS_MAX: u32 = 600;

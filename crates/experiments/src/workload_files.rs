@@ -17,7 +17,7 @@ pub struct StagedWorkload {
 /// Writes the inputs of a workload to `dir`, which is created.
 ///
 /// # Errors
-/// The files cannot be written.
+/// Fails if the files cannot be written.
 pub fn stage(workload: &Workload, dir: &Path) -> Result<StagedWorkload, FileError> {
     fs::create_dir_all(dir).map_err(|error| FileError::new(dir, error))?;
     let mut files = Vec::new();
@@ -46,14 +46,14 @@ mod tests {
         workload.lengths[0] = Span::millis(1);
         let staged = stage(&workload, dir.path()).expect("written");
         fs::copy(&staged.files[1].1, dir.path().join("own")).expect("copied");
-        let words: Vec<&str> = staged.tasks.bodies[0].argv.iter().collect();
-        let ended = process::Command::new(words[0])
-            .args(&words[1..])
+        let argv: Vec<&str> = staged.tasks.bodies[0].argv.iter().collect();
+        let status = process::Command::new(argv[0])
+            .args(&argv[1..])
             .current_dir(dir.path())
             .status();
-        assert!(ended.expect("it starts").success());
-        let own = workload.files.expect("files").own_bytes;
-        let written = fs::metadata(dir.path().join(OUTPUT)).expect("an output");
-        assert_eq!(written.len(), output_bytes(own, workload.lengths[0]));
+        assert!(status.expect("it starts").success());
+        let input_bytes = workload.files.expect("files").own_bytes;
+        let output = fs::metadata(dir.path().join(OUTPUT)).expect("an output");
+        assert_eq!(output.len(), output_bytes(input_bytes, workload.lengths[0]));
     }
 }

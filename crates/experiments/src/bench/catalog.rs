@@ -63,22 +63,22 @@ struct Measured {
 
 /// Runs the benchmark and prints the results.
 pub fn run(args: &CatalogArgs) -> Result<(), CommandError> {
-    let measured = runtime()?.block_on(measure(args))?;
+    let results = runtime()?.block_on(measure(args))?;
     if args.json {
-        println!("{}", serde_json::json!(measured));
+        println!("{}", serde_json::json!(results));
         return Ok(());
     }
     println!(
         "{} replicas, {} clients\nregistrations: {:.0}/s, one alone {:.2} ms",
-        measured.replicas, measured.clients, measured.registrations_per_s, measured.registration_ms
+        results.replicas, results.clients, results.registrations_per_s, results.registration_ms
     );
     println!(
         "lookups: {:.0}/s, one alone {:.2} ms\na list of {} of {} projects: {:.1} ms",
-        measured.lookups_per_s,
-        measured.lookup_ms,
-        measured.listed,
+        results.lookups_per_s,
+        results.lookup_ms,
+        results.listed,
         args.projects,
-        measured.list_ms
+        results.list_ms
     );
     Ok(())
 }
@@ -89,29 +89,29 @@ async fn measure(args: &CatalogArgs) -> Result<Measured, CommandError> {
     let clients: Vec<CatalogClient> = (0..args.clients)
         .map(|n| client(&replicas, n))
         .collect::<Result<_, _>>()?;
-    let first = clients.first().ok_or_else(|| {
+    let first_client = clients.first().ok_or_else(|| {
         muster_node::runtime::SystemError(std::io::Error::other("the benchmark needs a client"))
     })?;
-    while first.status(REQUEST_TIMEOUT).await?.voters.len() < args.replicas as usize {
+    while first_client.status(REQUEST_TIMEOUT).await?.voters.len() < args.replicas as usize {
         sleep(Duration::from_millis(50)).await;
     }
     let clock = Clock::start();
     let registrations_per_s =
         measure_throughput(clock, &clients, args.depth, args.projects, register).await?;
     let projects = args.projects;
-    let known = move |client, n: u32| look_up(client, n % projects);
+    let look_up_registered = move |client, n: u32| look_up(client, n % projects);
     let lookups_per_s =
-        measure_throughput(clock, &clients, args.depth, args.lookups, known).await?;
+        measure_throughput(clock, &clients, args.depth, args.lookups, look_up_registered).await?;
     let registration_ms =
-        measure_latency(clock, async |n| register(first.clone(), projects + n).await).await?;
-    let lookup_ms = measure_latency(clock, async |n| look_up(first.clone(), n).await).await?;
+        measure_latency(clock, async |n| register(first_client.clone(), projects + n).await).await?;
+    let lookup_ms = measure_latency(clock, async |n| look_up(first_client.clone(), n).await).await?;
     let mut listed = 0;
     let list_ms = measure_latency(clock, async |_| {
         let filter = Filter {
             kind: KeyKind::Project,
             names: Pattern::Glob("bench-*7".to_owned()),
         };
-        let list = first.list(&filter, Freshness::Linearizable, REQUEST_TIMEOUT);
+        let list = first_client.list(&filter, Freshness::Linearizable, REQUEST_TIMEOUT);
         listed = list.await?.0.len();
         Ok(())
     })
@@ -188,9 +188,9 @@ async fn measure_throughput<F>(
 where
     F: Future<Output = Result<(), CommandError>> + Send + 'static,
 {
-    let begun = clock.now();
+    let start = clock.now();
     let lanes = u32::try_from(clients.len()).unwrap_or(u32::MAX) * depth;
-    let (sender, mut ended) = mpsc::channel(1);
+    let (sender, mut errors) = mpsc::channel(1);
     let mut tasks = Tasks::new();
     for (lane, client) in (0..lanes).zip(clients.iter().cycle()) {
         let (client, request, sender) = (client.clone(), request.clone(), sender.clone());
@@ -205,9 +205,9 @@ where
         });
     }
     drop(sender);
-    match ended.recv().await {
+    match errors.recv().await {
         Some(error) => Err(error),
-        None => Ok(f64::from(count) / clock.now().since(begun).as_secs_f64()),
+        None => Ok(f64::from(count) / clock.now().since(start).as_secs_f64()),
     }
 }
 
@@ -218,15 +218,14 @@ async fn measure_latency(
 ) -> Result<f64, CommandError> {
     let mut times = Vec::new();
     for n in 0..SINGLE_REQUESTS {
-        let begun = clock.now();
+        let start = clock.now();
         request(n).await?;
-        times.push(clock.now().since(begun).0);
+        times.push(clock.now().since(start).0);
     }
     times.sort_unstable();
     Ok(times[times.len() / 2] as f64 / 1e3)
 }
 
-/// Number of single requests.
+/// Number of sequential requests in a latency measurement.
 const SINGLE_REQUESTS: u32 = 21;
-/// Time limit of one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

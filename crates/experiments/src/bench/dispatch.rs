@@ -62,7 +62,8 @@ struct Measured {
     tasks: u32,
     seconds: f64,
     tasks_per_s: f64,
-    /// Processes per second of the loop without Muster; absent if no processes are started.
+    /// Baseline: processes per second that a plain loop starts without Muster. `None` with
+    /// `--null`.
     spawn_limit_per_s: Option<f64>,
     ratio: Option<f64>,
     /// Time from submit to outcome of one no-op task without other load, in milliseconds.
@@ -80,24 +81,24 @@ struct Idle {
     p99: f64,
 }
 
-/// Number of single tasks for the latency.
+/// Number of sequential tasks in the latency measurement.
 const IDLE_TASKS: usize = 101;
-/// Threads of the loop without Muster.
+/// Number of threads that start processes in the baseline loop.
 const BARE_THREADS: u32 = 2;
 
 /// Runs the benchmark and prints the results.
 pub fn run(args: &DispatchArgs) -> Result<(), CommandError> {
-    let measured = runtime()?.block_on(dispatch(args))?;
-    print(&measured, args.json);
+    let results = runtime()?.block_on(dispatch(args))?;
+    print(&results, args.json);
     Ok(())
 }
 
 async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
-    let host =
+    let host_cores =
         thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
     let cores = args
         .cores
-        .unwrap_or_else(|| (host / args.workers.max(1)).max(1));
+        .unwrap_or_else(|| (host_cores / args.workers.max(1)).max(1));
     let clock = Clock::start();
     let bare_runs = if args.null {
         0
@@ -150,9 +151,9 @@ async fn dispatch(args: &DispatchArgs) -> Result<Measured, CommandError> {
     })
 }
 
-fn print(measured: &Measured, json: bool) {
+fn print(results: &Measured, json: bool) {
     if json {
-        return println!("{}", serde_json::json!(measured));
+        return println!("{}", serde_json::json!(results));
     }
     let Measured {
         tasks,
@@ -160,23 +161,23 @@ fn print(measured: &Measured, json: bool) {
         tasks_per_s,
         idle_ms,
         ..
-    } = measured;
+    } = results;
     println!("{tasks} tasks in {seconds:.2} s: {tasks_per_s:.0} tasks/s");
-    if let (Some(limit), Some(ratio)) = (measured.spawn_limit_per_s, measured.ratio) {
+    if let (Some(limit), Some(ratio)) = (results.spawn_limit_per_s, results.ratio) {
         println!("bare loop on two threads: {limit:.0} tasks/s; ratio {ratio:.2}");
     }
     println!(
         "one idle no-op task: median {:.2} ms, p99 {:.2} ms",
         idle_ms.median, idle_ms.p99
     );
-    let costs = measured.processor_us.iter();
+    let costs = results.processor_us.iter();
     let costs: Vec<String> = costs
         .map(|(role, us)| format!("{role} {us:.0} us"))
         .collect();
     println!("CPU time per task: {}", costs.join(", "));
     println!(
         "resident in the master: {} MiB",
-        measured.master_rss_bytes >> 20
+        results.master_rss_bytes >> 20
     );
 }
 
@@ -189,10 +190,10 @@ async fn burst(
 ) -> Result<(f64, u64), CommandError> {
     let before = client.status().await?.tasks.submitted;
     let (first, last) = (TaskId(before + 1), TaskId(before + u64::from(tasks)));
-    let mut watching = OutcomeWatch::new(client, MasterUse::Exclusive);
-    watching.add([(first, last)]);
-    watching.subscribe().await?;
-    let begun = clock.now();
+    let mut watch = OutcomeWatch::new(client, MasterUse::Exclusive);
+    watch.add([(first, last)]);
+    watch.subscribe().await?;
+    let start = clock.now();
     let bodies = vec![TaskBody::default(); tasks as usize];
     let submitted = async {
         client
@@ -202,7 +203,7 @@ async fn burst(
     };
     let received = async {
         let mut failed = 0;
-        while let Some(outcomes) = watching.next_outcomes().await? {
+        while let Some(outcomes) = watch.next_outcomes().await? {
             failed += outcomes.iter().filter(|outcome| !outcome.is_done()).count() as u64;
             let done: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
             client.mark_delivered(&done).await?;
@@ -211,34 +212,35 @@ async fn burst(
     };
     let (submitted, failed) = tokio::join!(submitted, received);
     submitted?;
-    Ok((clock.now().since(begun).as_secs_f64(), failed?))
+    Ok((clock.now().since(start).as_secs_f64(), failed?))
 }
 
-/// Runs no-op tasks one at a time.
+/// Measures latency by running no-op tasks one at a time.
 async fn idle(clock: Clock, client: &Client) -> Result<Idle, CommandError> {
     let noop = template(Command::Noop);
     let mut times = Vec::with_capacity(IDLE_TASKS);
     for _ in 0..IDLE_TASKS {
-        let begun = clock.now();
+        let start = clock.now();
         burst(clock, client, &noop, 1).await?;
-        times.push(clock.now().since(begun).0);
+        times.push(clock.now().since(start).0);
     }
     times.sort_unstable();
-    let at = |percent: usize| times[times.len() * percent / 100] as f64 / 1e3;
+    let percentile_ms = |percent: usize| times[times.len() * percent / 100] as f64 / 1e3;
     Ok(Idle {
-        median: at(50),
-        p99: at(99),
+        median: percentile_ms(50),
+        p99: percentile_ms(99),
     })
 }
 
-/// Starts and awaits `program` in a loop on two threads; returns the seconds that it took.
+/// Measures the baseline: runs `program` `runs` times on two threads, without Muster. Returns the
+/// elapsed seconds.
 fn bare_loop(clock: Clock, program: &Path, runs: u32) -> Result<f64, CommandError> {
-    let begun = clock.now();
-    let left = AtomicU32::new(runs);
-    let take = |left: u32| left.checked_sub(1);
-    let spin = || {
-        while left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+    let start = clock.now();
+    let remaining = AtomicU32::new(runs);
+    let decrement = |remaining: u32| remaining.checked_sub(1);
+    let spawn_loop = || {
+        while remaining
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
             .is_ok()
         {
             let mut process = Process::new(program);
@@ -250,24 +252,24 @@ fn bare_loop(clock: Clock, program: &Path, runs: u32) -> Result<f64, CommandErro
         }
         Ok::<(), io::Error>(())
     };
-    let ended = thread::scope(|scope| {
-        let threads: Vec<_> = (0..BARE_THREADS).map(|_| scope.spawn(spin)).collect();
+    let all_succeeded = thread::scope(|scope| {
+        let threads: Vec<_> = (0..BARE_THREADS).map(|_| scope.spawn(spawn_loop)).collect();
         threads
             .into_iter()
             .all(|thread| matches!(thread.join(), Ok(Ok(()))))
     });
-    if !ended {
+    if !all_succeeded {
         return Err(FileError::new(program, io::ErrorKind::NotFound.into()).into());
     }
-    Ok(clock.now().since(begun).as_secs_f64())
+    Ok(clock.now().since(start).as_secs_f64())
 }
 
 fn words(program: &Path) -> Result<Argv, FileError> {
     let absolute = env::current_dir()
         .map(|dir| dir.join(program))
         .unwrap_or_else(|_| program.to_owned());
-    let words = absolute.to_str().and_then(|text| Argv::new(&[text]).ok());
-    words.ok_or_else(|| FileError::new(program, io::ErrorKind::InvalidFilename.into()))
+    let argv = absolute.to_str().and_then(|text| Argv::new(&[text]).ok());
+    argv.ok_or_else(|| FileError::new(program, io::ErrorKind::InvalidFilename.into()))
 }
 
 fn template(command: Command) -> Template {

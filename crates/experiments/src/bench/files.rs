@@ -1,4 +1,4 @@
-//! `muster bench files`: measures what the files of tasks cost in time and disk space.
+//! `muster bench files`: measures the time and disk space needed to handle task inputs and outputs.
 //!
 //! Each measurement runs `muster` commands as a user would type them.
 
@@ -33,11 +33,12 @@ pub struct FilesArgs {
 #[derive(Debug, Serialize)]
 struct FileCosts {
     schema: &'static str,
-    /// The time of tasks that copy 20 kB, as a multiple of the time under `xargs -P2`.
+    /// Run time of tasks that each copy a 20 kB file, relative to the same copies under `xargs
+    /// -P2`.
     small_ratio: f64,
     /// Like `small_ratio`, for files of 2 MB.
     large_ratio: f64,
-    /// A worker's disk space for one input at 32 slots, as a multiple of its size.
+    /// A worker's disk usage when 32 slots read the same input, as a multiple of the input's size.
     disk_ratio: f64,
     /// The number of files in the shared directory.
     directory_files: u32,
@@ -118,16 +119,16 @@ fn copy_ratio(commands: &BenchCommands, count: u32, bytes: usize) -> io::Result<
         }
         Ok(seconds)
     };
-    let line = r#"printf '%s\n' "$@" | xargs -P2 -I{} cp {} {}.o"#;
-    let (mut plain, mut own) = (Vec::new(), Vec::new());
+    let command_line = r#"printf '%s\n' "$@" | xargs -P2 -I{} cp {} {}.o"#;
+    let (mut xargs_times, mut muster_times) = (Vec::new(), Vec::new());
     for _ in 0..RUNS {
-        plain.push(time(Command::new("sh").args(["-c", line, "sh"]))?);
-        own.push(time(
+        xargs_times.push(time(Command::new("sh").args(["-c", command_line, "sh"]))?);
+        muster_times.push(time(
             &mut commands.command("run -q -j 2 --output {}.o -- cp {} {}.o :::"),
         )?);
     }
     (names.iter()).try_for_each(|name| fs::remove_file(path_of(name)))?;
-    Ok(median(own) / median(plain))
+    Ok(median(muster_times) / median(xargs_times))
 }
 
 /// Returns a worker's disk usage relative to the size of an input that every slot reads. The cache
@@ -137,20 +138,21 @@ fn disk_ratio(commands: &BenchCommands, address: &str) -> io::Result<f64> {
     let state = commands.work().join("worker");
     let options = format!("--cores {SLOTS} --cache 100M --share none --state-dir worker");
     let worker = commands.start(&format!("worker {address} {options}"))?;
-    let line = format!("run -q --master {address} --input database --array 1-{SLOTS} -- sh -c");
-    timed(commands.command(&line).arg("sleep 3; head -c {} database"))?;
+    let command_line = format!("run -q --master {address} --input database --array 1-{SLOTS} -- sh -c");
+    timed(commands.command(&command_line).arg("sleep 3; head -c {} database"))?;
     let bytes = disk_bytes(&state)?;
     drop(worker);
     fs::remove_dir_all(&state)?;
     Ok(bytes as f64 / DATABASE_BYTES as f64)
 }
 
-/// Returns the time that one more task adds to a run whose tasks read a directory that the worker has.
+/// Returns the seconds that each additional task takes when all tasks read a directory that the
+/// worker has already cached.
 fn further_task_s(commands: &BenchCommands, address: &str, overlay: &str) -> io::Result<f64> {
     let _worker = commands.start(&format!("worker {address} --cores 1 --overlay {overlay}"))?;
     let time = |tasks: u32| {
-        let line = format!("run -q --master {address} --input tree --array 1-{tasks} -- sh -c");
-        timed(commands.command(&line).arg("head -c {} tree/0/0"))
+        let command_line = format!("run -q --master {address} --input tree --array 1-{tasks} -- sh -c");
+        timed(commands.command(&command_line).arg("head -c {} tree/0/0"))
     };
     time(1)?;
     median_of_runs(|| Ok((time(1 + FURTHER_TASKS)? - time(1)?).max(0.0) / f64::from(FURTHER_TASKS)))
@@ -163,7 +165,7 @@ fn median_of_runs(mut run: impl FnMut() -> io::Result<f64>) -> io::Result<f64> {
         .map(median)
 }
 
-/// Writes random bytes that depend on `number`.
+/// Writes a file of pseudo-random bytes, with `number` as the seed.
 fn write_file(path: &Path, number: u32, bytes: usize) -> io::Result<()> {
     let mut contents = vec![0; bytes];
     let mut hasher = blake3::Hasher::new();
@@ -176,12 +178,12 @@ fn write_file(path: &Path, number: u32, bytes: usize) -> io::Result<()> {
 fn disk_bytes(dir: &Path) -> io::Result<u64> {
     let (mut pending, mut seen, mut bytes) = (vec![PathBuf::from(dir)], BTreeSet::new(), 0);
     while let Some(path) = pending.pop() {
-        // A slot may still be cleaning up.
-        let Ok(found) = path.symlink_metadata() else {
+        // Skip entries that have disappeared, because a slot may still be cleaning up.
+        let Ok(metadata) = path.symlink_metadata() else {
             continue;
         };
-        bytes += u64::from(seen.insert(found.ino())) * found.blocks() * 512;
-        if found.is_dir() {
+        bytes += u64::from(seen.insert(metadata.ino())) * metadata.blocks() * 512;
+        if metadata.is_dir() {
             pending.extend(
                 path.read_dir()
                     .into_iter()
@@ -197,7 +199,7 @@ fn disk_bytes(dir: &Path) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Runs of which the median is taken.
+/// Number of runs per measurement. The median is reported.
 const RUNS: usize = 3;
 const SLOTS: u32 = 32;
 const DATABASE_BYTES: usize = 50_000_000;

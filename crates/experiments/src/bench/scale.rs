@@ -41,11 +41,11 @@ struct Measured {
     task_s: f64,
     connect_s: f64,
     slots_busy: f64,
-    /// From the restart of a killed process until it has all its workers.
+    /// Seconds from the restart of a killed foreman until all its workers have reconnected.
     back_after_foreman_s: Option<f64>,
     back_after_master_s: f64,
     master: RoleCosts,
-    /// The sums over all foremen, and over all workers.
+    /// Summed over all foremen. Likewise, `worker` is summed over all workers.
     foreman: RoleCosts,
     worker: RoleCosts,
     /// Cost parameters for a simulator scenario. Measured only without foremen.
@@ -56,11 +56,11 @@ struct Measured {
 pub fn run(args: &ScaleArgs) -> Result<(), CommandError> {
     let (scratch, runtime) = (command_scratch(Cleanup::Remove)?, runtime()?);
     for &foremen in &args.foremen {
-        let measured = runtime.block_on(measure(scratch.path(), args, foremen))?;
+        let results = runtime.block_on(measure(scratch.path(), args, foremen))?;
         print(&if args.json {
-            format!("{}\n", serde_json::json!(measured))
+            format!("{}\n", serde_json::json!(results))
         } else {
-            describe(&measured)
+            describe(&results)
         })?;
     }
     Ok(())
@@ -102,50 +102,50 @@ async fn measure(dir: &Path, args: &ScaleArgs, foremen: u32) -> Result<Measured,
     })
 }
 
-fn describe(measured: &Measured) -> String {
+fn describe(results: &Measured) -> String {
     let caption = format!(
         "{} workers below {} foremen, tasks of {} s: {:.3} of the slots busy",
-        measured.workers, measured.foremen, measured.task_s, measured.slots_busy
+        results.workers, results.foremen, results.task_s, results.slots_busy
     );
     let mut table = Table::new(caption, ["", "master", "all foremen", "all workers"]);
-    let mut row = |name: &str, of: fn(&RoleCosts) -> f64| {
+    let mut add_row = |name: &str, metric: fn(&RoleCosts) -> f64| {
         table.push(
             [name.to_owned()].into_iter().chain(
-                [&measured.master, &measured.foreman, &measured.worker]
-                    .map(|role| amounts::number(of(role))),
+                [&results.master, &results.foreman, &results.worker]
+                    .map(|role| amounts::number(metric(role))),
             ),
         );
     };
-    row("CPU time during these tasks (s)", |role| role.seconds);
-    row("  for a new worker (us)", |role| role.handshake_us);
-    row("  for an idle worker in a second (us)", |role| {
+    add_row("CPU time during these tasks (s)", |role| role.seconds);
+    add_row("  for a new worker (us)", |role| role.handshake_us);
+    add_row("  for an idle worker in a second (us)", |role| {
         role.connection_us
     });
-    row("  for one of these tasks (us)", |role| role.task_us);
-    row("  for a task when all end at once (us)", |role| {
+    add_row("  for one of these tasks (us)", |role| role.task_us);
+    add_row("  for a task when all end at once (us)", |role| {
         role.burst_task_us
     });
-    row("  for a task of a large batch (us)", |role| {
+    add_row("  for a task of a large batch (us)", |role| {
         role.batch_task_us
     });
-    row("  for a small input (us)", |role| role.file_us);
-    row("  for a byte of a large input (ns)", |role| role.byte_ns);
-    row("memory for an idle worker (kB)", |role| {
+    add_row("  for a small input (us)", |role| role.file_us);
+    add_row("  for a byte of a large input (ns)", |role| role.byte_ns);
+    add_row("memory for an idle worker (kB)", |role| {
         role.idle_worker_bytes / 1e3
     });
-    row("  for a busy worker (kB)", |role| {
+    add_row("  for a busy worker (kB)", |role| {
         role.busy_worker_bytes / 1e3
     });
-    row("  for a waiting task (kB)", |role| {
+    add_row("  for a waiting task (kB)", |role| {
         role.waiting_task_bytes / 1e3
     });
     let mut text = table.plain();
     for (event, seconds) in [
-        ("their start", Some(measured.connect_s)),
-        ("a killed foreman's restart", measured.back_after_foreman_s),
+        ("their start", Some(results.connect_s)),
+        ("a killed foreman's restart", results.back_after_foreman_s),
         (
             "a killed master's restart",
-            Some(measured.back_after_master_s),
+            Some(results.back_after_master_s),
         ),
     ] {
         text.extend(
@@ -154,7 +154,7 @@ fn describe(measured: &Measured) -> String {
         );
     }
     text.extend(
-        measured
+        results
             .costs
             .map(|costs| format!("for a scenario: {}", costs.to_toml())),
     );

@@ -1,9 +1,9 @@
 //! `muster bench transfer`: measures transfers between two content stores and compares them with
 //! baselines.
 //!
-//! Both ends have a thread, a content store, mutual TLS and verification, as in production. The same run measures the
-//! QUIC connection alone, TCP with TLS, the local copy that processes of one host use, and reading, hashing and writing
-//! without any connection.
+//! As in production, each end has its own thread and content store, and uses mutual TLS and digest
+//! verification. The baselines are a bare QUIC connection, TCP with TLS, the local copy that is
+//! used between processes on one host, and reading, hashing and writing without any connection.
 
 use std::path::PathBuf;
 
@@ -62,9 +62,9 @@ struct Measured {
     schema: &'static str,
     files: u32,
     bytes: u64,
-    /// From store to store.
+    /// The complete transfer from one content store to the other.
     contents: Speed,
-    /// The QUIC connection alone.
+    /// A bare QUIC connection, without content stores.
     bare: Speed,
     /// The speed of `contents` relative to `bare`, median of the rounds.
     ratio: f64,
@@ -79,9 +79,9 @@ struct Measured {
     tcp_tls: Option<Speed>,
     /// The speed relative to the simulated bandwidth.
     of_rate: Option<f64>,
-    /// The share of the sent bytes that the simulated queue has dropped.
+    /// Fraction of the sent bytes that the simulated queue dropped.
     dropped: Option<f64>,
-    /// The size of the largest packets that have passed, without the headers of IP and UDP.
+    /// Size of the largest delivered packet, excluding IP and UDP headers.
     packet_bytes: u16,
 }
 
@@ -89,7 +89,7 @@ struct Measured {
 struct Speed {
     seconds: f64,
     bytes_per_s: f64,
-    /// The rate of the second half of the bytes.
+    /// Throughput during the second half of the transfer.
     second_half_bytes_per_s: f64,
     /// CPU seconds per 10^9 bytes, for both endpoints and the network path.
     processor_s_per_gb: f64,
@@ -97,11 +97,11 @@ struct Speed {
 
 /// Runs the benchmark and prints the results.
 pub fn run(args: &TransferArgs) -> Result<(), CommandError> {
-    let measured = measure(args)?;
+    let results = measure(args)?;
     if args.json {
-        println!("{}", serde_json::json!(measured));
+        println!("{}", serde_json::json!(results));
     } else {
-        print(&measured);
+        print(&results);
     }
     Ok(())
 }
@@ -117,14 +117,14 @@ fn measure(args: &TransferArgs) -> Result<Measured, CommandError> {
     let (mut contents, mut bare) = (Vec::new(), Vec::new());
     let (mut alone, mut one_host, mut tcp) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..args.rounds {
-        let fresh = || tempfile::tempdir_in(base).map_err(|error| FileError::new(base, error));
+        let new_temp_dir = || tempfile::tempdir_in(base).map_err(|error| FileError::new(base, error));
         contents.push(
-            netbench::measure_transfer(fresh()?.path(), conditions, &lengths).map_err(failed)?,
+            netbench::measure_transfer(new_temp_dir()?.path(), conditions, &lengths).map_err(failed)?,
         );
         bare.push(netbench::measure_quic(conditions, bytes).map_err(failed)?);
         if conditions.is_none() {
-            alone.push(netbench::measure_copy(fresh()?.path(), &lengths).map_err(failed)?);
-            one_host.push(netbench::measure_host_share(fresh()?.path(), &lengths).map_err(failed)?);
+            alone.push(netbench::measure_copy(new_temp_dir()?.path(), &lengths).map_err(failed)?);
+            one_host.push(netbench::measure_host_share(new_temp_dir()?.path(), &lengths).map_err(failed)?);
             tcp.push(netbench::measure_tls(bytes).map_err(failed)?);
         }
     }
@@ -188,55 +188,55 @@ fn parse_percent(text: &str) -> Result<f64, String> {
         .ok_or_else(|| "a percentage is a number from 0 to 100, in steps of 0.1".to_owned())
 }
 
-fn speed(took: &[Measurement], bytes: u64) -> Speed {
-    let seconds = median(took.iter().map(|took| took.seconds).collect());
-    let processors = median(took.iter().map(|took| took.cpu_seconds).collect());
+fn speed(measurements: &[Measurement], bytes: u64) -> Speed {
+    let seconds = median(measurements.iter().map(|measurements| measurements.seconds).collect());
+    let cpu_seconds = median(measurements.iter().map(|measurements| measurements.cpu_seconds).collect());
     Speed {
         seconds,
         bytes_per_s: bytes as f64 / seconds,
         second_half_bytes_per_s: bytes as f64
             / 2.0
-            / median(took.iter().map(|round| round.second_half_seconds).collect()),
-        processor_s_per_gb: processors * 1e9 / bytes.max(1) as f64,
+            / median(measurements.iter().map(|round| round.second_half_seconds).collect()),
+        processor_s_per_gb: cpu_seconds * 1e9 / bytes.max(1) as f64,
     }
 }
 
-fn print(measured: &Measured) {
-    let line = |name: &str, speed: Speed| {
+fn print(results: &Measured) {
+    let print_speed = |name: &str, speed: Speed| {
         let megabytes = speed.bytes_per_s / 1e6;
-        let processor = speed.processor_s_per_gb;
-        println!("{name:<22} {megabytes:>8.1} MB/s {processor:>6.2} CPU s/GB");
+        let cpu_s_per_gb = speed.processor_s_per_gb;
+        println!("{name:<22} {megabytes:>8.1} MB/s {cpu_s_per_gb:>6.2} CPU s/GB");
     };
-    line("store to store", measured.contents);
-    let second_half = measured.contents.second_half_bytes_per_s / 1e6;
+    print_speed("store to store", results.contents);
+    let second_half = results.contents.second_half_bytes_per_s / 1e6;
     println!(
         "{:<22} {second_half:>8.1} MB/s, packets of {} bytes",
-        "its second half", measured.packet_bytes
+        "its second half", results.packet_bytes
     );
-    if let Some(one_host) = measured.one_host {
-        line("the same on one host", one_host);
+    if let Some(one_host) = results.one_host {
+        print_speed("the same on one host", one_host);
     }
-    line("bare connection", measured.bare);
-    if let Some(alone) = measured.alone {
-        line("read, hashed, written", alone);
+    print_speed("bare connection", results.bare);
+    if let Some(alone) = results.alone {
+        print_speed("read, hashed, written", alone);
     }
-    if let Some(tcp) = measured.tcp_tls {
-        line("TCP with TLS", tcp);
+    if let Some(tcp) = results.tcp_tls {
+        print_speed("TCP with TLS", tcp);
     }
     println!(
         "store to store is {:.2} of the bare connection",
-        measured.ratio
+        results.ratio
     );
-    if let Some(of_parts) = measured.of_parts {
+    if let Some(of_parts) = results.of_parts {
         println!(
             "and takes {of_parts:.2} of the CPU time of the bare connection plus reading, \
              hashing and writing"
         );
     }
-    if let Some(of_rate) = measured.of_rate {
+    if let Some(of_rate) = results.of_rate {
         println!("and {:.0} % of what the path carries", of_rate * 100.0);
     }
-    if let Some(dropped) = measured.dropped {
+    if let Some(dropped) = results.dropped {
         println!(
             "the queue has dropped {:.1} % of the packets",
             dropped * 100.0

@@ -43,7 +43,7 @@ pub struct WideAreaArgs {
     json: bool,
 }
 
-/// The results of a shape, with the JSON schema `muster.bench.wide-area/1`.
+/// The results for one workload, with the JSON schema `muster.bench.wide-area/1`.
 #[derive(Debug, Serialize)]
 struct Measured {
     schema: &'static str,
@@ -105,7 +105,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         let (seconds, least_seconds) = (median(times), shape.least_time(link).as_secs_f64());
         let path = shape.name().to_owned();
         let simulated = predict_seconds(&work, &host, link);
-        let measured = Measured {
+        let results = Measured {
             schema: "muster.bench.wide-area/1",
             shape: shape.name(),
             seconds,
@@ -114,12 +114,12 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
             simulated_seconds: simulated.map_err(|bad| SimError::Scenario { path, bad })?,
         };
         if args.json {
-            print(&format!("{}\n", serde_json::json!(measured)))?;
+            print(&format!("{}\n", serde_json::json!(results)))?;
         }
-        let [time, least, simulated] = [seconds, least_seconds, measured.simulated_seconds]
+        let [time, lower_bound, simulated] = [seconds, least_seconds, results.simulated_seconds]
             .map(|seconds| format!("{seconds:.2} s"));
-        let ratio = format!("{:.2}", measured.ratio);
-        table.row([&shape.description(), &time, &least, &ratio, &simulated]);
+        let ratio = format!("{:.2}", results.ratio);
+        table.row([&shape.description(), &time, &lower_bound, &ratio, &simulated]);
     }
     if !args.json {
         print(&table.to_string())?;
@@ -127,7 +127,8 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Returns the best of several measurements of each parameter. Other load only makes them worse.
+/// Calibrates the simulator for this host. Keeps the best value of each parameter over several
+/// rounds, because background load can only make a measurement worse.
 async fn measure_host(dir: &Path, rounds: u32) -> Result<HostParameters, CommandError> {
     let mut best = calibrate::measure(dir, false).await?;
     for round in 1..rounds.min(CALIBRATIONS_MAX) {
@@ -146,5 +147,5 @@ fn shape_named(name: String) -> Result<WorkShape, String> {
     shapes.find(|shape| shape.name() == name).ok_or(name)
 }
 
-/// Measurements of the host. Each takes about five seconds.
+/// Maximum number of calibration rounds. Each takes about five seconds.
 const CALIBRATIONS_MAX: u32 = 3;
